@@ -28,10 +28,10 @@ from threefold.stores.memory import MemoryStore
 from threefold.upkeep.prune import Prune
 from threefold.upkeep.sparse import Thresholds
 from threefold.vault.chunk_store import Vault
-from threefold.vault.retention import Policy
+from threefold.vault.retention import RetentionPolicy
 
 _KEYRING: Final = Keyring(bytes(range(32)))
-_POLICY: Final = Policy(timedelta(days=7), daily=7, weekly=4, monthly=12)
+_POLICY: Final = RetentionPolicy(timedelta(days=7), daily=7, weekly=4, monthly=12)
 
 
 class _Day(SystemClock):
@@ -99,7 +99,7 @@ def main() -> None:
     found: dict[str, Any] = {}
     for kind in (False, True):
         churn = Churn(snapshots=options.days, chunks=options.megabytes, share=options.share, hot=kind)
-        for name, thresholds in (("never", None), ("below half", Thresholds(least=16 * 2**20))):
+        for name, thresholds in (("never", None), ("below half", Thresholds(min_gain=16 * 2**20))):
             title = f"{'hot' if kind else 'even'} changes, packs rewritten: {name}"
             found[title] = asyncio.run(play(churn, thresholds))
             print(title, file=sys.stderr)

@@ -38,8 +38,8 @@ from threefold.quorum.store_status import Format
 from threefold.quorum.timelines import seal_history
 from threefold.storage_server.engine import Engine, EngineOptions
 from threefold.storage_server.entries import LOCK_MODES
-from threefold.storage_server.s3 import Condition, S3Error
-from threefold.stores.store import ABSENT, Gone, Listed, Made, ObjectStore, Page, Unknown
+from threefold.storage_server.s3 import Precondition, S3Error
+from threefold.stores.store import ABSENT, CreateResult, Gone, ListedObject, ObjectStore, Page, Unknown
 from threefold.vault import pack as packs
 from threefold.vault.chunk_store import Vault
 from threefold.vault.chunker import CHUNK_BYTES, ChunkNamer
@@ -83,11 +83,11 @@ class EngineStore:
         self._prefix = prefix
         self._keeps = keeps
 
-    async def create(self, key: str, body: bytes) -> Made | Unknown:
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         if not self._keeps:
-            return Made.CREATED
+            return CreateResult.CREATED
         place = (self._bucket, self._prefix + key)
-        options = {"condition": Condition(create=True), "attributes": b"", "lock": (LOCK_MODES[0], 0)}
+        options = {"condition": Precondition(create=True), "attributes": b"", "lock": (LOCK_MODES[0], 0)}
         try:
             if len(body) <= self._engine.options.inline_bytes_max:
                 await self._engine.put_small(*place, body, sha256=sha256(body).digest(), **options)  # type: ignore[arg-type]
@@ -96,8 +96,8 @@ class EngineStore:
                 await self._engine.blobs.act(writer.write, body)
                 await self._engine.put_file(*place, writer, sha256=sha256(body).digest(), **options)  # type: ignore[arg-type]
         except S3Error:
-            return Made.EXISTS
-        return Made.CREATED
+            return CreateResult.EXISTS
+        return CreateResult.CREATED
 
     async def write(self, key: str, body: bytes) -> None | Unknown:
         raise NotImplementedError
@@ -122,7 +122,9 @@ class EngineStore:
             limit=limit,
         )
         prefix_length = len(self._prefix)
-        return Page(tuple(Listed(key[prefix_length:], entry.size) for key, entry in page.objects), last=not page.more)
+        return Page(
+            tuple(ListedObject(key[prefix_length:], entry.size) for key, entry in page.objects), last=not page.more
+        )
 
     async def delete(self, keys: Sequence[str]) -> None | Unknown:
         raise NotImplementedError
@@ -200,7 +202,7 @@ async def write_epochs(
 
 async def _append(stores: Mapping[str, ObjectStore], codec: Codec, appender: Appender, entries: int, size: int) -> None:
     """Append entries as a leader does, with stores that respond immediately. Half of the bytes compress to nothing."""
-    under_way: list[asyncio.Future[Made | Unknown]] = []
+    under_way: list[asyncio.Future[CreateResult | Unknown]] = []
     for _ in range(entries):
         appender.offer(os.urandom(size // 2) + bytes(size - size // 2))
         while sends := appender.poll(0.0):
@@ -212,11 +214,11 @@ async def _append(stores: Mapping[str, ObjectStore], codec: Codec, appender: App
                 assert isinstance(request, Create)
                 if request.store == next(iter(stores)):
                     under_way.append(asyncio.ensure_future(stores[request.store].create(request.key, request.body)))
-                appender.answer(send.token, Made.CREATED, 0.0)
+                appender.answer(send.token, CreateResult.CREATED, 0.0)
         if len(under_way) >= _IN_FLIGHT:
-            assert set(await asyncio.gather(*under_way)) == {Made.CREATED}
+            assert set(await asyncio.gather(*under_way)) == {CreateResult.CREATED}
             under_way.clear()
-    assert set(await asyncio.gather(*under_way)) <= {Made.CREATED}
+    assert set(await asyncio.gather(*under_way)) <= {CreateResult.CREATED}
     assert not appender.fenced
 
 

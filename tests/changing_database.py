@@ -21,7 +21,7 @@ from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
 from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Gone, Made, ObjectStore, Page, Unknown
+from threefold.stores.store import CreateResult, Gone, ObjectStore, Page, Unknown
 from threefold.upkeep.prune import Prune, PruneReport
 from threefold.upkeep.sparse import Thresholds
 from threefold.vault import pack as packs
@@ -29,14 +29,14 @@ from threefold.vault.chunk_store import Vault
 from threefold.vault.chunker import ChunkNamer
 from threefold.vault.manifest import File, Manifest, Summary, new_snapshot_id
 from threefold.vault.pack import ChunkLocation, PackBuilder
-from threefold.vault.retention import Policy, kept
+from threefold.vault.retention import RetentionPolicy, kept
 from threefold.vault.revisions import original
 
 T = TypeVar("T")
 HOUR = timedelta(hours=1)
 DAY = timedelta(days=1)
 # With small chunks, a repack saves less than its manifest takes. The tests ignore this limit.
-EAGER = Thresholds(below=0.7, least=-(2**40))
+EAGER = Thresholds(below=0.7, min_gain=-(2**40))
 _PER_PACK = 4
 _CHUNK_BYTES = 400
 
@@ -112,7 +112,7 @@ class KillableStore(MemoryStore):
         if self._life.over:
             self._life.killed()
 
-    async def create(self, key: str, body: bytes) -> Made | Unknown:
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         await asyncio.sleep(0)
         self._before()
         made = await super().create(key, body)
@@ -143,7 +143,7 @@ class KillableStore(MemoryStore):
 class UnavailableStore(MemoryStore):
     """A store that does not answer."""
 
-    async def create(self, key: str, body: bytes) -> Made | Unknown:
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         return Unknown("no response")
 
     async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
@@ -164,7 +164,7 @@ class ChangingDatabase:
     database: list[bytes]
     clock: ManualClock = field(default_factory=ManualClock)
     keyring: Keyring = KEYRING
-    policy: Policy = field(default_factory=lambda: Policy(pitr=2 * DAY, grace=DAY))
+    policy: RetentionPolicy = field(default_factory=lambda: RetentionPolicy(pitr=2 * DAY, grace=DAY))
     away: frozenset[str] = frozenset()
     contents: dict[str, list[bytes]] = field(default_factory=dict)  # snapshot → its chunks in order
     drafted: dict[str, Summary] = field(default_factory=dict)
@@ -179,7 +179,7 @@ class ChangingDatabase:
 
     def vault(self, names: Collection[str] = NAMES) -> Vault:
         stores = {name: store for name, store in self.here.stores.items() if name in names}
-        return Vault(stores, self.keyring, self.clock, read_patience_seconds=0.5)
+        return Vault(stores, self.keyring, self.clock, read_timeout_s=0.5)
 
     def change(self, places: Iterable[int]) -> None:
         for place in places:
@@ -190,7 +190,7 @@ class ChangingDatabase:
         self.change(changed)
         now = self.database.copy()
         life = life or ProcessLife()
-        vault = Vault(self.stores(life), self.keyring, self.clock, read_patience_seconds=0.5)
+        vault = Vault(self.stores(life), self.keyring, self.clock, read_timeout_s=0.5)
 
         async def take() -> Manifest:
             manifest = await self._draft(vault, now, pause)

@@ -16,9 +16,9 @@ _IN_MEMORY = "/dev/shm"
 _ROOM = 6 * 2**30
 
 # `make soak` uses the second profile: new examples each time, and more of them.
-_PATIENT = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
-settings.register_profile("quick", _PATIENT, derandomize=True, max_examples=25, database=None)
-settings.register_profile("soak", _PATIENT, max_examples=1000)
+_NO_DEADLINE = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
+settings.register_profile("quick", _NO_DEADLINE, derandomize=True, max_examples=25, database=None)
+settings.register_profile("soak", _NO_DEADLINE, max_examples=1000)
 settings.load_profile("quick")
 
 

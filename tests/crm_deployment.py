@@ -42,7 +42,7 @@ from threefold.kernel.clock import SystemClock
 
 PASSWORD = "correct horse battery"
 NAMES = ("S1", "S2", "S3")
-_PATIENCE = 40.0
+_TIMEOUT_S = 40.0
 
 
 @dataclass
@@ -108,7 +108,7 @@ class CrmDeployment:
         edge.process = Forked(
             ["-m", "threefold", "crm", *serve], environment=self.environment, stderr=self.home / f"edge{number}.log"
         )
-        deadline = time.monotonic() + _PATIENCE
+        deadline = time.monotonic() + _TIMEOUT_S
         probe = Client(self.origin, ("127.0.0.1", edge.port))
         while True:
             try:
@@ -174,13 +174,13 @@ class CrmDeployment:
     async def reset(self) -> None:
         """Restores the initial state with the old primary and all stores."""
         for store in self.stores.values():
-            store.go_on()
+            store.resume()
         await self.restore_writes(promote=False)
         await self.two.caught_up()
 
     async def until(self, id_: str, person: str = "customer", edge: int = 0) -> dict[str, Any]:
         """Returns an intake once it is filed or refused."""
-        deadline = time.monotonic() + _PATIENCE
+        deadline = time.monotonic() + _TIMEOUT_S
         while True:
             answer = await self.ask(person, "GET", f"/api/v1/intake/{id_}", edge=edge)
             if answer.status == 200 and answer.json()["state"] != "waiting":
@@ -245,6 +245,6 @@ async def crm_deployment(*, edges: int = 1, deferring: bool = True) -> AsyncIter
     finally:
         for store in stores.values():
             if store.process is not None:
-                store.go_on()
+                store.resume()
                 store.kill()
         shutil.rmtree(home, ignore_errors=True)

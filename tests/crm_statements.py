@@ -126,7 +126,7 @@ class World:
             "headers": [(name.encode(), value.encode()) for name, value in given.items()],
             "client": ("127.0.0.1", 1),
             "server": ("localhost", 80),
-            "state": {"desk": self._desk(method, target, key, took)},
+            "state": {"ctx": self._context(method, target, key, took)},
         }
         await _call(self._app, scope, took.receive, send)
         start = next(each for each in sent if each["type"] == "http.response.start")
@@ -134,7 +134,7 @@ class World:
         content = b"".join(each.get("body", b"") for each in sent if each["type"] == "http.response.body")
         return Answer(start["status"], said, content)
 
-    def _desk(self, method: str, target: str, key: str, body: RequestBody) -> EdgeRequestContext:
+    def _context(self, method: str, target: str, key: str, body: RequestBody) -> EdgeRequestContext:
         session = Session(UUID(int=1), self.actor, "e@example.com", "a laptop", True, datetime(2100, 1, 1, tzinfo=UTC))
         proof = Proof("", {}, UUID(int=2), session.expires_at)
         request = RequestInfo(method, target, "127.0.0.1", idempotency.valid_key(key) if key else "", body, proof)

@@ -43,15 +43,15 @@ router = APIRouter()
 
 
 @router.get("/t/me")
-async def me(desk: ADesk) -> Response:
-    async with desk.read() as connection:
+async def me(ctx: ADesk) -> Response:
+    async with ctx.read() as connection:
         row = await (await connection.execute("SELECT count(*) AS n FROM public.done")).fetchone()
-    desk.saw("contacts", desk.actor.user or UUID(int=0))
-    return Response(json.dumps({"n": row and row["n"], "role": desk.actor.role}).encode())
+    ctx.saw("contacts", ctx.actor.user or UUID(int=0))
+    return Response(json.dumps({"n": row and row["n"], "role": ctx.actor.role}).encode())
 
 
 @router.post("/t/do")
-async def do(request: Request, desk: ADesk) -> Response:
+async def do(request: Request, ctx: ADesk) -> Response:
     """Inserts a row. ``fail``: the error that is raised or returned after the row was written."""
     sent = json.loads(await request.body() or b"{}")
 
@@ -70,25 +70,25 @@ async def do(request: Request, desk: ADesk) -> Response:
         said = {"n": n and n["n"], "echo": sent.get("echo", "")}
         return Reply(201, json.dumps(said).encode(), headers={"ETag": '"1"'})
 
-    reply = await desk.write(work)
+    reply = await ctx.write(work)
     return Response(reply.body, reply.status, dict(reply.headers), reply.media_type)
 
 
 @router.get("/t/wait")
-async def wait(desk: ADesk) -> Response:
+async def wait(ctx: ADesk) -> Response:
     await asyncio.sleep(20)
     return Response(b"told")
 
 
 @router.get("/t/slow")
-async def slow(desk: ADesk) -> Response:
-    async with desk.read() as connection:
+async def slow(ctx: ADesk) -> Response:
+    async with ctx.read() as connection:
         await connection.execute("SELECT pg_sleep(0.5)")
     return Response(b"{}")
 
 
 @router.get("/t/stream")
-async def stream(desk: ADesk, kind: str = "text/event-stream") -> Response:
+async def stream(ctx: ADesk, kind: str = "text/event-stream") -> Response:
     async def lines() -> AsyncIterator[bytes]:
         yield b"data: first\n\n"
         await asyncio.sleep(60)

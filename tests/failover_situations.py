@@ -57,10 +57,10 @@ class Sight:
 
 class Stage:
     def __init__(
-        self, patience: FailoverTimeouts | None = None, *, start: float = 0.0, sites: Mapping[str, str] | None = None
+        self, timeouts: FailoverTimeouts | None = None, *, start: float = 0.0, sites: Mapping[str, str] | None = None
     ) -> None:
         self.now = start
-        self.detector = SiteDetector(patience or FailoverTimeouts(), watched=HOME, own="us", stores=STORES)
+        self.detector = SiteDetector(timeouts or FailoverTimeouts(), watched=HOME, own="us", stores=STORES)
         self.sites = dict(sites or {"beside": HOME, "third": THIRD})
         self.verdicts: list[Diagnosis] = []
         self._beats: dict[str, int] = {}

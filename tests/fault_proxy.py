@@ -48,7 +48,7 @@ class Act:
     status: int = 503
     code: str = ""
     body: bytes = b""
-    least: int = 64 * 1024  # the smallest response that STALL affects
+    min_bytes: int = 64 * 1024  # the smallest response that STALL affects
 
     def answer(self) -> bytes:
         """``body``, or by default the error that S3, GCS and Azure return with ``code``."""
@@ -190,7 +190,7 @@ class FaultProxy:
                 writer.write(reply[:middle])
                 await writer.drain()
                 return
-            if fault is Fault.STALL and len(reply) > act.least:
+            if fault is Fault.STALL and len(reply) > act.min_bytes:
                 self.stalled += 1
                 writer.write(reply[:middle])
                 await writer.drain()

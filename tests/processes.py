@@ -178,7 +178,7 @@ class Storage:
     def stop(self) -> None:
         self.signal(signal.SIGSTOP)
 
-    def go_on(self) -> None:
+    def resume(self) -> None:
         self.signal(signal.SIGCONT)
 
     def wipe(self) -> None:

@@ -25,10 +25,10 @@ from threefold.protect.server_record import record_server
 from threefold.protect.snapshot import SnapshotInfo, take_snapshot
 from threefold.quorum.history import EarlierPart
 from threefold.recover.log import LogOpener, OpenLog
-from threefold.recover.recover import Recovery, ServerOptions, recover
+from threefold.recover.recover import RecoveryResult, ServerOptions, recover
 from threefold.recover.targets import Target
 from threefold.stores.memory import MemoryStore
-from threefold.stores.store import ABSENT, Gone, Listed, Made, ObjectStore, Page, Unknown
+from threefold.stores.store import ABSENT, CreateResult, Gone, ListedObject, ObjectStore, Page, Unknown
 from threefold.vault.chunk_store import Vault
 from threefold.vault.presence import Presence
 
@@ -53,7 +53,7 @@ class FaultyStore(MemoryStore):
         self.delay = 0.0
         self.reads_left: int | None = None
 
-    async def create(self, key: str, body: bytes) -> Made | Unknown:
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         await asyncio.sleep(self.delay)
         return Unknown("down") if self.down else await super().create(key, body)
 
@@ -76,15 +76,15 @@ class FolderStore:
         self.name = folder.name
         self.delay = delay
 
-    async def create(self, key: str, body: bytes) -> Made | Unknown:
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         path = self.folder / key
         path.parent.mkdir(parents=True, exist_ok=True)
         try:
             with path.open("xb") as file:
                 file.write(body)
         except FileExistsError:
-            return Made.EXISTS
-        return Made.CREATED
+            return CreateResult.EXISTS
+        return CreateResult.CREATED
 
     async def write(self, key: str, body: bytes) -> None | Unknown:
         raise NotImplementedError
@@ -101,7 +101,7 @@ class FolderStore:
     async def list(self, prefix: str, *, after: str = "", limit: int = 1000) -> Page | Unknown:
         keys = sorted(str(path.relative_to(self.folder)) for path in (self.folder / prefix).glob("*"))
         keys = [key for key in keys if key > after]
-        return Page(tuple(Listed(key, (self.folder / key).stat().st_size) for key in keys), last=True)
+        return Page(tuple(ListedObject(key, (self.folder / key).stat().st_size) for key in keys), last=True)
 
     async def delete(self, keys: Sequence[str]) -> None | Unknown:
         raise NotImplementedError
@@ -216,7 +216,7 @@ async def recover_server(
     major: int = 18,
     progress: NoProgress | None = None,
     **more: object,
-) -> AsyncIterator[tuple[Recovery, Callable[..., object]]]:
+) -> AsyncIterator[tuple[RecoveryResult, Callable[..., object]]]:
     home = folder("tf-recover-")
     serving = ServerOptions(find_binaries, free_port(), settings={"fsync": "off", "shared_buffers": "16MB"})
     recovery = None

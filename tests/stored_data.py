@@ -92,7 +92,7 @@ class StoredData:
     snapshots: list[Summary] = field(default_factory=list)
 
     def vault(self) -> Vault:
-        return Vault(self.stores, KEYRING, CLOCK, read_patience_seconds=0.5)
+        return Vault(self.stores, KEYRING, CLOCK, read_timeout_s=0.5)
 
     def objects(self, name: str) -> dict[str, bytes]:
         """Returns the objects of a store, except beacons and the incarnation of the store."""
@@ -107,7 +107,7 @@ class StoredData:
 
     async def same_log(self) -> None:
         """Compares the log that a reader finds with what was written."""
-        extent = await read_extent(self.stores, KEYRING, CLOCK, patience=5)
+        extent = await read_extent(self.stores, KEYRING, CLOCK, timeout_s=5)
         read = read_wal(self.stores, KEYRING, CLOCK, extent, start=extent.start, end=extent.end)
         assert b"".join([data async for _, _, data in read]) == self.wal
 

@@ -90,11 +90,11 @@ async def fence_log(here: Site) -> tuple[Lsn, int]:
     """Fixes the end of the log, as the agent does before it completes the standby."""
     async with here.parts() as parts:
         driver = Driver(parts.stores, parts.clock)
-        roll = await driver.run(read_store_statuses(tuple(parts.stores)))
-        form = agreed_format(roll, parts.keyring, QUORUM)
+        statuses = await driver.run(read_store_statuses(tuple(parts.stores)))
+        form = agreed_format(statuses, parts.keyring, QUORUM)
         codec = Codec(parts.keyring, form.log)
-        scope = Scope(tuple(roll.members), codec, parts.clock.new_id(), QUORUM, form.segment_bytes)
-        _, found = await driver.run(fence(scope), patience=30)
+        scope = Scope(tuple(statuses.members), codec, parts.clock.new_id(), QUORUM, form.segment_bytes)
+        _, found = await driver.run(fence(scope), timeout_s=30)
         assert found is not None
         return found.end, found.timeline
 

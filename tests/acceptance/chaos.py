@@ -82,7 +82,7 @@ class Chaos:
         store = self._here.stores[self._rng.choice(NAMES)]
         store.stop()
         await asyncio.sleep(self._rng.uniform(0.5, 7))
-        store.go_on()
+        store.resume()
 
     async def _kill_primary_and_protect(self) -> None:
         self._protecting.kill()

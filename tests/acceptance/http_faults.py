@@ -37,7 +37,7 @@ FAULTS = (
     Act(Fault.DELAY, seconds=0.3),
     Act(Fault.WRONG_BYTES),
     Act(Fault.STALE_LIST),
-    Act(Fault.STALL, least=256),
+    Act(Fault.STALL, min_bytes=256),
     Act(Fault.BLACK_HOLE),
 )
 _BOTH = 0.3  # how often both stores are affected: commits are then slow, and one confirmed copy is on such a store

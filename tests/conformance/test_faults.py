@@ -12,9 +12,9 @@ import pytest
 from tests.conformance.servers import Server
 from tests.fault_proxy import Fault, FaultProxy
 
-from threefold.stores.confirm import Stored, Taken, create_confirmed
+from threefold.stores.confirm import KeyTaken, Stored, create_confirmed
 from threefold.stores.opening import open_store
-from threefold.stores.store import ABSENT, Made, ObjectStore, Page, Unknown
+from threefold.stores.store import ABSENT, CreateResult, ObjectStore, Page, Unknown
 
 
 @pytest.fixture(params=["azurite", "own", "seaweedfs"])
@@ -43,7 +43,7 @@ async def test_after_a_lost_reply_the_object_exists(store: ObjectStore, proxy: F
     proxy.do(Fault.LOSE_REPLY, times=1)
     assert await create_confirmed(store, "log/2", b"ours") == Stored()
     assert await create_confirmed(store, "log/2", b"ours") == Stored()
-    assert await create_confirmed(store, "log/2", b"another") == Taken(b"ours")
+    assert await create_confirmed(store, "log/2", b"another") == KeyTaken(b"ours")
 
 
 async def test_no_request_is_sent_twice(store: ObjectStore, proxy: FaultProxy) -> None:
@@ -113,7 +113,7 @@ async def test_without_any_reply_the_result_is_unknown_after_the_timeout(store: 
 
 
 async def test_an_incomplete_body_is_unknown(store: ObjectStore, proxy: FaultProxy) -> None:
-    assert await store.create("log/1", b"x" * 9000) is Made.CREATED
+    assert await store.create("log/1", b"x" * 9000) is CreateResult.CREATED
     proxy.do(Fault.HALF_BODY, times=1)
     assert isinstance(await store.read("log/1"), Unknown)
     assert await store.read("log/1") == b"x" * 9000
@@ -121,14 +121,14 @@ async def test_an_incomplete_body_is_unknown(store: ObjectStore, proxy: FaultPro
 
 async def test_a_late_first_byte_is_accepted_until_the_timeout(store: ObjectStore, proxy: FaultProxy) -> None:
     proxy.do(Fault.SLOW_FIRST, times=1, seconds=0.2)
-    assert await store.create("log/1", b"x") is Made.CREATED
+    assert await store.create("log/1", b"x") is CreateResult.CREATED
     proxy.do(Fault.SLOW_FIRST, times=1, seconds=0.8)
     assert isinstance(await store.create("log/2", b"ours"), Unknown)
     assert await create_confirmed(store, "log/2", b"ours") == Stored()
 
 
 async def test_a_stalled_body_is_unknown_after_the_timeout(store: ObjectStore, proxy: FaultProxy) -> None:
-    assert await store.create("log/1", b"x" * 200_000) is Made.CREATED
+    assert await store.create("log/1", b"x" * 200_000) is CreateResult.CREATED
     proxy.do(Fault.STALL, times=1)
     began = time.monotonic()
     assert isinstance(await store.read("log/1"), Unknown)
@@ -145,7 +145,7 @@ async def test_an_error_with_a_damaged_code_is_unknown(store: ObjectStore, proxy
 async def test_a_stale_listing_does_not_affect_reads(store: ObjectStore, proxy: FaultProxy) -> None:
     """Listings are hints. Only reads are reliable."""
     assert await store.list("log") == Page((), last=True)
-    assert await store.create("log/1", b"x") is Made.CREATED
+    assert await store.create("log/1", b"x") is CreateResult.CREATED
     proxy.do(Fault.STALE_LIST, times=1)
     assert await store.list("log") == Page((), last=True)
     page = await store.list("log")
@@ -155,7 +155,7 @@ async def test_a_stale_listing_does_not_affect_reads(store: ObjectStore, proxy: 
 
 
 async def test_requests_succeed_after_the_connection_is_restored(store: ObjectStore, proxy: FaultProxy) -> None:
-    assert await store.create("log/1", b"x") is Made.CREATED
+    assert await store.create("log/1", b"x") is CreateResult.CREATED
     proxy.do(Fault.CUT)
     for answer in await _all_operations(store):
         assert isinstance(answer, Unknown)
@@ -166,7 +166,7 @@ async def test_requests_succeed_after_the_connection_is_restored(store: ObjectSt
 
 async def test_a_slow_connection_is_accepted_until_the_timeout(store: ObjectStore, proxy: FaultProxy) -> None:
     proxy.do(Fault.DELAY, seconds=0.2)
-    assert await store.create("log/1", b"x") is Made.CREATED
+    assert await store.create("log/1", b"x") is CreateResult.CREATED
     proxy.do(Fault.DELAY, seconds=0.8)
     assert isinstance(await store.read("log/1"), Unknown)
 
@@ -188,7 +188,7 @@ async def test_surplus_connections_are_closed(server: Server, proxy: FaultProxy)
     store = open_store(replace(config, url=f"{config.url}/{uuid.uuid4().hex}"))
     for burst in range(3):
         made = await asyncio.gather(*(store.create(f"log/{burst}-{n}", b"x") for n in range(30)))
-        assert made == [Made.CREATED] * 30
+        assert made == [CreateResult.CREATED] * 30
     async with asyncio.timeout(10):
         while len(proxy.links) > 30:  # obstore keeps its pool of up to 30 connections
             await asyncio.sleep(0.05)

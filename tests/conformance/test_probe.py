@@ -12,7 +12,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.stores.memory import MemoryStore
 from threefold.stores.opening import open_store
 from threefold.stores.probe import ProbeReport, probe
-from threefold.stores.store import Gone, Made, Page, Unknown
+from threefold.stores.store import CreateResult, Gone, Page, Unknown
 
 
 def _failed(report: ProbeReport) -> set[str]:
@@ -47,24 +47,24 @@ async def test_the_memory_store_passes() -> None:
 
 
 class _Overwrites(MemoryStore):
-    async def create(self, key: str, body: bytes) -> Made | Unknown:
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         self.objects[key] = body
-        return Made.CREATED
+        return CreateResult.CREATED
 
 
 class _TwoWinners(MemoryStore):
     """Checks and then writes, which is conditional but not atomic."""
 
-    async def create(self, key: str, body: bytes) -> Made | Unknown:
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         exists = key in self.objects
         await asyncio.sleep(0)
-        return Made.EXISTS if exists else await super().create(key, body) and Made.CREATED
+        return CreateResult.EXISTS if exists else await super().create(key, body) and CreateResult.CREATED
 
 
 class _LastBytesStay(MemoryStore):
     """Reports the right winner, but keeps the loser's bytes."""
 
-    async def create(self, key: str, body: bytes) -> Made | Unknown:
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         answer = await super().create(key, body)
         self.objects[key] = body
         return answer
@@ -128,9 +128,9 @@ async def test_a_409_reply_in_a_race_is_accepted() -> None:
     """AWS answers 409 to concurrent creates. The result is undecided, which is no reason to refuse the store."""
 
     class Conflicts(MemoryStore):
-        async def create(self, key: str, body: bytes) -> Made | Unknown:
+        async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
             answer = await super().create(key, body)
-            return Unknown("answered 409") if answer is Made.EXISTS and "/race/" in key else answer
+            return Unknown("answered 409") if answer is CreateResult.EXISTS and "/race/" in key else answer
 
     report = await probe(Conflicts(), SystemClock())
     assert report.passed, report.refusal

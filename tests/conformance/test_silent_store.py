@@ -14,7 +14,7 @@ from tests.conformance.servers import Server
 from tests.fault_proxy import Fault, FaultProxy
 
 from threefold.stores.opening import open_store
-from threefold.stores.store import Made, Unknown
+from threefold.stores.store import CreateResult, Unknown
 
 T = TypeVar("T")
 _LARGE = bytes(8 << 20)
@@ -42,7 +42,7 @@ async def test_a_suspended_store_ends_large_transfers_and_a_slow_one_does_not(sl
     with FaultProxy(stopped.port) as stalling, FaultProxy(slow.port) as delaying:
         assert stopped.process is not None
         direct, stalled = open_store(stopped.config), open_store(stopped.through(stalling.port))
-        assert await direct.create("packs/1", _LARGE) is Made.CREATED
+        assert await direct.create("packs/1", _LARGE) is CreateResult.CREATED
 
         delaying.do(Fault.DELAY, times=1, seconds=_SLOW_S)
         slow_upload = asyncio.create_task(open_store(slow.through(delaying.port)).create("packs/1", _LARGE))
@@ -61,5 +61,5 @@ async def test_a_suspended_store_ends_large_transfers_and_a_slow_one_does_not(sl
             assert isinstance(answer, Unknown)
             assert "did not answer in time" in answer.reason
             assert 8 < seconds < 15
-        assert await slow_upload is Made.CREATED
+        assert await slow_upload is CreateResult.CREATED
         assert delaying.requests > 3, "no small request checked the slow store"

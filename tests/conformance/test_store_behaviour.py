@@ -11,7 +11,7 @@ from tests.conformance.servers import GOOD, Server
 
 from threefold.stores.memory import MemoryStore
 from threefold.stores.opening import open_store
-from threefold.stores.store import ABSENT, Listed, Made, ObjectStore, Page
+from threefold.stores.store import ABSENT, CreateResult, ListedObject, ObjectStore, Page
 
 BODY = bytes(range(256)) * 40
 
@@ -27,18 +27,18 @@ def store(request: pytest.FixtureRequest) -> ObjectStore:
 
 
 async def test_a_key_is_created_once_and_keeps_its_first_bytes(store: ObjectStore) -> None:
-    assert await store.create("log/1/1", BODY) is Made.CREATED
-    assert await store.create("log/1/1", b"another") is Made.EXISTS
-    assert await store.create("log/1/1", BODY) is Made.EXISTS
+    assert await store.create("log/1/1", BODY) is CreateResult.CREATED
+    assert await store.create("log/1/1", b"another") is CreateResult.EXISTS
+    assert await store.create("log/1/1", BODY) is CreateResult.EXISTS
     assert await store.read("log/1/1") == BODY
 
 
 async def test_one_of_many_concurrent_creates_succeeds(store: ObjectStore) -> None:
     bodies = [str(number).encode() * 3000 for number in range(12)]
     answers = await asyncio.gather(*(store.create("slot", body) for body in bodies))
-    assert answers.count(Made.CREATED) == 1
-    assert answers.count(Made.EXISTS) == 11
-    assert await store.read("slot") == bodies[answers.index(Made.CREATED)]
+    assert answers.count(CreateResult.CREATED) == 1
+    assert answers.count(CreateResult.EXISTS) == 11
+    assert await store.read("slot") == bodies[answers.index(CreateResult.CREATED)]
 
 
 async def test_an_object_that_was_never_written_is_absent(store: ObjectStore) -> None:
@@ -56,16 +56,16 @@ async def test_ranges_are_read(store: ObjectStore, start: int, length: int | Non
 
 
 async def test_an_empty_object_exists(store: ObjectStore) -> None:
-    assert await store.create("empty", b"") is Made.CREATED
-    assert await store.create("empty", b"") is Made.EXISTS
+    assert await store.create("empty", b"") is CreateResult.CREATED
+    assert await store.create("empty", b"") is CreateResult.EXISTS
     assert await store.read("empty") == b""
 
 
 async def test_large_objects_are_created_conditionally(store: ObjectStore) -> None:
     """Client libraries may split an upload of this size, which would lose the condition."""
     body = BODY * 1200
-    assert await store.create("packs/large", body) is Made.CREATED
-    assert await store.create("packs/large", body[1:]) is Made.EXISTS
+    assert await store.create("packs/large", body) is CreateResult.CREATED
+    assert await store.create("packs/large", body[1:]) is CreateResult.EXISTS
     assert await store.write("packs/written", body) is None
     assert await store.read("packs/written") == body
     assert await store.read("packs/large", start=len(body) - 3) == body[-3:]
@@ -75,7 +75,7 @@ async def test_a_write_replaces_the_object(store: ObjectStore) -> None:
     for body in (b"first", b"second", b""):
         assert await store.write("beacons/a", body) is None
         assert await store.read("beacons/a") == body
-    assert await store.create("beacons/a", b"x") is Made.EXISTS
+    assert await store.create("beacons/a", b"x") is CreateResult.EXISTS
 
 
 async def test_a_listing_is_sorted_complete_and_limited_to_the_prefix(store: ObjectStore) -> None:
@@ -83,7 +83,7 @@ async def test_a_listing_is_sorted_complete_and_limited_to_the_prefix(store: Obj
     keys = ["log/2/1", "log/10/1", "log/10/10", "log/10/2", "logs/1", "log-book", "wal/1/1"]
     for size, key in enumerate(keys):
         await store.create(key, bytes(size))
-    inside = tuple(sorted((Listed(key, size) for size, key in enumerate(keys[:4])), key=lambda one: one.key))
+    inside = tuple(sorted((ListedObject(key, size) for size, key in enumerate(keys[:4])), key=lambda one: one.key))
     assert await store.list("log") == Page(inside, last=True)
     assert await store.list("log/") == Page(inside, last=True)
     everything = await store.list("")
@@ -114,4 +114,4 @@ async def test_a_delete_takes_effect_immediately_and_ignores_missing_keys(store:
     page = await store.list("a")
     assert isinstance(page, Page)
     assert [one.key for one in page.objects] == ["a/3"]
-    assert await store.create("a/1", b"again") is Made.CREATED
+    assert await store.create("a/1", b"again") is CreateResult.CREATED

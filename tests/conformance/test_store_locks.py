@@ -16,7 +16,7 @@ from threefold.stores.lock_proof import probe_lock
 from threefold.stores.locking import LockingStore
 from threefold.stores.memory import MemoryStore
 from threefold.stores.opening import open_store
-from threefold.stores.store import ABSENT, Locked, Made, NotLocked, ObjectStore, Unknown
+from threefold.stores.store import ABSENT, CreateResult, Locked, NotLocked, ObjectStore, Unknown
 
 CLOCK = SystemClock()
 LARGE = bytes(range(256)) * 8192  # stored in a separate file, and larger than one packet
@@ -38,9 +38,9 @@ def later(seconds: float) -> datetime:
 @pytest.mark.parametrize("body", [b"", b"small", LARGE], ids=len)
 async def test_a_locked_object_can_be_deleted_only_after_its_lock(store: ObjectStore, body: bytes) -> None:
     until = later(2.2)
-    assert await store.create_locked("packs/a b", body, until) is Made.CREATED
-    assert await store.create_locked("packs/a b", b"another", until) is Made.EXISTS
-    assert await store.create("packs/free", b"x") is Made.CREATED
+    assert await store.create_locked("packs/a b", body, until) is CreateResult.CREATED
+    assert await store.create_locked("packs/a b", b"another", until) is CreateResult.EXISTS
+    assert await store.create("packs/free", b"x") is CreateResult.CREATED
     held = await store.locked_until("packs/a b")
     assert isinstance(held, datetime)
     assert timedelta(0) <= held - until < timedelta(seconds=1.1)
@@ -90,7 +90,7 @@ async def test_a_store_without_locks_reports_it_and_still_stores_objects(azurite
     assert isinstance(await store.create_locked("packs/a", b"x", later(60)), NotLocked)
     assert await store.read("packs/a") is ABSENT
     locking = LockingStore(store, CLOCK, timedelta(days=1), ("packs",))
-    assert await locking.create("packs/a", b"x") is Made.CREATED
+    assert await locking.create("packs/a", b"x") is CreateResult.CREATED
     assert await store.read("packs/a") == b"x"
     proof = await probe_lock(store, CLOCK)
     assert not proof.locked
@@ -100,10 +100,10 @@ async def test_a_store_without_locks_reports_it_and_still_stores_objects(azurite
 async def test_only_objects_with_locked_prefixes_are_locked(store: ObjectStore) -> None:
     locking = LockingStore(store, CLOCK, timedelta(hours=1), ("packs", "wal"))
     for key in ("packs/a", "wal/1/2", "packs-like", "log/1/2", "snapshots/s", "beacons/leader"):
-        assert await locking.create(key, b"x") is Made.CREATED
+        assert await locking.create(key, b"x") is CreateResult.CREATED
         held = await store.locked_until(key)
         assert (held is not None) is key.startswith(("packs/", "wal/")), key
-    assert await locking.create("packs/a", b"y") is Made.EXISTS
+    assert await locking.create("packs/a", b"y") is CreateResult.EXISTS
 
 
 async def test_a_store_that_refuses_deletes_passes_the_lock_probe(store: ObjectStore) -> None:
@@ -131,7 +131,7 @@ class _Shortens(MemoryStore):
 
 
 class _Ignores(MemoryStore):
-    async def create_locked(self, key: str, body: bytes, until: datetime) -> Made | Unknown:
+    async def create_locked(self, key: str, body: bytes, until: datetime) -> CreateResult | Unknown:
         return await self.create(key, body)
 
 

@@ -60,10 +60,10 @@ class Guide:
         """Run the next command, which has to end with ``code`` and say what the page shows. Returns its output."""
         command, text = self._next()
         typed = await self._shell.run(text, within)
-        assert typed.code == code, f"{command}\n`{text}` ended with {typed.code}, not {code}:\n{typed.said[-3000:]}"
+        assert typed.code == code, f"{command}\n`{text}` ended with {typed.code}, not {code}:\n{typed.output[-3000:]}"
         for line in command.output:
-            assert re.search(form(line), typed.said), f"{command}\nshows {line}\nbut it says:\n{typed.said[-3000:]}"
-        return typed.said
+            assert re.search(form(line), typed.output), f"{command}\nshows {line}\nbut it says:\n{typed.output[-3000:]}"
+        return typed.output
 
     async def start(self, says: str, within: float = TIMEOUT_S) -> Typed:
         """Start the next command, which keeps running after it said that."""

@@ -32,14 +32,14 @@ TIMEOUT_S = 300.0  # for one command, on a machine that does other things as wel
 
 
 class Typed:
-    """A command that was typed. ``said`` is its output, stdout and stderr."""
+    """A command that was typed. ``output`` is its output, stdout and stderr."""
 
     def __init__(self, text: str, files: Path) -> None:
         self.text = text
         self._files = files
 
     @property
-    def said(self) -> str:
+    def output(self) -> str:
         file = self._files.with_suffix(".out")
         return file.read_text(errors="replace") if file.exists() else ""
 
@@ -49,17 +49,17 @@ class Typed:
         return int(file.read_text()) if file.exists() else None
 
     async def ended(self, within: float = TIMEOUT_S) -> int:
-        await until(lambda: self.code is not None, f"end of `{self.text}`", within, lambda: self.said)
+        await until(lambda: self.code is not None, f"end of `{self.text}`", within, lambda: self.output)
         assert self.code is not None
         return self.code
 
     async def says(self, text: str, within: float = TIMEOUT_S) -> None:
         def heard() -> bool:
-            if text not in self.said and self.code is not None:
-                raise Failed(f"`{self.text}` ended with {self.code} and never said {text!r}:\n{self.said[-3000:]}")
-            return text in self.said
+            if text not in self.output and self.code is not None:
+                raise Failed(f"`{self.text}` ended with {self.code} and never said {text!r}:\n{self.output[-3000:]}")
+            return text in self.output
 
-        await until(heard, f"{text!r} from `{self.text}`", within, lambda: self.said)
+        await until(heard, f"{text!r} from `{self.text}`", within, lambda: self.output)
 
     async def interrupt(self) -> int:
         """Ctrl-C. Returns the exit code."""

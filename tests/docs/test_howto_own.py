@@ -54,7 +54,7 @@ async def test_protect_an_existing_postgresql() -> None:
         found = await shell.run(
             f'PGPASSWORD="$PRIMARY_PASSWORD" psql -h 127.0.0.1 -p {port} -U admin postgres -c "TABLE notes"'
         )
-        assert "saved" in found.said
+        assert "saved" in found.output
         assert await protect.interrupt() == 0
 
 
@@ -114,6 +114,6 @@ async def test_a_store_on_a_disk_of_ones_own() -> None:
             "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=s1.example "
             "-keyout s1.key -out s1.pem"
         )
-        assert made.code == 0, made.said
+        assert made.code == 0, made.output
         server = await guide.start("serving")
         assert await server.interrupt() == 0

@@ -29,8 +29,8 @@ class System:
     async def result(self, command: str) -> dict[str, Any]:
         """Of a command with --json."""
         typed = await self.shell.run(f"{command} --json")
-        assert typed.code == 0, typed.said
-        lines = [json.loads(line) for line in typed.said.splitlines() if line.startswith("{")]
+        assert typed.code == 0, typed.output
+        lines = [json.loads(line) for line in typed.output.splitlines() if line.startswith("{")]
         return dict(next(line for line in lines if line["type"] == "result"))
 
     async def remove(self, folder: str) -> None:
@@ -88,7 +88,7 @@ async def _recover(system: System) -> None:
 
     now = await system.shell.run(f"psql -h 127.0.0.1 -p {system.home.primary_port} -U postgres -Atc 'SELECT now()'")
     primary = {
-        "2026-11-22T10:15:00Z": f'"{now.said.strip()}"',
+        "2026-11-22T10:15:00Z": f'"{now.output.strip()}"',
         "db1.example": f"127.0.0.1 -p {system.home.primary_port}",
     }
     await system.guide("docs/howto/recover-to-a-point-in-time.md", **primary).rest()
@@ -100,7 +100,7 @@ async def _recover(system: System) -> None:
 
 async def _keys(system: System) -> None:
     """The key file is gone in the first part, as on a new machine."""
-    (passphrase,) = re.findall(r"Recovery passphrase: +(\S+)", system.up.said)
+    (passphrase,) = re.findall(r"Recovery passphrase: +(\S+)", system.up.output)
     (system.shell.home / "phrase").write_text(passphrase)
     shares = system.shell.home / "mnt/stick"
     shares.mkdir()

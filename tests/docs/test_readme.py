@@ -44,7 +44,7 @@ async def test_the_readme_protects_and_recovers_a_database() -> None:
         settings.write_text(re.sub(r"port=\d+", f"port={port}", settings.read_text(), count=1))
         again = await guide.start('"streaming"')
         ask = f"psql -h 127.0.0.1 -p {port} -U admin postgres -c 'TABLE notes'"
-        assert "saved" in (await shell.run(f'PGPASSWORD="$PRIMARY_PASSWORD" {ask}')).said
+        assert "saved" in (await shell.run(f'PGPASSWORD="$PRIMARY_PASSWORD" {ask}')).output
         await again.interrupt()
         guide.skip("threefold init crm && threefold up crm")  # tests/acceptance/test_commands.py runs it
         await guide.rest()

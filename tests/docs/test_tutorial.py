@@ -77,6 +77,6 @@ async def _status(shell: Terminal, word: str) -> None:
     """Until `threefold status` says it."""
 
     async def says() -> bool:
-        return word in (await shell.run("threefold status")).said
+        return word in (await shell.run("threefold status")).output
 
     await until(says, f"{word!r} from `threefold status`")

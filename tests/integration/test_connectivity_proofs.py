@@ -123,7 +123,7 @@ async def test_retry_after_a_lost_response_is_not_a_replay(crm: Crm, fault: str,
         connections.fault = fault
         request = asyncio.create_task(authenticate(edge, client, proof))
         await asyncio.wait_for(connections.committed.wait(), 5)
-        edge.turn()
+        edge.reconnect()
         await asyncio.wait_for(request, 5)
         for authenticator_ in (edge, other_server):
             with pytest.raises(BadProof, match="used before"):
@@ -143,7 +143,7 @@ async def test_replay_during_a_lost_response_is_refused(crm: Crm) -> None:
         await asyncio.wait_for(connections.committed.wait(), 5)
         with pytest.raises(BadProof, match="used before"):
             await other_server.spend(proof)
-        edge.turn()
+        edge.reconnect()
         await asyncio.wait_for(request, 5)
 
         await other_server.spend(stolen)
@@ -162,7 +162,7 @@ async def test_requests_during_a_failover_are_authenticated_at_the_standby(crm: 
         async with Database(databases.dsn(), SystemClock()) as database:
             edge = Edge(database, SystemClock(), Origin(client.origin, "localhost:8000", "localhost"))
             async with edge.running():
-                await database.watch.look()
+                await database.watch.check()
                 await edge.admission.spend(before := proof_of(client))
                 await databases.caught_up()
                 databases.primary.server.kill()
@@ -186,7 +186,7 @@ async def test_proofs_lost_in_a_failover_are_recorded_again_before_any_request(c
         await edge.spend(proof := proof_of(admin))
         await crm.cluster.sql("DELETE FROM edge.proofs")
         if noticed:
-            edge.turn()
+            edge.reconnect()
             for _ in range(100):
                 if await crm.cluster.sql("SELECT 1 FROM edge.proofs WHERE id = %s", (proof.spent_id,)):
                     break
@@ -207,7 +207,7 @@ async def test_hanging_server_is_abandoned_after_a_failover(crm: Crm) -> None:
             began = time.monotonic()
             request = asyncio.create_task(edge.spend(proof_of(admin)))
             await asyncio.sleep(0.3)
-            edge.turn()
+            edge.reconnect()
             await asyncio.wait_for(request, 5)
             assert time.monotonic() - began < 2
 
@@ -239,7 +239,7 @@ async def test_lost_proofs_are_recorded_again_without_requests_once_the_server_r
         await edge.spend(proof := proof_of(admin))
         await crm.cluster.sql("DELETE FROM edge.proofs")
         connections.refuses = True
-        edge.turn()
+        edge.reconnect()
         await asyncio.sleep(6)
         connections.refuses = False
         for _ in range(100):
@@ -256,7 +256,7 @@ async def test_fifty_thousand_recent_proofs_do_not_delay_requests(crm: Crm) -> N
         template = proof_of(admin)
         edge._ledger.remember(replace(template, spent_id=uuid4()) for _ in range(50_000))
         await crm.cluster.sql("DELETE FROM edge.proofs")
-        edge.turn()
+        edge.reconnect()
         await edge.spend(proof_of(admin))
         assert (await crm.cluster.sql("SELECT count(*) FROM edge.proofs"))[0][0] == 50_001
         began = time.process_time()

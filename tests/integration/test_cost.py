@@ -12,8 +12,8 @@ from tests.protect_process import NAMES, Site, commit_clients, site
 
 from threefold.cost.traffic import TrafficRecord
 from threefold.cost.traffic_recorder import read_record
-from threefold.stores.health import Operation
-from threefold.stores.store import Made, Page
+from threefold.stores.health import StoreOperation
+from threefold.stores.store import CreateResult, Page
 
 
 def requests_on_wire(proxy: FaultProxy) -> Counter[str]:
@@ -29,11 +29,11 @@ def requests_on_wire(proxy: FaultProxy) -> Counter[str]:
 
 
 BILLED_AS = {
-    Operation.CREATE: "put",
-    Operation.WRITE: "put",
-    Operation.READ: "get",
-    Operation.LIST: "list",
-    Operation.DELETE: "delete",
+    StoreOperation.CREATE: "put",
+    StoreOperation.WRITE: "put",
+    StoreOperation.READ: "get",
+    StoreOperation.LIST: "list",
+    StoreOperation.DELETE: "delete",
 }
 
 
@@ -126,7 +126,9 @@ async def test_each_page_of_a_listing_counts_as_a_request() -> None:
                 store = parts.stores["S1"]
                 for begin in range(0, 2010, 30):
                     keys = [f"many/{number:04}" for number in range(begin, begin + 30)]
-                    assert set(await asyncio.gather(*(store.create(key, b"") for key in keys))) == {Made.CREATED}
+                    assert set(await asyncio.gather(*(store.create(key, b"") for key in keys))) == {
+                        CreateResult.CREATED
+                    }
                 proxy.heads.clear()
                 object_count, after = 0, ""
                 while True:
@@ -137,7 +139,7 @@ async def test_each_page_of_a_listing_counts_as_a_request() -> None:
                         break
                     after = page.objects[-1].key
                 assert object_count == 2010
-                (lists,) = [each for each in store.traffic() if each.operation is Operation.LIST]
+                (lists,) = [each for each in store.traffic() if each.operation is StoreOperation.LIST]
                 assert lists.requests == requests_on_wire(proxy)["list"] == 3  # of 1000, 1000 and 10
                 small = await store.list("many", limit=1)
                 assert isinstance(small, Page)

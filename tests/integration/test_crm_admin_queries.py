@@ -32,7 +32,7 @@ async def _changes(env: Crm, page_size: int, **filters: Any) -> list[tuple[UUID,
     before: str | None = None
     while True:
         async with env.database.read() as connection:
-            rows, before = await admin_queries.changes(connection, before=before, most=page_size, **filters)
+            rows, before = await admin_queries.changes(connection, before=before, limit=page_size, **filters)
         assert len(rows) <= page_size
         found += [(row["record_id"], row["version"]) for row in rows]
         assert len(found) < 1_000, "the pages repeat"
@@ -126,7 +126,7 @@ async def test_customers_are_listed_by_name_in_pages(env: Crm) -> None:
         found, after = list[str](), None
         while True:
             async with env.database.read() as connection:
-                rows, _, after = await admin_queries.customers(connection, text, after, most=2)
+                rows, _, after = await admin_queries.customers(connection, text, after, limit=2)
             found += [row["full_name"] for row in rows]
             if after is None:
                 return found

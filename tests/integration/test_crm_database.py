@@ -67,7 +67,7 @@ async def test_commit_continues_when_its_request_is_cancelled() -> None:
         task.cancel()
         with pytest.raises(asyncio.CancelledError):
             await task
-        impatient = Database(env.pg.dsn(), SystemClock(), size=2, patience=0.3)
+        impatient = Database(env.pg.dsn(), SystemClock(), size=2, commit_timeout_s=0.3)
         async with impatient:
             with pytest.raises(NotSaved, match="not confirmed within"):
                 async with impatient.write(SYSTEM) as tx:

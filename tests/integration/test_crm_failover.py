@@ -29,7 +29,7 @@ from threefold.kernel.errors import Unavailable
 async def monitored_database(servers: Pair) -> AsyncIterator[Database]:
     async with Database(servers.dsn(), SystemClock(), size=4) as database:
         watching = asyncio.create_task(database.watch.run())
-        await database.watch.look()
+        await database.watch.check()
         yield database
         watching.cancel()
         await asyncio.gather(watching, return_exceptions=True)
@@ -70,7 +70,7 @@ async def test_reads_continue_at_the_standby_and_writes_after_its_promotion() ->
             await create_tag(database, "before")
             assert database.watch.age() == 0
             await servers.caught_up()
-            await database.watch.look()
+            await database.watch.check()
 
             servers.primary.server.kill()
             assert await tag_names(database) == ["before"], "even before the monitor detects the failure"
@@ -102,7 +102,7 @@ async def test_reads_continue_at_the_standby_and_writes_after_its_promotion() ->
             # The old primary starts again as a primary. The CRM neither writes to it nor reads from it.
             await servers.primary.server.start()
             for n in range(10):
-                await database.watch.look()
+                await database.watch.check()
                 await create_tag(database, f"later {n}")
                 assert f"later {n}" in await tag_names(database)
             assert (await servers.primary.sql("SELECT count(*) FROM crm.tags"))[0][0] == 1

@@ -43,7 +43,7 @@ class Site:
         with psycopg.connect(self.dsn) as connection:
             load(connection, 1, SMALL)
             save_base(connection, self.base)
-        command = [sys.executable, "-m", "threefold.demo.writers", "--desks", "4", "--pause", "0.002"]
+        command = [sys.executable, "-m", "threefold.demo.writers", "--clients", "4", "--pause", "0.002"]
         dsn = self.dsn.replace(" password=secret", "")
         writers = subprocess.Popen(
             [*command, "--dsn", dsn, "--ledger", str(self.ledger)], env={**os.environ, "PGPASSWORD": "secret"}

@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 from tests.recovery import CLOCK, KEYRING
 
-from threefold.failover.switching.journal import Journal
+from threefold.failover.switching.journal import SwitchJournal
 from threefold.failover.switching.steps import StepKind, Switch, Switches
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.quorum.object_keys import FORMAT, epoch_key
 from threefold.quorum.store_status import Format
 from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Gone, Made, Unknown
+from threefold.stores.store import CreateResult, Gone, Unknown
 
 NAMES = ("S1", "S2", "S3")
 STEPS = (StepKind.FENCED, StepKind.PROMOTING, StepKind.SERVING, StepKind.PROTECTED)
@@ -39,7 +39,7 @@ class FaultyStore(MemoryStore):
             await asyncio.sleep(3600)
         return self.down or self.chance.random() < self.lossy
 
-    async def create(self, key: str, body: bytes) -> Made | Unknown:
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         if self.drops_creates or (await self._fails() and (self.down or self.chance.random() < 0.5)):
             return Unknown("lost on the way")
         answer = await super().create(key, body)
@@ -57,16 +57,16 @@ class Env:
         }
         self.connections: list[FaultyStore] = []
 
-    def journal(self, by: str = "another process", timeout: float = 5.0) -> Journal:
+    def journal(self, by: str = "another process", timeout: float = 5.0) -> SwitchJournal:
         stores = {name: FaultyStore(name, self.disks[name], self.chance) for name in NAMES}
         self.connections += stores.values()
-        return Journal(stores, KEYRING, CLOCK, primary_site="karachi", by=by, patience=timeout)
+        return SwitchJournal(stores, KEYRING, CLOCK, primary_site="karachi", by=by, timeout_s=timeout)
 
     def connections_of(self, journal_number: int) -> list[FaultyStore]:
         return self.connections[3 * journal_number : 3 * journal_number + 3]
 
 
-async def _order(journal: Journal, to: str = "eu", **more: Any) -> Switch:
+async def _order(journal: SwitchJournal, to: str = "eu", **more: Any) -> Switch:
     return await journal.order(to=to, reason="a test", **more)
 
 
@@ -195,7 +195,7 @@ async def test_switch_is_completed_by_others_after_a_failure_at_any_request() ->
         assert (await env.journal().read()).all == (switch,)
 
 
-async def _complete(journal: Journal) -> Switch:
+async def _complete(journal: SwitchJournal) -> Switch:
     newest = (await journal.read()).newest
     switch = newest if newest is not None else await _order(journal)
     for kind in STEPS:

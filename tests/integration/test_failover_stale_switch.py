@@ -11,7 +11,7 @@ from tests.recovery import CLOCK, KEYRING
 from tests.two_sites import AWAY, DIES, HOME, steps_of, two_sites
 
 from threefold.failover.agent_beacon import AgentStatus, write_agent
-from threefold.failover.switching.journal import Journal
+from threefold.failover.switching.journal import SwitchJournal
 from threefold.failover.switching.stale_switch import StaleSwitchMonitor, agent_named
 from threefold.failover.switching.steps import StepKind, Switch
 from threefold.quorum.object_keys import FORMAT, epoch_key
@@ -60,14 +60,14 @@ class OrderedSwitch:
         self.serves = True
         self.source_checks = 0
         self.beat = 0
-        self.journal = Journal(self.stores, KEYRING, CLOCK, primary_site=HOME, by="the DRaaS server")
+        self.journal = SwitchJournal(self.stores, KEYRING, CLOCK, primary_site=HOME, by="the DRaaS server")
         self.overdue = StaleSwitchMonitor(
             self.journal,
             self.stores,
             KEYRING,
             CLOCK,
             lambda *_, **__: None,
-            patience=TIMEOUT_S,
+            timeout_s=TIMEOUT_S,
             serves=self._serves,
         )
 
@@ -76,8 +76,8 @@ class OrderedSwitch:
         self.source_checks += 1
         return self.serves
 
-    async def order(self, by: str, **more: Any) -> Journal:
-        author = Journal(self.stores, KEYRING, CLOCK, primary_site=HOME, by=by)
+    async def order(self, by: str, **more: Any) -> SwitchJournal:
+        author = SwitchJournal(self.stores, KEYRING, CLOCK, primary_site=HOME, by=by)
         await author.order(to=AWAY, reason="a test", **more)
         return author
 
@@ -92,7 +92,7 @@ class OrderedSwitch:
         while CLOCK.monotonic() < until:
             if lives:
                 await self.live()
-            if await self.overdue.look((await self.journal.read()).newest):
+            if await self.overdue.check((await self.journal.read()).newest):
                 return True
             await asyncio.sleep(0.1)
         return False

@@ -16,7 +16,7 @@ from tests.pg import BOTH, PASSWORD, Cluster, cluster, free_port
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres import server_errors
-from threefold.postgres.backup_events import BackupEnded, BackupStarted, Tablespace
+from threefold.postgres.backup_events import BackupEnded, BackupStarted, BackupTablespace
 from threefold.postgres.messages import (
     ArchiveData,
     ArchiveStarted,
@@ -338,7 +338,7 @@ async def test_base_backup_is_complete_and_starts(major: int) -> None:
         assert isinstance(ended, BackupEnded)
         assert started.lsn < ended.lsn
         assert {(t.oid, t.location) for t in started.tablespaces} == {(oid, str(side)), (None, "")}
-        assert all(isinstance(t, Tablespace) and t.size_kib for t in started.tablespaces)
+        assert all(isinstance(t, BackupTablespace) and t.size_kib for t in started.tablespaces)
 
         archives: dict[ArchiveStarted, bytearray] = {}
         manifest = bytearray()

@@ -7,7 +7,7 @@ import asyncio
 from tests.protect_process import Site, site
 
 from threefold.quorum import object_keys
-from threefold.stores.store import Made, Page
+from threefold.stores.store import CreateResult, Page
 
 SLOTS = 3
 WITHIN_S = 15
@@ -22,7 +22,8 @@ async def _damage_next_slots(env: Site, epoch: int) -> None:
         for slot in range(last + 2, last + 2 + SLOTS):
             for name in ("S1", "S2"):
                 assert (
-                    await parts.stores[name].create(object_keys.slot_key(epoch, slot), b"damaged" * 40) is Made.CREATED
+                    await parts.stores[name].create(object_keys.slot_key(epoch, slot), b"damaged" * 40)
+                    is CreateResult.CREATED
                 )
 
 

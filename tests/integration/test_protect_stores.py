@@ -61,14 +61,14 @@ async def test_commits_wait_in_bounded_memory_without_two_stores_and_continue_wh
             )
             assert Lsn.parse(written) - Lsn.parse(restart) > 100 * 10**6
             assert protecting.rss() < MEMORY_MAX
-            env.stores["S3"].go_on()
+            env.stores["S3"].resume()
             await protecting.wait_for_output("two stores answer again: commits go on")
             await clients.progress(50)
             clients.pause()
             await env.same_as_primary()
             assert protecting.rss() < MEMORY_MAX
             assert protecting.code is None
-            env.stores["S2"].go_on()
+            env.stores["S2"].resume()
             clients.resume()
             await env.whole()
 
@@ -108,7 +108,7 @@ async def test_stopped_store_does_not_slow_commits_and_is_filled_when_it_returns
             assert (leader.state, leader.epoch) == ("streaming", 1)
             assert next(line for line in leader.stores if line.name == "S3").state == "silent"
             assert protecting.rss() < MEMORY_MAX
-            env.stores["S3"].go_on()
+            env.stores["S3"].resume()
             await env.whole(90)
             clients.pause()
         await _stores_are_identical(env)

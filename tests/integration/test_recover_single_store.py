@@ -26,7 +26,7 @@ async def test_recovery_from_one_store_restores_its_content_and_reports_the_limi
         env.destroy_primary()
         for name in ("S2", "S3"):
             env.stores[name].kill()
-        env.stores["S1"].go_on()
+        env.stores["S1"].resume()
         # Without --from, two stores are needed, and the hint names the alternative.
         error = await env.refused("recover", "--into", env.home / "two")
         assert error["exit_code"] == 1

@@ -42,7 +42,7 @@ async def diagnosing(dsn: str, timeouts: FailoverTimeouts = TIMEOUTS) -> AsyncIt
     monitor = Monitor(
         MonitorId("us", "cloud", "r"), [MonitoredSite("office", dsn)], stores, Keyring(bytes(32)), SystemClock()
     )
-    async with monitor, SiteDiagnoser(monitor, watched="office", patience=timeouts) as diagnoser:
+    async with monitor, SiteDiagnoser(monitor, watched="office", timeouts=timeouts) as diagnoser:
         yield diagnoser
 
 
@@ -248,7 +248,7 @@ async def test_sentinel_reports_distinguish_a_network_failure_from_a_site_failur
                     parts.keyring,
                     parts.clock,
                 )
-                async with monitor, SiteDiagnoser(monitor, watched="primary", patience=TIMEOUTS) as diagnoser:
+                async with monitor, SiteDiagnoser(monitor, watched="primary", timeouts=TIMEOUTS) as diagnoser:
                     cut = await until_diagnosis(
                         diagnoser, lambda verdict: verdict.kind is DiagnosisKind.NETWORK_FAILURE, 20
                     )

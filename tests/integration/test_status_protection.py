@@ -166,7 +166,7 @@ async def test_missing_and_full_stores_end_protection(capsys: pytest.CaptureFixt
         stopped[0].stop()
         assert "S2 does not answer" in await status_command.unprotected_reasons()
         for store in stopped:
-            store.go_on()
+            store.resume()
         await status_command.until_protected()
 
         for store in stopped:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from tests.pg import cluster
 
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.timed_records import Timed, may_have_timed, timed_records
+from threefold.postgres.timed_records import TimedKind, may_have_timed, timed_records
 from threefold.postgres.wal import PAGE_BYTES, first_boundary, records, segment_name
 
 SIZE = 2**20
@@ -40,8 +40,8 @@ async def test_search_finds_all_commits_aborts_and_restore_points() -> None:
     expected = [one.start for one in each if one.resource_manager == 1 and one.info & 0x70 in {0x00, 0x20}]
     found = list(timed_records(data, start=start, segment_size=SIZE))
     assert len(expected) > 3900
-    assert [one.start for one in found if one.kind in {Timed.COMMIT, Timed.ABORT}] == expected
-    assert [one.name for one in found if one.kind is Timed.RESTORE_POINT] == [b"here"]
+    assert [one.start for one in found if one.kind in {TimedKind.COMMIT, TimedKind.ABORT}] == expected
+    assert [one.name for one in found if one.kind is TimedKind.RESTORE_POINT] == [b"here"]
     # Some record headers are split across two pages.
     assert any(PAGE_BYTES - at % PAGE_BYTES < 24 for at in expected)
     load = data[first + SIZE - start : first + 2 * SIZE - start]

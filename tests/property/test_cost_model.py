@@ -44,9 +44,9 @@ from threefold.cost.traffic import (
 )
 from threefold.kernel.errors import BadInput, Damaged
 from threefold.kernel.keys import Keyring
-from threefold.stores.health import Operation
+from threefold.stores.health import StoreOperation
 from threefold.stores.traffic import Traffic
-from threefold.vault.retention import Policy
+from threefold.vault.retention import RetentionPolicy
 
 PRICES = parse_prices((files("threefold.cost") / "prices.toml").read_text(), "shipped")
 NOW = datetime(2026, 11, 30, 12, tzinfo=UTC)
@@ -64,7 +64,7 @@ growths = st.builds(
     other=st.floats(0, 1e9),
 )
 policies = st.builds(
-    Policy,
+    RetentionPolicy,
     pitr=st.integers(0, 90).map(lambda days: timedelta(days=days)),
     daily=st.integers(0, 40),
     weekly=st.integers(0, 20),
@@ -96,7 +96,7 @@ choices = st.builds(
 
 
 @given(growths, policies, st.integers(0, 60), st.sampled_from(["pitr", "daily", "weekly", "monthly"]))
-def test_longer_retention_never_keeps_less(grows: Growth, policy: Policy, more: int, which: str) -> None:
+def test_longer_retention_never_keeps_less(grows: Growth, policy: RetentionPolicy, more: int, which: str) -> None:
     longer = timedelta(days=more) if which == "pitr" else more
     wider = replace(policy, **{which: getattr(policy, which) + longer})
     assert retained_data(grows, wider).bytes >= retained_data(grows, policy).bytes * (1 - 1e-9)
@@ -168,7 +168,7 @@ def test_cost_of_a_million_puts_and_a_terabyte() -> None:
     aws = PRICES.providers["aws-s3"]
     grows = Growth(base=1e12)
     measured = Measurements(YEAR_S, {"S1": {"log entries": Flow(put=1e6, bytes_in=1e9)}}, grows)
-    choice = ProtectionPlan("sync", "cold", (aws,), Policy(timedelta(0)), 0.0, 3600.0, ("S1",))
+    choice = ProtectionPlan("sync", "cold", (aws,), RetentionPolicy(timedelta(0)), 0.0, 3600.0, ("S1",))
     none = Assumptions(setup_hours=0, disasters_per_year=1, hour_of_downtime=100, store_lost_per_year=0)
     found = costs(measured, choice, PRICES, none)
     assert found.requests == pytest.approx(5.0)
@@ -188,8 +188,8 @@ def test_minimum_charges_of_a_provider() -> None:
 
 
 def test_log_is_kept_from_the_oldest_snapshot() -> None:
-    year = retained_data(Growth(wal_day=1e9), Policy(timedelta(days=7), 7, 4, 12))
-    week = retained_data(Growth(wal_day=1e9), Policy(timedelta(days=7)))
+    year = retained_data(Growth(wal_day=1e9), RetentionPolicy(timedelta(days=7), 7, 4, 12))
+    week = retained_data(Growth(wal_day=1e9), RetentionPolicy(timedelta(days=7)))
     assert 7 <= week.wal_days <= 10
     assert year.wal_days > 300
     assert year.bytes == pytest.approx(year.wal_days * 1e9)
@@ -197,7 +197,7 @@ def test_log_is_kept_from_the_oldest_snapshot() -> None:
 
 def test_counts_are_stored_and_added() -> None:
     record = TrafficRecord()
-    cell = ("S1", "log entries", Operation.CREATE)
+    cell = ("S1", "log entries", StoreOperation.CREATE)
     day = timedelta(days=1)
     record.add(NOW - day / 2, NOW, {cell: Count(5, 1, 100, 0, 50, 0.5)})
     record.add(NOW, NOW + day / 3, {cell: Count(1, 0, 10, 0, 0, 0.0)}, [Recovered("2026", 4.0, 9)])
@@ -221,7 +221,7 @@ def test_counts_are_stored_and_added() -> None:
 def test_old_days_are_removed_with_their_time() -> None:
     record = TrafficRecord()
     for day in range(40):
-        record.add(NOW, NOW + timedelta(days=day), {("S1", "beacons", Operation.WRITE): Count(86400)})
+        record.add(NOW, NOW + timedelta(days=day), {("S1", "beacons", StoreOperation.WRITE): Count(86400)})
     assert len(record.days) == 30
     now = NOW + timedelta(days=39)
     seconds, found = yearly({"protect": record}, now)
@@ -232,12 +232,12 @@ def test_old_days_are_removed_with_their_time() -> None:
 def test_occasional_command_is_counted_over_thirty_calendar_days() -> None:
     """It runs every two weeks for a year, next to a daily one. Thirty days with entries would span more than a year."""
     prune, snapshot = TrafficRecord(), TrafficRecord()
-    cell = ("S1", "retention", Operation.DELETE)
+    cell = ("S1", "retention", StoreOperation.DELETE)
     for day in range(0, 365, 14):
         prune.add(NOW + timedelta(days=day), NOW + timedelta(days=day), {cell: Count(14)})
     for day in range(365):
         at = NOW + timedelta(days=day)
-        snapshot.add(at, at, {("S1", "snapshots", Operation.CREATE): Count(1)})
+        snapshot.add(at, at, {("S1", "snapshots", StoreOperation.CREATE): Count(1)})
     now = NOW + timedelta(days=364)
     assert len(prune.days) <= 3
     _, found = yearly({"prune": prune, "snapshot": snapshot}, now)
@@ -247,7 +247,7 @@ def test_occasional_command_is_counted_over_thirty_calendar_days() -> None:
 
 def test_counts_older_than_thirty_days_are_ignored() -> None:
     old, new = TrafficRecord(), TrafficRecord()
-    cell = ("S1", "log entries", Operation.CREATE)
+    cell = ("S1", "log entries", StoreOperation.CREATE)
     old.add(NOW - timedelta(days=50), NOW - timedelta(days=40), {cell: Count(10**6)})
     new.add(NOW - timedelta(days=2), NOW, {cell: Count(100)})
     assert yearly({"protect": old}, NOW)[1] == {}
@@ -265,7 +265,7 @@ def test_store_is_billed_for_its_own_requests() -> None:
     )
 
     def paid(*at: Provider) -> float:
-        choice = ProtectionPlan("sync", "cold", at, Policy(timedelta(0)), 0.0, 0.0, ("S1", "S2", "S3"))
+        choice = ProtectionPlan("sync", "cold", at, RetentionPolicy(timedelta(0)), 0.0, 0.0, ("S1", "S2", "S3"))
         return costs(measured, choice, PRICES, Assumptions()).requests
 
     assert paid(aws, own, own) == pytest.approx(5.0)
@@ -277,7 +277,9 @@ def test_store_is_billed_for_its_own_requests() -> None:
 def test_plan_with_unknown_recovery_time_is_never_the_cheapest(wanted: Objectives) -> None:
     measured = Measurements(1e6, {"S1": {"log entries": Flow(put=1e6)}}, Growth(base=1e9))
     own = PRICES.providers["own"]
-    choice = ProtectionPlan("sync", "cold", (own, own, own), Policy(timedelta(0)), 5.0, 0.0, ("S1", "S2", "S3"))
+    choice = ProtectionPlan(
+        "sync", "cold", (own, own, own), RetentionPolicy(timedelta(0)), 5.0, 0.0, ("S1", "S2", "S3")
+    )
     rtos = {
         "warm": rto_warm(measured, automatic=True, notices_s=600, detects_s=8),
         "cold": rto_cold(measured, notices_s=600),
@@ -291,11 +293,14 @@ def test_plan_with_unknown_recovery_time_is_never_the_cheapest(wanted: Objective
 
 
 def test_only_new_counts_are_added() -> None:
-    traffic = [Traffic("S1", Operation.READ, "log", 3, 0, 0, 30), Traffic("S1", Operation.READ, "wal", 1, 0, 0, 9)]
+    traffic = [
+        Traffic("S1", StoreOperation.READ, "log", 3, 0, 0, 30),
+        Traffic("S1", StoreOperation.READ, "wal", 1, 0, 0, 9),
+    ]
     first = cells("protect", traffic)
     assert new_counts(first, first) == {}
-    assert new_counts(first, {})[("S1", "segments", Operation.READ)].bytes_in == 9
-    assert cells("recover", traffic) == {("S1", "recovery", Operation.READ): Count(4, 0, 0, 39)}
+    assert new_counts(first, {})[("S1", "segments", StoreOperation.READ)].bytes_in == 9
+    assert cells("recover", traffic) == {("S1", "recovery", StoreOperation.READ): Count(4, 0, 0, 39)}
     assert purpose_of("standby", "beacons") == "warm standby"
     assert purpose_of("protect", "epochs") == "coordination"
 

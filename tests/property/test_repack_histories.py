@@ -16,7 +16,7 @@ from tests.changing_database import DAY, HOUR, ChangingDatabase, ProcessLife, ch
 from tests.sampling import sampled
 from tests.stored_data import NAMES, flip_bit
 
-from threefold.vault.retention import Policy
+from threefold.vault.retention import RetentionPolicy
 
 _CHUNKS: Final = 10
 
@@ -62,7 +62,7 @@ async def _step(here: ChangingDatabase, step: tuple, deeds: set[str]) -> None:  
             here.clock.at += HOUR
             await asyncio.gather(here.take(changed, pause=pause), here.prune(), here.prune())
         case ("policy", days, daily):
-            here.policy = Policy(pitr=days * DAY, daily=daily, grace=here.policy.grace)
+            here.policy = RetentionPolicy(pitr=days * DAY, daily=daily, grace=here.policy.grace)
         case ("damage", which, at):
             store = here.here.stores["S2"]
             keys = sorted(key for key in store.objects if key.startswith("packs/"))
@@ -75,7 +75,7 @@ async def _step(here: ChangingDatabase, step: tuple, deeds: set[str]) -> None:  
 
 async def _holds(history: tuple[str, list[Step]], seed: int, grace: int) -> None:
     here = await changing_database(_CHUNKS, seed)
-    here.policy = Policy(pitr=DAY, grace=grace * HOUR)
+    here.policy = RetentionPolicy(pitr=DAY, grace=grace * HOUR)
     await here.take()
     deeds: set[str] = set()
     for step in history[1]:

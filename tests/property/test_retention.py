@@ -11,7 +11,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.upkeep.reachability import Survey, decide_prune
 from threefold.vault.manifest import Summary, snapshot_key
 from threefold.vault.pack import pack_key
-from threefold.vault.retention import Policy, kept, window_begin
+from threefold.vault.retention import RetentionPolicy, kept, window_begin
 
 T0 = datetime(2026, 11, 1, tzinfo=UTC)
 SEGMENT = 2**24
@@ -36,7 +36,7 @@ def snapshots(draw: st.DrawFn) -> list[Summary]:
 
 
 policies = st.builds(
-    Policy,
+    RetentionPolicy,
     pitr=st.integers(0, 300).map(lambda hours: timedelta(hours=hours)),
     daily=st.integers(0, 4),
     weekly=st.integers(0, 3),
@@ -47,7 +47,7 @@ moments = st.integers(-100, 2000).map(lambda hours: T0 + timedelta(hours=hours))
 
 @given(snapshots(), policies, moments, st.integers(0, 1000))
 def test_every_moment_of_the_window_can_be_recovered(
-    found: list[Summary], policy: Policy, now: datetime, at: int
+    found: list[Summary], policy: RetentionPolicy, now: datetime, at: int
 ) -> None:
     """Recovery to a time uses the newest snapshot that was complete by then."""
     stays = kept(found, policy, now)
@@ -59,7 +59,9 @@ def test_every_moment_of_the_window_can_be_recovered(
 
 
 @given(snapshots(), policies, moments)
-def test_last_snapshot_of_each_of_the_newest_days_is_kept(found: list[Summary], policy: Policy, now: datetime) -> None:
+def test_last_snapshot_of_each_of_the_newest_days_is_kept(
+    found: list[Summary], policy: RetentionPolicy, now: datetime
+) -> None:
     stays = kept(found, policy, now)
     days = sorted({each.stopped.date() for each in found}, reverse=True)[: policy.daily]
     for day in days:
@@ -70,7 +72,7 @@ def test_last_snapshot_of_each_of_the_newest_days_is_kept(found: list[Summary], 
 
 @given(snapshots(), policies, moments, st.data())
 def test_prune_keeps_what_kept_snapshots_and_the_protocol_need(
-    found: list[Summary], policy: Policy, now: datetime, data: st.DataObject
+    found: list[Summary], policy: RetentionPolicy, now: datetime, data: st.DataObject
 ) -> None:
     packs = [pack_key(f"202611{number:02d}T000000Z-{number:024x}") for number in range(12)]
     some = st.frozensets(st.sampled_from(packs), max_size=4)

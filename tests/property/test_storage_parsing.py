@@ -118,13 +118,13 @@ async def _read(server: Server) -> object:
         await store.close()
 
 
-def _say(port: int, raw: bytes, step: int, patience: float = 0.05) -> bytes:
+def _say(port: int, raw: bytes, step: int, timeout_s: float = 0.05) -> bytes:
     """Returns the response until the server closes or is silent for a while, because it may wait for more."""
     said = b""
     with socket.create_connection(("127.0.0.1", port), timeout=10) as link, suppress(OSError):
         for at in range(0, len(raw), step):
             link.sendall(raw[at : at + step])
-        link.settimeout(patience)
+        link.settimeout(timeout_s)
         while piece := link.recv(65536):
             said += piece
     return said

@@ -1,7 +1,10 @@
 """The hosts of the scenarios and the links between them.
 
-with Network() as net: process = net.start("primary", [...], log)     # a process on that host net.links("primary",
-    "recovery", cut=True)      # in both directions; one_way=True: only from the first to the second net.mend()
+Example:
+
+    with Network() as net:
+        net.links("primary", "recovery", cut=True)  # one_way=True: only from the first to the second
+        net.repair_links()
 """
 
 from __future__ import annotations

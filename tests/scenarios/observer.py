@@ -17,7 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from threefold.bootstrap.components import Components, open_parts
-from threefold.failover.switching.journal import Journal
+from threefold.failover.switching.journal import SwitchJournal
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.keys import NONCE_BYTES, Keyring
 from threefold.settings.sections import load
@@ -31,7 +31,9 @@ async def observe(config: Path, into: Path) -> None:
     file = os.open(into, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o644)
     settings = load(config)
     async with open_parts(settings) as parts:
-        journal = Journal(parts.stores, parts.keyring, parts.clock, primary_site=settings.sites()[0].name, patience=1.0)
+        journal = SwitchJournal(
+            parts.stores, parts.keyring, parts.clock, primary_site=settings.sites()[0].name, timeout_s=1.0
+        )
         newest = _Newest()
         print("observing", flush=True)
         while True:
@@ -92,7 +94,7 @@ def _decode(body: bytes, key: str, keyring: Keyring) -> dict[str, Any]:
     return content
 
 
-async def _switches(journal: Journal) -> list[dict[str, Any]] | None:
+async def _switches(journal: SwitchJournal) -> list[dict[str, Any]] | None:
     try:
         async with asyncio.timeout(2.0):
             switches = await journal.read()

@@ -47,7 +47,7 @@ PORT = 5432
 STORE_PORT = 9000
 USER = "clerk"
 # A factor for all time limits, for a machine with other load.
-PATIENCE = float(os.environ.get("PATIENCE", "1"))
+TIMEOUT_FACTOR = float(os.environ.get("TIMEOUT_FACTOR", "1"))
 _ROOT = Path(__file__).parents[2]
 _CLOCK_OFFSET_C = Path(__file__).with_name("clock_offset.c")
 
@@ -176,7 +176,7 @@ allow_http = true
         """Runs a command that must succeed. Returns its output."""
         part = f"{arguments[0]}-{len(self.processes)}"
         process = self.start_command(part, host, *arguments, "--json")
-        code = await process.ended(within * PATIENCE)
+        code = await process.ended(within * TIMEOUT_FACTOR)
         assert code == 0, f"{arguments} ended with {code}: {process.output}"
         return process.output
 
@@ -267,7 +267,7 @@ allow_http = true
     async def until(self, done: Callable[[], bool], what: str, within: float) -> None:
         """Waits for a condition. Raises Failed with the last output of all parts."""
         try:
-            await until(done, what, within * PATIENCE)
+            await until(done, what, within * TIMEOUT_FACTOR)
         except Failed as failed:
             raise Failed(f"{failed}\n{self.output()}") from None
 
@@ -332,12 +332,12 @@ allow_http = true
             await self.sql("primary", clients.SCHEMA)
             await self.sql("primary", f"CREATE ROLE {USER} LOGIN PASSWORD '{PASSWORD}'")
             await self.sql("primary", f"GRANT ALL ON ALL TABLES IN SCHEMA public TO {USER}")
-            await self.processes["protect"].wait_for_output('"streaming"', 30 * PATIENCE)
+            await self.processes["protect"].wait_for_output('"streaming"', 30 * TIMEOUT_FACTOR)
             await self.sql("primary", f"ALTER SYSTEM SET synchronous_standby_names = '{SYNC}'")
             await self.sql("primary", "SELECT pg_reload_conf()")
             await self.run_command("recovery", "snapshot")
         self.start_monitors()
-        await self.processes["protect"].wait_for_output('"streaming"', 30 * PATIENCE)
+        await self.processes["protect"].wait_for_output('"streaming"', 30 * TIMEOUT_FACTOR)
         await self.wait_for_standby()
         (self.home / "initialized").touch()
 

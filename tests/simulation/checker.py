@@ -32,9 +32,9 @@ from threefold.quorum.history import decode_start, membership_of
 from threefold.quorum.log_walk import LogState
 from threefold.quorum.majority import QUORUM
 from threefold.quorum.objects import SEAL_BYTES, Codec, Header, ObjectKind
-from threefold.quorum.requests import Ask, Create, Delete, Pause, Read, Request
+from threefold.quorum.requests import Create, Delete, FanOut, Pause, Read, Request
 from threefold.quorum.slot_view import Scope
-from threefold.stores.store import Made
+from threefold.stores.store import CreateResult
 
 if TYPE_CHECKING:
     from tests.simulation.leader import Client, Leader
@@ -131,7 +131,7 @@ class Checker:
     # --- requests to the stores ---
 
     def _on_request(self, store: SimStore, request: Request, answer: Any) -> None:
-        if type(request) is not Create or answer is not Made.CREATED or len(request.body) <= SEAL_BYTES:
+        if type(request) is not Create or answer is not CreateResult.CREATED or len(request.body) <= SEAL_BYTES:
             return
         if request.key.startswith(object_keys.LOG) and object_keys.last_number(request.key) == 0:
             self._slot_zero(store.name, request.body)
@@ -258,7 +258,7 @@ class Checker:
         for timeline in timelines:
             requests = tuple(Read(store, object_keys.segment_key(timeline, number)) for store in scope.stores)
             while True:
-                answers = yield Ask(requests, lambda answers: any(self._decode(a) for a in answers.values()))
+                answers = yield FanOut(requests, lambda answers: any(self._decode(a) for a in answers.values()))
                 found = next((f for f in map(self._decode, answers.values()) if f), None)
                 if found is not None:
                     return found

@@ -60,7 +60,7 @@ class DiskFaults:
         newest = max(claims, default=0)
         ready = all(other.up and not other.gone for other in others) and not store.gone
         if not ready or not any(
-            leader.alive and leader.epoch == newest and leader.appender and store.name not in leader.appender.lanes
+            leader.alive and leader.epoch == newest and leader.appender and store.name not in leader.appender.queues
             for leader in self._run.leaders
         ):
             if not self._run.faults_stopped:

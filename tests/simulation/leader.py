@@ -308,9 +308,9 @@ class Leader(Client):
         """Drops the members that have another incarnation or no format object: they have lost their data."""
 
         def learned(statuses: store_status.StoreStatuses) -> None:
-            for store in [*statuses.strangers, *statuses.members]:
+            for store in [*statuses.uninitialised, *statuses.members]:
                 found = statuses.members.get(store)
-                if store in self.appender.lanes and (
+                if store in self.appender.queues and (
                     found is None or int(found.incarnation) != self.incarnations[store]
                 ):
                     self.world.note(f"{self.name} drops {store}")

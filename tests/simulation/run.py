@@ -24,7 +24,7 @@ from threefold.failover.switching.step_consensus import DecisionStores
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.quorum import log_walk
-from threefold.quorum.appender import Limits
+from threefold.quorum.appender import AppenderLimits
 from threefold.quorum.log_walk import LogState
 from threefold.quorum.membership import INITIAL_MEMBERSHIP, ConfiguredStores, Membership
 from threefold.quorum.slot_view import Scope
@@ -41,7 +41,7 @@ class Run:
         self.world.note(f"seed {seed}: {self.plan}")
         self.codec = CachingCodec()
         self.checker = Checker(self.world, self.codec)
-        self.limits = Limits(
+        self.limits = AppenderLimits(
             entry_bytes=self.plan.entry_bytes,
             lag_bytes=4000,
             flying_bytes=500 if self.plan.entry_bytes == 40 else 4000,  # three or four entries, or no effective limit

@@ -136,7 +136,7 @@ class Operator:
     def prefill(self, leader: Leader) -> None:
         """Copies ahead of the membership change, to shorten it. The second pass copies what this one misses."""
         joining = self._world.stores[leader.configured.joining]
-        sources = [self._world.stores[store] for store in leader.appender.lanes]
+        sources = [self._world.stores[store] for store in leader.appender.queues]
         if not joining.gone:
             self.copy(leader, [source for source in sources if source.up and not source.gone], joining)
 

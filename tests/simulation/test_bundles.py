@@ -15,7 +15,7 @@ from threefold.quorum.bundles import BUNDLE_BYTES, Bundler, read_bundles
 from threefold.quorum.history import encode_start
 from threefold.quorum.objects import Header, LogObject, ObjectKind
 from threefold.quorum.read_procedure import read_log
-from threefold.quorum.requests import Ask, Read
+from threefold.quorum.requests import FanOut, Read
 from threefold.quorum.slot_view import Scope, SlotView
 from threefold.quorum.store_status import Format
 from threefold.quorum.trim import trim
@@ -70,7 +70,7 @@ def _read(world: World, scope: Scope) -> tuple[Any, list[Read]]:
         except StopIteration as done:
             return done.value, requests
         value = None
-        if isinstance(step, Ask):
+        if isinstance(step, FanOut):
             requests += [request for request in step.requests if isinstance(request, Read)]
             value = {n: world.stores[r.store].perform(r, 0.0, stale=False) for n, r in enumerate(step.requests)}
 
@@ -123,7 +123,7 @@ def test_one_intact_copy_is_enough_and_a_silent_store_causes_no_wait() -> None:
     del world.stores["S2"].objects[object_keys.bundle_key(1, 1)]
     assert set(run_immediately(world, read_bundles(scope, 1, [0, 1, 2]), STORES)) == {0, 1}
     ask = next(read_bundles(scope, 1, [5]))
-    assert isinstance(ask, Ask)
+    assert isinstance(ask, FanOut)
     (absent, *_) = (world.stores["S2"].perform(ask.requests[1], 0.0, stale=False),)
     assert not ask.enough({0: absent})
     assert ask.enough({0: absent, 2: absent})
@@ -134,7 +134,7 @@ def test_reader_waits_for_an_intact_copy_after_a_damaged_one() -> None:
     whole = _bundles(scope, _log(scope))[0].body
     procedure = read_bundles(scope, 1, [0])
     ask = next(procedure)
-    assert isinstance(ask, Ask)
+    assert isinstance(ask, FanOut)
     assert not ask.enough({0: b"damaged"})
     assert not ask.enough({0: b"damaged", 1: ABSENT})
     answers = {0: b"damaged", 1: ABSENT, 2: whole}

@@ -15,7 +15,7 @@ from threefold.quorum.leader_change import resume
 from threefold.quorum.log_walk import LogState
 from threefold.quorum.objects import Header, ObjectKind
 from threefold.quorum.read_procedure import read_log
-from threefold.quorum.requests import Ask
+from threefold.quorum.requests import FanOut
 from threefold.quorum.segments import SegmentAt, newest_segment
 from threefold.quorum.slot_view import Scope, read_slots
 from threefold.quorum.store_status import Format
@@ -63,7 +63,7 @@ def test_reader_waits_for_the_last_store_if_a_copy_is_damaged() -> None:
     scope = _scope()
     procedure = read_slots(scope, 1, [3])
     ask = next(procedure)
-    assert isinstance(ask, Ask)
+    assert isinstance(ask, FanOut)
     assert not ask.enough({0: b"damaged", 1: ABSENT})
     assert ask.enough({0: b"damaged", 1: ABSENT, 2: ABSENT})
 
@@ -94,7 +94,11 @@ def test_reader_notices_an_epoch_that_begins_while_it_reads() -> None:
         except StopIteration as done:
             found = done.value
             break
-        if isinstance(step, Ask) and not began and getattr(step.requests[0], "key", "") == object_keys.slot_key(1, 1):
+        if (
+            isinstance(step, FanOut)
+            and not began
+            and getattr(step.requests[0], "key", "") == object_keys.slot_key(1, 1)
+        ):
             began = True
             span = Span(1, 1, 1, Lsn(1000), Lsn(1024))
             second = codec.encode(
@@ -107,7 +111,7 @@ def test_reader_notices_an_epoch_that_begins_while_it_reads() -> None:
             for store in stores:
                 del store.objects[object_keys.slot_key(1, 1)]
         value = None
-        if isinstance(step, Ask):
+        if isinstance(step, FanOut):
             value = {n: world.stores[r.store].perform(r, 0.0, stale=False) for n, r in enumerate(step.requests)}
     assert began
     assert found.timeline == 2

@@ -21,8 +21,8 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.quorum import object_keys
 from threefold.quorum.log_walk import SupersededError
 from threefold.quorum.objects import SEAL_BYTES
-from threefold.quorum.requests import Ask, Create, Delete, List, Pause, Read, Request
-from threefold.stores.store import ABSENT, Listed, Made, Page, Unknown
+from threefold.quorum.requests import Create, Delete, FanOut, List, Pause, Read, Request
+from threefold.stores.store import ABSENT, CreateResult, ListedObject, Page, Unknown
 
 STORES = ("S1", "S2", "S3")
 TIMEOUT_S = 1.0
@@ -72,9 +72,9 @@ class SimStore:
                 return body if length is None else body[:length]
             case Create(_, key, body):
                 if key in self.objects:
-                    return Made.EXISTS
+                    return CreateResult.EXISTS
                 self.put(key, body, now)
-                return Made.CREATED
+                return CreateResult.CREATED
             case List(_, prefix, after):
                 created_at = self.created_at
                 found = sorted(
@@ -82,7 +82,7 @@ class SimStore:
                     for key in self.keys_by_prefix.get(prefix, ())
                     if key > after and not (stale and created_at[key] > now - 5)
                 )
-                listed = tuple(Listed(key, len(self.objects[key])) for key in found[:PAGE_KEYS])
+                listed = tuple(ListedObject(key, len(self.objects[key])) for key in found[:PAGE_KEYS])
                 return Page(listed, last=len(found) <= PAGE_KEYS)
             case Delete(_, names):
                 for key in names:
@@ -199,7 +199,7 @@ class World:
                     self.at(max(0.0, sent + TIMEOUT_S - self.now), lambda: process.deliver(lambda: reply(TIMED_OUT)))
                 return
             answer = self._apply(store, request, incarnation, stale)
-            if damaged_write and answer is Made.CREATED and self._may_damage(request):
+            if damaged_write and answer is CreateResult.CREATED and self._may_damage(request):
                 self.note(f"{store.name} has damaged {request.key}")
                 store.damaged[request.key] = bytes(len(request.body))
             if expects_reply:
@@ -303,7 +303,7 @@ class Execution:
         else:
             self._ask(step)
 
-    def _ask(self, ask: Ask) -> None:
+    def _ask(self, ask: FanOut) -> None:
         answers: dict[int, Any] = {}
         wanted, enough, over = len(ask.requests), ask.enough, False
 

@@ -95,14 +95,14 @@ def _allows_two_creates() -> None:
     import asyncio
 
     from threefold.storage_server.engine import Engine
-    from threefold.storage_server.s3 import Condition
+    from threefold.storage_server.s3 import Precondition
 
     real = Engine._commit
 
     async def commit(self: Any, bucket: str, key: str, entry: Any, kind: Any, body: bytes, condition: Any) -> None:
         await self.admit(bucket, key, condition, entry.size)
         await asyncio.sleep(0.001)
-        await real(self, bucket, key, entry, kind, body, Condition())
+        await real(self, bucket, key, entry, kind, body, Precondition())
 
     Engine._commit = commit  # type: ignore[method-assign]
     Engine.create_nowait = lambda *_: False  # type: ignore[method-assign]
@@ -110,12 +110,12 @@ def _allows_two_creates() -> None:
 
 def _loses_an_extended_lock() -> None:
     from threefold.storage_server import replay
-    from threefold.storage_server.records import Kind
+    from threefold.storage_server.records import RecordKind
 
     real = replay._apply
 
     def apply(catalog: Any, number: int, record: Any, damaged: Any) -> None:
-        if record.kind != Kind.LOCK:
+        if record.kind != RecordKind.LOCK:
             real(catalog, number, record, damaged)
 
     replay._apply = apply
@@ -180,10 +180,10 @@ def _compaction_drops_large_objects() -> None:
 
 def _removes_a_journal_file_too_early() -> None:
     from threefold.storage_server.journal import Journal, _remove
-    from threefold.storage_server.records import Kind
+    from threefold.storage_server.records import RecordKind
 
     async def drop_before(self: Any, first: int) -> None:
-        self.append(Kind.FIRST, first.to_bytes(8, "little"))
+        self.append(RecordKind.FIRST, first.to_bytes(8, "little"))
         gone = [self.files.pop(number).path for number in [number for number in self.files if number < first]]
         _remove(self._folder, gone)
         self._first = first

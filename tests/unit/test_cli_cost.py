@@ -16,7 +16,7 @@ from tests.changing_database import DAY, changing_database
 
 from threefold.bootstrap.components import Components
 from threefold.cli.cost import _stored, counting
-from threefold.cli.cost_report import Report, facts, report_of
+from threefold.cli.cost_report import CostReport, facts, report_of
 from threefold.cli.cost_words import human
 from threefold.cost.measurements import Flow, Growth, Measurements
 from threefold.cost.objectives import Objectives
@@ -42,7 +42,7 @@ provider = "{name}"
 PUTS = Flow(put=1e6)
 
 
-def reported(home: Path, wanted: Objectives, read_bytes_s: float = 0.0, **flows: Flow) -> Report:
+def reported(home: Path, wanted: Objectives, read_bytes_s: float = 0.0, **flows: Flow) -> CostReport:
     """The report for S1 at AWS and S2 and S3 on own disks, with these requests per year."""
     path = home / "threefold.toml"
     path.write_text(SETTINGS + "".join(STORE.format(name=name) for name in ("S1", "S2", "S3")))
@@ -57,7 +57,7 @@ def reported(home: Path, wanted: Objectives, read_bytes_s: float = 0.0, **flows:
     return report_of(load(path), measured, at, PRICES, wanted, [])
 
 
-def shown(report: Report) -> str:
+def shown(report: CostReport) -> str:
     """The report as a terminal shows it, with colours."""
     console = Console(file=io.StringIO(), width=200, force_terminal=True, color_system="standard")
     for part in human(report):

@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from threefold.cli import recover as command
-from threefold.cli.options import Given
+from threefold.cli.options import KeyOptions
 from threefold.kernel.errors import BadInput, NotFound
 
 
@@ -28,7 +28,7 @@ def received(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
         passed.update(arguments)
         raise NotFound("no snapshot")
 
-    monkeypatch.setattr(Given, "settings", lambda _: None)
+    monkeypatch.setattr(KeyOptions, "settings", lambda _: None)
     monkeypatch.setattr(command, "open_parts", parts)
     monkeypatch.setattr(command, "recover_now", recover)
     monkeypatch.setattr(command, "execute", lambda work, _output: asyncio.run(work))

@@ -49,8 +49,8 @@ async def _log() -> dict[str, _Store]:
     for name in three:
         stores[name].objects[object_keys.FORMAT] = Format(7, KEYRING.key_id, name).encode()
     driver, scope = Driver(stores, CLOCK), Scope(three, Codec(KEYRING, 7), CLOCK.new_id())
-    epoch, found = await driver.run(fence(scope), patience=5.0)
-    await driver.run(start(scope, epoch, opening(found, 1, Lsn(0))), patience=5.0)
+    epoch, found = await driver.run(fence(scope), timeout_s=5.0)
+    await driver.run(start(scope, epoch, opening(found, 1, Lsn(0))), timeout_s=5.0)
     return stores
 
 
@@ -95,7 +95,7 @@ async def test_a_membership_change_without_a_notice_is_abandoned(
     assert json.loads(capsys.readouterr().out)["stage"] == "abandoned"
     # Both notices are written, so that processes with old settings find the second after the first.
     asking = newest_announcement(("S1", "S2", "S3"), KEYRING)
-    assert await Driver(stores, CLOCK).run(asking, patience=5.0) == JOINT.abandoned()
+    assert await Driver(stores, CLOCK).run(asking, timeout_s=5.0) == JOINT.abandoned()
 
 
 async def test_a_completed_replacement_without_a_notice_is_not_abandoned(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -32,13 +32,13 @@ def test_a_clock_that_steps_back_adds_no_tokens() -> None:
 
 
 def test_memory_is_limited_and_empty_buckets_are_kept() -> None:
-    buckets = Buckets(Rate(burst=2, per_second=0.001), most=100)
+    buckets = Buckets(Rate(burst=2, per_second=0.001), max_buckets=100)
     buckets.take("busy", 0.0)
     buckets.take("busy", 0.0)
     for n in range(99):
         buckets.take(f"x{n}", 0.0)
     assert len(buckets) <= 100
-    refilled = Buckets(Rate(burst=2, per_second=1), most=100)
+    refilled = Buckets(Rate(burst=2, per_second=1), max_buckets=100)
     for n in range(100):
         refilled.take(f"x{n}", 0.0)
     refilled.take("busy", 10.0)

@@ -11,7 +11,7 @@ from threefold.cost.traffic import Count, TrafficRecord, encode, key_of
 from threefold.cost.traffic_recorder import TrafficRecorder, read_record
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import NONCE_BYTES, Keyring
-from threefold.stores.health import HealthBook, Operation
+from threefold.stores.health import HealthBook, StoreOperation
 from threefold.stores.memory import MemoryStore
 from threefold.stores.observed import ObservedStore
 from threefold.stores.store import Gone, Unknown
@@ -19,7 +19,7 @@ from threefold.stores.store import Gone, Unknown
 NAMES = ("S1", "S2", "S3")
 KEYRING, OTHER_KEYRING = Keyring(bytes(range(32))), Keyring(bytes(range(1, 33)))
 CLOCK = SystemClock()
-CELL = ("S1", "log entries", Operation.CREATE)
+CELL = ("S1", "log entries", StoreOperation.CREATE)
 KEY = key_of("protect")
 
 

@@ -11,8 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from threefold.crm.exchange.csv_reading import (
-    Fault,
-    Limits,
+    CsvLimits,
+    RowError,
     escape_formula,
     map_columns,
     open_sheet,
@@ -71,7 +71,7 @@ def test_invalid_tables_are_refused_with_the_reason(data: bytes, message: str) -
 
 
 def test_rows_are_numbered_as_in_a_spreadsheet() -> None:
-    faults: list[Fault] = []
+    faults: list[RowError] = []
     text = 'name,city\n"two\nlines",X\n\nlast\n,\none,two,three\nok,fine,,\n'
     assert list(rows(open_sheet(text.encode()), faults)) == [
         (2, ["two\nlines", "X"]),
@@ -82,12 +82,12 @@ def test_rows_are_numbered_as_in_a_spreadsheet() -> None:
 
 
 def test_size_rows_and_cells_are_limited() -> None:
-    few = Limits(size=100, rows=2, cell=5)
+    few = CsvLimits(size=100, rows=2, cell=5)
     with pytest.raises(Invalid, match="MiB"):
         open_sheet(b"a\n" + b"x\n" * 100, limits=few)
     with pytest.raises(Invalid, match="more than 2 rows"):
         list(rows(open_sheet(b"a\nx\ny\nz\n"), [], few))
-    faults: list[Fault] = []
+    faults: list[RowError] = []
     assert list(rows(open_sheet(b"a,b\nx,123456\ny,1\n"), faults, few)) == [(3, ["y", "1"])]
     assert (faults[0].row, faults[0].column) == (2, "b")
     assert "123456" not in faults[0].what

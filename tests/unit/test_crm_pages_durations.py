@@ -6,10 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from threefold.crm.pages.durations import MOST, minutes_of, span
+from threefold.crm.pages.durations import MAX_MINUTES, minutes_of, span
 
 
-@given(st.integers(1, MOST))
+@given(st.integers(1, MAX_MINUTES))
 def test_formatted_durations_are_parsed_back(minutes: int) -> None:
     assert minutes_of(span(minutes)) == minutes
 

@@ -12,7 +12,7 @@ from threefold.crm.model.record_types import QUERY_STATES, REQUEST_STATES
 from threefold.crm.pages import formatting
 from threefold.crm.pages.navigation import menu_groups
 from threefold.crm.pages.next_steps import next_step
-from threefold.crm.pages.site import Site
+from threefold.crm.pages.site import ServingSite
 
 NOW = datetime(2026, 11, 24, 12, tzinfo=UTC)
 
@@ -79,15 +79,17 @@ def test_a_case_that_waits_for_the_customer_is_marked() -> None:
 
 
 def test_the_banner_appears_only_with_old_data_or_without_writes() -> None:
-    assert (Site("north", 7).state, Site("north", 7).line) == ("live", "")
-    assert Site("north", 7).words == "north · epoch 7 · live"
-    stale = Site("south", 8, age_seconds=200, writable=False, deferring=True)
+    assert (ServingSite("north", 7).state, ServingSite("north", 7).line) == ("live", "")
+    assert ServingSite("north", 7).words == "north · epoch 7 · live"
+    stale = ServingSite("south", 8, age_seconds=200, writable=False, deferring=True)
     assert stale.words == "south · epoch 8 · as of 3 min ago"
     assert stale.line == (
         "You see data from 3 min ago, served by south. New issues and answers are saved and entered when the system "
         "is back. Other changes are not possible."
     )
-    assert Site("south", writable=False).line == "You can read data, served by south. Changes are not possible now."
+    assert (
+        ServingSite("south", writable=False).line == "You can read data, served by south. Changes are not possible now."
+    )
 
 
 def test_each_role_has_its_own_menu_with_the_current_page_marked() -> None:

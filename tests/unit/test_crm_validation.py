@@ -144,7 +144,7 @@ def test_a_cursor_is_decoded_for_its_own_sort_order_only(value: str | None, id_:
     ],
 )
 def test_text_is_parsed_by_field_type(type_: FieldType, text: str, value: object) -> None:
-    assert parse_text(Field("x", type_, most=10_000), text) == value
+    assert parse_text(Field("x", type_, maximum=10_000), text) == value
 
 
 @pytest.mark.parametrize(

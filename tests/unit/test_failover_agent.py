@@ -33,11 +33,11 @@ def _silent(*_: object, **__: object) -> None: ...
 
 async def test_the_permission_to_rebuild_ends_even_if_the_copy_is_promoted() -> None:
     copy: Any = _StandbyCopy()
-    keeper = StandbyManager(copy, SystemClock(), _silent, rebuild=True)
-    assert not keeper.had_copy
-    await keeper.keep("host=elsewhere")
-    await keeper.serve(start=False)
-    assert keeper.had_copy
+    standby_manager = StandbyManager(copy, SystemClock(), _silent, rebuild=True)
+    assert not standby_manager.had_copy
+    await standby_manager.keep("host=elsewhere")
+    await standby_manager.serve(start=False)
+    assert standby_manager.had_copy
 
 
 class _OtherDatabase:
@@ -58,7 +58,7 @@ async def test_a_refusal_ends_a_new_agent_but_not_a_reloaded_one(goes_on: bool) 
         clock=SystemClock(),
         others=(),
         place=SimpleNamespace(site="here"),
-        keeper=_OtherDatabase(),
+        standby_manager=_OtherDatabase(),
         report=_silent,
         follow=lambda _: "host=elsewhere",
     )

@@ -38,9 +38,9 @@ from threefold.failover.switching.steps import (
 from threefold.kernel.errors import Damaged
 from threefold.kernel.keys import Keyring
 from threefold.quorum.object_keys import FORMAT, epoch_key
-from threefold.quorum.requests import Ask, Create, Pause, Read, Request
+from threefold.quorum.requests import Create, FanOut, Pause, Read, Request
 from threefold.quorum.store_status import Format
-from threefold.stores.store import ABSENT, Made, Unknown
+from threefold.stores.store import ABSENT, CreateResult, Unknown
 
 KEYRING = Keyring(bytes(range(32)))
 NAMES = ("S1", "S2", "S3")
@@ -134,7 +134,7 @@ class Stores:
         answer: Any
         match request:
             case Create(_, key, body):
-                answer = Made.EXISTS if key in disk else Made.CREATED
+                answer = CreateResult.EXISTS if key in disk else CreateResult.CREATED
                 if request.store in self.unavailable:
                     return Unknown("unavailable")
                 disk.setdefault(key, body)
@@ -155,7 +155,7 @@ class Actor:
         self.done = False
         self._send: Any = None
         self._todo: list[int] = []
-        self._ask: Ask | None = None
+        self._ask: FanOut | None = None
         self._answers: dict[int, Any] = {}
 
     def advance(self) -> None:

@@ -20,14 +20,14 @@ from threefold.kernel.lsn import Lsn
 from threefold.protect import beacon
 from threefold.quorum import announcements, degraded, timelines
 from threefold.quorum.membership import Membership
-from threefold.stores.health import Operation
+from threefold.stores.health import StoreOperation
 from threefold.upkeep import scrub_record
 from threefold.vault import delete_intents
 
 KEYRING = Keyring(bytes(range(32)))
 NONCE = bytes(range(12))
 AT = "2026-12-21T12:00:00+00:00"
-COUNTS = {"2026-12-21": {("S1", "log entries", Operation.CREATE): traffic.Count(5, 1, 2, 3)}}
+COUNTS = {"2026-12-21": {("S1", "log entries", StoreOperation.CREATE): traffic.Count(5, 1, 2, 3)}}
 # By object key: the document.
 DOCUMENTS: dict[str, Any] = {
     "beacons/leader": beacon.LeaderStatus(

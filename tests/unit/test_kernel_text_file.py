@@ -19,7 +19,7 @@ from threefold.kernel.text_file import MAX_BYTES, FileMissing, decode, read_text
 from threefold.kernel.toml_text import parse_toml
 from threefold.settings.sections import load
 from threefold.settings.values import duration, warn_of_secret
-from threefold.vault.retention import Policy
+from threefold.vault.retention import RetentionPolicy
 
 TEXT = 'site = "Köln"\nname = "crm"\n'
 
@@ -136,7 +136,7 @@ def test_long_durations_are_limited_to_a_century() -> None:
         assert duration(text) == timedelta(days=36500)
         assert now - duration(text) < now < now + 10 * duration(text)
     assert duration("36499d") == timedelta(days=36499)
-    stored = retained_data(Growth(interval_days=30.0, wal_day=1e9), Policy(duration("999999d"), monthly=10**9))
+    stored = retained_data(Growth(interval_days=30.0, wal_day=1e9), RetentionPolicy(duration("999999d"), monthly=10**9))
     assert 3650 < stored.wal_days < 3800
 
 

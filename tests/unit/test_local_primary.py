@@ -58,7 +58,7 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Home:
     done.clear()
     monkeypatch.setattr(primary, "Server", _Server)
     monkeypatch.setattr(primary, "find_binaries", lambda major, _: major)
-    monkeypatch.setattr(primary.Primary, "_prepare", lambda _: done.append("prepare"))
+    monkeypatch.setattr(primary.LocalPrimary, "_prepare", lambda _: done.append("prepare"))
     create_home(tmp_path / "crm")
     return Home.at(tmp_path / "crm")
 
@@ -66,13 +66,13 @@ def home(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Home:
 def test_waiting_for_a_primary_that_never_streams_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(primary, "_STREAMING_TIMEOUT_S", 0.3)
     create_home(tmp_path / "crm")
-    ours = primary.Primary(Home.at(tmp_path / "crm"), SystemClock())
+    ours = primary.LocalPrimary(Home.at(tmp_path / "crm"), SystemClock())
     with pytest.raises(Unavailable, match=r"does not stream after 0\.3 s"):  # no server is running
         asyncio.run(ours.wait_until_streaming())
 
 
 def test_the_binaries_match_the_version_of_the_data_directory(home: Home) -> None:
-    ours = primary.Primary(home, SystemClock())
+    ours = primary.LocalPrimary(home, SystemClock())
     assert ours.pid is None
     home.primary.mkdir()  # a recovery created it after the object
     (home.primary / "PG_VERSION").write_text("15\n")
@@ -84,13 +84,13 @@ def test_the_binaries_match_the_version_of_the_data_directory(home: Home) -> Non
 def test_an_interrupted_creation_leaves_no_primary(home: Home, monkeypatch: pytest.MonkeyPatch, what: str) -> None:
     monkeypatch.setattr(_Server, "interrupted", what)
     with pytest.raises(asyncio.CancelledError):
-        asyncio.run(primary.Primary(home, SystemClock()).start())
+        asyncio.run(primary.LocalPrimary(home, SystemClock()).start())
     assert check_primary_folder(home.primary) is FolderContents.NOTHING
     assert what != "stop" or done[-1].startswith("kill")  # nothing is left running
 
     done.clear()
     monkeypatch.setattr(_Server, "interrupted", "")
-    assert asyncio.run(primary.Primary(home, SystemClock()).start())
+    assert asyncio.run(primary.LocalPrimary(home, SystemClock()).start())
     draft = "primary.threefold-new"
     assert done == [f"initdb {draft}", f"start {draft}", "prepare", f"stop {draft}", "start primary"]
     assert check_primary_folder(home.primary) is FolderContents.DATABASE
@@ -100,7 +100,7 @@ def test_an_interrupted_creation_leaves_no_primary(home: Home, monkeypatch: pyte
 def test_the_primarys_folder_may_be_a_symbolic_link(home: Home, tmp_path: Path) -> None:
     (tmp_path / "disk" / "database").mkdir(parents=True)
     home.primary.symlink_to(tmp_path / "disk" / "database")
-    assert asyncio.run(primary.Primary(home, SystemClock()).start())
+    assert asyncio.run(primary.LocalPrimary(home, SystemClock()).start())
     assert (tmp_path / "disk" / "database" / "PG_VERSION").exists()
     assert [each.name for each in (tmp_path / "disk").iterdir()] == ["database"]
 
@@ -115,7 +115,7 @@ def test_a_server_that_was_already_running_is_not_stopped(home: Home, monkeypatc
             self.pid = 7
 
     monkeypatch.setattr(primary, "Server", RunningServer)
-    ours = primary.Primary(home, SystemClock())
+    ours = primary.LocalPrimary(home, SystemClock())
     asyncio.run(ours.start())
     asyncio.run(ours.stop())
     assert done == ["start primary"]

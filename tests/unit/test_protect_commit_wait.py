@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from threefold.protect.commit_wait import Effect, PrimaryState, Problem, WalSender, problems
+from threefold.protect.commit_wait import CommitWaitProblem, Effect, PrimaryState, WalSender, problems
 from threefold.protect.primary_facts import Override
 from threefold.protect.primary_watch import CommitLog
 
@@ -124,8 +124,8 @@ def test_each_change_is_logged_once() -> None:
     def report(event: str, *, level: str = "info", **_: Any) -> None:
         logged.append((level, event))
 
-    ends = Problem(Effect.UNCONFIRMED, "synchronous_standby_names is empty", "set it")
-    blocked = Problem(Effect.BLOCKED, "no DRaaS server is connected")  # commits still wait
+    ends = CommitWaitProblem(Effect.UNCONFIRMED, "synchronous_standby_names is empty", "set it")
+    blocked = CommitWaitProblem(Effect.BLOCKED, "no DRaaS server is connected")  # commits still wait
     for found in ((ends,), (ends,), (), (blocked,), (ends,), (ends,), ()):
         log.observe(found, report)
     assert logged == [

@@ -17,7 +17,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.postgres.replication import ReplicationLink
 from threefold.postgres.server_errors import SlotInUse
 from threefold.protect import beacon, candidacy, leader_loop
-from threefold.protect.active_site import ActiveSite, Primary, SiteChangedError, fixed_site
+from threefold.protect.active_site import ActiveSite, PrimaryAddress, SiteChangedError, fixed_site
 from threefold.protect.candidacy import Candidate, Leadership
 from threefold.protect.continuity import NewPart
 from threefold.protect.deployment import Deployment
@@ -35,11 +35,11 @@ from threefold.quorum.slot_view import Scope
 from threefold.quorum.store_status import Format
 from threefold.stores.health import HealthBook
 from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Gone, Made, Page, Unknown
+from threefold.stores.store import CreateResult, Gone, Page, Unknown
 
 _KEYRING = Keyring(bytes(32))
 _FORMAT = Format(7, _KEYRING.key_id, "first")
-_PRIMARY = Primary("dsn", "threefold")
+_PRIMARY = PrimaryAddress("dsn", "threefold")
 _SITE = ActiveSite("office", _PRIMARY)
 _JOINT = Membership(1, ("S1", "S2"), "S3", "S4")
 
@@ -50,7 +50,7 @@ class _Store(MemoryStore):
     silent = False
     overwrites = False
 
-    async def create(self, key: str, body: bytes) -> Made | Unknown:
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         if self.overwrites:
             self.objects.pop(key, None)
         return Unknown("silent") if self.silent else await super().create(key, body)
@@ -283,7 +283,7 @@ class _Candidate:
 
     def __init__(self, *_: Any) -> None: ...
 
-    async def look(self) -> None:
+    async def compare_with_log(self) -> None:
         raise MembershipChangedError(_JOINT)
 
 
@@ -292,7 +292,7 @@ async def test_writing_a_notice_is_retried_after_a_store_failure(monkeypatch: py
     server = _loop_with_silent_store(setup, monkeypatch)
     monkeypatch.setattr(leader_loop, "Candidate", _Candidate)
     with pytest.raises(StoreReplacedError):
-        await server.run(our_turn=True, patience=cast("TakeoverTimeouts", None))
+        await server.run(take_over=True, timeouts=cast("TakeoverTimeouts", None))
     assert setup.events == ["trying again"]
     assert all(object_keys.announcement_key(1) in setup.stores[name].objects for name in _JOINT.stores)
 
@@ -303,7 +303,7 @@ async def test_a_membership_change_is_retried_after_a_store_failure(monkeypatch:
     server = _loop_with_silent_store(setup, monkeypatch)
 
     class ElectedCandidate(_Candidate):
-        async def look(self) -> None: ...
+        async def compare_with_log(self) -> None: ...
 
         async def lead(self, _: Lsn, **__: bool) -> None: ...
 
@@ -323,7 +323,7 @@ async def test_a_membership_change_is_retried_after_a_store_failure(monkeypatch:
     monkeypatch.setattr(server, "_lead", lead)
     monkeypatch.setattr(leader_loop, "change_membership", change)
     with pytest.raises(StoreReplacedError):
-        await server.run(our_turn=True, patience=cast("TakeoverTimeouts", None))
+        await server.run(take_over=True, timeouts=cast("TakeoverTimeouts", None))
     assert setup.events == ["trying again", "another membership is in force"]
 
 

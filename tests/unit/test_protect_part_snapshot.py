@@ -40,10 +40,10 @@ async def test_a_base_backup_that_needs_earlier_wal_does_not_count(
     assert not await part_task._has_snapshot(1, Lsn(51))
     assert not await part_task._has_snapshot(2, Lsn(50))
     await part_task.ensure(1, Lsn(50))  # as after a restart
-    await part_task.looked()
+    await part_task.wait_until_checked()
     assert not part_task.pending
     await part_task.ensure(2, Lsn(70))
-    await part_task.looked()
+    await part_task.wait_until_checked()
     assert part_task.pending
     await part_task.stop()
 

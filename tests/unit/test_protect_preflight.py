@@ -5,8 +5,8 @@ from dataclasses import replace
 import pytest
 
 from threefold.protect.commit_rules import our_ack_is_required, parse_standby_names
-from threefold.protect.preflight import Finding, Level, judge
-from threefold.protect.primary_facts import Database, Facts, Override, RecoverySide, Standby
+from threefold.protect.preflight import Level, PreflightFinding, judge
+from threefold.protect.primary_facts import DatabaseFacts, Facts, Override, RecoverySide, StandbyFacts
 
 SETTINGS = {
     "archive_mode": "off",
@@ -28,7 +28,7 @@ SETTINGS = {
     "wal_level": "replica",
     "wal_sender_timeout": "60000",
 }
-DRAAS_SERVER = Standby("threefold", "streaming", "quorum")
+DRAAS_SERVER = StandbyFacts("threefold", "streaming", "quorum")
 GOOD = Facts(
     role="threefold",
     replication=True,
@@ -38,13 +38,13 @@ GOOD = Facts(
     standbys=(DRAAS_SERVER,),
     wal_senders=1,
     slots=("threefold",),
-    databases=(Database("crm", "c", "en_US.UTF-8", "2.36", extensions=("plpgsql",)),),
+    databases=(DatabaseFacts("crm", "c", "en_US.UTF-8", "2.36", extensions=("plpgsql",)),),
     size_bytes=10**9,
 )
 RECOVERY_MACHINE = RecoverySide("18.6", extensions=frozenset({"plpgsql"}), icu=True, libc_version="2.36")
 
 
-def bad(facts: Facts, *, sync: bool = True, side: RecoverySide = RECOVERY_MACHINE) -> list[Finding]:
+def bad(facts: Facts, *, sync: bool = True, side: RecoverySide = RECOVERY_MACHINE) -> list[PreflightFinding]:
     findings = judge(facts, sync=sync, application_name="threefold", side=side)
     return [finding for finding in findings if finding.level is not Level.FINE]
 
@@ -173,11 +173,15 @@ def test_role_and_database_overrides_are_reported_with_their_reset() -> None:
         (replace(GOOD, slots=tuple("abcdefghij")), "max_replication_slots", Level.FAILED),
         (replace(GOOD, standbys=(DRAAS_SERVER, DRAAS_SERVER)), "application_name", Level.FAILED),
         (replace(GOOD, pending_restart=("wal_level",)), "restart", Level.WARNING),
-        (replace(GOOD, databases=(Database("d", "b", "C", "1", unlogged=("t",)),)), "unlogged tables", Level.WARNING),
-        (replace(GOOD, databases=(Database("d", "b", "C", "1", unseen="no"),)), "databases", Level.WARNING),
-        (replace(GOOD, databases=(Database("d", "c", "de_DE", "2.31"),)), "collation", Level.WARNING),
         (
-            replace(GOOD, databases=(Database("d", "b", "C", "1", extensions=("postgis",)),)),
+            replace(GOOD, databases=(DatabaseFacts("d", "b", "C", "1", unlogged=("t",)),)),
+            "unlogged tables",
+            Level.WARNING,
+        ),
+        (replace(GOOD, databases=(DatabaseFacts("d", "b", "C", "1", unseen="no"),)), "databases", Level.WARNING),
+        (replace(GOOD, databases=(DatabaseFacts("d", "c", "de_DE", "2.31"),)), "collation", Level.WARNING),
+        (
+            replace(GOOD, databases=(DatabaseFacts("d", "b", "C", "1", extensions=("postgis",)),)),
             "extensions",
             Level.WARNING,
         ),
@@ -193,7 +197,7 @@ def test_other_problems_are_reported_with_a_remedy(facts: Facts, name: str, leve
 def test_the_recovery_machine_needs_the_same_major_version_and_icu() -> None:
     (finding,) = bad(GOOD, side=RecoverySide(None, "no PostgreSQL 18", "install it"))
     assert (finding.level, finding.remedy) == (Level.FAILED, "-- here: install it")
-    icu = replace(GOOD, databases=(Database("d", "i", "en_US.UTF-8", "153.1"),))
+    icu = replace(GOOD, databases=(DatabaseFacts("d", "i", "en_US.UTF-8", "153.1"),))
     assert bad(icu) == []
     (finding,) = bad(icu, side=replace(RECOVERY_MACHINE, icu=False))
     assert (finding.name, finding.level) == ("collation", Level.FAILED)

@@ -7,7 +7,7 @@ from itertools import product
 
 import pytest
 
-from threefold.protect.commit_wait import Effect, Problem
+from threefold.protect.commit_wait import CommitWaitProblem, Effect
 from threefold.protect.protection import Commits, LeaderSeen, Protection, StoreSeen, assess
 
 HEALTHY = tuple(StoreSeen(name, "voting", True, 1.0) for name in ("S1", "S2", "S3"))
@@ -34,7 +34,7 @@ def test_full_protection_needs_every_part_healthy() -> None:
     ],
 )
 def test_a_problem_of_the_primary_determines_the_state(effect: Effect, protection: Protection) -> None:
-    found = assess(Commits((Problem(effect, "why", "do this"),), since_s=4.0), LEADER, HEALTHY)
+    found = assess(Commits((CommitWaitProblem(effect, "why", "do this"),), since_s=4.0), LEADER, HEALTHY)
     assert (found.protection, found.protected) == (protection, False)
     assert (found.reasons[0].text, found.reasons[0].hint, found.reasons[0].since_s) == ("why", "do this", 4.0)
 
@@ -68,7 +68,7 @@ def test_without_a_streaming_leader_the_database_is_not_protected(
 
 
 def test_a_short_pause_between_epochs_is_only_degraded() -> None:
-    blocked = Commits((Problem(Effect.BLOCKED, "no DRaaS server is connected"),))
+    blocked = Commits((CommitWaitProblem(Effect.BLOCKED, "no DRaaS server is connected"),))
     for age, protection in ((1.0, Protection.DEGRADED), (6.0, Protection.UNPROTECTED)):
         found = assess(blocked, LeaderSeen("between-epochs", "", age), HEALTHY)
         assert (found.protection, found.protected) == (protection, False)
@@ -97,8 +97,8 @@ def test_the_state_is_unknown_if_the_leader_has_no_connection_to_a_silent_primar
     ("commits", "wait"),
     [
         (WAITS, True),
-        (Commits((Problem(Effect.BLOCKED, "no DRaaS server is connected"),)), True),
-        (Commits((Problem(Effect.UNCONFIRMED, "synchronous_standby_names is empty"),)), False),
+        (Commits((CommitWaitProblem(Effect.BLOCKED, "no DRaaS server is connected"),)), True),
+        (Commits((CommitWaitProblem(Effect.UNCONFIRMED, "synchronous_standby_names is empty"),)), False),
         (Commits(None, "connection refused"), False),
     ],
 )
@@ -132,7 +132,7 @@ def test_without_a_snapshot_the_protection_is_degraded() -> None:
 
 
 def test_every_combination_is_protected_only_if_each_part_was_measured() -> None:
-    primaries = [WAITS, Commits(None, "silent"), *(Commits((Problem(effect, "why"),)) for effect in Effect)]
+    primaries = [WAITS, Commits(None, "silent"), *(Commits((CommitWaitProblem(effect, "why"),)) for effect in Effect)]
     leaders = [None, *(LeaderSeen(state, "", age) for state in ("streaming", "stopped") for age in (0.0, 99.0, None))]
     kinds = [HEALTHY[0], *(replace(HEALTHY[0], **change) for change in ({"answers": False}, {"wrote_s": None}))]
     for commits, leader, stores in product(primaries, leaders, product(kinds, repeat=3)):

@@ -8,7 +8,7 @@ import pytest
 from tests.stored_data import KEYRING as STORED
 from tests.stored_data import create_stored_data
 
-from threefold.failover.switching.journal import Journal
+from threefold.failover.switching.journal import SwitchJournal
 from threefold.failover.switching.steps import Step, StepKind, encode, key_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
@@ -22,7 +22,7 @@ from threefold.quorum.membership import INITIAL_MEMBERSHIP, Membership
 from threefold.quorum.objects import Codec
 from threefold.quorum.store_status import Format
 from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Gone, Made, Unknown
+from threefold.stores.store import CreateResult, Gone, Unknown
 
 JOINT = Membership(1, ("S1", "S2"), "S3", "S4")
 KEYRING = Keyring(bytes(32))
@@ -32,7 +32,7 @@ FORMAT = Format(7, KEYRING.key_id, "first")
 class _Store(MemoryStore):
     silent = False
 
-    async def create(self, key: str, body: bytes) -> Made | Unknown:
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         return Unknown("silent") if self.silent else await super().create(key, body)
 
     async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
@@ -116,7 +116,7 @@ async def test_an_undecidable_step_during_a_replacement_has_a_hint_to_abandon_it
     for name, store in staying.items():
         key, body = _step(name)
         store.objects[key] = body
-    journal = Journal(staying, KEYRING, SystemClock(), primary_site="office", patience=0.3, membership=JOINT)
+    journal = SwitchJournal(staying, KEYRING, SystemClock(), primary_site="office", timeout_s=0.3, membership=JOINT)
     with pytest.raises(Unavailable) as refused:
         await journal.read()
     assert "`threefold store replace S3 --abandon`" in refused.value.hint
@@ -135,4 +135,4 @@ async def test_a_store_that_stayed_in_one_replacement_can_be_replaced_next() -> 
     await change_membership(stores, STORED, clock, first.completed(), second)
     for pair in (("S2", "S4"), ("S2", "S5"), ("S4", "S5")):
         queried = {name: stores.get(name, MemoryStore(name)) for name in pair}
-        assert await Driver(queried, clock).run(newest_announcement(pair, STORED), patience=2) == second, pair
+        assert await Driver(queried, clock).run(newest_announcement(pair, STORED), timeout_s=2) == second, pair

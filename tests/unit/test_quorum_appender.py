@@ -9,14 +9,14 @@ import pytest
 
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.quorum.appender import Appender, Encode, Encoded, Limits, Send
+from threefold.quorum.appender import Appender, AppenderLimits, Encode, Encoded, Send
 from threefold.quorum.history import encode_start
 from threefold.quorum.majority import WINDOW
 from threefold.quorum.object_keys import bundle_key
 from threefold.quorum.objects import Codec, Header, ObjectKind
 from threefold.quorum.requests import Create, Read
 from threefold.quorum.slot_view import Scope
-from threefold.stores.store import Made, Unknown
+from threefold.stores.store import CreateResult, Unknown
 
 _CODEC = Codec(Keyring(bytes(32)), 7)
 _SCOPE = Scope(("S1", "S2", "S3"), _CODEC, "0a" * 16, segment_bytes=1024)
@@ -24,7 +24,7 @@ _SCOPE = Scope(("S1", "S2", "S3"), _CODEC, "0a" * 16, segment_bytes=1024)
 
 def _appender(**limits: int) -> Appender:
     header = Header(ObjectKind.START, 3, 0, _SCOPE.writer, 1, Lsn(0), Lsn(0))
-    return Appender(_SCOPE, _CODEC.encode(header, encode_start((), b"")), (), Lsn(0), Limits(**limits))
+    return Appender(_SCOPE, _CODEC.encode(header, encode_start((), b"")), (), Lsn(0), AppenderLimits(**limits))
 
 
 def _by_store(sends: list[Send]) -> dict[str, list[Send]]:
@@ -51,9 +51,9 @@ def _reaches_a_running_store(send: Send) -> bool:
 def test_an_entry_is_settled_on_two_stores() -> None:
     appender = _appender()
     sent = _offer(appender, b"abc")
-    appender.answer(sent["S1"][0].token, Made.CREATED, 0.0)
+    appender.answer(sent["S1"][0].token, CreateResult.CREATED, 0.0)
     assert appender.settled == 0
-    appender.answer(sent["S3"][0].token, Made.CREATED, 0.0)
+    appender.answer(sent["S3"][0].token, CreateResult.CREATED, 0.0)
     assert appender.settled == 3
 
 
@@ -61,10 +61,10 @@ def test_an_entry_is_settled_only_after_all_earlier_ones() -> None:
     appender = _appender()
     first, second = _offer(appender, b"abc"), _offer(appender, b"def")
     for store in ("S1", "S2"):
-        appender.answer(second[store][0].token, Made.CREATED, 0.0)
+        appender.answer(second[store][0].token, CreateResult.CREATED, 0.0)
     assert appender.settled == 0
     for store in ("S2", "S3"):
-        appender.answer(first[store][0].token, Made.CREATED, 0.0)
+        appender.answer(first[store][0].token, CreateResult.CREATED, 0.0)
     assert appender.settled == 6
 
 
@@ -78,12 +78,12 @@ def test_after_a_lost_reply_the_entry_is_read_back() -> None:
     appender = _appender()
     create = _offer(appender, b"abc")["S1"][0]
     assert isinstance(create.request, Create)
-    appender.answer(create.token, Made.EXISTS, 0.0)
+    appender.answer(create.token, CreateResult.EXISTS, 0.0)
     (read,) = _by_store(appender.poll(0.0))["S1"]
     assert isinstance(read.request, Read)
     appender.answer(read.token, create.request.body, 0.0)
     assert not appender.fenced
-    assert not appender.lanes["S1"].waiting
+    assert not appender.queues["S1"].waiting
 
 
 def _bundled() -> tuple[Appender, dict[str, Send]]:
@@ -94,15 +94,15 @@ def _bundled() -> tuple[Appender, dict[str, Send]]:
     for _ in range(3):
         sent = _offer(appender, b"x")
         for store in ("S1", "S2", "S3"):
-            appender.answer(sent[store][0].token, Made.CREATED, 0.0)
+            appender.answer(sent[store][0].token, CreateResult.CREATED, 0.0)
     (encode,) = appender.poll(0.0)
     assert isinstance(encode.request, Encode)
     appender.answer(encode.token, _encoded(encode.request), 0.0)
     return appender, {store: sends[0] for store, sends in _by_store(appender.poll(0.0)).items()}
 
 
-@pytest.mark.parametrize("answer", [Made.EXISTS, Unknown("403 Forbidden"), Made.CREATED])
-def test_nothing_waits_for_a_bundle(answer: Made | Unknown) -> None:
+@pytest.mark.parametrize("answer", [CreateResult.EXISTS, Unknown("403 Forbidden"), CreateResult.CREATED])
+def test_nothing_waits_for_a_bundle(answer: CreateResult | Unknown) -> None:
     appender, sent = _bundled()
     assert [send.request.key for send in sent.values() if isinstance(send.request, Create)] == [bundle_key(3, 0)] * 3
     for send in sent.values():
@@ -112,9 +112,9 @@ def test_nothing_waits_for_a_bundle(answer: Made | Unknown) -> None:
     assert appender.next_retry() is None
     entry = _offer(appender, b"y")
     for store in ("S1", "S2"):
-        appender.answer(entry[store][0].token, Made.CREATED, 0.0)
+        appender.answer(entry[store][0].token, CreateResult.CREATED, 0.0)
     assert appender.settled == 4
-    assert all(lane.failures == lane.missing == 0 for lane in appender.lanes.values())
+    assert all(queue.failures == queue.missing == 0 for queue in appender.queues.values())
 
 
 def test_a_bundle_contains_settled_entries_only() -> None:
@@ -123,10 +123,10 @@ def test_a_bundle_contains_settled_entries_only() -> None:
     sent = [_offer(appender, b"x") for _ in range(3)]
     for each in (1, 2):
         for store in ("S1", "S2"):
-            appender.answer(sent[each][store][0].token, Made.CREATED, 0.0)
+            appender.answer(sent[each][store][0].token, CreateResult.CREATED, 0.0)
     assert appender.poll(0.0) == []
     for store in ("S1", "S2"):
-        appender.answer(sent[0][store][0].token, Made.CREATED, 0.0)
+        appender.answer(sent[0][store][0].token, CreateResult.CREATED, 0.0)
     (encode,) = appender.poll(0.0)
     assert isinstance(encode.request, Encode)
     assert encode.request.header.kind is ObjectKind.BUNDLE
@@ -135,12 +135,12 @@ def test_a_bundle_contains_settled_entries_only() -> None:
 def test_a_seal_fences_the_appender_permanently() -> None:
     appender = _appender()
     sent = _offer(appender, b"abc")
-    appender.answer(sent["S1"][0].token, Made.EXISTS, 0.0)
+    appender.answer(sent["S1"][0].token, CreateResult.EXISTS, 0.0)
     (read,) = _by_store(appender.poll(0.0))["S1"]
     appender.answer(read.token, _CODEC.encode(Header(ObjectKind.SEAL, 3, 1, "0b" * 16)).body, 0.0)
     assert appender.fenced
     for store in ("S2", "S3"):
-        appender.answer(sent[store][0].token, Made.CREATED, 0.0)
+        appender.answer(sent[store][0].token, CreateResult.CREATED, 0.0)
     assert appender.settled == 0
     assert appender.poll(0.0) == []
 
@@ -160,29 +160,29 @@ def test_an_unknown_result_is_retried_with_the_same_bytes_after_a_pause() -> Non
 def test_a_damaged_reply_does_not_fence_and_is_read_again() -> None:
     appender = _appender()
     create = _offer(appender, b"abc")["S1"][0]
-    appender.answer(create.token, Made.EXISTS, 0.0)
+    appender.answer(create.token, CreateResult.EXISTS, 0.0)
     for _ in range(3):
         (read,) = _by_store(appender.poll(0.0))["S1"]
         assert isinstance(read.request, Read)
         appender.answer(read.token, b"damaged", 0.0)
     assert not appender.fenced
     assert _by_store(appender.poll(0.0))["S1"] == []
-    assert appender.lanes["S1"].missing == 1
+    assert appender.queues["S1"].missing == 1
 
 
 def test_an_entry_that_is_damaged_on_two_stores_blocks_the_epoch() -> None:
     appender = _appender()
     before, sent = _offer(appender, b"abc"), _offer(appender, b"def")
     for store in ("S1", "S2"):
-        appender.answer(before[store][0].token, Made.CREATED, 0.0)
-        appender.answer(sent[store][0].token, Made.EXISTS, 0.0)
+        appender.answer(before[store][0].token, CreateResult.CREATED, 0.0)
+        appender.answer(sent[store][0].token, CreateResult.EXISTS, 0.0)
         assert not appender.blocked
         for _ in range(3):
             (read,) = _by_store(appender.poll(0.0))[store]
             appender.answer(read.token, b"damaged", 0.0)
     assert appender.blocked
     assert appender.end == (3, 1)
-    appender.answer(sent["S3"][0].token, Made.CREATED, 0.0)
+    appender.answer(sent["S3"][0].token, CreateResult.CREATED, 0.0)
     assert appender.settled == 3
     assert appender.poll(0.0) == []
     assert appender.next_retry() is None
@@ -195,7 +195,7 @@ def test_the_bytes_in_flight_are_limited() -> None:
     assert [len(sends) for sends in sent.values()] == [4, 4, 4]
     assert appender.unsettled == 4
     for store in ("S1", "S2"):
-        appender.answer(sent[store][0].token, Made.CREATED, 0.0)
+        appender.answer(sent[store][0].token, CreateResult.CREATED, 0.0)
     assert [len(sends) for sends in _by_store(appender.poll(0.0)).values()] == [1, 1, 0]
 
 
@@ -213,11 +213,11 @@ def test_simultaneous_failures_count_as_one() -> None:
         appender.answer(send.token, Unknown("connection reset"), 1.0)
     first = appender.next_retry()
     assert first is not None
-    assert first == 1.0 + Limits().retry_first
+    assert first == 1.0 + AppenderLimits().retry_first
     again = _by_store(appender.poll(first))["S1"]
     assert len(again) == WINDOW
     appender.answer(again[0].token, Unknown("connection reset"), first)
-    assert appender.next_retry() == first + 2 * Limits().retry_first
+    assert appender.next_retry() == first + 2 * AppenderLimits().retry_first
 
 
 def test_failed_entries_are_retried_in_their_order() -> None:
@@ -226,10 +226,10 @@ def test_failed_entries_are_retried_in_their_order() -> None:
     sends = _offer(appender, os.urandom(WINDOW * 512))["S1"]
     for send in (sends[1], sends[3], sends[0], sends[2]):
         appender.answer(send.token, Unknown("connection reset"), 1.0)
-    bytes_of_all = appender.lanes["S1"].waiting_bytes
+    bytes_of_all = appender.queues["S1"].waiting_bytes
     again = _by_store(appender.poll(2.0))["S1"]
     assert [each.request for each in again] == [each.request for each in sends]
-    assert bytes_of_all - appender.lanes["S1"].waiting_bytes == sum(
+    assert bytes_of_all - appender.queues["S1"].waiting_bytes == sum(
         len(each.request.body) for each in again if isinstance(each.request, Create)
     )
 
@@ -238,11 +238,11 @@ def test_damaged_replies_are_counted_for_each_store() -> None:
     appender = _appender()
     sent = _offer(appender, b"abc")
     for store, times in (("S1", 2), ("S2", 1)):
-        appender.answer(sent[store][0].token, Made.EXISTS, 0.0)
+        appender.answer(sent[store][0].token, CreateResult.EXISTS, 0.0)
         for _ in range(times):
             (read,) = _by_store(appender.poll(0.0))[store]
             appender.answer(read.token, b"damaged in transit", 0.0)
-    assert [appender.lanes[store].missing for store in ("S1", "S2")] == [0, 0]
+    assert [appender.queues[store].missing for store in ("S1", "S2")] == [0, 0]
 
 
 def test_a_fenced_appender_has_no_retries() -> None:
@@ -250,7 +250,7 @@ def test_a_fenced_appender_has_no_retries() -> None:
     sent = _offer(appender, b"abc")
     appender.answer(sent["S2"][0].token, Unknown("time-out"), 0.0)
     assert appender.next_retry() is not None
-    appender.answer(sent["S1"][0].token, Made.EXISTS, 0.0)
+    appender.answer(sent["S1"][0].token, CreateResult.EXISTS, 0.0)
     (read,) = _by_store(appender.poll(0.0))["S1"]
     appender.answer(read.token, _CODEC.encode(Header(ObjectKind.SEAL, 3, 1, "0b" * 16)).body, 0.0)
     assert appender.fenced
@@ -264,20 +264,20 @@ def test_the_queue_of_an_unavailable_store_is_limited() -> None:
         while sends := [send for send in appender.poll(0.0) if _reaches_a_running_store(send)]:
             for send in sends:
                 made = isinstance(send.request, Encode) and _encoded(send.request)
-                appender.answer(send.token, made or Made.CREATED, 0.0)
+                appender.answer(send.token, made or CreateResult.CREATED, 0.0)
     assert appender.settled == 200 * 50
-    assert appender.lanes["S3"].missing > 100
-    assert appender.lanes["S3"].waiting_bytes <= 2000 + 300
+    assert appender.queues["S3"].missing > 100
+    assert appender.queues["S3"].waiting_bytes <= 2000 + 300
 
 
 def test_a_dropped_store_no_longer_counts() -> None:
     appender = _appender()
     sent = _offer(appender, b"abc")
-    appender.answer(sent["S2"][0].token, Made.CREATED, 0.0)
+    appender.answer(sent["S2"][0].token, CreateResult.CREATED, 0.0)
     appender.drop("S2")
-    appender.answer(sent["S1"][0].token, Made.CREATED, 0.0)
+    appender.answer(sent["S1"][0].token, CreateResult.CREATED, 0.0)
     assert appender.settled == 0
-    appender.answer(sent["S3"][0].token, Made.CREATED, 0.0)
+    appender.answer(sent["S3"][0].token, CreateResult.CREATED, 0.0)
     assert appender.settled == 3
 
 
@@ -286,7 +286,7 @@ def test_a_dropped_stores_reply_with_another_key_does_not_count() -> None:
     sent = _offer(appender, b"abc")
     other = Codec(Keyring(bytes([1]) * 32), 7).encode(Header(ObjectKind.SEAL, 4, 1, "0b" * 16)).body
     for store in ("S2", "S1"):
-        appender.answer(sent[store][0].token, Made.EXISTS, 0.0)
+        appender.answer(sent[store][0].token, CreateResult.EXISTS, 0.0)
         (read,) = _by_store(appender.poll(0.0))[store]
         appender.answer(read.token, other, 0.0)
         if store == "S2":
@@ -299,7 +299,7 @@ def test_a_segment_on_two_stores_covers_its_slots() -> None:
     tokens: dict[str, list[Send]] = _offer(appender, b"a" * 1500)
     for store in ("S1", "S2"):
         for send in tokens[store]:
-            appender.answer(send.token, Made.CREATED, 0.0)
+            appender.answer(send.token, CreateResult.CREATED, 0.0)
     (encode,) = [send for send in appender.poll(0.0) if isinstance(send.request, Encode)]
     assert isinstance(encode.request, Encode)
     assert encode.request.parts == (b"a" * 1024,)
@@ -308,5 +308,5 @@ def test_a_segment_on_two_stores_covers_its_slots() -> None:
     assert appender.covered is None
     puts = _by_store(appender.poll(0.0))
     for store in ("S1", "S2"):
-        appender.answer(puts[store][0].token, Made.CREATED, 0.0)
+        appender.answer(puts[store][0].token, CreateResult.CREATED, 0.0)
     assert appender.covered == (3, 2)

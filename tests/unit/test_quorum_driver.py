@@ -13,11 +13,11 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.quorum.appender import Appender, Limits
+from threefold.quorum.appender import Appender, AppenderLimits
 from threefold.quorum.driver import Driver, LogWriter
 from threefold.quorum.history import encode_start
 from threefold.quorum.objects import Codec, Frame, Header, ObjectKind
-from threefold.quorum.requests import Ask, Pause, Procedure, Read
+from threefold.quorum.requests import FanOut, Pause, Procedure, Read
 from threefold.quorum.slot_view import Scope
 from threefold.stores.memory import MemoryStore
 from threefold.stores.store import ABSENT, Gone, Unknown
@@ -33,7 +33,7 @@ class _SlowStore(MemoryStore):
 
 def _read(keys: Iterator[str]) -> Procedure[str]:
     for key in keys:
-        yield Ask((Read("S1", key),))
+        yield FanOut((Read("S1", key),))
         if key == "silent":
             yield Pause(0.01)
     return "read"
@@ -42,13 +42,13 @@ def _read(keys: Iterator[str]) -> Procedure[str]:
 async def test_a_long_log_on_a_slow_store_is_read_completely() -> None:
     driver = Driver({"S1": _SlowStore("S1")}, SystemClock())
     slots = (f"log/00000001/{slot:012x}" for slot in range(10))
-    assert await driver.run(_read(slots), patience=_TIMEOUT_S) == "read"
+    assert await driver.run(_read(slots), timeout_s=_TIMEOUT_S) == "read"
 
 
 async def test_a_procedure_without_progress_times_out() -> None:
     driver = Driver({"S1": _SlowStore("S1")}, SystemClock())
     with pytest.raises(Unavailable, match="S1: no reply"):
-        await driver.run(_read(iter(["silent"] * 1000)), patience=_TIMEOUT_S)
+        await driver.run(_read(iter(["silent"] * 1000)), timeout_s=_TIMEOUT_S)
 
 
 class _Hanging(MemoryStore):
@@ -75,10 +75,10 @@ async def test_reads_of_a_hanging_store_are_limited() -> None:
         for stride in range(20):
             slots = [f"log/00000001/{stride:06x}{slot:06x}" for slot in range(100)]
             requests = tuple(Read(store, slot) for slot in slots for store in ("S1", "S2", "S3"))
-            yield Ask(requests, lambda answers: len(answers) >= 200)
+            yield FanOut(requests, lambda answers: len(answers) >= 200)
         return "read"
 
-    assert await driver.run(walk(), patience=5) == "read"
+    assert await driver.run(walk(), timeout_s=5) == "read"
     await asyncio.sleep(0)
     assert hanging.requests_started == 2000
     assert hanging.in_flight <= 128
@@ -101,7 +101,7 @@ def _each(steps: int) -> Procedure[list[int]]:
     counts = []
     for step in range(steps):
         reads = tuple(Read(store, f"key-{step}") for store in ("S1", "S2", "S3"))
-        answers = yield Ask(reads, lambda answers: len(answers) >= 2, grace=0.2)
+        answers = yield FanOut(reads, lambda answers: len(answers) >= 2, grace=0.2)
         counts.append(len(answers))
     return counts
 
@@ -155,7 +155,7 @@ async def test_bundles_and_segments_are_never_encoded_with_one_codec_concurrentl
     """Two threads in one compressor can crash the process or damage a segment."""
     scope = Scope(("S1", "S2", "S3"), _CheckedCodec(), "0a" * 16, segment_bytes=64, bundle_slots=2)
     first = scope.codec.encode(Header(ObjectKind.START, 1, 0, scope.writer, 1, Lsn(0), Lsn(0)), encode_start((), b""))
-    appender = Appender(scope, first, (), Lsn(0), Limits(entry_bytes=8))
+    appender = Appender(scope, first, (), Lsn(0), AppenderLimits(entry_bytes=8))
     stores = {name: MemoryStore(name) for name in scope.stores}
     writer = LogWriter(Driver(stores, SystemClock()), appender, scope.codec, SystemClock(), lambda _: None)
     writer.offer(bytes(64 * 8))

@@ -18,14 +18,14 @@ from threefold.quorum.takeover import take_over
 from threefold.stores.health import HealthBook
 from threefold.stores.memory import MemoryStore
 from threefold.stores.observed import ObservedStore
-from threefold.stores.store import Gone, Made, Page, Unknown
+from threefold.stores.store import CreateResult, Gone, Page, Unknown
 
 _STORES = ("S1", "S2", "S3")
 _TIMEOUT_S = 2.0
 
 
 class _Hanging(MemoryStore):
-    async def create(self, key: str, body: bytes) -> Made | Unknown:
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         await asyncio.sleep(_TIMEOUT_S)
         return Unknown("did not answer in time")
 

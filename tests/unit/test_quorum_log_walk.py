@@ -12,7 +12,7 @@ from threefold.quorum.history import encode_start
 from threefold.quorum.log_walk import LogState
 from threefold.quorum.objects import Codec, Header, ObjectKind
 from threefold.quorum.read_procedure import read_log
-from threefold.quorum.requests import Ask, List, Read
+from threefold.quorum.requests import FanOut, List, Read
 from threefold.quorum.slot_view import Scope
 from threefold.stores.store import ABSENT, Page
 
@@ -44,7 +44,7 @@ def _read(sizes: Iterator[int]) -> tuple[LogState, list[int], list[int]]:
     received: list[int] = []
     step = next(procedure)
     while True:
-        assert isinstance(step, Ask)
+        assert isinstance(step, FanOut)
         answers: dict[int, object] = {}
         for index, request in enumerate(step.requests):
             if isinstance(request, List):

@@ -24,7 +24,7 @@ def _writer(unsettled: int) -> tuple[LogWriter, Any]:
 
 async def test_without_a_slot_in_flight_there_is_no_wait() -> None:
     writer, _ = _writer(unsettled=0)
-    wait = writer.turn(60)
+    wait = writer.wait_settled(60)
     with pytest.raises(StopIteration):
         wait.send(None)
 
@@ -33,11 +33,11 @@ async def test_the_wait_ends_after_the_given_time() -> None:
     writer, _ = _writer(unsettled=1)
     loop = asyncio.get_running_loop()
     began = loop.time()
-    await asyncio.wait_for(writer.turn(0.05), 5)
+    await asyncio.wait_for(writer.wait_settled(0.05), 5)
     assert 0.04 <= loop.time() - began < 2
 
 
 async def test_a_fenced_writer_does_not_wait() -> None:
     writer, _ = _writer(unsettled=1)
     writer.fenced.set()
-    await asyncio.wait_for(writer.turn(60), 1)
+    await asyncio.wait_for(writer.wait_settled(60), 1)

@@ -83,7 +83,7 @@ async def test_a_part_is_read_even_if_the_next_one_is_lost() -> None:
     for store in stores.values():
         store.objects |= {object_keys.epoch_key(1): b"a", object_keys.slot_key(1, 0): first.body}
     driver, scope = Driver(stores, SystemClock()), Scope(tuple(stores), codec, "0b" * 16)
-    found = await driver.run(read_part(scope, 0), patience=10)
+    found = await driver.run(read_part(scope, 0), timeout_s=10)
     assert found is not None
     assert (found.start, found.end) == (0, 3)
-    assert await driver.run(read_part(scope, 1), patience=10) is None
+    assert await driver.run(read_part(scope, 1), timeout_s=10) is None

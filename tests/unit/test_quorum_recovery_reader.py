@@ -56,7 +56,7 @@ def _damage(store: MemoryStore, key: str) -> None:
 async def _read(stores: dict[str, MemoryStore]) -> tuple[bytes, list[str]]:
     notes: list[str] = []
     clock = SystemClock()
-    extent = await read_extent(stores, KEYRING, clock, notes.append, patience=1)
+    extent = await read_extent(stores, KEYRING, clock, notes.append, timeout_s=1)
     wal = read_wal(stores, KEYRING, clock, extent, start=extent.start, end=extent.end, note=notes.append)
     return b"".join([data async for _, _, data in wal]), notes
 
@@ -123,7 +123,7 @@ async def test_with_one_store_unreachable_a_single_error_of_another_is_retried()
     flaky = _FailsOnce("S2")
     flaky.objects = dict(stores["S2"].objects)
     stores |= {"S1": _UnreachableStore("S1"), "S2": flaky}
-    extent = await read_extent(stores, KEYRING, SystemClock(), patience=5)
+    extent = await read_extent(stores, KEYRING, SystemClock(), timeout_s=5)
     assert extent.end == len(WAL)
 
 
@@ -131,7 +131,7 @@ async def test_two_unreachable_stores_are_reported() -> None:
     stores = _stores()
     stores |= {"S1": _UnreachableStore("S1"), "S2": _UnreachableStore("S2")}
     with pytest.raises(Unavailable, match="only S3 answers with the log"):
-        await read_extent(stores, KEYRING, SystemClock(), patience=5)
+        await read_extent(stores, KEYRING, SystemClock(), timeout_s=5)
 
 
 async def test_a_log_without_a_history_file_is_reported_as_damaged() -> None:
@@ -141,4 +141,4 @@ async def test_a_log_without_a_history_file_is_reported_as_damaged() -> None:
     await writer.append(os.urandom(100))
     await writer.end()
     with pytest.raises(Damaged, match="the history file of timeline"):
-        await read_extent(stores, KEYRING, SystemClock(), patience=5)
+        await read_extent(stores, KEYRING, SystemClock(), timeout_s=5)

@@ -24,7 +24,7 @@ from threefold.quorum.slot_view import Scope
 from threefold.quorum.store_status import Format
 from threefold.quorum.timelines import open_history, seal_history
 from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Made
+from threefold.stores.store import CreateResult
 
 M0, M1 = bytes(range(32)), bytes(range(60, 92))
 OLD, BOTH, NEXT = Keyring(M0), Keyring(M0, M1), Keyring(M0, M1, prepared=True)
@@ -53,7 +53,7 @@ def _stores(second: Keyring = BOTH) -> dict[str, MemoryStore]:
 
 
 async def _read(stores: dict[str, MemoryStore], keyring: Keyring) -> bytes:
-    extent = await read_extent(stores, keyring, CLOCK, patience=2)
+    extent = await read_extent(stores, keyring, CLOCK, timeout_s=2)
     wal = read_wal(stores, keyring, CLOCK, extent, start=extent.start, end=extent.end)
     return b"".join([data async for _, _, data in wal])
 
@@ -126,7 +126,7 @@ def test_a_seal_with_another_key_fences_only_on_two_stores() -> None:
     seal = Codec(BOTH, 7).encode(Header(ObjectKind.SEAL, 3, 1, WRITER)).body
     fenced = []
     for store in ("S1", "S2"):
-        appender.answer(sends[store].token, Made.EXISTS, 0.0)
+        appender.answer(sends[store].token, CreateResult.EXISTS, 0.0)
         for send in appender.poll(0.0):
             if not isinstance(send.request, Encode) and isinstance(send.request, Read) and send.request.store == store:
                 appender.answer(send.token, seal, 0.0)
@@ -150,7 +150,7 @@ async def test_beacons_and_the_journal_report_an_outdated_key_file_from_two_stor
     with pytest.raises(BadInput, match=BOTH.key_id):
         await read_leaders(stores, OLD)
     with pytest.raises(BadInput, match=BOTH.key_id):
-        await Driver(stores, CLOCK).run(read_settled(DecisionStores(tuple(stores), OLD), key), patience=2)
+        await Driver(stores, CLOCK).run(read_settled(DecisionStores(tuple(stores), OLD), key), timeout_s=2)
 
 
 def test_a_history_file_is_read_with_the_old_and_the_new_key() -> None:

@@ -12,12 +12,12 @@ from hypothesis import strategies as st
 from threefold.kernel.errors import Damaged
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.quorum.appender import Appender, Encode, Encoded, Limits
+from threefold.quorum.appender import Appender, AppenderLimits, Encode, Encoded
 from threefold.quorum.builder import SegmentBuilder, SettledWal
 from threefold.quorum.history import encode_start
 from threefold.quorum.objects import HEADER_BYTES, Codec, Frame, Header, ObjectKind
 from threefold.quorum.slot_view import Scope
-from threefold.stores.store import Made
+from threefold.stores.store import CreateResult
 
 WRITER = "0a" * 16
 SEGMENT = 1024 * 1024
@@ -62,7 +62,7 @@ def test_compressed_frames_are_not_compressed_again() -> None:
         codec.encode(Header(ObjectKind.START, 3, 0, WRITER, 1, Lsn(0), Lsn(0)), encode_start((), b"")),
         (),
         Lsn(0),
-        Limits(entry_bytes=LARGE),
+        AppenderLimits(entry_bytes=LARGE),
     )
     appender.offer(wal + b"after")
     encoded: list[Encode] = []
@@ -72,7 +72,7 @@ def test_compressed_frames_are_not_compressed_again() -> None:
                 encoded.append(send.request)
                 appender.answer(send.token, Encoded(codec.encode_parts(send.request.header, send.request.parts)), 0.0)
             else:
-                appender.answer(send.token, Made.CREATED, 0.0)
+                appender.answer(send.token, CreateResult.CREATED, 0.0)
 
     (segment,) = encoded
     frames = [part for part in segment.parts if isinstance(part, Frame)]

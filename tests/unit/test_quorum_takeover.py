@@ -39,4 +39,4 @@ async def test_an_epoch_with_a_damaged_slot_0_is_not_treated_as_unused() -> None
             store.objects[object_keys.slot_key(2, 0)] = second.body[:-1]
     scope = Scope(STORES, codec, "fe" * 16, primary_resends=True)
     with pytest.raises(Unavailable):
-        await Driver(stores, SystemClock()).run(take_over(scope, 3), patience=1.5)
+        await Driver(stores, SystemClock()).run(take_over(scope, 3), timeout_s=1.5)

@@ -55,7 +55,7 @@ async def test_the_partial_log_ends_before_the_damage(
 ) -> None:
     stores = _stores(keyring, membership, names)
     with pytest.raises(Damaged):
-        await read_extent(stores, keyring, CLOCK, patience=5)
+        await read_extent(stores, keyring, CLOCK, timeout_s=5)
     partial = await read_partial_log(stores, keyring, CLOCK, [], lambda _: None)
     assert partial is not None
     assert partial.end == BEGIN + 100 * (DAMAGED_SLOT - 1)

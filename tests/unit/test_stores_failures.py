@@ -11,7 +11,7 @@ from tests.fault_proxy import Fault, FaultProxy
 
 from threefold.stores.failures import failure_of
 from threefold.stores.opening import StoreConfig, open_store
-from threefold.stores.store import ABSENT, Listed, Made, ObjectStore, Page, Unknown
+from threefold.stores.store import ABSENT, CreateResult, ListedObject, ObjectStore, Page, Unknown
 
 
 @pytest.fixture
@@ -42,7 +42,7 @@ def _az(port: int) -> ObjectStore:
 
 
 _REPLIES = [
-    (_s3, 412, "PreconditionFailed", Made.EXISTS, None),
+    (_s3, 412, "PreconditionFailed", CreateResult.EXISTS, None),
     (_s3, 409, "ConditionalRequestConflict", None, None),
     (_s3, 409, "", None, None),
     (_s3, 404, "NoSuchKey", None, ABSENT),
@@ -50,11 +50,11 @@ _REPLIES = [
     (_s3, 404, "", None, None),
     (_s3, 416, "InvalidRange", None, b""),
     (_s3, 429, "SlowDown", None, None),
-    (_gs, 412, "PreconditionFailed", Made.EXISTS, None),
+    (_gs, 412, "PreconditionFailed", CreateResult.EXISTS, None),
     (_gs, 404, "NoSuchKey", None, ABSENT),
     (_gs, 404, "NoSuchBucket", None, None),
     (_gs, 429, "SlowDown", None, None),
-    (_az, 409, "BlobAlreadyExists", Made.EXISTS, None),
+    (_az, 409, "BlobAlreadyExists", CreateResult.EXISTS, None),
     (_az, 409, "ContainerBeingDeleted", None, None),
     (_az, 404, "BlobNotFound", None, ABSENT),
     (_az, 404, "ContainerNotFound", None, None),
@@ -93,11 +93,13 @@ async def test_listings_of_servers_that_do_not_sort_or_support_start_after(serve
     listing = f"<ListBucketResult><IsTruncated>false</IsTruncated>{items}</ListBucketResult>"
     server.do(Fault.ANSWER, status=200, body=listing.encode())
     page = await _s3(server.port).list("log", after="log/104", limit=3)
-    assert page == Page((Listed("log/105", 105), Listed("log/106", 106), Listed("log/107", 107)), last=False)
+    assert page == Page(
+        (ListedObject("log/105", 105), ListedObject("log/106", 106), ListedObject("log/107", 107)), last=False
+    )
     page = await _s3(server.port).list("log", after="log/300", limit=2)
-    assert page == Page((Listed("log/8", 8),), last=True)
+    assert page == Page((ListedObject("log/8", 8),), last=True)
     page = await _s3(server.port).list("log", limit=2)
-    assert page == Page((Listed("log/1", 1), Listed("log/101", 101)), last=False)
+    assert page == Page((ListedObject("log/1", 1), ListedObject("log/101", 101)), last=False)
 
 
 async def test_a_missing_key_does_not_stop_the_other_deletes(server: FaultProxy) -> None:

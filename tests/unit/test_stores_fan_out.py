@@ -9,7 +9,7 @@ import pytest
 
 from threefold.kernel.clock import SystemClock
 from threefold.quorum.driver import Driver
-from threefold.quorum.requests import Ask, Procedure, Read
+from threefold.quorum.requests import FanOut, Procedure, Read
 from threefold.stores.fan_out import answers_before_deadline
 from threefold.stores.health import HealthBook
 from threefold.stores.memory import MemoryStore
@@ -86,7 +86,7 @@ async def test_a_new_driver_does_not_wait_for_a_store_that_is_known_to_hang(know
         await _timed(stores)
 
     def two_replies() -> Procedure[int]:
-        answers = yield Ask(tuple(Read(name, "k") for name in NAMES), lambda answers: len(answers) >= 2, 0.8)
+        answers = yield FanOut(tuple(Read(name, "k") for name in NAMES), lambda answers: len(answers) >= 2, 0.8)
         return len(answers)
 
     began = time.monotonic()
@@ -149,5 +149,5 @@ async def test_a_patient_request_waits_for_a_hanging_store() -> None:
     await _timed(stores)
     assert stores["S2"].hangs
     began = time.monotonic()
-    await answers_before_deadline(stores, lambda store: store.read("k"), 0.6, patiently=True)
+    await answers_before_deadline(stores, lambda store: store.read("k"), 0.6, wait_for_all=True)
     assert time.monotonic() - began > 0.5

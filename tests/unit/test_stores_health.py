@@ -5,12 +5,12 @@ import asyncio
 import pytest
 
 from threefold.kernel.clock import SystemClock
-from threefold.stores.health import HEDGE_CEILING, HEDGE_FLOOR, WINDOW, HealthBook, HealthState, Operation
+from threefold.stores.health import HEDGE_CEILING, HEDGE_FLOOR, WINDOW, HealthBook, HealthState, StoreOperation
 from threefold.stores.memory import MemoryStore
 from threefold.stores.observed import ObservedStore
 from threefold.stores.store import Gone, Unknown
 
-READ, CREATE = Operation.READ, Operation.CREATE
+READ, CREATE = StoreOperation.READ, StoreOperation.CREATE
 
 
 def _book(**seconds: float) -> HealthBook:

@@ -11,7 +11,7 @@ import pytest
 
 from threefold.stores.opening import StoreConfig, open_store
 from threefold.stores.redirect import RedirectResponse, target
-from threefold.stores.store import ABSENT, Made, ObjectStore, Unknown
+from threefold.stores.store import ABSENT, CreateResult, ObjectStore, Unknown
 
 Serve = Callable[..., int]
 
@@ -64,8 +64,8 @@ async def test_a_temporary_redirect_is_followed_with_a_signature(serve: Serve, s
     existing = serve(412, "PreconditionFailed", only_signed=True)
     assert await _store(serve(status, location=f"http://127.0.0.1:{absent}{{path}}")).read("k") is ABSENT
     store = _store(serve(status, location=f"http://127.0.0.1:{existing}{{path}}"))
-    assert await store.create("k", b"x") is Made.EXISTS
-    assert await store.create("k", b"x") is Made.EXISTS
+    assert await store.create("k", b"x") is CreateResult.EXISTS
+    assert await store.create("k", b"x") is CreateResult.EXISTS
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.stores.memory import MemoryStore
 from threefold.stores.probe import probe
 from threefold.stores.retrying import MAX_PAUSES_S, RetryingStore
-from threefold.stores.store import Made, Throttled, Unknown
+from threefold.stores.store import CreateResult, Throttled, Unknown
 
 
 class _Clock(SystemClock):
@@ -38,7 +38,7 @@ class _Limited(MemoryStore):
             self._last[key] = self._now.monotonic()
         return soon
 
-    async def create(self, key: str, body: bytes) -> Made | Unknown:
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         if self._applies and key not in self.objects:
             await super().create(key, body)
             return Throttled("S1 answered 503 SlowDown")
@@ -60,8 +60,8 @@ async def test_a_rate_limited_store_passes_the_probe() -> None:
 async def test_a_refused_create_that_was_executed_is_recognised() -> None:
     clock = _Clock()
     store = RetryingStore(_Limited(clock, applies=True), clock)
-    assert await store.create("k", b"ours") is Made.CREATED
-    assert await store.create("k", b"another's") is Made.EXISTS
+    assert await store.create("k", b"ours") is CreateResult.CREATED
+    assert await store.create("k", b"another's") is CreateResult.EXISTS
 
 
 async def test_retries_end_after_a_limit() -> None:

@@ -29,7 +29,7 @@ from threefold.quorum.objects import Codec
 from threefold.stores.health import HealthBook
 from threefold.stores.locking import LockingStore
 from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Locked, Made, NotLocked, ObjectStore, Unknown
+from threefold.stores.store import CreateResult, Locked, NotLocked, ObjectStore, Unknown
 from threefold.upkeep.prune import Prune, PruneReport
 from threefold.upkeep.renew import Renewal, RenewalResult
 from threefold.upkeep.scrub import Scrub
@@ -174,7 +174,7 @@ async def test_needed_objects_stay_locked_and_others_expire() -> None:
         system.clock.at = T0 + timedelta(hours=hour)
         done = await system.renew()
         assert done.failed == {}
-        seen = await Surveyor(system.stores, KEYRING, system.clock, NoProgress(), SHORT_RETENTION).look()
+        seen = await Surveyor(system.stores, KEYRING, system.clock, NoProgress(), SHORT_RETENTION).survey()
         needed = {key for keys in seen.survey.listed.values() for key in keys} - seen.verdict.keys
         assert needed
         for store in system.data.stores.values():
@@ -239,13 +239,13 @@ async def test_a_store_that_refuses_locks_is_reported_and_the_others_are_locked(
 
 async def test_a_store_without_locks_still_receives_objects() -> None:
     class NoBucketLock(MemoryStore):
-        async def create_locked(self, key: str, body: bytes, until: datetime) -> Made | Unknown:
+        async def create_locked(self, key: str, body: bytes, until: datetime) -> CreateResult | Unknown:
             return NotLocked("S1 answered 400 InvalidRequest")
 
     system = LockedSystem(30 * DAY)
     plain = NoBucketLock("S1")
     store = LockingStore(plain, system.clock, 30 * DAY, LOCKED_PREFIXES)
-    assert await store.create("wal/1/1", b"x") is Made.CREATED
+    assert await store.create("wal/1/1", b"x") is CreateResult.CREATED
     assert plain.objects == {"wal/1/1": b"x"}
 
 

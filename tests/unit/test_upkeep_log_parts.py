@@ -11,11 +11,11 @@ from threefold.quorum.parts import line_of
 from threefold.upkeep.reachability import Survey, decide_prune, deletable_now
 from threefold.upkeep.survey import _unusable
 from threefold.vault.manifest import Summary, snapshot_key
-from threefold.vault.retention import Policy
+from threefold.vault.retention import RetentionPolicy
 
 SIZE = 2**24
 T0 = datetime(2026, 11, 22, 12, tzinfo=UTC)
-WEEK = Policy(timedelta(days=7), 0, 0, 0)
+WEEK = RetentionPolicy(timedelta(days=7), 0, 0, 0)
 
 
 def summary_of(name, part, segment, days):

@@ -12,7 +12,7 @@ from tests.unit.test_upkeep_prune_failures import StoreView, stores_with
 from threefold.kernel.progress import NoProgress
 from threefold.stores.health import HealthBook
 from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Gone, Listed, Page, Unknown
+from threefold.stores.store import Gone, ListedObject, Page, Unknown
 from threefold.upkeep.scrub import Scrub
 from threefold.vault.manifest import snapshot_key
 
@@ -58,7 +58,9 @@ async def test_a_listed_manifest_that_no_store_returns_is_lost() -> None:
             page = await super().list(prefix, after=after, limit=limit)
             if prefix != "snapshots" or not isinstance(page, Page):
                 return page
-            return Page(tuple(sorted((*page.objects, Listed(key, 400)), key=lambda each: each.key)), last=page.last)
+            return Page(
+                tuple(sorted((*page.objects, ListedObject(key, 400)), key=lambda each: each.key)), last=page.last
+            )
 
     for store in system.stores.values():
         del store.objects[key]

@@ -35,11 +35,11 @@ from threefold.upkeep.lost_objects import wal_begin
 from threefold.upkeep.prune import Prune, PruneReport
 from threefold.upkeep.scrub import Scrub
 from threefold.vault.manifest import Summary, snapshot_key
-from threefold.vault.retention import Policy
+from threefold.vault.retention import RetentionPolicy
 
 DAY = timedelta(days=1)
 RUNS = itertools.count()
-SHORT_RETENTION = Policy(pitr=2 * DAY, grace=DAY)
+SHORT_RETENTION = RetentionPolicy(pitr=2 * DAY, grace=DAY)
 
 
 class ManualClock:
@@ -81,7 +81,7 @@ async def history(days: int = 8, *, share: int = 2) -> StoredData:
 async def prune(
     system: StoredData,
     at: datetime,
-    policy: Policy = SHORT_RETENTION,
+    policy: RetentionPolicy = SHORT_RETENTION,
     *,
     dry_run: bool = False,
     fork_bytes: int = SEGMENT,
@@ -100,7 +100,7 @@ async def check_restorable(system: StoredData, snapshot: Summary, *, copies: int
     plain = {name: MemoryStore(name) for name in NAMES}
     for name, store in plain.items():
         store.objects = system.stores[name].objects
-    extent = await read_extent(plain, KEYRING, CLOCK, patience=5)
+    extent = await read_extent(plain, KEYRING, CLOCK, timeout_s=5)
     begin = wal_begin(snapshot)
     read = read_wal(plain, KEYRING, CLOCK, extent, start=begin, end=extent.end)
     assert b"".join([data async for _, _, data in read]) == system.wal[begin : extent.end]
@@ -274,7 +274,7 @@ async def test_a_clock_that_is_years_ahead_does_not_shorten_the_retention() -> N
 async def test_marked_objects_that_are_needed_again_are_kept() -> None:
     system = await history()
     marked = (await prune(system, T0 + 8 * DAY)).marked
-    wider = Policy(pitr=30 * DAY, grace=DAY)
+    wider = RetentionPolicy(pitr=30 * DAY, grace=DAY)
     report = await prune(system, T0 + 10 * DAY, wider)
     assert report.deleted == {}
     assert report.spared == marked

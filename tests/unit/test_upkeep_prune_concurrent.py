@@ -25,11 +25,11 @@ from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
 from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Gone, Made, Page, Unknown
+from threefold.stores.store import CreateResult, Gone, Page, Unknown
 from threefold.upkeep.prune import Prune
 from threefold.vault.chunk_store import Vault
 from threefold.vault.manifest import Summary, snapshot_key
-from threefold.vault.retention import Policy, kept
+from threefold.vault.retention import RetentionPolicy, kept
 
 
 async def yield_control(number: int) -> None:
@@ -146,7 +146,7 @@ class DelayedStore(MemoryStore):
         for _ in range(self._chance.randrange(5)):
             await asyncio.sleep(0)
 
-    async def create(self, key: str, body: bytes) -> Made | Unknown:
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         await self._delay()
         return await super().create(key, body)
 
@@ -175,7 +175,9 @@ async def _run_concurrently(seed: int) -> tuple[int, int, int]:
     system = await create_stored_data(epochs=1, each=3 * SEGMENT, snapshots=1)
     system.stores = {name: DelayedStore(store, chance) for name, store in system.stores.items()}
     clock = ManualClock(T0 + DAY, chance)
-    policy = Policy(pitr=timedelta(hours=chance.randrange(1, 20)), daily=chance.randrange(2), grace=timedelta(0))
+    policy = RetentionPolicy(
+        pitr=timedelta(hours=chance.randrange(1, 20)), daily=chance.randrange(2), grace=timedelta(0)
+    )
     counts = {"taken": 0, "withdrawn": 0, "deleted": 0}
 
     async def snapshots(rounds: int, slow: int) -> None:

@@ -25,7 +25,7 @@ from threefold.quorum.recovery_reader import read_extent
 from threefold.quorum.store_status import Format
 from threefold.stores.health import HealthBook
 from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Gone, Made, ObjectStore, Page, Unknown
+from threefold.stores.store import CreateResult, Gone, ObjectStore, Page, Unknown
 from threefold.upkeep.prune import Prune, PruneReport
 from threefold.upkeep.scrub import Scrub
 from threefold.vault.chunk_store import Vault
@@ -59,7 +59,7 @@ class PackReadsFail(StoreView):
 
 
 class UnreachableStore(StoreView):
-    async def create(self, key: str, body: bytes) -> Made | Unknown:
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         return Unknown("unreachable")
 
     async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
@@ -120,7 +120,7 @@ async def test_packs_that_cannot_be_read_do_not_count_as_present() -> None:
     assert stores_with(plain, unneeded) == []
     assert keys_of(plain, "prune/") == []
     degraded = {"S1": PackReadsFail(plain["S1"]), "S2": PackReadsFail(plain["S2"]), "S3": plain["S3"]}
-    vault = Vault(degraded, KEYRING, AdvancingClock(T0 + 10 * DAY), read_patience_seconds=0.5)
+    vault = Vault(degraded, KEYRING, AdvancingClock(T0 + 10 * DAY), read_timeout_s=0.5)
     with pytest.raises(Unavailable):
         await check_unaffected(vault, late)
 
@@ -203,7 +203,7 @@ async def test_before_each_single_delete_the_permission_is_checked_again() -> No
 class RefusesMarks(StoreView):
     """A store that cannot create marks and delete intents, for example because of a quota. Reads and deletes work."""
 
-    async def create(self, key: str, body: bytes) -> Made | Unknown:
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         return Unknown("timed out") if key.startswith("prune/") else await super().create(key, body)
 
 
@@ -232,7 +232,7 @@ async def test_during_a_store_replacement_no_reported_snapshot_loses_a_pack() ->
     every = {**plain, "S4": joining}
     joint = Membership(1, ("S1", "S2"), "S3", "S4")
     await change_membership(every, KEYRING, CLOCK, INITIAL_MEMBERSHIP, joint)
-    extent = await read_extent({name: plain[name] for name in ("S1", "S2")}, KEYRING, CLOCK, patience=5)
+    extent = await read_extent({name: plain[name] for name in ("S1", "S2")}, KEYRING, CLOCK, timeout_s=5)
     counts = entry_filter(extent.found.spans, -1, lambda: -1)
     codec = Codec(KEYRING, LOG)
     filled = await fill(joining, [plain["S1"], plain["S2"]], KEYRING, codec, counts, prefixes=LAST)
@@ -241,7 +241,7 @@ async def test_during_a_store_replacement_no_reported_snapshot_loses_a_pack() ->
     await change_membership(every, KEYRING, CLOCK, joint, joint.completed())
     # A snapshot on the new three stores, while S1 is unreachable.
     three: dict[str, ObjectStore] = {"S1": UnreachableStore(plain["S1"]), "S2": plain["S2"], "S4": joining}
-    vault = Vault(three, KEYRING, AdvancingClock(T0 + 10 * DAY), read_patience_seconds=0.5)
+    vault = Vault(three, KEYRING, AdvancingClock(T0 + 10 * DAY), read_timeout_s=0.5)
     await upload({"S2": plain["S2"], "S4": joining}, bodies)
     await vault.publish(late)
     taken = True
@@ -321,9 +321,7 @@ async def test_withdrawing_a_snapshot_is_retried_after_a_timeout() -> None:
             self.times -= 1
             return Unknown("timed out") if self.times >= 0 else await super().delete(keys)
 
-    vault = Vault(
-        {**plain, "S3": TimesOut(plain["S3"])}, KEYRING, ManualClock(T0 + 10 * DAY), read_patience_seconds=0.5
-    )
+    vault = Vault({**plain, "S3": TimesOut(plain["S3"])}, KEYRING, ManualClock(T0 + 10 * DAY), read_timeout_s=0.5)
     await vault.publish(late)
     with pytest.raises(Unavailable) as caught:
         await check_unaffected(vault, late)
@@ -363,7 +361,7 @@ async def test_missing_replies_do_not_withdraw_a_snapshot() -> None:
     }
     clock = AdvancingClock(T0 + 10 * DAY)
     with pytest.raises(Unavailable, match="unknown"):
-        await check_unaffected(Vault(degraded, KEYRING, clock, read_patience_seconds=0.5), late, before=system.stores)
+        await check_unaffected(Vault(degraded, KEYRING, clock, read_timeout_s=0.5), late, before=system.stores)
     assert clock.at - T0 - 10 * DAY >= timedelta(minutes=2)  # as long as an upload may take
     assert stores_with(system.stores, snapshot_key(late.summary.id)) == ["S1", "S2", "S3"]
 
@@ -452,7 +450,7 @@ async def test_a_snapshot_between_two_delete_intents_notices_the_deletes() -> No
     publishing: list[asyncio.Task[None]] = []
 
     class PublishesDuringPrune(StoreView):
-        async def create(self, key: str, body: bytes) -> Made | Unknown:
+        async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
             if key.endswith("-now") and key not in intents:
                 intents.append(key)
                 if len(intents) == 1:

@@ -96,7 +96,7 @@ async def test_missing_replies_do_not_withdraw_a_snapshot() -> None:
     late = await slow_snapshot(system)
     degraded: Mapping[str, MemoryStore] = {name: SegmentReadsFail(store) for name, store in system.stores.items()}
     await system.vault().publish(late)
-    vault = Vault(degraded, KEYRING, AdvancingClock(T0 + 9 * DAY), read_patience_seconds=0.5)
+    vault = Vault(degraded, KEYRING, AdvancingClock(T0 + 9 * DAY), read_timeout_s=0.5)
     with pytest.raises(Unavailable, match="it is unknown whether"):
         await check_unaffected(vault, late, before=system.stores)
     assert stores_with(system.stores, snapshot_key(late.summary.id)) == ["S1", "S2", "S3"]
@@ -127,7 +127,7 @@ async def test_a_segment_on_one_store_only_is_neither_lost_nor_safe() -> None:
     for name in ("S1", "S2"):
         del system.stores[name].objects[FIRST]
     await system.vault().publish(late)
-    vault = Vault(system.stores, KEYRING, AdvancingClock(T0 + 9 * DAY), read_patience_seconds=0.5)
+    vault = Vault(system.stores, KEYRING, AdvancingClock(T0 + 9 * DAY), read_timeout_s=0.5)
     with pytest.raises(Unavailable, match="may not be on two stores"):
         await check_unaffected(vault, late)
     assert stores_with(system.stores, snapshot_key(late.summary.id)) == ["S1", "S2", "S3"]
@@ -174,7 +174,7 @@ async def test_a_complete_log_across_a_fork_is_recognised(fork: int, before: int
     await system.same_log()
     for summary in system.snapshots:
         manifest = await system.vault().manifest(summary.id)
-        vault = Vault(system.stores, KEYRING, AdvancingClock(T0 + 2 * DAY), read_patience_seconds=0.5)
+        vault = Vault(system.stores, KEYRING, AdvancingClock(T0 + 2 * DAY), read_timeout_s=0.5)
         await check_unaffected(vault, manifest)
         await check_restorable(system, summary)
     report = await prune(system, T0 + 40 * DAY)
@@ -188,7 +188,7 @@ async def test_a_missing_segment_after_a_fork_is_noticed(emptied: tuple[str, ...
     system = await forked(2 * SEGMENT, 2 * SEGMENT, 3 * SEGMENT)
     for name in emptied:
         del system.stores[name].objects[object_keys.segment_key(2, 1)]
-    vault = Vault(system.stores, KEYRING, AdvancingClock(T0 + 2 * DAY), read_patience_seconds=0.5)
+    vault = Vault(system.stores, KEYRING, AdvancingClock(T0 + 2 * DAY), read_timeout_s=0.5)
     with pytest.raises(Unavailable, match="were deleted" if len(emptied) == 3 else "may not be on two stores"):
         await check_unaffected(vault, await vault.manifest(system.snapshots[0].id))
 
@@ -201,7 +201,7 @@ async def test_a_snapshot_whose_log_another_prune_deletes_is_endangered() -> Non
     await system.vault().publish(late)
     preview = await Surveyor(
         system.stores, KEYRING, ManualClock(T0 + 10 * DAY), NoProgress(), SHORT_RETENTION, fork_bytes=SEGMENT
-    ).look()
+    ).survey()
     assert late.summary.id in preview.survey.endangered
     resume.set()
     await running

@@ -24,19 +24,19 @@ from tests.stored_data import KEYRING, NAMES, flip_bit, keys_of
 from threefold.kernel.errors import Refused
 from threefold.kernel.keys import Keyring
 from threefold.kernel.progress import NoProgress
-from threefold.stores.store import Gone, Made, ObjectStore, Page, Unknown
+from threefold.stores.store import CreateResult, Gone, ObjectStore, Page, Unknown
 from threefold.upkeep.prune import Prune
 from threefold.vault import pack as packs
 from threefold.vault.delete_intents import Mark, encode, read_marks
 from threefold.vault.manifest import snapshot_key
-from threefold.vault.retention import Policy
+from threefold.vault.retention import RetentionPolicy
 from threefold.vault.revisions import original
 
 
 async def daily(days: int = 5) -> ChangingDatabase:
     """A system with a snapshot each day, all of which are kept."""
     system = await changing_database(12)
-    system.policy = Policy(pitr=HOUR, daily=30, grace=DAY)
+    system.policy = RetentionPolicy(pitr=HOUR, daily=30, grace=DAY)
     await system.take()
     for day in range(days):
         system.clock.at += DAY
@@ -149,7 +149,7 @@ async def repack_without_mark_lists(system: ChangingDatabase, runs: int) -> None
 
 async def test_a_revision_that_another_prune_uses_is_not_withdrawn() -> None:
     system = await sparse_database()
-    system.policy = Policy(pitr=2 * DAY, grace=timedelta(0))
+    system.policy = RetentionPolicy(pitr=2 * DAY, grace=timedelta(0))
     system.clock.at += DAY
     kept = system._kept(system.needed)
     await repack_without_mark_lists(system, 2)
@@ -266,7 +266,7 @@ async def test_the_age_of_a_mark_does_not_include_the_repack() -> None:
     began = system.clock.at
 
     class SlowPackUploads(KillableStore):
-        async def create(self, key: str, body: bytes) -> Made | Unknown:
+        async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
             system.clock.at += 5 * HOUR if key.startswith("packs/") else timedelta(0)
             return await super().create(key, body)
 

@@ -18,7 +18,7 @@ from threefold.kernel.progress import NoProgress
 from threefold.recover.log import open_quorum_log
 from threefold.recover.verify import verify_stored
 from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Made, Unknown
+from threefold.stores.store import CreateResult, Unknown
 from threefold.upkeep.prune import Prune
 from threefold.upkeep.sparse import Thresholds, plan_repack
 from threefold.vault import pack as packs
@@ -93,7 +93,7 @@ def test_revisions_sort_by_age_and_share_the_original_name() -> None:
 
 async def test_small_savings_cause_no_repack() -> None:
     system = await sparse_database()
-    report = await system.prune(DAY, repack=Thresholds(below=0.7, least=10**6))
+    report = await system.prune(DAY, repack=Thresholds(below=0.7, min_gain=10**6))
     assert report is not None
     assert report.repack.packs == []
     assert not any("." in key for key in keys_under(system, "snapshots/"))
@@ -111,7 +111,7 @@ def test_a_pack_is_sparse_by_its_used_chunks_without_its_frame() -> None:
 
     def planned(used: list[ChunkLocation], below: float) -> int:
         manifest = Manifest(SUMMARY, (), (), [name] * len(used), used)
-        plan = plan_repack({"a": manifest}, {"packs/p": size}, (), {"a": 0}, Thresholds(below=below, least=0))
+        plan = plan_repack({"a": manifest}, {"packs/p": size}, (), {"a": 0}, Thresholds(below=below, min_gain=0))
         return len(plan.packs)
 
     assert planned(places, 0.99) == 0
@@ -125,7 +125,7 @@ async def test_one_run_repacks_the_sparsest_packs_up_to_a_limit() -> None:
     assert everything is not None
     copied = everything.repack.copied_bytes // 3
     assert len(everything.repack.packs) > 1
-    some = await system.prune(dry_run=True, repack=replace(EAGER, most=copied - 1))
+    some = await system.prune(dry_run=True, repack=replace(EAGER, max_copied=copied - 1))
     assert some is not None
     assert 0 < len(some.repack.packs) < len(everything.repack.packs)
 
@@ -282,7 +282,7 @@ async def test_a_damaged_new_pack_stops_the_repack_before_any_manifest() -> None
     system = await sparse_database()
 
     class DamagesPacks(MemoryStore):
-        async def create(self, key: str, body: bytes) -> Made | Unknown:
+        async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
             return await super().create(key, flip_bit(body, 100) if key.startswith("packs/") else body)
 
     damaging = DamagesPacks("S2")

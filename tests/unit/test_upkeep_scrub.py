@@ -14,7 +14,7 @@ from threefold.quorum import object_keys
 from threefold.quorum.objects import SEAL_BYTES, Codec
 from threefold.stores.memory import MemoryStore
 from threefold.stores.store import Gone, Unknown
-from threefold.upkeep.repair import Finding
+from threefold.upkeep.repair import Defect
 
 
 def is_valid_claim(body: bytes) -> bool:
@@ -209,4 +209,4 @@ async def test_a_damaged_format_object_is_reported() -> None:
 
 
 def test_a_finding_names_its_store() -> None:
-    assert Finding("S1", "packs/x", "missing", "", mended=True).store == "S1"
+    assert Defect("S1", "packs/x", "missing", "", mended=True).store == "S1"

@@ -15,7 +15,7 @@ from threefold.quorum import object_keys
 from threefold.quorum.objects import SEAL_BYTES, Codec
 from threefold.stores.health import HealthBook
 from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Gone, Made, Unknown
+from threefold.stores.store import CreateResult, Gone, Unknown
 from threefold.upkeep.scrub import Scrub
 
 
@@ -32,7 +32,7 @@ class DelayedStore(MemoryStore):
         for _ in range(self._chance.randrange(4)):
             await asyncio.sleep(0)
 
-    async def create(self, key: str, body: bytes) -> Made | Unknown:
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         await self.delay()
         if self._chance.random() < 0.02:
             return Unknown("the request was lost")

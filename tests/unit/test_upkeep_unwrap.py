@@ -22,7 +22,7 @@ from threefold.protect.background import background_tasks
 from threefold.quorum.object_keys import wrapped_key
 from threefold.upkeep.renew import Renewal, keep_locked
 from threefold.upkeep.wrapped import copies
-from threefold.vault.retention import Policy
+from threefold.vault.retention import RetentionPolicy
 
 A = Keyring(bytes(range(32)))
 ROTATED_KEYRING = Keyring(*A.masters(), bytes(range(1, 33)))
@@ -184,7 +184,7 @@ async def test_locks_are_renewed_despite_an_invalid_copy() -> None:
     for store in stores.values():
         store.objects[KEY] = GOOD
     stores["S1"].objects[f"{KEY}9"] = forged(replaces=5)
-    policy = Policy(timedelta(days=7), 7, 4, 12, timedelta(days=1))
+    policy = RetentionPolicy(timedelta(days=7), 7, 4, 12, timedelta(days=1))
     renewal = Renewal(dict(stores), NAMES, ROTATED_KEYRING, CLOCK, policy, timedelta(days=30))
     task = asyncio.create_task(keep_locked(renewal, CLOCK, lambda *_, **__: None, timedelta(days=30)))
     try:

@@ -96,7 +96,7 @@ async def repacked_during_recovery() -> tuple[ChangingDatabase, Manifest, list[i
 
 def vault_of_recovery(system: ChangingDatabase, manifest: Manifest, stores: dict[str, MemoryStore]) -> Vault:
     """The vault of a recovery that read this manifest before the repack."""
-    vault = Vault(stores, KEYRING, system.clock, read_patience_seconds=0.5)
+    vault = Vault(stores, KEYRING, system.clock, read_timeout_s=0.5)
     vault._read_snapshots.add(manifest.summary.id)
     return vault
 

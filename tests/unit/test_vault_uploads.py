@@ -9,7 +9,7 @@ import pytest
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Made, Unknown
+from threefold.stores.store import CreateResult, Unknown
 from threefold.vault.uploads import Uploads
 
 CLOCK = SystemClock()
@@ -26,7 +26,7 @@ class BlockableStore(MemoryStore):
         self.down = False
         self.waiting = 0
 
-    async def create(self, key: str, body: bytes) -> Made | Unknown:
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         self.waiting += 1
         try:
             await self.gate.wait()
@@ -111,7 +111,7 @@ async def test_other_bytes_under_the_same_key_do_not_count() -> None:
 async def test_two_unavailable_stores_fail_the_upload() -> None:
     stores = three_stores()
     stores["S1"].down = stores["S2"].down = True
-    async with Uploads(stores, CLOCK, patience_seconds=0.1) as uploads:
+    async with Uploads(stores, CLOCK, timeout_s=0.1) as uploads:
         await uploads.put("packs/1", b"x")
         with pytest.raises(Unavailable, match="cannot store packs/1 on 2 stores"):
             await asyncio.wait_for(uploads.finish(), 5)

@@ -15,7 +15,7 @@ from pathlib import Path
 
 from threefold.bootstrap.keys import load_keyring
 from threefold.cost.traffic_recorder import TrafficRecorder
-from threefold.failover.switching.journal import Journal
+from threefold.failover.switching.journal import SwitchJournal
 from threefold.failover.switching.stale_switch import StaleSwitchMonitor
 from threefold.failover.switching.steps import StepKind
 from threefold.kernel.clock import Clock, SystemClock
@@ -24,13 +24,13 @@ from threefold.kernel.keys import Keyring
 from threefold.kernel.wrapped_keys import Opener
 from threefold.postgres.binaries import Binaries, find_binaries
 from threefold.postgres.conninfo import checked_conninfo
-from threefold.protect.active_site import ActiveSite, Primary, ReadActiveSite
+from threefold.protect.active_site import ActiveSite, PrimaryAddress, ReadActiveSite
 from threefold.quorum.announcements import newest_announcement
 from threefold.quorum.driver import Driver
 from threefold.quorum.membership import INITIAL_MEMBERSHIP, ConfiguredStores, Membership, StoreReplacedError
 from threefold.quorum.object_keys import LOCKED_PREFIXES
 from threefold.settings.sections import Settings
-from threefold.stores.health import HealthBook, Operation
+from threefold.stores.health import HealthBook, StoreOperation
 from threefold.stores.locking import LockingStore
 from threefold.stores.observed import ObservedStore
 from threefold.stores.opening import StoreConfig, open_store, shares_objects
@@ -49,7 +49,7 @@ class Components:
     stores: Mapping[str, ObservedStore]  # the members: a quorum is counted among them
     health: HealthBook
     keyring: Keyring
-    keeper: TrafficRecorder
+    recorder: TrafficRecorder
     membership: Membership = INITIAL_MEMBERSHIP  # `stores` was chosen by it
     all_stores: Mapping[str, ObservedStore] = field(default_factory=dict)  # every store in the settings
 
@@ -82,14 +82,14 @@ async def open_parts(
         keyring = await load_keyring(settings, known, clock, opener=opener, ask=ask)
         membership = await _read_membership(all_stores, keyring, clock)
         stores = {name: all_stores[name] for name in named.voters(membership)}
-        keeper = TrafficRecorder(verb, stores, health, keyring, clock)
-        keeping = asyncio.create_task(keeper.run())
+        recorder = TrafficRecorder(verb, stores, health, keyring, clock)
+        keeping = asyncio.create_task(recorder.run())
         try:
-            yield Components(settings, clock, stores, health, keyring, keeper, membership, all_stores)
+            yield Components(settings, clock, stores, health, keyring, recorder, membership, all_stores)
         finally:
             keeping.cancel()
             await asyncio.gather(keeping, return_exceptions=True)
-            await keeper.flush()
+            await recorder.flush()
 
 
 async def _read_membership(stores: Mapping[str, ObservedStore], keyring: Keyring, clock: Clock) -> Membership:
@@ -99,15 +99,15 @@ async def _read_membership(stores: Mapping[str, ObservedStore], keyring: Keyring
     StoreReplacedError.
     """
     try:
-        return await Driver(stores, clock).run(newest_announcement(tuple(stores), keyring), patience=_NOTICE_TIMEOUT_S)
+        return await Driver(stores, clock).run(newest_announcement(tuple(stores), keyring), timeout_s=_NOTICE_TIMEOUT_S)
     except Unavailable:
         return INITIAL_MEMBERSHIP
 
 
 async def check_membership(parts: Components) -> None:
     """Check that the stores of `parts` are still the members. Raises StoreReplacedError, Unavailable."""
-    asking = newest_announcement(tuple(parts.stores), parts.keyring)
-    now = await Driver(parts.stores, parts.clock).run(asking, patience=_MEMBERSHIP_TIMEOUT_S)
+    procedure = newest_announcement(tuple(parts.stores), parts.keyring)
+    now = await Driver(parts.stores, parts.clock).run(procedure, timeout_s=_MEMBERSHIP_TIMEOUT_S)
     if now.generation > parts.membership.generation:
         raise StoreReplacedError(now)
 
@@ -180,13 +180,13 @@ def conninfo_of(settings: Settings, dsn: str, **more: str) -> str:
     return checked_conninfo(dsn, **secret, **more)
 
 
-def primary_of(settings: Settings, dsn: str | None = None) -> Primary:
+def primary_of(settings: Settings, dsn: str | None = None) -> PrimaryAddress:
     """The connection string and the replication slot of the protected PostgreSQL. Each system has its own slot.
 
     ``dsn``: the active site's, without the password; by default that of [system].
     """
     slot = f"threefold_{settings.system.name}".replace("-", "_")
-    return Primary(dsn=conninfo_of(settings, dsn or settings.system.dsn), slot=slot)
+    return PrimaryAddress(dsn=conninfo_of(settings, dsn or settings.system.dsn), slot=slot)
 
 
 def agent_lock(data_dir: Path) -> Path:
@@ -194,10 +194,10 @@ def agent_lock(data_dir: Path) -> Path:
     return data_dir.with_name(f"{data_dir.name}.agent.lock")
 
 
-def journal_of(parts: Components, *, by: str = "") -> Journal:
+def journal_of(parts: Components, *, by: str = "") -> SwitchJournal:
     """The journal of this system's switches. Before the first switch, the primary's site is active."""
     primary, _ = parts.settings.sites()
-    return Journal(
+    return SwitchJournal(
         parts.stores, parts.keyring, parts.clock, primary_site=primary.name, by=by, membership=parts.membership
     )
 
@@ -213,7 +213,7 @@ def active_site_reader(parts: Components, overdue: StaleSwitchMonitor | None = N
 
     async def where() -> ActiveSite:
         switches = await journal.read()
-        if overdue is not None and await overdue.look(switches.newest):
+        if overdue is not None and await overdue.check(switches.newest):
             switches = await journal.read()
         last_promoted = next((each for each in reversed(switches.all) if each.took_over), None)
         newest = switches.newest
@@ -234,7 +234,7 @@ def active_site_reader(parts: Components, overdue: StaleSwitchMonitor | None = N
 
 def write_requests(parts: Components) -> dict[str, int]:
     """The number of requests that created or overwrote an object, by store, since the start. They cost the most."""
-    writing = {Operation.CREATE, Operation.WRITE}
+    writing = {StoreOperation.CREATE, StoreOperation.WRITE}
     return {
         name: sum(traffic.requests for traffic in store.traffic() if traffic.operation in writing)
         for name, store in (parts.all_stores or parts.stores).items()

@@ -60,7 +60,9 @@ def database_of(settings: CrmSettings, clock: Clock) -> Database:
     return Database(_conninfo(settings), clock, size=settings.crm.connections)
 
 
-async def wait_for_database(settings: CrmSettings, clock: Clock, patience: float, say: Callable[[str], None]) -> bool:
+async def wait_for_database(
+    settings: CrmSettings, clock: Clock, timeout_s: float, report: Callable[[str], None]
+) -> bool:
     """Wait until the database takes writes, so that CRM and database can be started in any order. Raises Unavailable.
 
     Returns False where no server takes writes and a standby with the current tables can serve reads.
@@ -75,13 +77,13 @@ async def wait_for_database(settings: CrmSettings, clock: Clock, patience: float
             waited = clock.monotonic() - began
             if waited > _STANDBY_CHECK_AFTER_S and await _standby_serves(settings):
                 return False
-            if waited > patience:
+            if waited > timeout_s:
                 raise Unavailable(
                     f"cannot connect to the CRM's database: {_first_line(error)}",
                     hint="check [crm] dsn and password in threefold.toml; the role has to own that database",
                 ) from None
         if not reported:
-            say("waiting for the CRM's database")
+            report("waiting for the CRM's database")
             reported = True
         await clock.sleep(_POLL_INTERVAL_S)
 
@@ -186,7 +188,7 @@ def application(
             pages=Pages(pages.router, pages.shell_page, str(STATIC), pages.problem_page),
             trust_proxy=crm.trust_proxy,
             opens=(live, *((protection,) if protection else ())),
-            loops=((protection.look,) if protection else ()) + (() if read_only else writer_loops),
+            loops=((protection.poll_beacons,) if protection else ()) + (() if read_only else writer_loops),
             stores=protection,
             about=about,
             read_only=ReadOnlyState(on=True, reason=_BY_FLAG, by_flag=True) if read_only else ReadOnlyState(),

@@ -107,17 +107,17 @@ class DeferralStores:
     def lacking(self) -> str:
         return self._lacking
 
-    async def look(self) -> None:
+    async def poll_beacons(self) -> None:
         """Loop: read the beacons. They are for display only; no decision depends on them."""
         while True:
             if self._stores is not None:
                 try:
-                    await self._look(*self._stores[:2])
+                    await self._read_beacons(*self._stores[:2])
                 except BadInput as old_key_file:
                     self._lacking = f"{old_key_file.message}; {old_key_file.hint}"
             await self._clock.sleep(_POLL_INTERVAL_S)
 
-    async def _look(self, stores: Mapping[str, ObjectStore], keyring: Keyring) -> None:
+    async def _read_beacons(self, stores: Mapping[str, ObjectStore], keyring: Keyring) -> None:
         leader = await read_leader(stores, keyring)
         self._epoch = leader.epoch if leader is not None else self._epoch
         agents = await asyncio.gather(*(read_agent(stores, site, keyring) for site in self._sites))

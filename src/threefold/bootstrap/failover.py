@@ -20,7 +20,7 @@ from threefold.failover.detection.monitor import Monitor, MonitoredSite, Monitor
 from threefold.failover.detection.monitor_report import REPORT_INTERVAL_S
 from threefold.failover.detection.store_monitor import read_reports
 from threefold.failover.preflight import FailoverReadiness
-from threefold.failover.switching.journal import Journal
+from threefold.failover.switching.journal import SwitchJournal
 from threefold.failover.switching.stale_switch import StaleSwitchMonitor, agent_named
 from threefold.failover.switching.standby_manager import StandbyManager
 from threefold.failover.switching.steps import Active, Switch
@@ -84,7 +84,7 @@ def lock_data_dir(data_dir: Path) -> Iterator[None]:
         os.close(lock)
 
 
-def keeper_of(
+def standby_manager_of(
     parts: Components, site: Site, progress: Progress, report: Report, *, rebuild: bool = False
 ) -> StandbyManager:
     """What restores that site's standby and keeps it up to date. Raises BadInput."""
@@ -107,14 +107,14 @@ def keeper_of(
 def switch_operations(
     parts: Components,
     site: Site,
-    keeper: StandbyManager,
-    journal: Journal,
+    standby_manager: StandbyManager,
+    journal: SwitchJournal,
     progress: Progress,
     report: Report,
     *,
-    heard: Callable[[Switch], None] = lambda _: None,
+    on_step: Callable[[Switch], None] = lambda _: None,
 ) -> SwitchDeps:
-    """The operations of a switch to that site. ``heard`` is called after every step."""
+    """The operations of a switch to that site. ``on_step`` is called after every step."""
     dsn = conninfo_of(parts.settings, site.dsn)
 
     async def secure() -> None:
@@ -145,12 +145,12 @@ def switch_operations(
         site=site.name,
         dsn=site.dsn,
         strict=parts.settings.failover.strict,
-        ready=keeper.ready,
-        surplus=keeper.surplus,
-        promoted=keeper.promoted,
+        ready=standby_manager.ready,
+        surplus=standby_manager.surplus,
+        promoted=standby_manager.promoted,
         secure=secure,
         snapshot=snapshot,
-        heard=heard,
+        on_step=on_step,
     )
 
 
@@ -160,7 +160,7 @@ async def agent_of(
     """The agent of that site. ``goes_on``: see `Agent`."""
     settings = parts.settings
     journal = journal_of(parts, by=agent_named(site.name))
-    keeper = keeper_of(parts, site, progress, report, rebuild=rebuild)
+    standby_manager = standby_manager_of(parts, site, progress, report, rebuild=rebuild)
     dsns = {each.name: each.dsn for each in settings.sites()}
     try:
         active = await journal.active()
@@ -187,13 +187,13 @@ async def agent_of(
             clock=parts.clock,
             report=report,
             journal=journal,
-            keeper=keeper,
+            standby_manager=standby_manager,
             watch=Monitor(vantage, targets, parts.stores, parts.keyring, parts.clock, reads_reports=True),
-            patience=FailoverTimeouts(
+            timeouts=FailoverTimeouts(
                 limits.stall.total_seconds(), limits.process_gone.total_seconds(), limits.site_gone.total_seconds()
             ),
             policy=limits.policy,
-            hands=switch_operations(parts, site, keeper, journal, progress, report),
+            hands=switch_operations(parts, site, standby_manager, journal, progress, report),
             others=tuple(name for name in dsns if name != site.name),
             follow=follow,
         ),
@@ -223,7 +223,7 @@ def overdue_of(parts: Components, report: Report) -> StaleSwitchMonitor:
         parts.keyring,
         parts.clock,
         report,
-        patience=settings.failover.overdue.total_seconds(),
+        timeout_s=settings.failover.overdue.total_seconds(),
         serves=serves,
     )
 

@@ -10,13 +10,13 @@ from threefold.kernel.progress import Progress
 from threefold.settings.sections import Settings
 from threefold.upkeep.renew import Renewal
 from threefold.upkeep.sparse import MIB, Thresholds
-from threefold.vault.retention import Policy
+from threefold.vault.retention import RetentionPolicy
 
 
-def policy_of(settings: Settings) -> Policy:
+def policy_of(settings: Settings) -> RetentionPolicy:
     """The retention policy that prune applies."""
     rules = settings.retention
-    return Policy(rules.pitr, rules.daily, rules.weekly, rules.monthly, rules.grace)
+    return RetentionPolicy(rules.pitr, rules.daily, rules.weekly, rules.monthly, rules.grace)
 
 
 def thresholds_of(settings: Settings) -> Thresholds | None:

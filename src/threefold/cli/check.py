@@ -20,7 +20,7 @@ from threefold.cli.words import span
 from threefold.failover.preflight import check_readiness
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.protect.log_check import check_log
-from threefold.protect.preflight_queries import Finding, Level, judge, query_primary, try_replication
+from threefold.protect.preflight_queries import Level, PreflightFinding, judge, query_primary, try_replication
 from threefold.quorum.object_keys import WRAPPED
 from threefold.settings.sections import Settings
 from threefold.stores.lock_proof import probe_lock
@@ -78,25 +78,25 @@ async def _check(found: Settings, output: Output) -> None:
         )
 
 
-async def _primary(parts: Components) -> list[Finding]:
+async def _primary(parts: Components) -> list[PreflightFinding]:
     primary = primary_of(parts.settings)
     connection = await try_replication(primary.dsn)
     try:
         facts = await query_primary(primary.dsn, primary.slot)
     except ThreefoldError as error:
-        return [connection, Finding("primary", Level.FAILED, error.message, error.hint)]
+        return [connection, PreflightFinding("primary", Level.FAILED, error.message, error.hint)]
     sync = parts.settings.system.durability == "sync"
     findings = judge(facts, sync=sync, application_name=primary.application_name)
     return [connection, *findings, _binaries(parts, int(facts.settings["server_version_num"]) // 10000)]
 
 
-async def _log(parts: Components) -> Finding:
+async def _log(parts: Components) -> PreflightFinding:
     """Check whether `threefold protect` would continue the log in the stores, for the active site's primary."""
     try:
         active_site = await active_site_reader(parts)()
     except ThreefoldError as error:
         detail = f"cannot check whether the primary continues the log: {error.message}"
-        return Finding("log", Level.WARNING, detail, error.hint)
+        return PreflightFinding("log", Level.WARNING, detail, error.hint)
     primary = active_site.primary or primary_of(parts.settings)
     return await check_log(
         parts.stores, parts.keyring, parts.clock, primary, parts.membership, _left_spool(parts.settings)
@@ -108,33 +108,33 @@ def _left_spool(found: Settings) -> Path | None:
     return spool.path if spool is not None and spool.path.exists() else None
 
 
-def _binaries(parts: Components, major: int) -> Finding:
+def _binaries(parts: Components, major: int) -> PreflightFinding:
     """Check for PostgreSQL's programs in the primary's major version, which a recovery on this machine needs."""
     try:
         binaries = parts.binaries(major)
     except ThreefoldError as error:
-        return Finding("programs for recovery", Level.WARNING, error.message, error.hint)
-    return Finding("programs for recovery", Level.FINE, f"PostgreSQL {binaries.version} in {binaries.bin_dir}")
+        return PreflightFinding("programs for recovery", Level.WARNING, error.message, error.hint)
+    return PreflightFinding("programs for recovery", Level.FINE, f"PostgreSQL {binaries.version} in {binaries.bin_dir}")
 
 
-def _store(report: ProbeReport) -> list[Finding]:
+def _store(report: ProbeReport) -> list[PreflightFinding]:
     if report.passed:
         latency = f"creates take {report.create_p50 * 1000:.1f} ms (p50), {report.create_p99 * 1000:.1f} ms (p99)"
-        return [Finding(f"store {report.store}", Level.FINE, f"passes all tests; {latency}")]
+        return [PreflightFinding(f"store {report.store}", Level.FINE, f"passes all tests; {latency}")]
     return [
-        Finding(f"store {report.store}: {finding.name}", Level.FAILED, finding.detail, finding.hint)
+        PreflightFinding(f"store {report.store}: {finding.name}", Level.FAILED, finding.detail, finding.hint)
         for finding in report.findings
         if not finding.passed
     ]
 
 
-async def _locks(parts: Components) -> list[Finding]:
+async def _locks(parts: Components) -> list[PreflightFinding]:
     """Check that the credentials of `threefold protect` cannot delete locked objects."""
     settings = parts.settings
     names, period = settings.locked_stores, settings.locks.period
     proofs = await asyncio.gather(*(probe_lock(parts.stores[name], parts.clock) for name in names))
     findings = [
-        Finding(
+        PreflightFinding(
             f"lock on {proof.store}",
             Level.FAILED if not proof.locked else Level.WARNING if proof.hides else Level.FINE,
             proof.detail,
@@ -143,28 +143,30 @@ async def _locks(parts: Components) -> list[Finding]:
         for proof in proofs
     ]
     findings += [
-        Finding(
+        PreflightFinding(
             f"lock on {name}", Level.WARNING, "no retention locks: these credentials can delete all objects", _LOCK_OFF
         )
         for name in (parts.stores.keys() - set(names) if names else ())
     ]
     if names and period < _SHORT_LOCK:
         detail = f"locks expire after {span(period.total_seconds())}: an attacker can then delete the objects"
-        findings.append(Finding("lock period", Level.WARNING, detail, 'period = "30d" in [locks]'))
+        findings.append(PreflightFinding("lock period", Level.WARNING, detail, 'period = "30d" in [locks]'))
     return findings
 
 
-async def _keys(parts: Components) -> list[Finding]:
-    ring = parts.keyring
-    more = f"; {ring.newest} is prepared (threefold keys rotate --activate)" if ring.prepared else ""
-    findings = [Finding("master key", Level.FINE, f"key {ring.key_id}{more}")]
+async def _keys(parts: Components) -> list[PreflightFinding]:
+    keyring = parts.keyring
+    more = f"; {keyring.newest} is prepared (threefold keys rotate --activate)" if keyring.prepared else ""
+    findings = [PreflightFinding("master key", Level.FINE, f"key {keyring.key_id}{more}")]
     if parts.settings.keys.wrapped is None and not await _some_are_wrapped(parts):
         detail = "the stores hold no wrapped copy of the key: if this machine is lost, so is the key"
         findings.append(
-            Finding("key for recovery", Level.WARNING, detail, "set [keys] wrapped (docs/howto/keep-the-key.md)")
+            PreflightFinding(
+                "key for recovery", Level.WARNING, detail, "set [keys] wrapped (docs/howto/keep-the-key.md)"
+            )
         )
     findings += [
-        Finding("failure domains", Level.WARNING, warning, "choose another provider or region for one of them")
+        PreflightFinding("failure domains", Level.WARNING, warning, "choose another provider or region for one of them")
         for warning in parts.settings.warnings()
     ]
     return findings
@@ -176,7 +178,7 @@ async def _some_are_wrapped(parts: Components) -> bool:
     return any(isinstance(page, Page) and page.objects for page in pages)
 
 
-def _table(findings: list[Finding]) -> Table:
+def _table(findings: list[PreflightFinding]) -> Table:
     rows = Table(show_header=False, box=None, pad_edge=False)
     for finding in findings:
         rows.add_row(_MARKS[finding.level], escape(finding.name), escape(finding.detail))

@@ -16,7 +16,7 @@ from threefold.bootstrap.components import Components, journal_of, open_parts
 from threefold.cli import cost_words
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.cost_report import facts, report_of
-from threefold.cli.options import Given, opens_the_stores
+from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.output import Output
 from threefold.cost.measurements import (
     DAY_S,
@@ -46,7 +46,7 @@ SHIPPED: Final = "prices.toml"
 
 @opens_the_stores
 def cost(
-    given: Given,
+    given: KeyOptions,
     rpo: Annotated[
         str | None,
         typer.Option(

@@ -21,7 +21,7 @@ from threefold.cost.objectives import Objectives, PricedPlan, Rto, cheapest, pri
 from threefold.cost.prices import Prices, Provider
 from threefold.settings.sections import Settings
 from threefold.settings.values import duration
-from threefold.vault.retention import Policy
+from threefold.vault.retention import RetentionPolicy
 
 CONFIGURED: Final = "as it is"  # the configured retention, as a key in the JSON output
 _RETENTIONS: Final = {
@@ -33,7 +33,7 @@ _RETENTIONS: Final = {
 
 
 @dataclass(frozen=True, slots=True)
-class Report:
+class CostReport:
     """The content of the report. ``retentions``: for each policy, the data that it keeps and the yearly costs."""
 
     measured: Measurements
@@ -61,7 +61,7 @@ def report_of(
     prices: Prices,
     objectives: Objectives,
     notes: list[str],
-) -> Report:
+) -> CostReport:
     """Calculate the report. ``providers``: the provider of each priced store, by the store's name."""
     configured = settings.cost
     assumed = Assumptions(**{name: getattr(configured, name) for name in Assumptions.__slots__})
@@ -74,7 +74,7 @@ def report_of(
         "cold": rto_cold(measured, notices_s=notices_s),
     }
     retention = settings.retention
-    policy = Policy(retention.pitr, retention.daily, retention.weekly, retention.monthly, retention.grace)
+    policy = RetentionPolicy(retention.pitr, retention.daily, retention.weekly, retention.monthly, retention.grace)
     standby = settings.recovery.standby
     plan = ProtectionPlan(
         settings.system.durability,
@@ -96,10 +96,10 @@ def report_of(
         for standby_kind in ("warm", "cold")
     }
     retentions = {CONFIGURED: policy} | {
-        name: Policy(**{**days, "pitr": duration(f"{days['pitr']}d")})  # type: ignore[arg-type]
+        name: RetentionPolicy(**{**days, "pitr": duration(f"{days['pitr']}d")})  # type: ignore[arg-type]
         for name, days in _RETENTIONS.items()
     }
-    return Report(
+    return CostReport(
         measured=measured,
         prices=prices,
         assumed=assumed,
@@ -121,7 +121,7 @@ def report_of(
     )
 
 
-def facts(report: Report) -> dict[str, Any]:
+def facts(report: CostReport) -> dict[str, Any]:
     """The report as JSON. Amounts are for one year, in ``currency``."""
     best = cheapest(report.considered)
     return {

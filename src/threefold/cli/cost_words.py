@@ -9,7 +9,7 @@ from rich.markup import escape
 from rich.table import Table
 from rich.text import Text
 
-from threefold.cli.cost_report import CONFIGURED, Report
+from threefold.cli.cost_report import CONFIGURED, CostReport
 from threefold.cli.words import size, span, table
 from threefold.cost.measurements import YEAR_S, Flow
 from threefold.cost.model import lost_changes, requests_cost, total
@@ -25,7 +25,7 @@ _MAX_PURPOSES: Final = 9
 _OBJECTIVES_HINT: Final = "To find the cheapest plan for an objective: threefold cost --rpo 0s --rto 15m"
 
 
-def human(report: Report) -> list[Table | str | Text]:
+def human(report: CostReport) -> list[Table | str | Text]:
     if report.measured.missing_s:
         return [Text.from_markup(each) for each in _too_little_measured(report)]
     lines: list[Table | str | Text] = [*_heading(report), _yearly_costs(report), "", _purposes(report)]
@@ -35,7 +35,7 @@ def human(report: Report) -> list[Table | str | Text]:
     return [Text.from_markup(each) if isinstance(each, str) else each for each in [*lines, "", *_assumptions(report)]]
 
 
-def _too_little_measured(report: Report) -> list[str]:
+def _too_little_measured(report: CostReport) -> list[str]:
     """Shown in place of the report: yearly costs calculated from minutes of traffic would be meaningless."""
     counted, missing = span(report.measured.seconds), span(report.measured.missing_s)
     problem = f"[yellow]Not enough measured yet:[/] traffic was counted for {counted}; an estimate needs an hour."
@@ -49,7 +49,7 @@ def money(value: float) -> str:
     return f"{value:,.0f}".replace(",", " ") if value >= 100 else f"{value:.2f}"
 
 
-def _heading(report: Report) -> list[str]:
+def _heading(report: CostReport) -> list[str]:
     measured, prices = report.measured, report.prices
     lines = [
         f"[bold]What protection costs a year, in {escape(prices.currency)}[/]",
@@ -73,7 +73,7 @@ def _rows(title: str, *headers: str, money_at: Iterable[int] = ()) -> Table:
     return made
 
 
-def _yearly_costs(report: Report) -> Table:
+def _yearly_costs(report: CostReport) -> Table:
     costs, assumed = report.costs, report.assumed
     machines = f"the DRaaS server, {money(report.prices.draas)} a month"
     if report.plan.standby == "warm":
@@ -110,14 +110,14 @@ def _yearly_costs(report: Report) -> Table:
     return rows
 
 
-def _data_loss(report: Report) -> str:
+def _data_loss(report: CostReport) -> str:
     if not report.plan.rpo_s:
         return "no confirmed change is lost"
     lost = lost_changes(report.measured, report.plan)
     return f"the last {short(report.plan.rpo_s)} may be lost, at least {money(lost)} changes"
 
 
-def _total_flow(report: Report) -> Flow:
+def _total_flow(report: CostReport) -> Flow:
     return total({f"{store} {purpose}": flow for store, purposes in report.measured.flows.items()
                   for purpose, flow in purposes.items()})  # fmt: skip
 
@@ -131,7 +131,7 @@ def _count(number: float) -> str:
     return f"{number:.0f}"
 
 
-def _purposes(report: Report) -> Table:
+def _purposes(report: CostReport) -> Table:
     """What the requests are for, over all stores."""
     by_purpose: dict[str, tuple[Flow, float]] = {}
     providers = dict(zip(report.plan.stores, report.plan.providers, strict=True))
@@ -157,7 +157,7 @@ def _purposes(report: Report) -> Table:
     return rows
 
 
-def _protection_options(report: Report) -> list[Table | str]:
+def _protection_options(report: CostReport) -> list[Table | str]:
     rows = _rows("Durability and standby, with your stores", "", "running", "disasters", "total", "RPO",
                  "RTO", money_at=(1, 2, 3, 4, 5))  # fmt: skip
     known = [name for name in report.alternatives if report.rtos[name.rpartition(", ")[2]].seconds is not None]
@@ -180,7 +180,7 @@ def _protection_options(report: Report) -> list[Table | str]:
             "Sync and async send the same requests. Async only removes the wait."]  # fmt: skip
 
 
-def _providers(report: Report) -> Table:
+def _providers(report: CostReport) -> Table:
     rows = _rows("One store at each provider, with your traffic", "provider", "storage", "requests", "transfer",
                  "machine", "total", "", money_at=(1, 2, 3, 4, 5))  # fmt: skip
     configured = {each.key for each in report.plan.providers}
@@ -193,7 +193,7 @@ def _providers(report: Report) -> Table:
     return rows
 
 
-def _retentions(report: Report) -> Table:
+def _retentions(report: CostReport) -> Table:
     rows = _rows("Retention", "", "snapshots", "log", "on each store", "storage a year", money_at=(1, 2, 3, 4))
     for name, (kept, each) in report.retentions.items():
         rows.add_row(
@@ -208,7 +208,7 @@ def _retentions(report: Report) -> Table:
     return rows
 
 
-def _cheapest_plan(report: Report) -> list[Table | str]:
+def _cheapest_plan(report: CostReport) -> list[Table | str]:
     goal = report.objectives
     objectives = " and ".join(
         f"{name} {short(value)}" for name, value in (("RPO", goal.rpo_s), ("RTO", goal.rto_s)) if value is not None
@@ -244,7 +244,7 @@ def _provider_names(each: PricedPlan) -> str:
     return ", ".join(provider.key for provider in each.choice.providers)
 
 
-def _assumptions(report: Report) -> list[str]:
+def _assumptions(report: CostReport) -> list[str]:
     own = report.assumed
     growth = report.measured.growth
     entries = _count(report.measured.entries * 86400 / YEAR_S)

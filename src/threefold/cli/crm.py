@@ -144,7 +144,7 @@ def _serve(settings: CrmSettings, application: Callable[[], FastAPI], output: Ou
 
     return_large_blocks()  # uploaded files use large blocks
 
-    class Server(uvicorn.Server):
+    class CrmServer(uvicorn.Server):
         async def startup(self, sockets: list[socket] | None = None) -> None:
             await super().startup(sockets)
             if self.started:
@@ -165,7 +165,7 @@ def _serve(settings: CrmSettings, application: Callable[[], FastAPI], output: Ou
         timeout_keep_alive=_KEEP_ALIVE_S,
         timeout_graceful_shutdown=_SHUTDOWN_TIMEOUT_S,
     )
-    server = Server(config)
+    server = CrmServer(config)
     try:
         server.run()
     except SystemExit:  # uvicorn exits if it cannot start, and logs the reason
@@ -302,7 +302,7 @@ def read_only_mode(
         return state
 
     current = execute(work(), output)
-    facts = {**current.told(), "until": current.until.isoformat() if current.until else None}
+    facts = {**current.as_json(), "until": current.until.isoformat() if current.until else None}
     output.result(facts, f"read-only: {current.sentence}" if current.on else "changes are accepted")
 
 

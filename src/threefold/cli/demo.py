@@ -73,11 +73,11 @@ async def _failover(output: Output, folder: Path | None, *, keep: bool) -> None:
     place = folder or Path(tempfile.mkdtemp(prefix="threefold-demo-", dir="/tmp"))
     try:
         async with make_narrator(output) as narrator:
-            scene, outcome = await play_failover(place, narrator, SystemClock(), keep=keep)
+            run, outcome = await play_failover(place, narrator, SystemClock(), keep=keep)
     finally:
         if folder is None and not keep:
             shutil.rmtree(place, ignore_errors=True)
     facts = {**asdict(outcome), "exact": outcome.exact}
-    output.result(facts, failover_table(outcome), what_runs_on(scene, keep=keep, folder=folder))
+    output.result(facts, failover_table(outcome), what_runs_on(run, keep=keep, folder=folder))
     if not outcome.exact:
         raise Damaged("the CRM lost or did not answer some requests of customers", hint=_REPORT_HINT)

@@ -43,19 +43,19 @@ def _customers(switch: SwitchMeasurements) -> str:
     )
 
 
-def what_runs_on(scene: FailoverDemo, *, keep: bool, folder: object) -> str:
+def what_runs_on(run: FailoverDemo, *, keep: bool, folder: object) -> str:
     """With ``keep``, the commands to use and stop the running demo; otherwise what remains of it."""
     if not keep:
         return (
-            f"Everything is stopped. The files remain in {scene.home.folder}."
+            f"Everything is stopped. The files remain in {run.home.folder}."
             if folder
             else "Everything is stopped and deleted."
         )
-    crm, config = scene.home.settings.crm, scene.home.config
-    pids = [child.pid for child in (*scene.stack.children.values(), *scene.more) if child.running]
+    crm, config = run.home.settings.crm, run.home.config
+    pids = [child.pid for child in (*run.stack.children.values(), *run.more) if child.running]
     return "\n".join(
         [
-            f"[bold]Everything keeps running[/] in {scene.home.folder}:",
+            f"[bold]Everything keeps running[/] in {run.home.folder}:",
             f"  the CRM:                 {crm.public_url if crm else ''}",
             f"  a link to sign in:       threefold crm invite YOUR@ADDRESS --again --config {config}",
             f"  the status:              threefold status --config {config}",

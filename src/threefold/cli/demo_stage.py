@@ -23,7 +23,7 @@ from rich.text import Text
 from threefold.cli import words
 from threefold.cli.output import Output, Terminal
 from threefold.demo.narrator import Narrator, Picture
-from threefold.demo.outcome import Outcome
+from threefold.demo.outcome import DemoOutcome
 from threefold.demo.world import PRIMARY, PROTECT, World
 from threefold.kernel.clock import Clock, SystemClock
 
@@ -200,7 +200,7 @@ def _bars(rates: Sequence[int]) -> str:
     return "".join(_BARS[round(rate / top * (len(_BARS) - 1))] for rate in rates[-24:])
 
 
-def outcome_table(outcome: Outcome) -> RenderableType:
+def outcome_table(outcome: DemoOutcome) -> RenderableType:
     """The summary: the confirmed and lost changes, and the measurements."""
     rows = words.facts_table("Summary")
     verdict = outcome.latest

@@ -12,7 +12,7 @@ from rich.table import Table
 
 from threefold.bootstrap.components import Components, open_parts
 from threefold.cli.common import ask_opener, execute
-from threefold.cli.options import Given, opens_the_stores
+from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.output import Output
 from threefold.cli.words import facts_table, size, span
 from threefold.kernel.errors import BadInput, ThreefoldError
@@ -24,7 +24,7 @@ from threefold.settings.sections import Settings
 
 @opens_the_stores
 def eject(
-    given: Given,
+    given: KeyOptions,
     store: Annotated[str, typer.Option("--store", help="Read only this store.", metavar="NAME")],
     to: Annotated[Path, typer.Option("--to", help="A new or empty folder, or that of an earlier run.", metavar="DIR")],
 ) -> None:

@@ -8,14 +8,14 @@ import typer
 
 from threefold import telemetry
 from threefold.bootstrap.components import Components, journal_of, open_parts
-from threefold.bootstrap.failover import data_dir_of, keeper_of, lock_data_dir, site_of, switch_operations
+from threefold.bootstrap.failover import data_dir_of, lock_data_dir, site_of, standby_manager_of, switch_operations
 from threefold.cli.common import ask_opener, execute
-from threefold.cli.options import DryRun, Given, Reason, opens_the_stores
+from threefold.cli.options import DryRun, KeyOptions, Reason, opens_the_stores
 from threefold.cli.output import Output
 from threefold.cli.words import span
 from threefold.failover.agent_beacon import wait_for_agent
 from threefold.failover.switching import switch as procedure
-from threefold.failover.switching.journal import Journal
+from threefold.failover.switching.journal import SwitchJournal
 from threefold.failover.switching.steps import Step, StepKind, Switch
 from threefold.failover.switching.switch import AbandonedError
 from threefold.failover.switching.switch_request import SwitchRequest, check_request, check_site, describe, order_facts
@@ -41,7 +41,7 @@ _STEP_TEXTS = {
 
 @opens_the_stores
 def failover(
-    given: Given,
+    given: KeyOptions,
     to: Annotated[
         str | None, typer.Option(help="The site to make active. Default: the site that is not active.", metavar="SITE")
     ] = None,
@@ -127,7 +127,9 @@ async def switch_over(settings: Settings, output: Output, options: SwitchOptions
     _print_result(output, switch)
 
 
-async def _read_request(parts: Components, journal: Journal, options: SwitchOptions) -> tuple[SwitchRequest, Site]:
+async def _read_request(
+    parts: Components, journal: SwitchJournal, options: SwitchOptions
+) -> tuple[SwitchRequest, Site]:
     active = await journal.active()
     sites = parts.settings.sites()
     to = options.to or (active.switch.target if active.under_way and active.switch else None)
@@ -142,16 +144,16 @@ async def _read_request(parts: Components, journal: Journal, options: SwitchOpti
 
 
 async def _carry_out(
-    parts: Components, journal: Journal, site: Site, switch: Switch, output: Output, until: StepKind
+    parts: Components, journal: SwitchJournal, site: Site, switch: Switch, output: Output, until: StepKind
 ) -> Switch:
     """Carry out the switch in this process."""
     progress = output.progress()
     print_steps = _StepPrinter(output)
     try:
         with lock_data_dir(data_dir_of(parts.settings, site)):
-            standby_manager = keeper_of(parts, site, progress, telemetry.report)
+            standby_manager = standby_manager_of(parts, site, progress, telemetry.report)
             operations = switch_operations(
-                parts, site, standby_manager, journal, progress, telemetry.report, heard=print_steps
+                parts, site, standby_manager, journal, progress, telemetry.report, on_step=print_steps
             )
             print_steps(switch)
             switch = await procedure.to_serving(operations, switch)
@@ -162,7 +164,7 @@ async def _carry_out(
         output.finish(progress)
 
 
-async def _follow(parts: Components, journal: Journal, switch: Switch, output: Output, until: StepKind) -> Switch:
+async def _follow(parts: Components, journal: SwitchJournal, switch: Switch, output: Output, until: StepKind) -> Switch:
     """Show the switch's progress while an agent carries it out."""
     print_steps = _StepPrinter(output)
     waiting_since = parts.clock.monotonic()

@@ -12,7 +12,7 @@ from threefold.bootstrap import keys
 from threefold.bootstrap.components import open_parts
 from threefold.bootstrap.keys import key_file, replace_wrapped
 from threefold.cli.common import ask_opener, ask_passphrase, ask_shares, execute
-from threefold.cli.options import Given, opens_the_stores
+from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.output import Output
 from threefold.cli.words import table
 from threefold.kernel import keyfile, secret_file
@@ -37,7 +37,7 @@ NewShares = Annotated[
 @app.command()
 @opens_the_stores
 def export(
-    given: Given,
+    given: KeyOptions,
     to: Annotated[Path, typer.Option("--to", help="The new file to write.", metavar="FILE")],
 ) -> None:
     """Write the key file: from the stores with the passphrase or two shares, or as a copy of the local key file.
@@ -62,7 +62,7 @@ async def _export(settings: Settings, output: Output, opener: Opener | None, to:
 
 @app.command()
 @opens_the_stores
-def split(given: Given, to: NewShares = None) -> None:
+def split(given: KeyOptions, to: NewShares = None) -> None:
     """Create three shares, any two of which open the master key in the stores. Earlier shares become invalid.
 
     The shares are shown once, or written to three files. The key and the passphrase do not change.
@@ -87,7 +87,7 @@ async def _split(settings: Settings, output: Output, opener: Opener | None, to: 
 @app.command()
 @opens_the_stores
 def rotate(
-    given: Given,
+    given: KeyOptions,
     key: Annotated[bool, typer.Option("--key", help="Prepare a new master key.")] = False,
     activate: Annotated[bool, typer.Option("--activate", help="Activate the prepared key.")] = False,
     passphrase: Annotated[bool, typer.Option("--passphrase", help="Change the passphrase, and keep the key.")] = False,
@@ -150,18 +150,18 @@ async def _prepare_key(
         openers = await rewrap.check(wrapped_copies, parts.keyring, openers)
         # Write the key file first, so that the new key never exists only in the stores. The file has it as prepared:
         # nothing is encrypted with it yet.
-        ring = rewrap.prepared(parts.keyring)
-        secret_file.replace(path, keyfile.encode(ring))
+        keyring = rewrap.prepared(parts.keyring)
+        secret_file.replace(path, keyfile.encode(keyring))
         if new_shares:
             new_split = rewrap.new_split()
             _deliver_shares(settings, output, new_split, to)
             openers.append(new_split.opener)
-        await rewrap.Rewrap(parts.all_stores, ring, output.note).run(openers, wrapped_copies)
-        _update_wrapped_file(settings, ring, openers)
-    facts = {"prepared": ring.newest, "in_force": ring.key_id, "file": path}
+        await rewrap.Rewrap(parts.all_stores, keyring, output.note).run(openers, wrapped_copies)
+        _update_wrapped_file(settings, keyring, openers)
+    facts = {"prepared": keyring.newest, "in_force": keyring.key_id, "file": path}
     output.result(
         facts,
-        f"Key [bold]{ring.newest}[/] is prepared: it is stored in {path}, and wrapped in every store.\n"
+        f"Key [bold]{keyring.newest}[/] is prepared: it is stored in {path}, and wrapped in every store.\n"
         f"No data is encrypted with it yet. Copy {path} to every host that has one (the second DRaaS server, the other "
         "site's agent, sentinels, the CRM) and restart the processes there. Then run: threefold keys rotate --activate",
     )
@@ -189,21 +189,21 @@ def _current_shares(files: list[Path] | None) -> Opener:
 async def _activate(settings: Settings, output: Output) -> None:
     path = key_file(settings)
     async with open_parts(settings, verb="keys") as parts:
-        ring = parts.keyring
-        if not ring.prepared:
+        keyring = parts.keyring
+        if not keyring.prepared:
             raise BadInput(
-                f"no new key is prepared; the current key is {ring.key_id}",
+                f"no new key is prepared; the current key is {keyring.key_id}",
                 hint="first run: threefold keys rotate --key",
             )
         wrapped_copies = await copies(parts.all_stores, parts.keyring)
-        rewrap.require_all_keys(wrapped_copies, ring)
-        rewrap.require_newest_stored(wrapped_copies, ring, list(parts.all_stores))
-        secret_file.replace(path, keyfile.encode(ring.activated()))
-    facts = {"in_force": ring.newest, "before": ring.key_id, "file": path}
+        rewrap.require_all_keys(wrapped_copies, keyring)
+        rewrap.require_newest_stored(wrapped_copies, keyring, list(parts.all_stores))
+        secret_file.replace(path, keyfile.encode(keyring.activated()))
+    facts = {"in_force": keyring.newest, "before": keyring.key_id, "file": path}
     output.result(
         facts,
-        f"This host uses key [bold]{ring.newest}[/] from the next epoch on: restart `threefold protect`. Copy {path} "
-        f"to the other hosts again. Data that was encrypted with {ring.key_id} stays readable.",
+        f"This host uses key [bold]{keyring.newest}[/] from the next epoch on: restart `threefold protect`. "
+        f"Copy {path} to the other hosts again. Data that was encrypted with {keyring.key_id} stays readable.",
     )
 
 
@@ -228,7 +228,7 @@ async def _change_passphrase(settings: Settings, output: Output, opener: Opener 
 
 @app.command()
 @opens_the_stores
-def verify(given: Given) -> None:
+def verify(given: KeyOptions) -> None:
     """Verify that your passphrase, shares or key file open the master key and the data in each store.
 
     Opens each wrapped key with the given passphrase or shares, or tests the key file if none are given. Then uses the
@@ -289,16 +289,16 @@ def _print_secret(output: Output, kind: str, facts: dict[str, object], text: str
         typer.echo(text)
 
 
-def _update_wrapped_file(settings: Settings, ring: Keyring, openers: list[Opener]) -> None:
+def _update_wrapped_file(settings: Settings, keyring: Keyring, openers: list[Opener]) -> None:
     for opener in openers:
         if isinstance(opener, Passphrase):
-            replace_wrapped(settings, rewrap.wrapped(ring, opener))
+            replace_wrapped(settings, rewrap.wrapped(keyring, opener))
 
 
-def _facts(ring: Keyring) -> dict[str, object]:
-    return {"in_force": ring.key_id, "keys": ring.ids, "prepared": ring.newest if ring.prepared else None}
+def _facts(keyring: Keyring) -> dict[str, object]:
+    return {"in_force": keyring.key_id, "keys": keyring.ids, "prepared": keyring.newest if keyring.prepared else None}
 
 
-def _describe_keys(ring: Keyring) -> str:
-    older = len(ring.ids) - 1 - ring.prepared
-    return f"key {ring.key_id}" + (f" and {older} before it" if older else "")
+def _describe_keys(keyring: Keyring) -> str:
+    older = len(keyring.ids) - 1 - keyring.prepared
+    return f"key {keyring.key_id}" + (f" and {older} before it" if older else "")

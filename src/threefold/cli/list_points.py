@@ -10,7 +10,7 @@ from rich.table import Table
 from threefold.bootstrap.components import Components, open_parts
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.log_parts import earlier_facts, earlier_lines
-from threefold.cli.options import Given, opens_the_stores
+from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.output import Output
 from threefold.cli.words import moment, size, table
 from threefold.kernel.errors import NotFound
@@ -22,7 +22,7 @@ from threefold.vault.revisions import original
 
 
 @opens_the_stores
-def list_points(given: Given) -> None:
+def list_points(given: KeyOptions) -> None:
     """List the recovery points: the snapshots, and the range of the log after them.
 
     Reads only the stores, so it works when the primary is lost.

@@ -66,7 +66,7 @@ CURRENT_FOLDER = Path()
 
 
 @dataclass(frozen=True, slots=True)
-class Given:
+class KeyOptions:
     """The values of the five options. Files are read only when a method needs them."""
 
     output: Output
@@ -89,15 +89,15 @@ def _given(
     share_file: ShareFile = None,
     as_json: Json = False,
     quiet: Quiet = False,
-) -> Given:
-    return Given(Output(as_json, quiet), config, passphrase_file, share_file)
+) -> KeyOptions:
+    return KeyOptions(Output(as_json, quiet), config, passphrase_file, share_file)
 
 
 _FIVE = inspect.signature(_given, eval_str=True).parameters
 
 
-def opens_the_stores(verb: Callable[Concatenate[Given, ...], None]) -> Callable[..., None]:
-    """Decorator: adds the five options to a verb, last in its ``--help``, and passes them as one `Given`."""
+def opens_the_stores(verb: Callable[Concatenate[KeyOptions, ...], None]) -> Callable[..., None]:
+    """Decorator: adds the five options to a verb, last in its ``--help``, and passes them as one `KeyOptions`."""
 
     @wraps(verb)
     def command(**options: Any) -> None:

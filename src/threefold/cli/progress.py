@@ -76,17 +76,17 @@ class JsonProgress:
 
     def step(self, name: str, text: str, *, total: int | None = None, unit: str = "bytes") -> None:
         self._facts = {"step": name, "text": text, "done": 0, "total": total, "unit": unit}
-        self._say()
+        self._print()
 
     def advance(self, amount: int) -> None:
         self._facts["done"] = self._facts.get("done", 0) + amount
         finished = self._facts.get("total") == self._facts["done"]
         if finished or self._clock.monotonic() - self._last >= _LINES_EVERY_S:
-            self._say()
+            self._print()
 
     def note(self, text: str) -> None:
         self._line("note", {"text": text})
 
-    def _say(self) -> None:
+    def _print(self) -> None:
         self._last = self._clock.monotonic()
         self._line("progress", self._facts)

@@ -81,7 +81,7 @@ async def _answering_address(dsn: str) -> str:
     answers = False
     try:
         async with asyncio.timeout(_TIMEOUT_S):
-            answers = (await PostgresProbe(dsn).knock(accepted.set)).process is ProbeResult.OK
+            answers = (await PostgresProbe(dsn).send(accepted.set)).process is ProbeResult.OK
     except TimeoutError:
         answers = accepted.is_set()
     parameters = conninfo_to_dict(dsn)

@@ -12,20 +12,20 @@ from rich.table import Table
 from threefold.bootstrap.components import check_membership, open_parts
 from threefold.bootstrap.upkeep import policy_of, thresholds_of
 from threefold.cli.common import ask_opener, execute
-from threefold.cli.options import Given, opens_the_stores
+from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.output import Output
 from threefold.cli.words import count, facts_table, moment, size, span
 from threefold.kernel.wrapped_keys import Opener
 from threefold.settings.sections import Settings
 from threefold.upkeep.prune import Prune, PruneReport
-from threefold.vault.retention import Policy
+from threefold.vault.retention import RetentionPolicy
 
 _MAX_SHOWN_KEYS = 20
 
 
 @opens_the_stores
 def prune(
-    given: Given,
+    given: KeyOptions,
     dry_run: Annotated[
         bool,
         typer.Option("--dry-run", help="Show what would be deleted and how much space that frees; change nothing."),
@@ -61,7 +61,7 @@ async def _prune(settings: Settings, output: Output, opener: Opener | None, *, d
     output.result(asdict(report), *_human(report, policy))
 
 
-def _human(report: PruneReport, policy: Policy) -> list[Table | str]:
+def _human(report: PruneReport, policy: RetentionPolicy) -> list[Table | str]:
     kept = facts_table("Kept")
     for name, why in sorted(report.kept.items()):
         kept.add_row(name, why)
@@ -101,7 +101,7 @@ def _human(report: PruneReport, policy: Policy) -> list[Table | str]:
     return lines
 
 
-def _repack_lines(report: PruneReport, policy: Policy) -> list[str]:
+def _repack_lines(report: PruneReport, policy: RetentionPolicy) -> list[str]:
     """The lines about repacked packs."""
     repack, lines = report.repack, []
     if repack.packs and (report.dry_run or repack.revised):

@@ -13,7 +13,7 @@ from rich.table import Table
 from threefold.bootstrap.components import open_parts
 from threefold.cli import words
 from threefold.cli.common import ask_opener, execute
-from threefold.cli.options import Given, opens_the_stores
+from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.output import Output
 from threefold.cli.protected_server import protected_server
 from threefold.cli.words import size, span
@@ -21,7 +21,7 @@ from threefold.kernel.errors import BadInput
 from threefold.kernel.malloc import keep_large_blocks
 from threefold.kernel.wrapped_keys import Opener
 from threefold.recover.connections import Connections
-from threefold.recover.recover import Recovery, ServerOptions
+from threefold.recover.recover import RecoveryResult, ServerOptions
 from threefold.recover.recover import recover as recover_now
 from threefold.recover.targets import Target, parse_target
 from threefold.settings.sections import Settings
@@ -36,7 +36,7 @@ _PHASES = {
 
 @opens_the_stores
 def recover(
-    given: Given,
+    given: KeyOptions,
     into: Annotated[Path | None, typer.Option(help="A new or empty folder for the database.", metavar="DIR")] = None,
     to: Annotated[
         str,
@@ -148,13 +148,13 @@ async def _recover(
                 production=production,
             )
             if recovery.promoted:
-                parts.keeper.recovered(sum(recovery.seconds.values()), recovery.bytes_fetched)
+                parts.recorder.recovered(sum(recovery.seconds.values()), recovery.bytes_fetched)
         finally:
             output.finish(progress)
     output.result(facts(recovery), table(recovery), sentence(recovery, port))
 
 
-def facts(done: Recovery) -> dict[str, Any]:
+def facts(done: RecoveryResult) -> dict[str, Any]:
     return {
         "into": done.into,
         "target": done.target,
@@ -186,7 +186,7 @@ def isolation(connections: Connections) -> dict[str, Any]:
     }
 
 
-def table(done: Recovery) -> Table:
+def table(done: RecoveryResult) -> Table:
     rows = words.table("phase", "took", title="Recovery")
     rows.columns[1].justify = "right"
     for phase, seconds in done.seconds.items():
@@ -196,7 +196,7 @@ def table(done: Recovery) -> Table:
     return rows
 
 
-def sentence(done: Recovery, port: int | None) -> str:
+def sentence(done: RecoveryResult, port: int | None) -> str:
     sources = ", ".join(f"{size(count)} from {name}" for name, count in done.bytes_from.items() if count)
     lines = [f"[bold]{done.into}[/] contains the database ({sources or 'nothing was fetched'})."]
     if done.promoted:

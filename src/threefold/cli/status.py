@@ -15,9 +15,9 @@ from rich.console import RenderableType
 from threefold.cli import status_check, status_sites, status_view
 from threefold.cli.common import execute
 from threefold.cli.list_points import facts as points_facts
-from threefold.cli.options import Given, opens_the_stores
+from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.output import Output
-from threefold.cli.status_observe import Observation, Observed, observing
+from threefold.cli.status_observe import Observed, StatusQueries, observing
 from threefold.cli.words import moment, size
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
@@ -39,7 +39,7 @@ Check = Annotated[
 
 
 @opens_the_stores
-def status(given: Given, check: Check = False) -> None:
+def status(given: KeyOptions, check: Check = False) -> None:
     """Show whether each confirmed change is on two stores, the leader, the active site and the last snapshot.
 
     This is measured now: whether the primary's commits wait for the stores, whether the DRaaS server runs, and whether
@@ -52,7 +52,7 @@ def status(given: Given, check: Check = False) -> None:
     execute(_status(given.settings(), given.output, given.opener()), given.output)
 
 
-def _check(given: Given) -> int:
+def _check(given: KeyOptions) -> int:
     """Print one line, and return the exit code.
 
     A monitoring system reads only stdout and the exit code. So every error is reported as UNKNOWN, and stderr is empty.
@@ -88,14 +88,14 @@ def _assess(observed: Observed) -> Assessment:
 
 async def _observe_and_assess(settings: Settings, opener: Opener | None) -> tuple[Observed, Assessment, datetime]:
     async with observing(settings, opener, ask=False) as observation:
-        observed = await observation.look()
+        observed = await observation.run()
     assessment = _assess(observed)
     return observed, assessment, SystemClock().now()
 
 
 async def _status(settings: Settings, output: Output, opener: Opener | None) -> None:
     async with observing(settings, opener, ask=True) as observation:
-        observed = await observation.look(output)
+        observed = await observation.run(output)
         assessment = _assess(observed)
         now = SystemClock().now()
         if not output.as_json:
@@ -114,7 +114,7 @@ async def _status(settings: Settings, output: Output, opener: Opener | None) -> 
     output.result(facts, *_recovery_lines(extent, catalogue, trouble), *status_sites.human(observed.sites))
 
 
-async def _read_recovery_points(observation: Observation, observed: Observed) -> tuple[Extent | None, Catalogue, str]:
+async def _read_recovery_points(observation: StatusQueries, observed: Observed) -> tuple[Extent | None, Catalogue, str]:
     all_answer = all(store.answers for store in observed.stores)
     try:
         extent, catalogue = await observation.recovery_points(extend_deadline=all_answer)

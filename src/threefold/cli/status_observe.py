@@ -57,7 +57,7 @@ class Observed:
 
 
 @asynccontextmanager
-async def observing(settings: Settings, opener: Opener | None, *, ask: bool) -> AsyncIterator[Observation]:
+async def observing(settings: Settings, opener: Opener | None, *, ask: bool) -> AsyncIterator[StatusQueries]:
     """``ask``: prompt for the passphrase or the shares if necessary. Raises what `load_keyring` raises."""
     async with open_stores(settings) as (all_stores, health, clock):
         named = named_stores(settings)
@@ -66,12 +66,12 @@ async def observing(settings: Settings, opener: Opener | None, *, ask: bool) -> 
             settings, without_joining, clock, opener=opener, ask=ask_opener if ask else lambda: None
         )
         recorder = TrafficRecorder("status", all_stores, health, keyring, clock)
-        yield Observation(
+        yield StatusQueries(
             Components(settings, clock, all_stores, health, keyring, recorder, INITIAL_MEMBERSHIP, all_stores)
         )
 
 
-class Observation:
+class StatusQueries:
     """The queries of one `threefold status`. They share a deadline."""
 
     def __init__(self, parts: Components) -> None:
@@ -83,7 +83,7 @@ class Observation:
         self._silent: list[str] = []  # the stores that did not answer, with the reasons
         self._deadline = parts.clock.monotonic() + max(_MIN_TIMEOUT_S, _TOTAL_TIMEOUT_S - time.process_time())
 
-    async def look(self, output: Output | None = None) -> Observed:
+    async def run(self, output: Output | None = None) -> Observed:
         """Run the queries. Raises BadInput if the keys are those of another log.
 
         With ``output``, this also starts to read the recovery points, which `recovery_points` returns.
@@ -155,7 +155,7 @@ class Observation:
         query = newest_announcement(tuple(self._all_stores), self._parts.keyring)
         timeout = max(self._deadline - self._clock.monotonic() - _GRACE_S, _GRACE_S)
         try:
-            return await Driver(self._all_stores, self._clock).run(query, patience=timeout)
+            return await Driver(self._all_stores, self._clock).run(query, timeout_s=timeout)
         except Unavailable:
             return INITIAL_MEMBERSHIP
 

@@ -13,7 +13,7 @@ from rich.table import Table
 from threefold.bootstrap.components import Components, named_stores, open_parts
 from threefold.bootstrap.upkeep import renewal_of
 from threefold.cli.common import ask_opener, execute
-from threefold.cli.options import Given, opens_the_stores
+from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.output import Output
 from threefold.cli.store_replace import replace
 from threefold.cli.words import count, moment, size, span, table
@@ -21,7 +21,7 @@ from threefold.kernel.errors import BadInput, Damaged, Unavailable
 from threefold.kernel.wrapped_keys import Opener
 from threefold.settings.sections import Settings
 from threefold.upkeep.inventory import Inventory, take_inventory
-from threefold.upkeep.listing import Holding
+from threefold.upkeep.listing import StoreListing
 from threefold.upkeep.renew import RenewalResult
 from threefold.upkeep.score import FORMULA
 from threefold.upkeep.scrub import Scrub, ScrubReport
@@ -52,7 +52,7 @@ def rate_of(text: str | None) -> float | None:
 @app.command()
 @opens_the_stores
 def scrub(
-    given: Given,
+    given: KeyOptions,
     rate: Rate = None,
     fresh: Annotated[
         bool, typer.Option("--fresh", help="Start from the beginning, and do not continue an interrupted scrub.")
@@ -72,7 +72,7 @@ def scrub(
 @app.command()
 @opens_the_stores
 def repair(
-    given: Given,
+    given: KeyOptions,
     store: Annotated[str, typer.Argument(help="The store to repair.", metavar="STORE")],
     rate: Rate = None,
 ) -> None:
@@ -86,7 +86,7 @@ def repair(
 
 @app.command()
 @opens_the_stores
-def lock(given: Given) -> None:
+def lock(given: KeyOptions) -> None:
     """Extend the retention locks of all needed objects now; `threefold protect` does this automatically.
 
     Use it for objects that are older than the [locks] setting, or if no DRaaS server runs. Exit code 1 if an object
@@ -99,7 +99,7 @@ def lock(given: Given) -> None:
 
 @app.command()
 @opens_the_stores
-def status(given: Given) -> None:
+def status(given: KeyOptions) -> None:
     """Show each store's contents, the last scrub's findings, its response times, and a score for comparison.
 
     [bold]Example:[/] threefold store status --json
@@ -231,7 +231,7 @@ def _status_tables(inventory: Inventory, roles: Mapping[str, str]) -> list[Table
         spare=("log", "wal", "packs", "manifests", "p50"),
     )
     for each in inventory.stores:
-        holds = [each.holds.get(purpose, Holding()) for purpose in ("log", "wal", "packs", "manifests")]
+        holds = [each.holds.get(purpose, StoreListing()) for purpose in ("log", "wal", "packs", "manifests")]
         score = each.score
         rows.add_row(
             each.name,

@@ -13,7 +13,7 @@ import typer
 
 from threefold.bootstrap.components import Components, named_stores, open_parts
 from threefold.cli.common import ask_opener, execute
-from threefold.cli.options import Given, opens_the_stores
+from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.output import Output
 from threefold.cli.words import size, span
 from threefold.kernel.errors import BadInput, Refused, Unavailable
@@ -37,7 +37,7 @@ _POLLS_PER_COUNT: Final = 5
 
 @opens_the_stores
 def replace(
-    given: Given,
+    given: KeyOptions,
     store: Annotated[str, typer.Argument(help="The store to replace.", metavar="STORE")],
     dry_run: Annotated[
         bool,
@@ -165,7 +165,7 @@ async def _announced_membership(parts: Components) -> Membership:
     """The membership that the stores announce. If too few stores answer, the last known one."""
     try:
         query = newest_announcement(tuple(parts.all_stores), parts.keyring)
-        return await Driver(parts.all_stores, parts.clock).run(query, patience=10.0)
+        return await Driver(parts.all_stores, parts.clock).run(query, timeout_s=10.0)
     except Unavailable:
         return parts.membership
 

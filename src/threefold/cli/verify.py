@@ -10,7 +10,7 @@ from rich.table import Table
 
 from threefold.bootstrap.components import open_parts
 from threefold.cli.common import ask_opener, execute
-from threefold.cli.options import Given, opens_the_stores
+from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.output import Output
 from threefold.cli.words import count, facts_table, size
 from threefold.kernel.errors import BadInput, Damaged, ThreefoldError
@@ -23,7 +23,7 @@ from threefold.vault.chunk_store import Vault
 
 @opens_the_stores
 def verify(
-    given: Given,
+    given: KeyOptions,
     deep: Annotated[bool, typer.Option("--deep", help="Read, decrypt and compare every byte of every copy.")] = False,
 ) -> None:
     """Verify that the stored data can be restored: snapshots, packs, and a log without a gap.

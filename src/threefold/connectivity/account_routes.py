@@ -29,8 +29,8 @@ router = APIRouter()
 
 
 async def session_of(request: Request) -> Session:
-    desk: EdgeRequestContext = request.state.desk
-    return desk.session
+    ctx: EdgeRequestContext = request.state.ctx
+    return ctx.session
 
 
 ASession = Annotated[Session, Depends(session_of)]
@@ -46,7 +46,7 @@ async def signout(session: ASession, edge: AnEdge) -> Response:
     async with edge.database.write(session.actor) as tx:
         await sessions.end(tx, user_of(session), session.id)
         await add(tx.connection, AuditEntry("signout", session.actor, "users", session.actor.user))
-    await edge.streams.look()
+    await edge.streams.check()
     response = responses.no_content()
     response.headers.append("set-cookie", sessions.no_cookie())
     return response
@@ -78,7 +78,7 @@ async def name_device(device: UUID, sent: request_models.NameRequest, session: A
 async def revoke_device(device: UUID, session: ASession, edge: AnEdge) -> Response:
     async with edge.database.write(session.actor) as tx:
         row = await devices.revoke(tx, user_of(session), device)
-    await edge.streams.look()
+    await edge.streams.check()
     return responses.json_response(responses.device(row, session.actor.device))
 
 
@@ -94,7 +94,7 @@ async def end_session(ended: UUID, session: ASession, edge: AnEdge) -> Response:
     async with edge.database.write(session.actor) as tx:
         await sessions.end(tx, user_of(session), ended)
         await add(tx.connection, AuditEntry("signout", session.actor, "users", session.actor.user))
-    await edge.streams.look()
+    await edge.streams.check()
     return responses.no_content()
 
 
@@ -161,7 +161,7 @@ async def change_password(sent: request_models.NewPassword, session: ASession, e
         await passwords.keep(tx, user, digest)
         await sessions.end_all(tx, user, but=session.id)
         await _note(tx, "password-changed", "")
-    await edge.streams.look()
+    await edge.streams.check()
     return responses.no_content()
 
 
@@ -171,7 +171,7 @@ def user_of(session: Session) -> UUID:
     return session.actor.user
 
 
-def invited_answer(edge: Edge, invited: invitations.NewInvitation) -> Response:
+def invited_answer(edge: Edge, invited: invitations.IssuedInvitation) -> Response:
     fields = {"id": invited.id, "url": link(edge, invited.token), "expires_at": invited.expires_at}
     return responses.json_response({**fields, "user": responses.person(invited.person)}, 201)
 

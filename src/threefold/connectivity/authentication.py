@@ -78,7 +78,7 @@ class Session:
 
 @dataclass(slots=True)
 class _Pending:
-    asked: ProofQuery
+    query: ProofQuery
     answer: asyncio.Future[Session | None]
 
 
@@ -104,7 +104,7 @@ class Authenticator:
         self._outage_since: float | None = None
         self._last_failure = 0.0
 
-    def turn(self) -> None:
+    def reconnect(self) -> None:
         """The database moved to another server: repeat pending queries there, on a new connection.
 
         The proofs that this process accepted are spent there immediately, and not with the next request: a replay may
@@ -118,18 +118,18 @@ class Authenticator:
 
     async def admit(self, token: str, proof: Proof) -> Session:
         """The session of a request with this token. Raises Unauthenticated, BadProof for a replay, Unavailable."""
-        session = await self._ask(token_digest(token), proof)
+        session = await self._verify(token_digest(token), proof)
         if session is None:
             raise Unauthenticated(_ENDED, hint="sign in again")
         return session
 
     async def spend(self, proof: Proof) -> None:
         """Spend the proof of a request without a session. Raises BadProof for a replay, Unavailable."""
-        await self._ask(None, proof)
+        await self._verify(None, proof)
 
-    async def _ask(self, token: bytes | None, proof: Proof) -> Session | None:
-        asked = ProofQuery(token, proof, self._clock.new_id())
-        self._queue.append(waiting := _Pending(asked, asyncio.get_running_loop().create_future()))
+    async def _verify(self, token: bytes | None, proof: Proof) -> Session | None:
+        query = ProofQuery(token, proof, self._clock.new_id())
+        self._queue.append(waiting := _Pending(query, asyncio.get_running_loop().create_future()))
         self._wake.set()
         return await waiting.answer
 
@@ -151,7 +151,7 @@ class Authenticator:
     async def _serve(self, batch: list[_Pending]) -> None:
         try:
             async with asyncio.timeout(_TIMEOUT_SECONDS):
-                found = await self._look_up([each.asked for each in batch])
+                found = await self._look_up([each.query for each in batch])
         except asyncio.CancelledError:
             _fail_all(batch, Unavailable("the server is stopping", hint="ask again in a moment"))
             raise
@@ -160,9 +160,9 @@ class Authenticator:
                 log.exception("sessions could not be looked up")
             await self._failed(batch, error)
             return
-        self._ledger.remember(each.asked.proof for each in batch if each.asked.proof.spent_id in found.new)
+        self._ledger.remember(each.query.proof for each in batch if each.query.proof.spent_id in found.new)
         for n, each in enumerate(batch):
-            _answer(each, found.rows.get(n), new=each.asked.proof.spent_id in found.new)
+            _answer(each, found.rows.get(n), new=each.query.proof.spent_id in found.new)
         unseen = [row["session"] for row in found.rows.values() if row["unseen"] and row["fits"]]
         if unseen and found.writable:
             await self._mark_seen(unseen)
@@ -249,7 +249,7 @@ def _reject_duplicates(batch: list[_Pending]) -> list[_Pending]:
     """
     held: dict[UUID, _Pending] = {}
     for each in batch:
-        if held.setdefault(each.asked.proof.spent_id, each) is not each:
+        if held.setdefault(each.query.proof.spent_id, each) is not each:
             _fail(each, BadProof(_REPLAYED, hint="make a new proof for each request"))
     return list(held.values())
 
@@ -276,7 +276,7 @@ async def _wait_ended(task: asyncio.Task[Any]) -> None:
 def _answer(waiting: _Pending, row: Row | None, *, new: bool) -> None:
     if waiting.answer.done():  # its request was cancelled
         return
-    if waiting.asked.token is not None and row is None:
+    if waiting.query.token is not None and row is None:
         waiting.answer.set_result(None)
     elif row is not None and not row["fits"]:
         _fail(waiting, BadProof("the session belongs to another device's key", hint="sign in on this device"))

@@ -25,7 +25,7 @@ class ConnectionLimit:
         self._slots: WeakValueDictionary[UUID, asyncio.Semaphore] = WeakValueDictionary()
 
     @asynccontextmanager
-    async def turn(self, actor: Actor) -> AsyncIterator[None]:
+    async def slot(self, actor: Actor) -> AsyncIterator[None]:
         """Hold one of the customer's connection slots. Raises TooMany. Nested calls could deadlock."""
         if not actor.is_customer or actor.user is None:
             yield

@@ -75,9 +75,9 @@ class Edge:
     problem_page: Callable[[Request, Mapping[str, Any]], Response | None] = lambda _request, _problem: None
 
     def __post_init__(self) -> None:
-        self.database.watch.ask_also = read_only_state.SELECT_MODE
+        self.database.watch.extra_query = read_only_state.SELECT_MODE
         self.admission = Authenticator(self._connect, self.clock, self.lifetimes.idle)
-        self.database.watch.turned.append(lambda _: self.admission.turn())
+        self.database.watch.turned.append(lambda _: self.admission.reconnect())
         self.audit = AuditBuffer(self.database, self.clock)
         self.streams = RunningRequests(self.database, self.clock)
         self.turns = ConnectionLimit()
@@ -109,8 +109,8 @@ class Edge:
         return self.read_only if self.read_only.on else read_only_state.of_row(self.database.watch.also)
 
     def caller(self, request: Request) -> str:
-        asked = headers.RequestHeaders(request.scope["headers"])
-        return headers.client_address(request.scope.get("client"), asked, trust_proxy=self.trust_proxy)
+        request_headers = headers.RequestHeaders(request.scope["headers"])
+        return headers.client_address(request.scope.get("client"), request_headers, trust_proxy=self.trust_proxy)
 
     async def proven(self, request: Request) -> dpop.Proof:
         """Verify and spend the proof of a request without a session. Raises BadProof, Unavailable."""
@@ -118,13 +118,15 @@ class Edge:
         await self.admission.spend(proof)
         return proof
 
-    def check(self, scope: Mapping[str, Any], asked: headers.RequestHeaders, token: str | None = None) -> dpop.Proof:
+    def check(
+        self, scope: Mapping[str, Any], request_headers: headers.RequestHeaders, token: str | None = None
+    ) -> dpop.Proof:
         """Verify the request's proof without spending it. Raises BadProof."""
-        if asked.count("dpop") > 1:
+        if request_headers.count("dpop") > 1:
             raise BadProof("the request has more than one proof", hint="send one DPoP header")
         raw: bytes = scope.get("raw_path") or scope["path"].encode()
         return dpop.check(
-            asked.get("dpop"),
+            request_headers.get("dpop"),
             method=scope["method"],
             address=self.origin.address(raw.decode("latin-1")),
             now=self.clock.now(),
@@ -149,7 +151,7 @@ class Edge:
                 connect_timeout=3,
             )
         except psycopg.OperationalError:
-            await self.database.watch.look()  # another server may answer by now
+            await self.database.watch.check()  # another server may answer by now
             raise
 
     async def _prune(self) -> None:

@@ -53,7 +53,7 @@ log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
-class Outcome:
+class FilingOutcome:
     """The CRM's response to a deferred request. ``status``: the HTTP status. ``link``: the address of the record."""
 
     status: int
@@ -159,7 +159,7 @@ class DeferredRequestFiler:
             if not await self._confirmed(envelope.id):
                 raise Unavailable("an intake was answered, but its row is missing")
         for other in others:
-            await self._reject(other, Outcome(422, _problem(_USED, 422)), keep_words=True)
+            await self._reject(other, FilingOutcome(422, _problem(_USED, 422)), keep_words=True)
         await stores.remove(str(envelope.id))
         self._deferral.dropped(envelope.id)
         self._failures.pop(envelope.id, None)
@@ -167,7 +167,7 @@ class DeferredRequestFiler:
     async def _decide(self, envelope: Envelope) -> None:
         async with self._database.read() as connection:
             actor, why = await _author(connection, envelope)
-        outcome = Outcome(403, _problem(why)) if actor is None else await self._ask(envelope, actor)
+        outcome = FilingOutcome(403, _problem(why)) if actor is None else await self._send(envelope, actor)
         if outcome.status >= 500 and self._failures[envelope.id] < _MAX_TRIES:
             self._failures[envelope.id] += outcome.status == 500
             raise Unavailable("an intake could not be filed yet")
@@ -184,11 +184,11 @@ class DeferredRequestFiler:
         async with self._database.write(SYSTEM) as tx:
             return (await tx.connection.execute(_CONFIRM, (id_,))).rowcount > 0
 
-    async def _ask(self, envelope: Envelope, actor: Actor) -> Outcome:
+    async def _send(self, envelope: Envelope, actor: Actor) -> FilingOutcome:
         """Send the request to the CRM in the name of its author."""
         if self.app is None:
             raise Unavailable("the CRM has not started yet")
-        desk = FilingRequestContext(self._database, self._audit, envelope, actor)
+        ctx = FilingRequestContext(self._database, self._audit, envelope, actor)
         response: dict[str, Any] = {"status": 500, "headers": [], "body": b""}
         asked = [
             (b"content-type", envelope.media_type.encode("latin-1")),
@@ -210,7 +210,7 @@ class DeferredRequestFiler:
             "headers": asked,
             "client": None,
             "server": None,
-            "state": {"desk": desk},
+            "state": {"ctx": ctx},
         }
 
         async def receive() -> Message:
@@ -226,10 +226,10 @@ class DeferredRequestFiler:
             await self.app(scope, receive, send)
         except Exception:
             log.exception("an intake could not be filed", intake=str(envelope.id))
-            return Outcome(500)
-        return Outcome(response["status"], response["body"])
+            return FilingOutcome(500)
+        return FilingOutcome(response["status"], response["body"])
 
-    async def _reject(self, envelope: Envelope, outcome: Outcome, *, keep_words: bool) -> None:
+    async def _reject(self, envelope: Envelope, outcome: FilingOutcome, *, keep_words: bool) -> None:
         text = envelope.body.decode(errors="replace").replace("\0", "")
         sent = {"method": envelope.method, "target": envelope.target, "type": envelope.media_type, "body": text}
         async with self._database.write(SYSTEM) as tx:
@@ -276,10 +276,10 @@ class FilingRequestContext:
                 if reply is None:
                     reply = await work(tx)
                     if reply.status >= 400:
-                        raise _Refused(reply)
+                        raise _FilingRefused(reply)
                     await idempotency.keep(tx, held.user, held.filed_under, asked, reply)
                 await self._done(tx, reply)
-        except _Refused as refused:
+        except _FilingRefused as refused:
             return refused.reply
         return reply
 
@@ -305,7 +305,7 @@ class FilingRequestContext:
         self._audit.note(AuditEntry(what, self.actor, kind, record, "", detail))
 
 
-class _Refused(Exception):  # used only in this module
+class _FilingRefused(Exception):  # used only in this module
     def __init__(self, reply: Reply) -> None:
         super().__init__()
         self.reply = reply

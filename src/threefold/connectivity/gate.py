@@ -88,10 +88,10 @@ class _RequestHandler:
         self._edge = edge
         self._scope = scope
         self._send = send
-        self._asked = RequestHeaders(scope["headers"])
+        self._headers = RequestHeaders(scope["headers"])
         self._path: str = scope["path"]
         self._public = self._path in PUBLIC | BEGIN or self._path.startswith(PUBLIC_FOLDERS)
-        self._navigates = self._asked.navigates(scope["method"])
+        self._navigates = self._headers.navigates(scope["method"])
         self._body: RequestBody | None = None
         self._deferrable = False
         self._stream: RunningRequest | None = None
@@ -120,22 +120,24 @@ class _RequestHandler:
                 self._edge.streams.remove(self._stream)
 
     async def _pass(self, receive: Receive) -> None:
-        asked, edge = self._asked, self._edge
-        if asked.size + len(self._scope.get("raw_path") or b"") > headers.MAX_HEADER_BYTES:
+        request_headers, edge = self._headers, self._edge
+        if request_headers.size + len(self._scope.get("raw_path") or b"") > headers.MAX_HEADER_BYTES:
             raise TooLarge(
                 "the request's headers are too large", hint="clear this site's cookies, or shorten the address"
             )
         if self._path not in ANY_NAME and not self._has_our_host():
-            if edge.origin.is_named(asked.last("x-forwarded-host")):  # a redirect would return here forever
+            if edge.origin.is_named(request_headers.last("x-forwarded-host")):  # a redirect would return here forever
                 raise Misdirected("the proxy does not pass the Host header", hint=_HOST_HINT)
             if self._scope["method"] not in {"GET", "HEAD"}:
                 raise Misdirected("unknown Host header", hint=f"use {edge.origin.url}")
             return await self._answer(RedirectResponse(edge.origin.url + self._target(), 307))
-        if self._scope["method"] in headers.UNSAFE and asked.from_elsewhere(edge.origin):
+        if self._scope["method"] in headers.UNSAFE and request_headers.from_elsewhere(edge.origin):
             raise Forbidden("the request was made by another site", hint="use the CRM's own pages")
-        self._deferrable = deferrable(self._scope["method"], self._target(), asked.get("content-type"))
+        self._deferrable = deferrable(self._scope["method"], self._target(), request_headers.get("content-type"))
         hold = MAX_BYTES + 1 if self._deferrable and edge.deferral.stores is not None else 0
-        self._body = RequestBody(receive, max_body_bytes(self._path, asked), asked.get("content-length"), hold)
+        self._body = RequestBody(
+            receive, max_body_bytes(self._path, request_headers), request_headers.get("content-length"), hold
+        )
         if self._path in BEGIN:
             self._limit(edge.begin.take(self._caller(), edge.clock.monotonic()))
         elif not self._public:
@@ -147,8 +149,8 @@ class _RequestHandler:
     def _has_our_host(self) -> bool:
         """Whether the Host header, or the one that a trusted proxy forwards, is the CRM's."""
         origin = self._edge.origin
-        forwarded = self._asked.last("x-forwarded-host") if self._edge.trust_proxy else ""
-        return origin.is_named(self._asked.get("host")) or origin.is_named(forwarded)
+        forwarded = self._headers.last("x-forwarded-host") if self._edge.trust_proxy else ""
+        return origin.is_named(self._headers.get("host")) or origin.is_named(forwarded)
 
     async def _run(self, body: RequestBody) -> None:
         """Run the CRM. A read that lost its database connection is repeated once: another server may answer by now."""
@@ -171,15 +173,19 @@ class _RequestHandler:
 
     async def _authenticate(self, body: RequestBody) -> Response | None:
         """Authenticate the request and set up its context; or return another response, which contains no data."""
-        edge, asked = self._edge, self._asked
+        edge, request_headers = self._edge, self._headers
         self._limit(edge.failures.wait(self._caller(), edge.clock.monotonic()))
         token, bearer = self._token()
         try:
-            if self._navigates and not asked.get("dpop") and (token or asked.get("sec-fetch-site") == "cross-site"):
+            if (
+                self._navigates
+                and not request_headers.get("dpop")
+                and (token or request_headers.get("sec-fetch-site") == "cross-site")
+            ):
                 return Response(edge.shell(), media_type="text/html")
             if not token:
                 raise Unauthenticated("not signed in", hint="sign in, or send Authorization: DPoP and a proof")
-            proof = edge.check(self._scope, asked, token if bearer else None)
+            proof = edge.check(self._scope, request_headers, token if bearer else None)
             session = await edge.admission.admit(token, proof)
             if session.bearer != bearer:
                 raise Unauthenticated("the session's token was sent in the wrong header", hint="sign in again")
@@ -194,7 +200,10 @@ class _RequestHandler:
         self._limit(edge.session.take(str(counts), edge.clock.monotonic()))
         if self._scope["method"] not in headers.UNSAFE and self._task is not None:
             self._stream = edge.streams.add(session, self._task)
-        key, keyed = asked.get("idempotency-key"), asked.count("idempotency-key") > 0  # an empty key is invalid
+        key, keyed = (
+            request_headers.get("idempotency-key"),
+            request_headers.count("idempotency-key") > 0,
+        )  # an empty key is invalid
         request = request_context.RequestInfo(
             self._scope["method"],
             self._target(),
@@ -202,28 +211,28 @@ class _RequestHandler:
             idempotency.valid_key(key) if keyed and self._scope["method"] in headers.UNSAFE else "",
             body,
             proof,
-            asked.get("content-type"),
+            request_headers.get("content-type"),
             self._deferrable,
         )
         state: MutableMapping[str, Any] = self._scope.setdefault("state", {})
-        state["desk"] = request_context.EdgeRequestContext(
+        state["ctx"] = request_context.EdgeRequestContext(
             edge.database, edge.audit, edge.turns, edge.deferral, session, request
         )
         return None
 
     def _token(self) -> tuple[str, bool]:
         """The session token of the request, and whether it is in the Authorization header."""
-        scheme, _, token = self._asked.get("authorization").partition(" ")
+        scheme, _, token = self._headers.get("authorization").partition(" ")
         if scheme:
             return (token.strip(), True) if scheme.lower() == "dpop" else ("", True)
-        return self._asked.cookie(sessions.COOKIE), False
+        return self._headers.cookie(sessions.COOKIE), False
 
     def _limit(self, wait: float) -> None:
         if wait > 0:
             raise TooMany("too many requests", wait, hint="wait a moment")
 
     def _caller(self) -> str:
-        return headers.client_address(self._scope.get("client"), self._asked, trust_proxy=self._edge.trust_proxy)
+        return headers.client_address(self._scope.get("client"), self._headers, trust_proxy=self._edge.trust_proxy)
 
     def _target(self) -> str:
         raw: bytes = self._scope.get("raw_path") or quote(self._path).encode()
@@ -235,7 +244,7 @@ class _RequestHandler:
         return "/signin?to=" + quote(target if target.startswith("/") and not target.startswith("//") else "/", safe="")
 
     def _without_cookie(self, response: Response) -> Response:
-        if self._asked.cookie(sessions.COOKIE):
+        if self._headers.cookie(sessions.COOKIE):
             response.headers.append("set-cookie", sessions.no_cookie())
         return response
 
@@ -244,7 +253,7 @@ class _RequestHandler:
         response = self._edge.page_of(Request(self._scope), problem) or problem.response()
         if isinstance(error, Unauthenticated):
             self._without_cookie(response)
-            if self._asked.get("hx-request"):
+            if self._headers.get("hx-request"):
                 response.headers["HX-Redirect"] = "/signin"
         if isinstance(error, TooLarge):
             response.headers["Connection"] = "close"
@@ -257,7 +266,7 @@ class _RequestHandler:
         Closing the connection while the client still sends would reset it, and the client would lose the response. A
         client that sent ``Expect: 100-continue`` has not begun to send, so nothing is read.
         """
-        if self._asked.get("expect"):
+        if self._headers.get("expect"):
             return
         with suppress(TimeoutError):
             async with asyncio.timeout(LINGER_SECONDS):

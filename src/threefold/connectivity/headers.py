@@ -152,9 +152,9 @@ class RequestHeaders:
         return self.get("sec-fetch-site") not in {"", "same-origin", "none"}
 
 
-def client_address(client: tuple[str, int] | None, asked: RequestHeaders, *, trust_proxy: bool) -> str:
+def client_address(client: tuple[str, int] | None, request_headers: RequestHeaders, *, trust_proxy: bool) -> str:
     """The client's address: the last one that a trusted proxy added, or that of the connection."""
-    if trust_proxy and (last := asked.last("x-forwarded-for")):
+    if trust_proxy and (last := request_headers.last("x-forwarded-for")):
         return bucket_key(_without_port(last))
     return bucket_key(client[0]) if client else ""
 

@@ -52,7 +52,7 @@ def fingerprint(method: str, target: str, body: bytes) -> bytes:
     return hashlib.sha256(b"\0".join((method.encode(), target.encode(), body))).digest()
 
 
-async def replayed(tx: Tx, user: UUID, key: str, asked: bytes) -> Reply | None:
+async def replayed(tx: Tx, user: UUID, key: str, request_digest: bytes) -> Reply | None:
     """The stored answer; None if the key is new. The key is then locked until this transaction ends.
 
     Raises Conflict while another transaction holds the lock, and Invalid if the key was used for another request.
@@ -70,7 +70,7 @@ async def replayed(tx: Tx, user: UUID, key: str, asked: bytes) -> Reply | None:
     kept = await cursor.fetchone()
     if kept is None:
         return None
-    if bytes(kept["fingerprint"]) != asked:
+    if bytes(kept["fingerprint"]) != request_digest:
         raise Invalid(
             "this Idempotency-Key was used for another request",
             {"Idempotency-Key": "used before, with another address or body"},
@@ -82,12 +82,21 @@ async def replayed(tx: Tx, user: UUID, key: str, asked: bytes) -> Reply | None:
     return Reply(kept["status"], bytes(kept["body"]), kept["media_type"], {**kept["headers"], REPLAYED: "true"})
 
 
-async def keep(tx: Tx, user: UUID, key: str, asked: bytes, reply: Reply) -> None:
+async def keep(tx: Tx, user: UUID, key: str, request_digest: bytes, reply: Reply) -> None:
     try:
         await tx.connection.execute(
             """INSERT INTO edge.replies (user_id, key, fingerprint, status, media_type, headers, body, about)
                VALUES (%s, %s, %s, %s, %s, %s, %s, %s)""",
-            (user, key, asked, reply.status, reply.media_type, Jsonb(dict(reply.headers)), reply.body, _about(tx)),
+            (
+                user,
+                key,
+                request_digest,
+                reply.status,
+                reply.media_type,
+                Jsonb(dict(reply.headers)),
+                reply.body,
+                _about(tx),
+            ),
         )
     except psycopg.errors.UniqueViolation:
         raise Conflict(_UNDER_WAY, hint="ask again in a moment, with the same Idempotency-Key") from None

@@ -96,9 +96,9 @@ class DeferredRequests:
 
     # --- accepting requests ---
 
-    async def take(self, asked: DeferrableRequest, work: Work) -> Envelope:
+    async def take(self, request: DeferrableRequest, work: Work) -> Envelope:
         """Store a request on two stores. Raises Unavailable, TooLarge, TooMany, and the errors of the work itself."""
-        stores, mine = self.stores, self._envelope(asked)
+        stores, mine = self.stores, self._envelope(request)
         if stores is None:
             raise Unavailable("the database takes no changes at the moment", hint="ask again in a moment")
         held = self.waiting.get(mine.id)
@@ -107,10 +107,10 @@ class DeferredRequests:
         self._check_limits(mine)
         self._in_progress[mine.id] = mine.light()
         try:
-            await self._dry_run(asked, mine, work)
+            await self._dry_run(request, mine, work)
             stands = Envelope.decode(await stores.put(str(mine.id), mine.encode(), mine.same))
         except Unavailable as error:
-            raise self._not_known(asked, error) from error
+            raise self._not_known(request, error) from error
         finally:
             self._in_progress.pop(mine.id, None)
         deferrable.check_same(mine, stands)
@@ -119,8 +119,8 @@ class DeferredRequests:
         return stands
 
     @staticmethod
-    def _not_known(asked: DeferrableRequest, error: Unavailable) -> Unavailable:
-        hint = "repeat it with the same Idempotency-Key" if asked.key else "look for it before you send it again"
+    def _not_known(request: DeferrableRequest, error: Unavailable) -> Unavailable:
+        hint = "repeat it with the same Idempotency-Key" if request.key else "look for it before you send it again"
         return NotSaved(f"the request may or may not be saved: {error.message}", hint=hint)
 
     async def _existing(self, stores: IntakeStores, mine: Envelope, held: Envelope) -> Envelope:
@@ -129,26 +129,26 @@ class DeferredRequests:
             deferrable.check_same(mine, Envelope.decode(body))
         return held
 
-    def _envelope(self, asked: DeferrableRequest) -> Envelope:
-        actor = asked.actor
+    def _envelope(self, request: DeferrableRequest) -> Envelope:
+        actor = request.actor
         if actor.user is None:
             raise Unavailable("the database takes no changes at the moment")
         of_author = [each.taken for each in self._known() if each.user == actor.user]
         return Envelope(
-            deferrable.name_of(actor.user, asked.key, asked.proof),
+            deferrable.name_of(actor.user, request.key, request.proof),
             actor.user,
             actor.device,
             actor.is_customer,
-            asked.method,
-            asked.target,
-            asked.media_type,
-            asked.body,
-            asked.key,
-            asked.proof,
-            asked.forget_at,
+            request.method,
+            request.target,
+            request.media_type,
+            request.body,
+            request.key,
+            request.proof,
+            request.forget_at,
             deferrable.acceptance_time(self._clock.now(), of_author),
-            deferrable.title_of(asked.media_type, asked.body),
-            len(asked.body),
+            deferrable.title_of(request.media_type, request.body),
+            len(request.body),
         )
 
     def _known(self) -> Iterable[Envelope]:
@@ -171,15 +171,15 @@ class DeferredRequests:
         if len(known) >= deferrable.MAX_WAITING or sum(each.size for each in known) > deferrable.MAX_WAITING_BYTES:
             raise TooMany("too many requests are waiting", _RETRY_AFTER_S, hint="keep it, and send it again later")
 
-    async def _dry_run(self, asked: DeferrableRequest, mine: Envelope, work: Work) -> None:
+    async def _dry_run(self, request: DeferrableRequest, mine: Envelope, work: Work) -> None:
         """Run the work against the standby up to its first write. Raises the errors of its checks."""
         now = self._clock.now()
         milliseconds = int(now.timestamp() * 1000)
         async with self._database.read() as connection:
-            if asked.key:
+            if request.key:
                 await self._check_key(connection, mine)
             dry_run: Any = _DryRunConnection(connection)
-            tx = Tx(dry_run, asked.actor, now, lambda: uuid7(milliseconds, int(self._clock.new_id(), 16)))
+            tx = Tx(dry_run, request.actor, now, lambda: uuid7(milliseconds, int(self._clock.new_id(), 16)))
             try:
                 reply = await work(tx)
             except psycopg.errors.ReadOnlySqlTransaction:
@@ -193,8 +193,8 @@ class DeferredRequests:
             "SELECT fingerprint FROM edge.replies WHERE user_id = %s AND key = %s", (mine.user, mine.key)
         )
         row = await cursor.fetchone()
-        asked = idempotency.fingerprint(mine.method, mine.target, mine.digest)
-        if row is not None and bytes(row["fingerprint"]) != asked:
+        request = idempotency.fingerprint(mine.method, mine.target, mine.digest)
+        if row is not None and bytes(row["fingerprint"]) != request:
             raise Invalid(
                 "this Idempotency-Key was used for another request",
                 {"Idempotency-Key": "used before, with another address or body"},
@@ -225,12 +225,12 @@ class DeferredRequests:
     def dropped(self, name: UUID) -> None:
         self.waiting.pop(name, None)
 
-    async def settled(self, actor: Actor, patience: float) -> bool:
+    async def settled(self, actor: Actor, timeout_s: float) -> bool:
         """Wait until no deferred request of this author is left, so that a new one keeps its order.
 
-        Returns whether that is so within ``patience`` seconds.
+        Returns whether that is so within ``timeout_s`` seconds.
         """
-        deadline = self._clock.monotonic() + patience
+        deadline = self._clock.monotonic() + timeout_s
         while True:
             theirs = any(each.user == actor.user for each in self.waiting.values())
             if self.current and not theirs:

@@ -18,7 +18,7 @@ from uuid import UUID
 
 from threefold.connectivity import audit
 from threefold.connectivity.authentication import token_digest
-from threefold.connectivity.edge_errors import Gone
+from threefold.connectivity.edge_errors import NoLongerValid
 from threefold.crm.model.actor import SYSTEM, Actor, Role
 from threefold.crm.model.errors import Forbidden
 from threefold.crm.model.record_types import RECORD_TYPES
@@ -43,7 +43,7 @@ _READ: Final = f"""
 
 
 @dataclass(frozen=True, slots=True)
-class NewInvitation:
+class IssuedInvitation:
     """A new invitation. ``token`` is shown once, in the link, and is not stored."""
 
     id: UUID
@@ -52,7 +52,7 @@ class NewInvitation:
     person: Row
 
 
-async def invite(tx: Tx, user: UUID, lifetime: timedelta = LIFETIME) -> NewInvitation:
+async def invite(tx: Tx, user: UUID, lifetime: timedelta = LIFETIME) -> IssuedInvitation:
     """Invite an existing user. Raises Forbidden, NotFound."""
     cursor = await tx.connection.execute(_SELECT_USER + "id = %s", (user,))
     person = await cursor.fetchone()
@@ -61,7 +61,7 @@ async def invite(tx: Tx, user: UUID, lifetime: timedelta = LIFETIME) -> NewInvit
     own = user == tx.actor.user
     if not own and not tx.actor.is_administrator and person["role"] != Role.CUSTOMER:
         raise Forbidden("only administrators can invite employees", hint="ask an administrator")
-    invited = NewInvitation(tx.new_id(), secrets.token_urlsafe(32), tx.now + lifetime, person)
+    invited = IssuedInvitation(tx.new_id(), secrets.token_urlsafe(32), tx.now + lifetime, person)
     await tx.connection.execute(
         """INSERT INTO edge.invitations (id, token_hash, user_id, role, made_by, expires_at)
            VALUES (%s, %s, %s, %s, %s, %s)""",
@@ -71,7 +71,7 @@ async def invite(tx: Tx, user: UUID, lifetime: timedelta = LIFETIME) -> NewInvit
     return invited
 
 
-async def invite_contact(tx: Tx, contact: UUID, lifetime: timedelta = LIFETIME) -> NewInvitation:
+async def invite_contact(tx: Tx, contact: UUID, lifetime: timedelta = LIFETIME) -> IssuedInvitation:
     """Invite a customer by contact; creates the user if there is none yet."""
     if tx.actor.is_customer:
         raise NotFound("contact not found")
@@ -89,7 +89,7 @@ async def invite_contact(tx: Tx, contact: UUID, lifetime: timedelta = LIFETIME) 
     return await invite(tx, person["id"], lifetime)
 
 
-async def invite_new(tx: Tx, values: Mapping[str, Any], lifetime: timedelta = LIFETIME) -> NewInvitation:
+async def invite_new(tx: Tx, values: Mapping[str, Any], lifetime: timedelta = LIFETIME) -> IssuedInvitation:
     """Create and invite an employee or administrator. Raises Forbidden, Invalid."""
     if not tx.actor.is_administrator:
         raise Forbidden("only administrators can invite employees", hint="ask an administrator")
@@ -101,7 +101,7 @@ async def _new_person(tx: Tx, values: Mapping[str, Any]) -> Row:
     return await records.make(replace(tx, actor=SYSTEM), RECORD_TYPES["users"], values)
 
 
-async def look(connection: Connection, token: str) -> Row:
+async def find_open(connection: Connection, token: str) -> Row:
     """The open invitation with this token, and its user. Raises NotFound, Gone."""
     cursor = await connection.execute(
         _READ + "WHERE i.token_hash = %s",
@@ -111,7 +111,7 @@ async def look(connection: Connection, token: str) -> Row:
     if row is None:
         raise NotFound("invitation not found", hint="open the complete link, or " + _ASK_FOR_NEW_ONE)
     if row["state"] != "open":
-        raise Gone(_GONE[row["state"]], hint=_ASK_FOR_NEW_ONE)
+        raise NoLongerValid(_GONE[row["state"]], hint=_ASK_FOR_NEW_ONE)
     return row
 
 
@@ -130,8 +130,8 @@ async def claim(tx: Tx, token: str, device: UUID) -> None:
         (device, token_digest(token)),
     )
     if not cursor.rowcount:
-        await look(tx.connection, token)
-        raise Gone(_GONE["used"], hint=_ASK_FOR_NEW_ONE)
+        await find_open(tx.connection, token)
+        raise NoLongerValid(_GONE["used"], hint=_ASK_FOR_NEW_ONE)
 
 
 async def listing(connection: Connection, actor: Actor, limit: int = 200) -> list[Row]:
@@ -159,7 +159,7 @@ async def withdraw(tx: Tx, invitation: UUID) -> Row:
     if row is None:
         raise NotFound("invitation not found")
     if row["state"] == "used":
-        raise Gone(_GONE["used"], hint="revoke the device that was enrolled with it")
+        raise NoLongerValid(_GONE["used"], hint="revoke the device that was enrolled with it")
     await audit.add(tx.connection, audit.AuditEntry("invitation-withdrawn", tx.actor, "users", row["user_id"]))
     return row
 

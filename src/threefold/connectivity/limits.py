@@ -26,9 +26,9 @@ class Rate:
 class Buckets:
     """One bucket per key."""
 
-    def __init__(self, rate: Rate, most: int = MAX_BUCKETS) -> None:
+    def __init__(self, rate: Rate, max_buckets: int = MAX_BUCKETS) -> None:
         self._rate = rate
-        self._max_buckets = most
+        self._max_buckets = max_buckets
         self._buckets: dict[str, tuple[float, float]] = {}  # key: tokens, when; oldest use first
 
     def take(self, key: str, now: float, cost: float = 1.0) -> float:

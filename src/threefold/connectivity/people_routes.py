@@ -87,7 +87,7 @@ async def revoke_device_of(user: UUID, device: UUID, session: ASession, edge: An
     _require_administrator(session)
     async with edge.database.write(session.actor) as tx:
         row = await devices.revoke(tx, user, device)
-    await edge.streams.look()
+    await edge.streams.check()
     return responses.json_response(responses.device(row, session.actor.device))
 
 
@@ -100,7 +100,7 @@ async def revoke_person(user: UUID, session: ASession, edge: AnEdge) -> Response
         if not cursor.rowcount:
             raise NotFound("user not found")
         revoked, ended = await devices.revoke_all(tx, user)
-    await edge.streams.look()
+    await edge.streams.check()
     return responses.json_response({"devices": revoked, "sessions": ended})
 
 

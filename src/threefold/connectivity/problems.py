@@ -67,13 +67,13 @@ _RESPONSES: Final[tuple[tuple[type[ThreefoldError], int, str], ...]] = (
     (edge_errors.BadProof, 401, "proof"),
     (edge_errors.BadCredentials, 401, "credentials"),
     (edge_errors.UnknownDevice, 403, "unknown-device"),
-    (edge_errors.Gone, 410, "gone"),
+    (edge_errors.NoLongerValid, 410, "gone"),
     (edge_errors.TooLarge, 413, "too-large"),
     (edge_errors.Misdirected, 421, "misdirected"),
     (edge_errors.TooMany, 429, "too-many"),
     (kernel.NotFound, 404, "not-found"),
     (kernel.BadInput, 400, "bad-input"),
-    (edge_errors.ReadOnly, 503, "read-only"),
+    (edge_errors.ReadOnlyError, 503, "read-only"),
     (kernel.Unavailable, 503, "unavailable"),
     (kernel.Refused, 409, "refused"),
 )
@@ -121,7 +121,7 @@ def _known_error(error: ThreefoldError, status: int, code: str, clock: Clock) ->
     more: dict[str, str] = {}
     if status == 503:
         headers |= _LATER
-    if isinstance(error, edge_errors.TooMany | edge_errors.ReadOnly):
+    if isinstance(error, edge_errors.TooMany | edge_errors.ReadOnlyError):
         headers["Retry-After"] = str(math.ceil(error.wait))
     if status == 401:
         headers["WWW-Authenticate"] = _CHALLENGE

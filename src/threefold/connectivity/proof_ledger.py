@@ -22,7 +22,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 
 _SEEN_EVERY: Final = timedelta(seconds=60)
-_FORGET_INTERVAL_S: Final = 10.0
+_EXPIRY_INTERVAL_S: Final = 10.0
 _SPEND_BATCH: Final = 5000
 
 _VALID: Final = """
@@ -104,7 +104,7 @@ class ProofLedger:
         self._connect = connect
         self._clock = clock
         self._accepted: dict[UUID, datetime] = {}
-        self._forgotten_at = 0.0
+        self._expired_at = 0.0
 
     @property
     def broken(self) -> bool:
@@ -112,18 +112,18 @@ class ProofLedger:
 
     async def look_up(self, batch: Iterable[ProofQuery]) -> ProofResult:
         """Look up a batch, in which each proof occurs once. Raises psycopg.Error, Unavailable; it can be repeated."""
-        asked = list(enumerate(batch))
+        queries = list(enumerate(batch))
         connection = self.connection
         if connection is None or connection.closed:
             connection = self.connection = await self._connect()
             self.owes = True
         try:
             if self.owes and not await self._spend_remembered(connection):
-                return await self._look_up_read_only(connection, asked)
+                return await self._look_up_read_only(connection, queries)
             try:
-                cursor = await connection.execute(_SPEND, _values(asked))
+                cursor = await connection.execute(_SPEND, _values(queries))
             except psycopg.errors.ReadOnlySqlTransaction:
-                return await self._look_up_read_only(connection, asked)
+                return await self._look_up_read_only(connection, queries)
         except psycopg.errors.UndefinedColumn:
             raise Unavailable(
                 "the database's tables are of an earlier version", hint="start a CRM with write access: it updates them"
@@ -132,10 +132,12 @@ class ProofLedger:
         found = {row["n"]: row for row in rows if row["n"] is not None}
         return ProofResult(found, self._not_remembered(row["spent"] for row in rows if row["spent"] is not None), True)
 
-    async def _look_up_read_only(self, connection: Connection, asked: list[tuple[int, ProofQuery]]) -> ProofResult:
+    async def _look_up_read_only(self, connection: Connection, queries: list[tuple[int, ProofQuery]]) -> ProofResult:
         self.owes = True
-        found = {row["n"]: row for row in await (await connection.execute(_SESSIONS, _values(asked))).fetchall()}
-        mine = [each for n, each in asked if each.token is None or ((row := found.get(n)) is not None and row["fits"])]
+        found = {row["n"]: row for row in await (await connection.execute(_SESSIONS, _values(queries))).fetchall()}
+        mine = [
+            each for n, each in queries if each.token is None or ((row := found.get(n)) is not None and row["fits"])
+        ]
         ids, requests = [each.proof.spent_id for each in mine], [each.request for each in mine]
         cursor = await connection.execute(_SPENT_BY_OTHERS, (ids, requests))
         spent = {row["id"] for row in await cursor.fetchall()}
@@ -152,7 +154,7 @@ class ProofLedger:
         row = await (await connection.execute(_TAKES_WRITES)).fetchone()
         if row is None or not row["yes"]:
             return False
-        self._forget()
+        self._expire()
         owed = sorted(self._accepted.items())
         for start in range(0, len(owed), _SPEND_BATCH):
             part = owed[start : start + _SPEND_BATCH]
@@ -163,12 +165,12 @@ class ProofLedger:
 
     def remember(self, proofs: Iterable[Proof]) -> None:
         """Remember accepted proofs."""
-        if self._clock.monotonic() - self._forgotten_at > _FORGET_INTERVAL_S:
-            self._forget()
+        if self._clock.monotonic() - self._expired_at > _EXPIRY_INTERVAL_S:
+            self._expire()
         self._accepted.update((proof.spent_id, proof.forget_at) for proof in proofs)
 
-    def _forget(self) -> None:
-        self._forgotten_at, now = self._clock.monotonic(), self._clock.now()
+    def _expire(self) -> None:
+        self._expired_at, now = self._clock.monotonic(), self._clock.now()
         self._accepted = {key: until for key, until in self._accepted.items() if until > now}
 
     async def drop(self) -> None:
@@ -179,9 +181,9 @@ class ProofLedger:
                 await connection.close()
 
 
-def _values(asked: list[tuple[int, ProofQuery]]) -> dict[str, Any]:
-    with_session = [(n, each) for n, each in asked if each.token is not None]
-    alone = [each for _, each in asked if each.token is None]
+def _values(queries: list[tuple[int, ProofQuery]]) -> dict[str, Any]:
+    with_session = [(n, each) for n, each in queries if each.token is not None]
+    alone = [each for _, each in queries if each.token is None]
     return {
         "n": _array([n for n, _ in with_session]),
         "token": _array([f'"\\\\x{each.token.hex()}"' for _, each in with_session if each.token is not None]),

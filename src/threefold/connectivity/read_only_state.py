@@ -14,7 +14,7 @@ from typing import Any, Final
 from psycopg.types.json import Jsonb
 
 from threefold.connectivity.audit import AuditEntry, add
-from threefold.connectivity.edge_errors import ReadOnly
+from threefold.connectivity.edge_errors import ReadOnlyError
 from threefold.crm.model.errors import Invalid
 from threefold.crm.request_context import Connection, Row, Tx
 
@@ -39,7 +39,7 @@ class ReadOnlyState:
         """``maintenance until 2026-11-24 22:00 UTC``."""
         return self.reason + (f" until {self.until:%Y-%m-%d %H:%M} UTC" if self.until else "")
 
-    def told(self) -> dict[str, Any]:
+    def as_json(self) -> dict[str, Any]:
         return {
             "read_only": self.on,
             "reason": self.reason or None,
@@ -85,9 +85,9 @@ async def keep(tx: Tx, mode: ReadOnlyState) -> None:
     await add(tx.connection, AuditEntry(what, tx.actor, detail={"reason": mode.sentence} if mode.on else {}))
 
 
-def refusal(mode: ReadOnlyState, now: datetime) -> ReadOnly:
+def refusal(mode: ReadOnlyState, now: datetime) -> ReadOnlyError:
     wait = _DEFAULT_WAIT_S if mode.until is None else (mode.until - now).total_seconds()
-    return ReadOnly(
+    return ReadOnlyError(
         f"the CRM is read-only: {mode.sentence or _REASON}",
         min(max(wait, 2.0), _MAX_WAIT_S),
         hint="reading still works; changes made in the CRM's pages wait on your device",

@@ -20,11 +20,11 @@ _MAX_UPLOAD_BYTES: Final = 64 * 2**20
 _UPLOAD_TYPES: Final = ("multipart/form-data", "text/csv", "application/octet-stream")
 
 
-def max_body_bytes(path: str, asked: RequestHeaders) -> int:
+def max_body_bytes(path: str, request_headers: RequestHeaders) -> int:
     """The size limit of a request's body, in bytes."""
     if path.startswith("/connect/"):
         return _MAX_CONNECT_BYTES
-    return _MAX_UPLOAD_BYTES if asked.get("content-type").lower().startswith(_UPLOAD_TYPES) else _MAX_BYTES
+    return _MAX_UPLOAD_BYTES if request_headers.get("content-type").lower().startswith(_UPLOAD_TYPES) else _MAX_BYTES
 
 
 class RequestBody:

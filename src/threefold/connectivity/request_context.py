@@ -64,7 +64,7 @@ class EdgeRequestContext:
         self._database = database
         self._deferral = deferral
         self._audit = audit
-        self._turns = turns
+        self._connection_limit = turns
         self._request = request
         self.session = session
 
@@ -74,7 +74,7 @@ class EdgeRequestContext:
 
     @asynccontextmanager
     async def read(self) -> AsyncIterator[Connection]:
-        async with self._turns.turn(self.actor), self._database.read() as connection:
+        async with self._connection_limit.slot(self.actor), self._database.read() as connection:
             yield connection
 
     async def write(self, work: Work) -> Reply:
@@ -93,7 +93,7 @@ class EdgeRequestContext:
                 # if it exists; without one it could create a duplicate.
                 if isinstance(error, NotSaved) and not self._request.key:
                     raise
-                if (await watch.look()).writer is not None:
+                if (await watch.check()).writer is not None:
                     raise
         raise Deferred(await self._deferral.take(await self._deferrable_request(), work))
 
@@ -117,12 +117,14 @@ class EdgeRequestContext:
         user, key = self.actor.user, self._request.key
         if user is None or not key:
             return await self._once(work, None)
-        asked = idempotency.fingerprint(self._request.method, self._request.target, await self._request.body.digest())
-        return await self._once(work, (user, key, asked))
+        request_digest = idempotency.fingerprint(
+            self._request.method, self._request.target, await self._request.body.digest()
+        )
+        return await self._once(work, (user, key, request_digest))
 
     async def _once(self, work: Work, keyed: tuple[UUID, str, bytes] | None) -> Reply:
         try:
-            async with self._turns.turn(self.actor), self._database.write(self.actor) as tx:
+            async with self._connection_limit.slot(self.actor), self._database.write(self.actor) as tx:
                 if keyed is not None:
                     kept = await idempotency.replayed(tx, *keyed)
                     if kept is not None:

@@ -12,15 +12,15 @@ Secret = Annotated[str, Field(max_length=1024)]
 Token = Annotated[str, Field(min_length=1, max_length=128, pattern=r"^[A-Za-z0-9_-]+$")]
 
 
-class RequestModel(BaseModel):
+class EdgeRequestModel(BaseModel):
     model_config = ConfigDict(extra="forbid", hide_input_in_errors=True)
 
 
-class EmptyRequest(RequestModel):
+class EmptyRequest(EdgeRequestModel):
     """An empty object, ``{}``."""
 
 
-class TokenRequest(RequestModel):
+class TokenRequest(EdgeRequestModel):
     token: Token
 
 
@@ -31,14 +31,14 @@ class Enrolment(TokenRequest):
     bearer: bool = False
 
 
-class Signin(RequestModel):
+class Signin(EdgeRequestModel):
     assertion: dict[str, Any] | None = None
     email: Annotated[str, Field(max_length=320)] | None = None
     password: Secret | None = None
     bearer: bool = False
 
 
-class NameRequest(RequestModel):
+class NameRequest(EdgeRequestModel):
     name: Line
 
 
@@ -46,12 +46,12 @@ class NewPasskey(NameRequest):
     registration: dict[str, Any]
 
 
-class NewPassword(RequestModel):
+class NewPassword(EdgeRequestModel):
     current: Secret | None = None
     new: Secret
 
 
-class NewInvitation(RequestModel):
+class NewInvitation(EdgeRequestModel):
     """Contains ``contact_id``, ``user_id``, or the name, e-mail address and role of a new employee."""
 
     contact_id: UUID | None = None

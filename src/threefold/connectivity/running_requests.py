@@ -75,14 +75,14 @@ class RunningRequests:
         while True:
             await self._not_empty.wait()
             await self._clock.sleep(_CHECK_INTERVAL_SECONDS)
-            await self.look()
+            await self.check()
 
-    async def look(self) -> None:
+    async def check(self) -> None:
         """End the requests with an invalid session. If the database does not answer, the next round does it."""
         with contextlib.suppress(psycopg.Error, ThreefoldError, OSError):
-            await self._look()
+            await self._check()
 
-    async def _look(self) -> None:
+    async def _check(self) -> None:
         sessions = {stream.session.id for stream in self._running}
         if not sessions:
             return

@@ -34,7 +34,7 @@ AnEdge = Annotated[Edge, Depends(edge_of)]
 @router.post("/invitation")
 async def look_at_invitation(sent: request_models.TokenRequest, edge: AnEdge) -> Response:
     async with edge.database.read() as connection:
-        row = await invitations.look(connection, sent.token)
+        row = await invitations.find_open(connection, sent.token)
         methods = await _methods(connection, row["user_id"])
     fields = responses.pick(row, "email", "role", "expires_at")
     return responses.json_response({"name": row["full_name"], **fields, "methods": methods, "title": edge.title})
@@ -44,7 +44,7 @@ async def look_at_invitation(sent: request_models.TokenRequest, edge: AnEdge) ->
 async def enrol_options(request: Request, sent: request_models.TokenRequest, edge: AnEdge) -> Response:
     proof = await edge.proven(request)
     async with edge.database.read() as connection:
-        row = await invitations.look(connection, sent.token)
+        row = await invitations.find_open(connection, sent.token)
     return responses.json_response(
         await edge.passkeys.creation_options(row["user_id"], row["full_name"], row["email"], proof.thumbprint)
     )
@@ -56,7 +56,7 @@ async def enrol(request: Request, sent: request_models.Enrolment, edge: AnEdge) 
     proof = await edge.proven(request)
     name = devices.plain_name(sent.device)
     async with edge.database.read() as connection:
-        row = await invitations.look(connection, sent.token)
+        row = await invitations.find_open(connection, sent.token)
         methods = await _methods(connection, row["user_id"])
     user: UUID = row["user_id"]
     if sent.registration is None and sent.password is None and not methods:

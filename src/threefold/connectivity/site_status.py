@@ -14,7 +14,7 @@ from typing import Any, Final, Protocol
 from threefold.connectivity import read_only_state
 from threefold.connectivity.intake import DeferredRequests
 from threefold.connectivity.read_only_state import ReadOnlyState
-from threefold.crm.pages.site import Site
+from threefold.crm.pages.site import ServingSite
 from threefold.crm.request_context import Tx
 from threefold.crm.sql.database import Database
 from threefold.crm.sql.server_monitor import ServerMonitor
@@ -45,12 +45,12 @@ class SiteStatus:
         self._about = about
         self._mode = get_mode
 
-    def site(self) -> Site:
+    def site(self) -> ServingSite:
         """The status as of the last check of the database's servers."""
         found, told = self._watch.found, self._mode()
         reader = found.reader if found else None
         age = self._watch.age()
-        return Site(
+        return ServingSite(
             name=self._about.sites.get(reader.address, self._about.name) if reader else self._about.name,
             epoch=self._about.epoch(),
             timeline=reader.timeline if reader else None,
@@ -95,14 +95,14 @@ class ReadOnlyMode:
         if not told.by_flag:
             async with self._database.read() as connection:
                 told = await read_only_state.read(connection)
-        return told.told()
+        return told.as_json()
 
     async def set(self, tx: Tx, *, on: bool, reason: str, until: datetime | None) -> dict[str, Any]:
         """Write the setting to the database. Raises Invalid."""
         told = read_only_state.checked(reason, until) if on else read_only_state.WRITABLE
         await read_only_state.keep(tx, told)
-        return told.told()
+        return told.as_json()
 
-    async def heard(self) -> None:
+    async def refresh(self) -> None:
         """Apply a committed change to this process immediately."""
-        await self._database.watch.look()
+        await self._database.watch.check()

@@ -25,7 +25,7 @@ from threefold.cost.traffic import (
     TrafficRecord,
     first_day,
 )
-from threefold.stores.health import Operation
+from threefold.stores.health import StoreOperation
 
 YEAR_S: Final = 365.25 * 86400
 DAY_S: Final = 86400.0
@@ -55,15 +55,15 @@ class Flow:
 
 
 _KINDS: Final = {
-    Operation.CREATE: "put",
-    Operation.WRITE: "put",
-    Operation.READ: "get",
-    Operation.LIST: "list",
-    Operation.DELETE: "delete",
+    StoreOperation.CREATE: "put",
+    StoreOperation.WRITE: "put",
+    StoreOperation.READ: "get",
+    StoreOperation.LIST: "list",
+    StoreOperation.DELETE: "delete",
 }
 
 
-def flow_of(operation: Operation, count: Count) -> Flow:
+def flow_of(operation: StoreOperation, count: Count) -> Flow:
     return Flow(**{_KINDS[operation]: float(count.requests)}, bytes_out=count.bytes_out, bytes_in=count.bytes_in)
 
 
@@ -147,7 +147,7 @@ def bandwidth(records: Iterable[TrafficRecord]) -> float:
     If there were none, that of large writes; 0 if there were neither.
     """
     days = [counts for record in records for counts in record.days.values()]
-    for wanted in (Operation.READ, Operation.CREATE):
+    for wanted in (StoreOperation.READ, StoreOperation.CREATE):
         moved = [count for counts in days for (_, _, operation), count in counts.items() if operation is wanted]
         seconds = sum(count.large_seconds for count in moved)
         if seconds:

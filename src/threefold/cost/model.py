@@ -27,7 +27,7 @@ from threefold.cost.traffic import WARM
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.majority import QUORUM
 from threefold.vault.manifest import Summary
-from threefold.vault.retention import Policy, kept
+from threefold.vault.retention import RetentionPolicy, kept
 
 GB: Final = 1e9
 MONTHS: Final = 12
@@ -65,7 +65,7 @@ class ProtectionPlan:
     durability: str  # sync, async
     standby: str  # warm, cold
     providers: tuple[Provider, ...]
-    retention: Policy
+    retention: RetentionPolicy
     lag_s: float
     rto_s: float
     stores: tuple[str, ...]
@@ -109,7 +109,7 @@ class Costs:
         return self.starting + self.running + self.disasters
 
 
-def retained_data(grows: Growth, policy: Policy) -> RetainedData:
+def retained_data(grows: Growth, policy: RetentionPolicy) -> RetainedData:
     """Apply the retention policy to snapshots at the measured interval.
 
     The log is kept from the oldest kept snapshot on.
@@ -126,7 +126,7 @@ def retained_data(grows: Growth, policy: Policy) -> RetainedData:
 
 
 @lru_cache(maxsize=256)
-def _kept_ages(policy: Policy, interval_days: float) -> tuple[float, ...]:
+def _kept_ages(policy: RetentionPolicy, interval_days: float) -> tuple[float, ...]:
     """The ages of the kept snapshots, in days, ascending."""
     reach = max(policy.pitr / timedelta(days=1), policy.daily, 7 * policy.weekly, 31 * policy.monthly) + 2 * 31
     reach = min(reach, _HORIZON_DAYS)

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from threefold.kernel.keys import Keyring
 from threefold.kernel.sealed_document import DocumentFormat
-from threefold.stores.health import Operation
+from threefold.stores.health import StoreOperation
 from threefold.stores.traffic import Traffic
 
 PREFIX: Final = "beacons/traffic-"
@@ -90,7 +90,7 @@ class Count:
 
 
 _FIELDS: Final = tuple(each.name for each in fields(Count))
-Cell = tuple[str, str, Operation]  # store, purpose, operation
+Cell = tuple[str, str, StoreOperation]  # store, purpose, operation
 
 
 @dataclass(frozen=True, slots=True)
@@ -175,7 +175,7 @@ def decode(body: bytes, verb: str, keyring: Keyring) -> TrafficRecord:
 
 def _record_from(stored: Mapping[str, Any]) -> TrafficRecord:
     days = {
-        day: {(store, purpose, Operation(name)): Count(*counts) for store, purpose, name, *counts in rows}
+        day: {(store, purpose, StoreOperation(name)): Count(*counts) for store, purpose, name, *counts in rows}
         for day, rows in stored["days"].items()
     }
     recovered = [Recovered(**each) for each in stored["recovered"]]

@@ -91,7 +91,7 @@ class TrafficRecorder:
         at = self._clock.now()
         record.add(self._uncounted_since, at, new, self._recovered)
         body = encode(record, self._verb, self._keyring, nonce_from(self._clock.new_id()))
-        await write_beacon(stores, key_of(self._verb), body, patiently=True)
+        await write_beacon(stores, key_of(self._verb), body, wait_for_all=True)
         self._saved, self._recovered, self._uncounted_since = now, [], at
 
 
@@ -102,12 +102,12 @@ async def read_record(stores: Mapping[str, ObjectStore], verb: str, keyring: Key
 
 async def read_traffic(stores: Mapping[str, ObjectStore], keyring: Keyring) -> dict[str, TrafficRecord]:
     """Read the records of all verbs."""
-    verbs = [key.removeprefix(PREFIX) for key in await list_beacons(stores, PREFIX, patiently=True)]
+    verbs = [key.removeprefix(PREFIX) for key in await list_beacons(stores, PREFIX, wait_for_all=True)]
     return {verb: await read_record(stores, verb, keyring) for verb in verbs}
 
 
 async def _read(stores: Mapping[str, ObjectStore], verb: str, keyring: Keyring) -> BeaconCopies[TrafficRecord]:
-    return await read_beacon(stores, key_of(verb), lambda body: decode(body, verb, keyring), patiently=True)
+    return await read_beacon(stores, key_of(verb), lambda body: decode(body, verb, keyring), wait_for_all=True)
 
 
 def _beat(record: TrafficRecord) -> int:

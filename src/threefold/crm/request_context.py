@@ -12,11 +12,11 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from datetime import datetime
-from typing import Any, Protocol
+from typing import Annotated, Any, Protocol
 from uuid import UUID
 
 import psycopg
-from fastapi import Request
+from fastapi import Depends, Request
 
 from threefold.crm.model.actor import Actor
 
@@ -97,5 +97,8 @@ class RequestContext(Protocol):
 
 async def request_context(request: Request) -> RequestContext:
     """A dependency for ``Depends``. It is async because FastAPI runs a plain function in a thread."""
-    desk: RequestContext = request.state.desk
-    return desk
+    ctx: RequestContext = request.state.ctx
+    return ctx
+
+
+CurrentContext = Annotated[RequestContext, Depends(request_context)]

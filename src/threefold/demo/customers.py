@@ -111,7 +111,7 @@ class Customers:
             question = Question(name, number, self._clock.monotonic())
             self.record.questions.append(question)
             await self._ask(visitor, question)
-            await self._look(visitor)
+            await self._view_cases(visitor)
             await self._clock.sleep(_PAUSE_S)
 
     async def _ask(self, visitor: DeviceClient, question: Question) -> None:
@@ -127,7 +127,7 @@ class Customers:
             question.refusals += 1
             await self._clock.sleep(_RETRY_S)
 
-    async def _look(self, visitor: DeviceClient) -> None:
+    async def _view_cases(self, visitor: DeviceClient) -> None:
         at = self._clock.monotonic()
         answer = await self._send(partial(visitor.send, "GET", "/api/v1/queries?limit=5"))
         shown = answer is not None and answer.status == _SEEN

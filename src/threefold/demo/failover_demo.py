@@ -23,7 +23,7 @@ from threefold.demo.narrator import Narrator, Picture
 from threefold.demo.questions import QuestionsVerdict, judge_questions
 from threefold.demo.visitor import DeviceClient
 from threefold.failover.agent_beacon import AgentStatus, read_agent
-from threefold.failover.switching.journal import Journal
+from threefold.failover.switching.journal import SwitchJournal
 from threefold.failover.switching.steps import StepKind, Switch
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
@@ -91,7 +91,7 @@ class FailoverDemo:
     home: Home
     stack: Stack
     parts: Components
-    journal: Journal
+    journal: SwitchJournal
     narrator: Narrator
     clock: Clock
     customers: Customers
@@ -120,19 +120,19 @@ async def play_failover(
     """Run all acts in ``folder``, which is created. Raises the error of a process or an act."""
     narrator.doing("creating keys, passwords and three disks")
     await asyncio.to_thread(create_home, folder, ports=random_ports(), standby="warm", policy="automatic")
-    async with _scene(folder, narrator, clock, keep=keep) as scene:
-        await _two_sites(scene)
-        await _customers_ask(scene)
-        destroyed_at = await _site_is_destroyed(scene)
-        await _customers_continue(scene, destroyed_at)
-        await _rebuild_old_site(scene)
-        await _failback(scene)
-        await _verdict(scene)
-        return scene, scene.outcome
+    async with _running_demo(folder, narrator, clock, keep=keep) as demo:
+        await _two_sites(demo)
+        await _customers_ask(demo)
+        destroyed_at = await _site_is_destroyed(demo)
+        await _customers_continue(demo, destroyed_at)
+        await _rebuild_old_site(demo)
+        await _failback(demo)
+        await _verdict(demo)
+        return demo, demo.outcome
 
 
 @asynccontextmanager
-async def _scene(folder: Path, narrator: Narrator, clock: Clock, *, keep: bool) -> AsyncIterator[FailoverDemo]:
+async def _running_demo(folder: Path, narrator: Narrator, clock: Clock, *, keep: bool) -> AsyncIterator[FailoverDemo]:
     home = Home.at(folder)
     crm = home.settings.crm
     if crm is None:
@@ -140,26 +140,26 @@ async def _scene(folder: Path, narrator: Narrator, clock: Clock, *, keep: bool) 
     stack = Stack(home, clock, lambda _, __: None, logs_to_files=True)
     async with open_parts(home.settings) as parts:
         customers = Customers(crm.public_url, clock)
-        scene = FailoverDemo(home, stack, parts, journal_of(parts, by="demo"), narrator, clock, customers)
-        drawing = asyncio.create_task(_draw(scene))
+        demo = FailoverDemo(home, stack, parts, journal_of(parts, by="demo"), narrator, clock, customers)
+        drawing = asyncio.create_task(_draw(demo))
         over = False
         try:
-            yield scene
+            yield demo
             over = True
         finally:
             drawing.cancel()
             customers.cancel()
-            await asyncio.gather(drawing, *scene.deletions, return_exceptions=True)
+            await asyncio.gather(drawing, *demo.deletions, return_exceptions=True)
             if not (keep and over):
-                await asyncio.gather(*(child.stop() for child in scene.more))
+                await asyncio.gather(*(child.stop() for child in demo.more))
                 await stack.stop()
                 for data in (home.primary, home.folder / "recovered"):
                     Server(stack.primary.server.binaries, data, 0).kill()
 
 
-async def _two_sites(scene: FailoverDemo) -> None:
-    narrator, stack = scene.narrator, scene.stack
-    one, other = scene.sites
+async def _two_sites(demo: FailoverDemo) -> None:
+    narrator, stack = demo.narrator, demo.stack
+    one, other = demo.sites
     narrator.act(
         1,
         "Two sites",
@@ -171,50 +171,50 @@ async def _two_sites(scene: FailoverDemo) -> None:
     await stack.start_primary()
     await stack.start_standby()
     await stack.start_protect()
-    await scene.begin("sentinel", "sentinel", "--name", "third-place", "--site", "elsewhere")
+    await demo.begin("sentinel", "sentinel", "--name", "third-place", "--site", "elsewhere")
     narrator.doing("creating a CRM with a sample company, and a snapshot of it")
     people = await stack.run("crm sample")
     await stack.start_crm()
     await stack.run("snapshot")
     narrator.doing(f"restoring the standby at {other} from the stores")
-    await _until_ready(scene, other)
+    await _until_ready(demo, other)
     narrator.say(f"protected: {one} accepts writes, a standby follows at {other}, three storage servers vote")
-    await _enrol(scene, people["links"]["administrator"])
+    await _enrol(demo, people["links"]["administrator"])
 
 
-async def _until_ready(scene: FailoverDemo, site: str) -> None:
-    until = scene.clock.monotonic() + _READY_TIMEOUT_S
+async def _until_ready(demo: FailoverDemo, site: str) -> None:
+    until = demo.clock.monotonic() + _READY_TIMEOUT_S
     while True:
-        agent = await scene.agent(site)
+        agent = await demo.agent(site)
         if agent is not None and agent.copy_ready and agent.role == "standby":
             return
-        if scene.clock.monotonic() > until:
+        if demo.clock.monotonic() > until:
             why = agent.copy_why if agent else "its agent does not report"
             raise Unavailable(f"the standby at {site} is not ready after {_READY_TIMEOUT_S:.0f} s: {why}")
-        await scene.clock.sleep(_POLL_S)
+        await demo.clock.sleep(_POLL_S)
 
 
-async def _enrol(scene: FailoverDemo, link: str) -> None:
+async def _enrol(demo: FailoverDemo, link: str) -> None:
     """Let an administrator invite customers. Each one enrols a device and asks questions from then on."""
-    crm = scene.home.settings.crm
-    desk = DeviceClient(crm.public_url if crm else "", scene.clock)
-    await asyncio.to_thread(desk.enrol, link, "the desk")
+    crm = demo.home.settings.crm
+    employee = DeviceClient(crm.public_url if crm else "", demo.clock)
+    await asyncio.to_thread(employee.enrol, link, "support desk")
     found: list[dict[str, Any]] = []
-    page = await asyncio.to_thread(desk.ask, "GET", "/api/v1/contacts?limit=60")
+    page = await asyncio.to_thread(employee.ask, "GET", "/api/v1/contacts?limit=60")
     for contact in page.json()["items"]:
         with suppress(Unavailable):  # a contact that is already invited, or has no address
             asked = {"contact_id": contact["id"]}
-            made = await asyncio.to_thread(desk.ask, "POST", "/connect/invitations", asked)
+            made = await asyncio.to_thread(employee.ask, "POST", "/connect/invitations", asked)
             found.append({"name": contact["full_name"], "link": made.json()["url"]})
         if len(found) == CUSTOMERS:
             break
     for customer in found:
-        await scene.customers.enrol(customer["name"], customer["link"])
+        await demo.customers.enrol(customer["name"], customer["link"])
 
 
-async def _customers_ask(scene: FailoverDemo) -> None:
-    narrator, record = scene.narrator, scene.customers.record
-    await scene.clock.sleep(_HEALTHY_S)
+async def _customers_ask(demo: FailoverDemo) -> None:
+    narrator, record = demo.narrator, demo.customers.record
+    await demo.clock.sleep(_HEALTHY_S)
     waits = sorted(each.confirmed_at - each.asked for each in record.questions if each.status)
     if not waits:
         raise Unavailable("no customer's question was filed")
@@ -224,98 +224,98 @@ async def _customers_ask(scene: FailoverDemo) -> None:
     )
 
 
-async def _site_is_destroyed(scene: FailoverDemo) -> float:
-    one, _ = scene.sites
-    scene.narrator.act(
+async def _site_is_destroyed(demo: FailoverDemo) -> float:
+    one, _ = demo.sites
+    demo.narrator.act(
         2,
         "The site is destroyed",
         f"At the same moment the PostgreSQL at {one} is killed (kill -9) and its data folder deleted, and the storage "
         "server S2 is killed and its disk wiped. From here on the demo does not intervene.",
     )
-    destroyed_at = scene.clock.monotonic()  # measured from the signals, and not from the end of the last process
-    for destroyed in await asyncio.to_thread(_destroy, scene):
-        scene.deletions.append(asyncio.create_task(asyncio.to_thread(shutil.rmtree, destroyed)))
-    scene.narrator.say(f"{one} and S2 are destroyed")
+    destroyed_at = demo.clock.monotonic()  # measured from the signals, and not from the end of the last process
+    for destroyed in await asyncio.to_thread(_destroy, demo):
+        demo.deletions.append(asyncio.create_task(asyncio.to_thread(shutil.rmtree, destroyed)))
+    demo.narrator.say(f"{one} and S2 are destroyed")
     return destroyed_at
 
 
-def _destroy(scene: FailoverDemo) -> list[Path]:
+def _destroy(demo: FailoverDemo) -> list[Path]:
     """Returns the folders to delete. They are renamed first, because deleting a gigabyte takes seconds."""
-    scene.gone |= {PRIMARY, "S2"}
-    scene.stack.children["S2"].send(signal.SIGKILL)
-    scene.stack.primary.server.kill()
+    demo.gone |= {PRIMARY, "S2"}
+    demo.stack.children["S2"].send(signal.SIGKILL)
+    demo.stack.primary.server.kill()
     destroyed = []
-    for folder in (scene.home.primary, scene.home.storage("S2")):
+    for folder in (demo.home.primary, demo.home.storage("S2")):
         destroyed.append(folder.with_name(f"{folder.name}.destroyed"))
         folder.rename(destroyed[-1])
     return destroyed
 
 
-async def _customers_continue(scene: FailoverDemo, destroyed_at: float) -> None:
-    one, other = scene.sites
-    scene.narrator.act(
+async def _customers_continue(demo: FailoverDemo, destroyed_at: float) -> None:
+    one, other = demo.sites
+    demo.narrator.act(
         3,
         "The customers continue",
         "The edge server shows the data of the standby, with its age. A new question is confirmed when it is on two of "
         "three storage servers (202), and is filed once when a database accepts writes again.",
     )
-    scene.outcome.sentence = await _until_detected(scene, other, destroyed_at)
-    switch = await _follow(scene, destroyed_at, scene.outcome.failover)
-    measured = scene.outcome.failover
-    await _until_all_filed(scene, destroyed_at, measured)
-    scene.narrator.say(
+    demo.outcome.sentence = await _until_detected(demo, other, destroyed_at)
+    switch = await _follow(demo, destroyed_at, demo.outcome.failover)
+    measured = demo.outcome.failover
+    await _until_all_filed(demo, destroyed_at, measured)
+    demo.narrator.say(
         f"{measured.taken} questions were accepted while no database accepted writes, {measured.filed} were filed. "
         f"Customers looked at their cases {measured.looks} times, {measured.blind} times without success. The longest "
         f"wait for an answer was {measured.longest_wait:.1f} s",
         switch=switch.number,
     )
-    lacks = await _missing_for_protection(scene, other)
+    lacks = await _missing_for_protection(demo, other)
     if lacks:
-        scene.narrator.say(f"{one} is lost, and these are missing until it is rebuilt: {'; '.join(lacks)}")
+        demo.narrator.say(f"{one} is lost, and these are missing until it is rebuilt: {'; '.join(lacks)}")
 
 
-async def _missing_for_protection(scene: FailoverDemo, site: str) -> list[str]:
+async def _missing_for_protection(demo: FailoverDemo, site: str) -> list[str]:
     """What is missing for full protection, according to a beacon of the agent that is written after this call."""
-    before = await scene.agent(site)
-    until = scene.clock.monotonic() + _READY_TIMEOUT_S
-    while scene.clock.monotonic() < until:
-        agent = await scene.agent(site)
+    before = await demo.agent(site)
+    until = demo.clock.monotonic() + _READY_TIMEOUT_S
+    while demo.clock.monotonic() < until:
+        agent = await demo.agent(site)
         if agent is not None and before is not None and agent.beat > before.beat + 1:
             return [str(each["text"]) for each in agent.deficiency.get("lacks", [])]
-        await scene.clock.sleep(_POLL_S)
+        await demo.clock.sleep(_POLL_S)
     return []
 
 
-async def _until_detected(scene: FailoverDemo, site: str, destroyed_at: float) -> str:
+async def _until_detected(demo: FailoverDemo, site: str, destroyed_at: float) -> str:
     """Wait until the agent reports a failure, and return its description."""
-    until = scene.clock.monotonic() + _SWITCH_TIMEOUT_S
-    while scene.clock.monotonic() < until:
-        agent = await scene.agent(site)
+    until = demo.clock.monotonic() + _SWITCH_TIMEOUT_S
+    while demo.clock.monotonic() < until:
+        agent = await demo.agent(site)
         if agent is not None and agent.verdict not in {"", "healthy", "unknown", "store-failure"}:
-            scene.narrator.say(f"+{scene.clock.monotonic() - destroyed_at:4.1f} s  detected: {agent.sentence}")
+            demo.narrator.say(f"+{demo.clock.monotonic() - destroyed_at:4.1f} s  detected: {agent.sentence}")
             return agent.sentence
-        if (await scene.journal.read()).newest is not None:
+        if (await demo.journal.read()).newest is not None:
             return agent.sentence if agent else ""
-        await scene.clock.sleep(_POLL_S)
+        await demo.clock.sleep(_POLL_S)
     raise Unavailable(f"the agent of {site} has detected nothing within {_SWITCH_TIMEOUT_S:.0f} s")
 
 
-async def _follow(scene: FailoverDemo, began: float, measured: SwitchMeasurements, number: int = 1) -> Switch:
+async def _follow(demo: FailoverDemo, began: float, measured: SwitchMeasurements, number: int = 1) -> Switch:
     """Report the steps of a switch as they are recorded, until it ends."""
-    until = scene.clock.monotonic() + _SWITCH_TIMEOUT_S
+    until = demo.clock.monotonic() + _SWITCH_TIMEOUT_S
     while True:
         with suppress(Unavailable):
-            switches = await scene.journal.read()
+            switches = await demo.journal.read()
             switch = next((each for each in switches.all if each.number == number), None)
             for step in switch.steps if switch else ():
                 if step.kind.value not in measured.steps:
-                    measured.steps[step.kind.value] = at = scene.clock.monotonic() - began
-                    scene.narrator.say(f"+{at:4.1f} s  {_step_text(switch, step.kind)}")
+                    measured.steps[step.kind.value] = at = demo.clock.monotonic() - began
+                    demo.narrator.say(f"+{at:4.1f} s  {_step_text(switch, step.kind)}")
             if switch is not None and switch.concluded:
                 return switch
-        if scene.clock.monotonic() > until:
+        if demo.clock.monotonic() > until:
             raise Unavailable(f"switch {number} has not ended within {_SWITCH_TIMEOUT_S:.0f} s")
-        await scene.clock.sleep(_POLL_S)
+        await demo.clock.sleep(_POLL_S)
 
 
 def _step_text(switch: Switch | None, kind: StepKind) -> str:
@@ -323,12 +323,12 @@ def _step_text(switch: Switch | None, kind: StepKind) -> str:
     return _STEP_TEXTS.get(kind, kind.value).format_map(names)
 
 
-async def _until_all_filed(scene: FailoverDemo, began: float, measured: SwitchMeasurements) -> None:
+async def _until_all_filed(demo: FailoverDemo, began: float, measured: SwitchMeasurements) -> None:
     """Wait until every question asked so far is confirmed, and every taken question is filed."""
-    record, clock = scene.customers.record, scene.clock
+    record, clock = demo.customers.record, demo.clock
     until = clock.monotonic() + _SWITCH_TIMEOUT_S
     asked_by = clock.monotonic()
-    while any(each.status == 0 and each.asked < asked_by for each in record.questions) or await _waiting(scene):
+    while any(each.status == 0 and each.asked < asked_by for each in record.questions) or await _waiting(demo):
         if clock.monotonic() > until:
             break
         await clock.sleep(_POLL_S)
@@ -340,78 +340,78 @@ async def _until_all_filed(scene: FailoverDemo, began: float, measured: SwitchMe
     measured.longest_wait = since.longest_wait()
     measured.unanswered = sum(each.status == 0 and each.asked < asked_by for each in record.questions)
     for blind in (each for each in since.looks if not each.shown):
-        scene.narrator.say(f"+{blind.at - began:4.1f} s  a customer could not see their cases: {blind.why}")
+        demo.narrator.say(f"+{blind.at - began:4.1f} s  a customer could not see their cases: {blind.why}")
     measured.looks, measured.blind = len(since.looks), sum(not each.shown for each in since.looks)
 
 
-async def _waiting(scene: FailoverDemo) -> int:
+async def _waiting(demo: FailoverDemo) -> int:
     """How many questions were taken and are not filed yet."""
-    taken = {each.subject for each in scene.customers.record.questions if each.status == TAKEN}
-    return await asyncio.to_thread(_unfiled, scene, taken)
+    taken = {each.subject for each in demo.customers.record.questions if each.status == TAKEN}
+    return await asyncio.to_thread(_unfiled, demo, taken)
 
 
-def _unfiled(scene: FailoverDemo, taken: set[str]) -> int:
-    with suppress(psycopg.OperationalError), psycopg.connect(_crm(scene), connect_timeout=5) as connection:
+def _unfiled(demo: FailoverDemo, taken: set[str]) -> int:
+    with suppress(psycopg.OperationalError), psycopg.connect(_crm(demo), connect_timeout=5) as connection:
         rows = connection.execute("SELECT subject FROM crm.queries WHERE subject LIKE 'Question %'").fetchall()
         return len(taken - {row[0] for row in rows})
     return len(taken)
 
 
-def _crm(scene: FailoverDemo) -> str:
+def _crm(demo: FailoverDemo) -> str:
     """A connection string for the site that accepts writes."""
-    ports = f"{scene.home.primary_port},{scene.home.settings.recovery.listen.rpartition(':')[2]}"
-    own = psycopg.conninfo.make_conninfo(scene.home.crm_conninfo(), host="127.0.0.1,127.0.0.1", port=ports)
+    ports = f"{demo.home.primary_port},{demo.home.settings.recovery.listen.rpartition(':')[2]}"
+    own = psycopg.conninfo.make_conninfo(demo.home.crm_conninfo(), host="127.0.0.1,127.0.0.1", port=ports)
     return psycopg.conninfo.make_conninfo(own, target_session_attrs="read-write")
 
 
-async def _rebuild_old_site(scene: FailoverDemo) -> None:
-    one, other = scene.sites
-    narrator = scene.narrator
+async def _rebuild_old_site(demo: FailoverDemo) -> None:
+    one, other = demo.sites
+    narrator = demo.narrator
     narrator.act(
         4,
         "The old site is rebuilt",
         f"S2 gets an empty disk and is filled; {one} is rebuilt from the stores, and follows {other}.",
     )
-    began = scene.clock.monotonic()
-    store = next(each for each in scene.home.settings.store if each.name == "S2")
-    await asyncio.to_thread(create_bucket, scene.home.storage("S2"), BUCKET)
-    await scene.stack.start_store(store)
-    scene.gone.discard("S2")
+    began = demo.clock.monotonic()
+    store = next(each for each in demo.home.settings.store if each.name == "S2")
+    await asyncio.to_thread(create_bucket, demo.home.storage("S2"), BUCKET)
+    await demo.stack.start_store(store)
+    demo.gone.discard("S2")
     narrator.doing(f"rebuilding {one} from the stores")
-    await scene.begin("standby-old-site", "standby", "--site", one, "--rebuild")
-    await _until_ready(scene, one)
-    scene.outcome.rebuilt_seconds = scene.clock.monotonic() - began
-    narrator.say(f"{one} is a standby again after {scene.outcome.rebuilt_seconds:.0f} s")
+    await demo.begin("standby-old-site", "standby", "--site", one, "--rebuild")
+    await _until_ready(demo, one)
+    demo.outcome.rebuilt_seconds = demo.clock.monotonic() - began
+    narrator.say(f"{one} is a standby again after {demo.outcome.rebuilt_seconds:.0f} s")
     narrator.doing("S2 is being filled from the other two stores")
-    await _until_three_vote(scene)
+    await _until_three_vote(demo)
     narrator.say("three storage servers vote, and a standby follows: fully protected again")
 
 
-async def _until_three_vote(scene: FailoverDemo) -> None:
-    until = scene.clock.monotonic() + _READY_TIMEOUT_S
+async def _until_three_vote(demo: FailoverDemo) -> None:
+    until = demo.clock.monotonic() + _READY_TIMEOUT_S
     while True:
-        leader = await read_leader(scene.parts.stores, scene.parts.keyring)
+        leader = await read_leader(demo.parts.stores, demo.parts.keyring)
         if leader is not None and all(line.state == "voting" for line in leader.stores):
             return
-        if scene.clock.monotonic() > until:
+        if demo.clock.monotonic() > until:
             raise Unavailable("S2 is not filled yet: see `threefold status`")
-        await scene.clock.sleep(_POLL_S)
+        await demo.clock.sleep(_POLL_S)
 
 
-async def _failback(scene: FailoverDemo) -> None:
-    one, other = scene.sites
-    scene.narrator.act(
+async def _failback(demo: FailoverDemo) -> None:
+    one, other = demo.sites
+    demo.narrator.act(
         5,
         "Fail-back",
         f"A planned switch: the server at {other} stops cleanly, {one} receives all changes, and takes over. Customers "
         "continue to ask questions.",
     )
-    began = scene.clock.monotonic()
-    measured = scene.outcome.failback
-    scene.narrator.doing("threefold failback")
+    began = demo.clock.monotonic()
+    measured = demo.outcome.failback
+    demo.narrator.doing("threefold failback")
     both = [
-        asyncio.ensure_future(scene.stack.run("failback")),
-        asyncio.ensure_future(_follow(scene, began, measured, number=2)),
+        asyncio.ensure_future(demo.stack.run("failback")),
+        asyncio.ensure_future(_follow(demo, began, measured, number=2)),
     ]
     try:
         await asyncio.gather(*both)
@@ -419,51 +419,51 @@ async def _failback(scene: FailoverDemo) -> None:
         for task in both:
             task.cancel()
         await asyncio.gather(*both, return_exceptions=True)
-    await _until_all_filed(scene, began, measured)
-    scene.gone.discard(PRIMARY)
-    scene.narrator.say(
+    await _until_all_filed(demo, began, measured)
+    demo.gone.discard(PRIMARY)
+    demo.narrator.say(
         f"{one} is active again; {measured.taken} questions were accepted during the switch, {measured.filed} were "
         f"filed, and the longest wait was {measured.longest_wait:.1f} s"
     )
 
 
-async def _verdict(scene: FailoverDemo) -> None:
-    scene.narrator.act(
+async def _verdict(demo: FailoverDemo) -> None:
+    demo.narrator.act(
         6,
         "The result",
         "Every question that was confirmed to a customer must be in the database exactly once, in "
         "the order in which the customer asked.",
     )
-    await scene.customers.stop()
-    while await _waiting(scene):
-        await scene.clock.sleep(_POLL_S)
-    record = scene.customers.record
-    verdict = await asyncio.to_thread(judge_questions, _crm(scene), record.questions)
-    scene.outcome.verdict = verdict
-    scene.narrator.say(verdict.sentence, promised=verdict.promised, lost=len(verdict.lost))
+    await demo.customers.stop()
+    while await _waiting(demo):
+        await demo.clock.sleep(_POLL_S)
+    record = demo.customers.record
+    verdict = await asyncio.to_thread(judge_questions, _crm(demo), record.questions)
+    demo.outcome.verdict = verdict
+    demo.narrator.say(verdict.sentence, promised=verdict.promised, lost=len(verdict.lost))
 
 
-async def _draw(scene: FailoverDemo) -> None:
-    record = scene.customers.record
+async def _draw(demo: FailoverDemo) -> None:
+    record = demo.customers.record
     while True:
         promised = [each for each in record.questions if each.status]
-        now = scene.clock.monotonic()
+        now = demo.clock.monotonic()
         rates = [sum(now - age - 1 <= each.confirmed_at < now - age for each in promised) for age in range(20, -1, -1)]
         waits = sorted(each.confirmed_at - each.asked for each in promised if now - each.confirmed_at < 5)
-        scene.narrator.picture(
+        demo.narrator.picture(
             Picture(
                 acked=len(promised),
                 per_second=tuple(rates),
                 p50_ms=waits[len(waits) // 2] * 1000 if waits else 0.0,
                 p99_ms=waits[-1] * 1000 if waits else 0.0,
-                processes=_processes(scene),
+                processes=_processes(demo),
             )
         )
-        await scene.clock.sleep(_PICTURE_S)
+        await demo.clock.sleep(_PICTURE_S)
 
 
-def _processes(scene: FailoverDemo) -> dict[str, str]:
-    states = {PRIMARY: "running" if scene.home.primary.exists() else "gone"}
-    for name, child in scene.stack.children.items():
-        states[name] = "gone" if name in scene.gone else "running" if child.running else "dead"
+def _processes(demo: FailoverDemo) -> dict[str, str]:
+    states = {PRIMARY: "running" if demo.home.primary.exists() else "gone"}
+    for name, child in demo.stack.children.items():
+        states[name] = "gone" if name in demo.gone else "running" if child.running else "dead"
     return states

@@ -12,7 +12,7 @@ from threefold.demo.ledger import Ack
 
 
 @dataclass(frozen=True, slots=True)
-class Pace:
+class Throughput:
     """The rate and latency of the writers during one period."""
 
     seconds: float
@@ -26,7 +26,7 @@ class Pace:
         return self.changes / self.seconds if self.seconds else 0.0
 
     @classmethod
-    def of(cls, acks: Sequence[Ack], seconds: float) -> Pace:
+    def of(cls, acks: Sequence[Ack], seconds: float) -> Throughput:
         took = sorted(ack.ms for ack in acks)
         at = sorted(ack.at for ack in acks)
         gaps = [(later - earlier).total_seconds() * 1000 for earlier, later in pairwise(at)]
@@ -34,17 +34,17 @@ class Pace:
 
 
 @dataclass(slots=True)
-class Outcome:
+class DemoOutcome:
     """The results of all acts. Each act adds its own."""
 
     postgresql: str = ""
     rows_loaded: int = 0
     database_bytes: int = 0
     snapshot: Mapping[str, Any] = field(default_factory=dict)
-    healthy: Pace | None = None
-    one_store_stopped: Pace | None = None
+    healthy: Throughput | None = None
+    one_store_stopped: Throughput | None = None
     filled_in_seconds: float = 0.0
-    after_the_mistake: Pace | None = None
+    after_the_mistake: Throughput | None = None
     contacts_deleted: int = 0
     puts: Mapping[str, int] = field(default_factory=dict)
     stored_bytes: Mapping[str, int] = field(default_factory=dict)

@@ -11,8 +11,8 @@ from typing import Any
 from threefold.crm.sample.generator import load
 from threefold.demo.judge import save_base
 from threefold.demo.ledger import GONE, LedgerWriter, Row
-from threefold.demo.outcome import Pace
-from threefold.demo.team import DESKS, PictureUpdater
+from threefold.demo.outcome import Throughput
+from threefold.demo.team import CLIENTS, PictureUpdater
 from threefold.demo.world import World
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
@@ -73,7 +73,7 @@ async def measure_writers(world: World) -> None:
     """The second half of act 1: start the writers and measure them."""
     narrator = world.narrator
     await world.team.start(world.writers_dsn, world.home.secret("crm.password"), world.seed)
-    narrator.say(f"{DESKS} writers work on the CRM; a separate ledger records each change that was confirmed to them")
+    narrator.say(f"{CLIENTS} writers work on the CRM; a separate ledger records each change that was confirmed to them")
     await world.clock.sleep(2)  # connections are opened and caches filled
     world.outcome.healthy = pace = await world.team.pace(_HEALTHY_S)
     narrator.say(f"healthy: {_pace(pace)}", pace=_facts(pace))
@@ -154,9 +154,9 @@ def _delete_contacts(world: World) -> Mistake:
     return Mistake(before, at, frozenset(gone))
 
 
-def _pace(pace: Pace) -> str:
+def _pace(pace: Throughput) -> str:
     return f"{pace.per_second:.0f} changes a second, p99 {pace.p99_ms:.0f} ms"
 
 
-def _facts(pace: Pace) -> dict[str, float]:
+def _facts(pace: Throughput) -> dict[str, float]:
     return {"per_second": round(pace.per_second, 1), "p50_ms": pace.p50_ms, "p99_ms": pace.p99_ms}

@@ -10,7 +10,7 @@ from pathlib import Path
 from threefold.bootstrap.components import open_parts
 from threefold.demo.disaster import destroy_site, open_crm, recover_contacts, recover_latest, stop_recovered
 from threefold.demo.narrator import Narrator
-from threefold.demo.outcome import Outcome
+from threefold.demo.outcome import DemoOutcome
 from threefold.demo.protected import delete_all_contacts, measure_writers, start_protection, suspend_store
 from threefold.demo.team import Team
 from threefold.demo.world import World
@@ -20,7 +20,7 @@ from threefold.local.home import Home
 from threefold.local.stack import Stack
 
 
-async def play(folder: Path, narrator: Narrator, clock: Clock, *, seed: int, keep: bool) -> tuple[World, Outcome]:
+async def play(folder: Path, narrator: Narrator, clock: Clock, *, seed: int, keep: bool) -> tuple[World, DemoOutcome]:
     """Run all six acts in ``folder``, which is created. ``keep``: leave the processes running at the end.
 
     Raises the error of a process or an act. Whether every confirmed change was recovered is in the outcome.

@@ -11,13 +11,13 @@ from pathlib import Path
 from threefold.bootstrap.components import Components
 from threefold.demo.ledger import Ack, AckReader
 from threefold.demo.narrator import Narrator, Picture
-from threefold.demo.outcome import Pace
+from threefold.demo.outcome import Throughput
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.local.processes import Child, start
 from threefold.protect.beacon import LeaderStatus, read_leader
 
-DESKS = 8
+CLIENTS = 8
 _POLL_S = 0.5
 _RECENT_S = 5.0
 
@@ -34,7 +34,7 @@ class Team:
         self._child: Child | None = None
 
     async def start(self, dsn: str, password: str, seed: int) -> None:
-        arguments = ["--dsn", dsn, "--ledger", str(self._ledger), "--desks", str(DESKS), "--seed", str(seed)]
+        arguments = ["--dsn", dsn, "--ledger", str(self._ledger), "--clients", str(CLIENTS), "--seed", str(seed)]
         self._child = await start(
             "writers", ["threefold.demo.writers", *arguments], lambda _, __: None, environment={"PGPASSWORD": password}
         )
@@ -46,24 +46,24 @@ class Team:
         code = await self._child.ended()
         if code:
             raise Unavailable(f"the writers ended with code {code}: {self._child.last_line}")
-        self.look()
+        self.poll()
 
     async def stop(self) -> None:
         if self._child is not None:
             await self._child.stop()
 
-    def look(self) -> None:
+    def poll(self) -> None:
         self.acks += self._reader.new()
 
-    async def pace(self, seconds: float) -> Pace:
+    async def pace(self, seconds: float) -> Throughput:
         """Measure the writers for this many seconds."""
-        self.look()
+        self.poll()
         before, began = len(self.acks), self._clock.monotonic()
         await self._clock.sleep(seconds)
-        self.look()
+        self.poll()
         if self._child is not None and not self._child.running:
             raise Unavailable(f"the writers stopped: {self._child.last_line or 'they lost their connections'}")
-        return Pace.of(self.acks[before:], self._clock.monotonic() - began)
+        return Throughput.of(self.acks[before:], self._clock.monotonic() - began)
 
     def recent(self) -> list[Ack]:
         since = self._clock.now() - timedelta(seconds=_RECENT_S)
@@ -98,10 +98,10 @@ class PictureUpdater:
         while True:
             before, began = len(self._team.acks), self._clock.monotonic()
             await self._clock.sleep(_POLL_S)
-            self._team.look()
+            self._team.poll()
             took = self._clock.monotonic() - began
             self._rates.append(round((len(self._team.acks) - before) / took))
-            pace = Pace.of(self._team.recent(), _RECENT_S)
+            pace = Throughput.of(self._team.recent(), _RECENT_S)
             leader = self.leader
             self._narrator.picture(
                 Picture(

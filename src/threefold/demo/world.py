@@ -16,7 +16,7 @@ from psycopg.conninfo import make_conninfo
 
 from threefold.bootstrap.components import Components
 from threefold.demo.narrator import Narrator
-from threefold.demo.outcome import Outcome
+from threefold.demo.outcome import DemoOutcome
 from threefold.demo.team import PictureUpdater, Team
 from threefold.kernel.clock import Clock
 from threefold.local.home import CRM_USER, Home
@@ -36,7 +36,7 @@ class World:
     narrator: Narrator
     clock: Clock
     seed: int
-    outcome: Outcome = field(default_factory=Outcome)
+    outcome: DemoOutcome = field(default_factory=DemoOutcome)
     gone: set[str] = field(default_factory=set)
 
     def stores(self) -> list[str]:

@@ -165,13 +165,13 @@ class Writer:
         return str(uuid7(milliseconds, self._random.getrandbits(74)))
 
 
-async def write(dsn: str, path: Path, *, desks: int, seed: int, pause: float, reconnect: bool, who: str) -> None:
+async def write(dsn: str, path: Path, *, clients: int, seed: int, pause: float, reconnect: bool, who: str) -> None:
     """Run the writers until SIGTERM or SIGINT; without ``reconnect``, until every connection is lost."""
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
     ledger, clock = LedgerWriter(path, who), SystemClock()
-    staff = [Writer(number, seed, ledger, clock, pause) for number in range(desks)]
+    staff = [Writer(number, seed, ledger, clock, pause) for number in range(clients)]
     working = [asyncio.create_task(writer.work(dsn, stop, reconnect=reconnect)) for writer in staff]
     stopped = asyncio.create_task(stop.wait())
     while not stop.is_set() and any(not task.done() for task in working):
@@ -192,7 +192,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description="Writers on the CRM, with a ledger of what was acknowledged")
     parser.add_argument("--dsn", required=True, help="without a password, which is read from PGPASSWORD")
     parser.add_argument("--ledger", type=Path, required=True)
-    parser.add_argument("--desks", type=int, default=8)
+    parser.add_argument("--clients", type=int, default=8)
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--pause", type=float, default=0.01, help="seconds between two changes of one writer")
     parser.add_argument("--reconnect", action="store_true")
@@ -202,7 +202,7 @@ def main() -> None:
         write(
             given.dsn,
             given.ledger,
-            desks=given.desks,
+            clients=given.clients,
             seed=given.seed,
             pause=given.pause,
             reconnect=given.reconnect,

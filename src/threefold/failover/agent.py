@@ -23,10 +23,10 @@ from threefold.failover.detection.diagnosis import Diagnosis
 from threefold.failover.detection.diagnosis import DiagnosisKind as VerdictKind
 from threefold.failover.detection.diagnosis_rules import FailoverTimeouts
 from threefold.failover.detection.monitor import Monitor, SiteDiagnoser
-from threefold.failover.policy import Action, Advice, Policy, advise
+from threefold.failover.policy import Action, Advice, FailoverPolicy, advise
 from threefold.failover.states import SystemEvent, SystemState, is_allowed, next_state, state_after
 from threefold.failover.switching import switch as procedure
-from threefold.failover.switching.journal import Journal
+from threefold.failover.switching.journal import SwitchJournal
 from threefold.failover.switching.standby_manager import StandbyManager
 from threefold.failover.switching.steps import Active, StepKind, Switch, Switches
 from threefold.failover.switching.switch import AbandonedError, SwitchDeps
@@ -72,11 +72,11 @@ class AgentDeps:
     keyring: Keyring
     clock: Clock
     report: Report
-    journal: Journal
-    keeper: StandbyManager
+    journal: SwitchJournal
+    standby_manager: StandbyManager
     watch: Monitor
-    patience: FailoverTimeouts
-    policy: Policy
+    timeouts: FailoverTimeouts
+    policy: FailoverPolicy
     hands: SwitchDeps  # the dependencies of a switch to this site
     others: tuple[str, ...]  # the names of the other sites
     follow: Callable[[Active], str | None]  # the DSN by which this site's standby streams from the active site
@@ -143,7 +143,7 @@ class Agent:
     @property
     def had_copy(self) -> bool:
         """The data directory was turned into a standby of the log once: the permission to rebuild it is used up."""
-        return self._deps.keeper.had_copy
+        return self._deps.standby_manager.had_copy
 
     @property
     def _switch_likely(self) -> bool:
@@ -177,9 +177,9 @@ class Agent:
                 self._advise()
                 await self._deps.clock.sleep(_EVALUATION_INTERVAL_S)
                 continue
-            async with SiteDiagnoser(self._deps.watch, watched=active.site, patience=self._deps.patience) as judge:
+            async with SiteDiagnoser(self._deps.watch, watched=active.site, timeouts=self._deps.timeouts) as judge:
                 while self.sight.active is None or self.sight.active.site == active.site:
-                    position = self._deps.keeper.position
+                    position = self._deps.standby_manager.position
                     if position is not None and position.received is not None and position.streaming:
                         judge.stream(position.received)
                     self.sight.verdict = judge.verdict()
@@ -198,7 +198,7 @@ class Agent:
             switches=sight.switches,
             active=sight.active,
             verdict=verdict,
-            copy=self._deps.keeper.copy,
+            copy=self._deps.standby_manager.copy,
         )
         if sight.advice.action is Action.ASK and before.action is not Action.ASK:
             self._deps.report(sight.advice.sentence, level="error")
@@ -239,7 +239,7 @@ class Agent:
             except ThreefoldError as error:  # retried, also while the first snapshot does not exist yet
                 if isinstance(error, Refused) and not self._acted:
                     raise  # the data directory holds a database that the operator did not release: they must decide
-                self._deps.keeper.failed(error)
+                self._deps.standby_manager.failed(error)
                 waits = isinstance(error, NotFound) and not self._acted
                 self._log_once("act", f"waiting: {error.message}" if waits else error.message, error.hint, waits=waits)
                 pause = _ACT_RETRY_S
@@ -280,7 +280,7 @@ class Agent:
                 switch = await procedure.to_serving(self._deps.hands, switch)
                 await self._read()
             self.sight.role = "active"
-            await self._deps.keeper.serve(start=True)
+            await self._deps.standby_manager.serve(start=True)
             await procedure.to_protected(self._deps.hands, switch)
         except AbandonedError as abandoned:
             self._deps.report("switch abandoned", level="warning", switch=switch.number, why=str(abandoned))
@@ -303,7 +303,7 @@ class Agent:
         # Start PostgreSQL only if a switch made this site active, or if this agent stopped it for an abandoned switch.
         # Any other primary is managed by its operator.
         stopped = away is not None and stops_here and away.abandoned
-        runs = await self._deps.keeper.serve(start=active.made_active > 0 or stopped)
+        runs = await self._deps.standby_manager.serve(start=active.made_active > 0 or stopped)
         if not runs:
             self._log_once("active", "this site is active, but its PostgreSQL is not running")
 
@@ -317,7 +317,7 @@ class Agent:
 
     async def _stop_for(self, away: Switch) -> None:
         self._deps.report("stopping for a planned switch", switch=away.number, to=away.target)
-        checkpoint = await self._deps.keeper.stop_source()
+        checkpoint = await self._deps.standby_manager.stop_source()
         await self._wait_until_logged(checkpoint)
         await self._deps.journal.propose(away, StepKind.STOPPED, lsn=checkpoint)
         await self._read()
@@ -336,12 +336,12 @@ class Agent:
         self._deps.report("the log lacks the end of the source's WAL", level="warning", checkpoint=str(checkpoint))
 
     async def _act_as_standby(self, active: Active) -> None:
-        self.sight.role = "standby" if self._deps.keeper.copy.ready else "preparing"
+        self.sight.role = "standby" if self._deps.standby_manager.copy.ready else "preparing"
         won = next((each for each in (active.switch,) if each is not None and each.took_over), None)
         if won is not None and won.source == self._deps.place.site and won.step(StepKind.STOPPED) is not None:
-            await self._deps.keeper.demoted()
-        await self._deps.keeper.keep(self._deps.follow(active))
-        if self._deps.keeper.copy.ready:
+            await self._deps.standby_manager.demoted()
+        await self._deps.standby_manager.keep(self._deps.follow(active))
+        if self._deps.standby_manager.copy.ready:
             self.sight.role = "standby"
 
     # --- publish the beacon ---
@@ -362,7 +362,7 @@ class Agent:
         protected_why = "no DRaaS server protects the active site"
         voting = None
         if leader is not None:
-            self._leader.look(leader.epoch, leader.beat)
+            self._leader.observe(leader.epoch, leader.beat)
             voting = sum(line.state in _VOTING for line in leader.stores)
             protected_why = "" if self._leader.alive and leader.state != "stopped" else "the DRaaS server is silent"
         if sight.state is SystemState.SERVING_UNPROTECTED:
@@ -388,12 +388,12 @@ class Agent:
         """Whether a standby is ready: this site's, or, if this site is active, another agent's. With the reason."""
         active = self.sight.active
         if active is not None and active.site != self._deps.place.site:
-            copy = self._deps.keeper.copy
+            copy = self._deps.standby_manager.copy
             return copy.ready, copy.why
         for site, pulse in self._pulses.items():
             status = await read_agent(self._deps.stores, site, self._deps.keyring)
             if status is not None:
-                pulse.look(status.run, status.beat)
+                pulse.observe(status.run, status.beat)
                 if pulse.alive and status.copy_ready and status.role == "standby":
                     return True, ""
         return False, f"no agent maintains a standby at {' or '.join(self._pulses) or 'another site'}"
@@ -402,7 +402,7 @@ class Agent:
         means, sight = self._deps, self.sight
         self._beat += 1
         newest = sight.switches.newest if sight.switches else None
-        verdict, position = sight.verdict, means.keeper.position
+        verdict, position = sight.verdict, means.standby_manager.position
         seen: dict[str, Any] = {}
         if position is not None:
             seen = {
@@ -428,8 +428,8 @@ class Agent:
             step_at=newest.last.at if newest else "",
             order_at=newest.order.at if newest else "",
             target=newest.target if newest else "",
-            copy_ready=means.keeper.copy.ready and sight.role == "standby",
-            copy_why=means.keeper.copy.why,
+            copy_ready=means.standby_manager.copy.ready and sight.role == "standby",
+            copy_why=means.standby_manager.copy.why,
             position=seen,
             verdict=verdict.kind.value if verdict else "",
             sentence=verdict.sentence if verdict else "",

@@ -89,7 +89,7 @@ class BeaconWatch:
         self._changed_at: float | None = None
         self._began = clock.monotonic()
 
-    def look(self, *mark: object) -> None:
+    def observe(self, *mark: object) -> None:
         """Record one reading. ``mark``: the values that change with every beacon."""
         if self._seen is not None and mark != self._seen:
             self._changed_at = self._clock.monotonic()
@@ -106,15 +106,15 @@ class BeaconWatch:
 
 
 async def wait_for_agent(
-    stores: Mapping[str, ObjectStore], site: str, keyring: Keyring, clock: Clock, patience: float = 2.5 * PERIOD_S
+    stores: Mapping[str, ObjectStore], site: str, keyring: Keyring, clock: Clock, timeout_s: float = 2.5 * PERIOD_S
 ) -> AgentStatus | None:
-    """The agent's status if its beacon changes within ``patience`` seconds; None otherwise."""
-    pulse, until = BeaconWatch(clock), clock.monotonic() + patience
+    """The agent's status if its beacon changes within ``timeout_s`` seconds; None otherwise."""
+    pulse, until = BeaconWatch(clock), clock.monotonic() + timeout_s
     while True:
         status = await read_agent(stores, site, keyring)
         if status is None:
             return None
-        pulse.look(status.run, status.beat)
+        pulse.observe(status.run, status.beat)
         if pulse.alive:
             return None if status.role == "stopped" else status
         if clock.monotonic() > until:

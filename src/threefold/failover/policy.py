@@ -20,11 +20,11 @@ from typing import Final, Literal, Protocol
 
 from threefold.failover.switching.steps import Active, StepKind, Switches
 
-Policy = Literal["automatic", "confirm", "manual"]
+FailoverPolicy = Literal["automatic", "confirm", "manual"]
 _CONFIRM: Final = "confirm with: threefold failover"
 
 
-class Judged(Protocol):
+class DiagnosisSummary(Protocol):
     """The parts of a diagnosis (detector.py) that the policy reads."""
 
     @property
@@ -55,11 +55,11 @@ class Advice:
 
 def advise(
     *,
-    policy: Policy,
+    policy: FailoverPolicy,
     site: str,
     switches: Switches | None,
     active: Active | None,
-    verdict: Judged,
+    verdict: DiagnosisSummary,
     copy: StandbyReadiness,
 ) -> Advice:
     """What the agent at ``site`` does. ``switches`` and ``active``: None while the journal cannot be read."""

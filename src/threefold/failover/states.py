@@ -36,7 +36,7 @@ class SystemEvent(StrEnum):
     DOUBTED = "the active site looks unhealthy"
     CLEARED = "the active site answers"
     LOST_STORES = "fewer than two stores answer"
-    HEARD_STORES = "two stores answer again"
+    STORES_RETURNED = "two stores answer again"
     ORDERED = "a switch is ordered"
     ORDERED_BACK = "a planned switch is ordered"
     STOPPED = "the source has stopped"
@@ -57,7 +57,7 @@ TABLE: Final[Mapping[tuple[SystemState, SystemEvent], SystemState]] = {
     (_S.SUSPECT, _E.LOST_STORES): _S.CUT_OFF,
     (_S.SUSPECT, _E.ORDERED): _S.FENCING,
     (_S.SUSPECT, _E.ORDERED_BACK): _S.FAILING_BACK,
-    (_S.CUT_OFF, _E.HEARD_STORES): _S.PROTECTED,
+    (_S.CUT_OFF, _E.STORES_RETURNED): _S.PROTECTED,
     (_S.FENCING, _E.FENCED): _S.RECOVERING,
     (_S.FENCING, _E.ABANDONED): _S.ABANDONED,
     (_S.RECOVERING, _E.PROMOTING): _S.RECOVERING,

@@ -65,25 +65,25 @@ class KeyringSealer:
     For each key, the caller must use each nonce for one plaintext only. Thread-safe.
     """
 
-    def __init__(self, ring: Keyring, purpose: str) -> None:
-        self._ring = ring
+    def __init__(self, keyring: Keyring, purpose: str) -> None:
+        self._keyring = keyring
         self._purpose = purpose
         self._sealers: dict[str, Sealer] = {}
 
     def seal(self, plain: bytes, *, nonce: bytes, header: bytes) -> bytes:
         """Encrypt ``plain``. The result is `SEAL_OVERHEAD_BYTES` bytes longer."""
-        frame = _MAGIC + bytes.fromhex(self._ring.key_id)
-        return frame + self._sealer(self._ring.key_id).seal(plain, nonce=nonce, header=header + frame)
+        frame = _MAGIC + bytes.fromhex(self._keyring.key_id)
+        return frame + self._sealer(self._keyring.key_id).seal(plain, nonce=nonce, header=header + frame)
 
     def open(self, sealed: bytes, *, nonce: bytes, header: bytes) -> bytes:
         """Decrypt. Raises UnknownMasterKey if the key is not in the keyring, Damaged if any bit was changed."""
         frame, rest = sealed[:_FRAME_BYTES], sealed[_FRAME_BYTES:]
         if not frame.startswith(_MAGIC) or len(frame) < _FRAME_BYTES:
-            return self._sealer(self._ring.founding).open(sealed, nonce=nonce, header=header)
+            return self._sealer(self._keyring.founding).open(sealed, nonce=nonce, header=header)
         key_id = frame[len(_MAGIC) :].hex()
-        if key_id in self._ring.ids:
+        if key_id in self._keyring.ids:
             return self._sealer(key_id).open(rest, nonce=nonce, header=header + frame)
-        if any(self._opens(known, rest, nonce, header) for known in self._ring.ids):
+        if any(self._opens(known, rest, nonce, header) for known in self._keyring.ids):
             raise Damaged("cannot decrypt the object: its key id is damaged")
         raise UnknownMasterKey(key_id)
 
@@ -96,7 +96,7 @@ class KeyringSealer:
 
     def _sealer(self, key_id: str) -> Sealer:
         if key_id not in self._sealers:
-            self._sealers[key_id] = Sealer(self._ring.subkey(self._purpose, key_id))
+            self._sealers[key_id] = Sealer(self._keyring.subkey(self._purpose, key_id))
         return self._sealers[key_id]
 
 

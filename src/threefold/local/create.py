@@ -146,9 +146,9 @@ def _fill(folder: Path, passphrase: str, ports: Ports, standby: str, policy: str
     for name, mode in (("keys", 0o700), ("secrets", 0o700), ("storage", 0o700), ("run", 0o755), ("log", 0o755)):
         (folder / name).mkdir(mode=mode)
     keep_out_of_dumps()
-    ring = Keyring(new_master(secrets.token_bytes))
-    _write(folder / "keys/master.key", keyfile.encode(ring).strip())
-    wrapped = wrapped_keys.wrap(ring, Passphrase(passphrase), salt=secrets.token_bytes(wrapped_keys.SALT_BYTES))
+    keyring = Keyring(new_master(secrets.token_bytes))
+    _write(folder / "keys/master.key", keyfile.encode(keyring).strip())
+    wrapped = wrapped_keys.wrap(keyring, Passphrase(passphrase), salt=secrets.token_bytes(wrapped_keys.SALT_BYTES))
     _write(folder / "keys/master.wrapped", wrapped.decode())
     for user in ("postgres", REPLICATION_USER, CRM_USER):
         _write(folder / f"secrets/{user}.password", secrets.token_urlsafe(24))

@@ -31,7 +31,7 @@ _CHECKPOINT_TIMEOUT_S = 600  # after a long replay the shutdown checkpoint has a
 _POLL_S = 0.1
 
 
-class Primary:
+class LocalPrimary:
     """The server whose data folder is ``primary/``."""
 
     def __init__(self, home: Home, clock: Clock) -> None:

@@ -141,9 +141,9 @@ async def wait_until_ready(ready: Callable[[], bool], child: Child, what: str, w
                 error, hint = child.last_error
                 raise Unavailable(f"{child.name} ended before {what}: {error}", hint=hint)
     except TimeoutError:
-        said = f"; its last output: {child.last_line}" if child.last_line else ""
+        output = f"; its last output: {child.last_line}" if child.last_line else ""
         raise Unavailable(
-            f"{child.name} did not start within {within:g} s{said}",
+            f"{child.name} did not start within {within:g} s{output}",
             hint="the machine may be busy, or the process suspended; try again",
         ) from None
     finally:

@@ -23,7 +23,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, Fenced, NotFound, Refused, Unavailable
 from threefold.local.home import Home
 from threefold.local.lost_primary import FolderContents, check_primary_folder, wants_recovery
-from threefold.local.primary import Primary
+from threefold.local.primary import LocalPrimary
 from threefold.local.processes import (
     Child,
     OnLine,
@@ -60,7 +60,7 @@ class Stack:
         """``logs_to_files``: write the output of the processes to ``log/``, so that they can outlive this process."""
         self._environment = {"THREEFOLD_LOG": "pretty" if pretty_logs else "json"}
         self.home = home
-        self.primary = Primary(home, clock)
+        self.primary = LocalPrimary(home, clock)
         self.children: dict[str, Child] = {}
         self._clock = clock
         self._on_line = on_line

@@ -9,7 +9,7 @@ from threefold.postgres.messages import ArchiveData, ArchiveStarted, BackupProgr
 
 
 @dataclass(frozen=True, slots=True)
-class Tablespace:
+class BackupTablespace:
     """``oid`` and ``location`` are None and "" for the data folder itself.
 
     A location is a path that may contain bytes that are not UTF-8. They are decoded as surrogates (PEP 383).
@@ -24,7 +24,7 @@ class Tablespace:
 class BackupStarted:
     lsn: Lsn
     timeline: int
-    tablespaces: tuple[Tablespace, ...]
+    tablespaces: tuple[BackupTablespace, ...]
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,10 +40,10 @@ BackupEvent = (
 )
 
 
-def tablespace(row: list[bytes | None]) -> Tablespace:
+def tablespace(row: list[bytes | None]) -> BackupTablespace:
     """From a row of BASE_BACKUP's second result."""
     oid, location, size = row
-    return Tablespace(
+    return BackupTablespace(
         None if oid is None else int(oid),
         (location or b"").decode(errors="surrogateescape"),
         None if size is None else int(size),

@@ -56,15 +56,15 @@ class Control:
 def parse_control(text: str) -> Control:
     """Parse the output of ``pg_controldata`` (LC_ALL=C). Raises Damaged."""
     lines = dict(line.partition(":")[::2] for line in text.splitlines())
-    said = {name.strip(): value.strip() for name, value in lines.items()}
+    output = {name.strip(): value.strip() for name, value in lines.items()}
     try:
         return Control(
-            system_identifier=int(said["Database system identifier"]),
-            state=said["Database cluster state"],
-            timeline=int(said["Latest checkpoint's TimeLineID"]),
-            checkpoint=Lsn.parse(said["Latest checkpoint location"]),
-            segment_size=int(said["Bytes per WAL segment"]),
-            limits={name: said[f"{_PG_CONTROLDATA_NAMES.get(name, name)} setting"] for name in LIMITS},
+            system_identifier=int(output["Database system identifier"]),
+            state=output["Database cluster state"],
+            timeline=int(output["Latest checkpoint's TimeLineID"]),
+            checkpoint=Lsn.parse(output["Latest checkpoint location"]),
+            segment_size=int(output["Bytes per WAL segment"]),
+            limits={name: output[f"{_PG_CONTROLDATA_NAMES.get(name, name)} setting"] for name in LIMITS},
         )
     except (KeyError, ValueError) as error:
         raise Damaged(f"the output of pg_controldata is incomplete or invalid: {error}") from None
@@ -95,6 +95,8 @@ async def read_control(binaries: Binaries, data_dir: Path) -> Control:
 
     result = await asyncio.to_thread(run)
     if result.returncode or "WARNING: Calculated CRC checksum does not match" in result.stdout:
-        said = (result.stderr or result.stdout).strip().splitlines()[:1]
-        raise Damaged(f"{data_dir} has no valid control file: {''.join(said)}", hint="is it a PostgreSQL data folder?")
+        output = (result.stderr or result.stdout).strip().splitlines()[:1]
+        raise Damaged(
+            f"{data_dir} has no valid control file: {''.join(output)}", hint="is it a PostgreSQL data folder?"
+        )
     return parse_control(result.stdout)

@@ -87,7 +87,7 @@ class ReplicationLink:
         self._loop = asyncio.get_running_loop()
         self._clock = clock
         self._flushing = False
-        self._stream = _Stream.OVER
+        self._stream = _CopyState.OVER
         self._end = StreamEnd(None, None)
         self._drained_full = False
         self._reported = (_NO_POSITION, _NO_POSITION, _NO_POSITION)  # written, flushed, applied, as last sent
@@ -218,7 +218,7 @@ class ReplicationLink:
         results = await self._run(command)
         if results[-1].status == pq.ExecStatus.FATAL_ERROR:
             raise _refusal(f"streaming from {start}", results[-1])
-        self._stream = _Stream.FLOWING if results[-1].status == pq.ExecStatus.COPY_BOTH else _Stream.OVER
+        self._stream = _CopyState.FLOWING if results[-1].status == pq.ExecStatus.COPY_BOTH else _CopyState.OVER
         self._end = _stream_end(results)
 
     async def receive(self, *, gather: float = 0.0) -> list[WalData | Keepalive] | StreamEnd:
@@ -230,14 +230,14 @@ class ReplicationLink:
         if self._drained_full:  # let the event loop run, however fast the primary sends
             await self._yield_to_loop()
             self._drained_full = False
-        elif gather and self._stream is _Stream.FLOWING:
+        elif gather and self._stream is _CopyState.FLOWING:
             await self._readable()
             await self._clock.sleep(gather)
         got: list[WalData | Keepalive] = []
         size = 0
-        self._silence.work = Work.STREAM if self._stream is _Stream.FLOWING else Work.COMMAND
+        self._silence.work = Work.STREAM if self._stream is _CopyState.FLOWING else Work.COMMAND
         try:
-            while self._stream is _Stream.FLOWING and size < DRAIN_BYTES_MAX:
+            while self._stream is _CopyState.FLOWING and size < DRAIN_BYTES_MAX:
                 length, message = self._pg.get_copy_data(1)
                 if length == 0:
                     self._pg.consume_input()
@@ -246,13 +246,13 @@ class ReplicationLink:
                     got.append(messages.decode_stream(message))
                     size += length
                 elif length < 0:
-                    self._stream = _Stream.ENDING
+                    self._stream = _CopyState.ENDING
                 elif got:
                     break
                 else:
                     await self._readable()
             self._drained_full = size >= DRAIN_BYTES_MAX
-            if not got and self._stream is _Stream.ENDING:
+            if not got and self._stream is _CopyState.ENDING:
                 await self._end_stream()
         except psycopg.Error as error:
             raise _broken(error) from None
@@ -269,7 +269,7 @@ class ReplicationLink:
             # A primary that shuts down completes the command, then closes the connection.
             if pq.ExecStatus.COMMAND_OK not in {result.status for result in results}:
                 raise
-        self._stream = _Stream.OVER
+        self._stream = _CopyState.OVER
         for result in results:
             if result.status == pq.ExecStatus.FATAL_ERROR:
                 raise _refusal("streaming WAL", result)
@@ -422,7 +422,7 @@ class ReplicationLink:
         await ready
 
 
-class _Stream(Enum):
+class _CopyState(Enum):
     FLOWING = "flowing"
     ENDING = "ending"
     OVER = "over"

@@ -122,9 +122,11 @@ class Server:
             process.kill()  # the caller was cancelled: do not leave initdb running
             process.wait()
             raise
-        said = process.stdout.read().decode(errors="replace") if process.stdout else ""
+        output = process.stdout.read().decode(errors="replace") if process.stdout else ""
         if process.returncode:
-            raise Unavailable(f"initdb failed in {self.data_dir}: {said.strip()[-1000:]}", hint=self.why_unreachable())
+            raise Unavailable(
+                f"initdb failed in {self.data_dir}: {output.strip()[-1000:]}", hint=self.why_unreachable()
+            )
 
     def _locale(self) -> list[str]:
         if self.binaries.major >= 17:
@@ -226,14 +228,14 @@ class Server:
                 **self.account.popen(),
             )
 
-        asked = await asyncio.to_thread(ask)
-        if asked.returncode:
-            said = "; ".join(line.split("] ", 1)[-1] for line in asked.stderr.strip().splitlines()[-3:])
+        result = await asyncio.to_thread(ask)
+        if result.returncode:
+            output = "; ".join(line.split("] ", 1)[-1] for line in result.stderr.strip().splitlines()[-3:])
             raise BadInput(
-                f"PostgreSQL on this machine does not start with the settings in {self.data_dir}: {said}",
+                f"PostgreSQL on this machine does not start with the settings in {self.data_dir}: {output}",
                 hint="install what is missing, or change a setting (--set NAME=VALUE), and run the same command again",
             )
-        return int(asked.stdout) * 1024 * 1024
+        return int(result.stdout) * 1024 * 1024
 
     @property
     def exit_code(self) -> int | None:

@@ -45,9 +45,9 @@ class SingleUser:
         result = await asyncio.to_thread(self._run, database, script)
         found = _FOUND.findall(result.stdout)
         if result.returncode or (query and not found):
-            said = result.stderr.decode(errors="replace").strip().splitlines()
+            output = result.stderr.decode(errors="replace").strip().splitlines()
             raise Unavailable(
-                f"PostgreSQL's single-user mode failed in database {database}: {'; '.join(said[-3:])}",
+                f"PostgreSQL's single-user mode failed in database {database}: {'; '.join(output[-3:])}",
                 hint=f"check that no server runs on {self.data_dir}, then run the same command again",
             )
         return list(json.loads(bytes.fromhex(found[-1].decode()))) if query else []

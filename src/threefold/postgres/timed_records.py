@@ -41,7 +41,7 @@ _SEARCHED_BYTES: Final = 4 * 2**20
 _EPOCH: Final = datetime(2000, 1, 1, tzinfo=UTC)
 
 
-class Timed(Enum):
+class TimedKind(Enum):
     """The kind of a record with a timestamp."""
 
     COMMIT = "commit"
@@ -50,14 +50,19 @@ class Timed(Enum):
     CHECKPOINT = "checkpoint"
 
 
-_TRANSACTION_ENDS: Final = {0x00: Timed.COMMIT, 0x20: Timed.ABORT, 0x30: Timed.COMMIT, 0x40: Timed.ABORT}
+_TRANSACTION_ENDS: Final = {
+    0x00: TimedKind.COMMIT,
+    0x20: TimedKind.ABORT,
+    0x30: TimedKind.COMMIT,
+    0x40: TimedKind.ABORT,
+}
 
 
 @dataclass(frozen=True, slots=True)
 class TimedRecord:
     """A WAL record with its timestamp. ``name``: the name of a restore point."""
 
-    kind: Timed
+    kind: TimedKind
     at: datetime
     start: Lsn
     end: Lsn
@@ -90,7 +95,7 @@ def timed_records(
 def commit_times(data: bytes | memoryview, *, start: Lsn, segment_size: int) -> list[datetime]:
     """The times of all commits in ``data``, in WAL order. The times of concurrent commits may be out of order."""
     found = timed_records(data, start=start, segment_size=segment_size)
-    return [record.at for record in found if record.kind is Timed.COMMIT]
+    return [record.at for record in found if record.kind is TimedKind.COMMIT]
 
 
 def may_have_timed(data: bytes, *, start: Lsn, segment_size: int) -> bool:
@@ -134,17 +139,23 @@ def _header(start: int, end: int) -> re.Pattern[bytes]:
     return re.compile(rb"%b(?:%b|%b)\x00\x00" % (previous, ends, others))
 
 
-def _kind(record: Record) -> Timed | None:
+def _kind(record: Record) -> TimedKind | None:
     if record.resource_manager == _RM_XACT:
         return _TRANSACTION_ENDS.get(record.info & 0x70)
     if record.resource_manager == _RM_XLOG:
         info = record.info & 0xF0
-        return Timed.CHECKPOINT if info in _CHECKPOINTS else Timed.RESTORE_POINT if info == _RESTORE_POINT else None
+        return (
+            TimedKind.CHECKPOINT
+            if info in _CHECKPOINTS
+            else TimedKind.RESTORE_POINT
+            if info == _RESTORE_POINT
+            else None
+        )
     return None
 
 
-def _timed(kind: Timed, record: Record, data: bytes) -> TimedRecord | None:
-    at = _CHECKPOINT_TIME_OFFSET if kind is Timed.CHECKPOINT else 0
+def _timed(kind: TimedKind, record: Record, data: bytes) -> TimedRecord | None:
+    at = _CHECKPOINT_TIME_OFFSET if kind is TimedKind.CHECKPOINT else 0
     if len(data) < at + 8:
         return None
     number = int.from_bytes(data[at : at + 8], "little", signed=True)
@@ -152,7 +163,7 @@ def _timed(kind: Timed, record: Record, data: bytes) -> TimedRecord | None:
         time = datetime.fromtimestamp(number, UTC) if at else _EPOCH + timedelta(microseconds=number)
     except (OverflowError, ValueError, OSError):
         return None
-    name = data[8 : 8 + _NAME_BYTES].partition(b"\0")[0] if kind is Timed.RESTORE_POINT else b""
+    name = data[8 : 8 + _NAME_BYTES].partition(b"\0")[0] if kind is TimedKind.RESTORE_POINT else b""
     return TimedRecord(kind, time, record.start, record.end, name)
 
 

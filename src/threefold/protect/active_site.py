@@ -15,7 +15,7 @@ APPLICATION_NAME: Final = "threefold"
 
 
 @dataclass(frozen=True, slots=True)
-class Primary:
+class PrimaryAddress:
     """How to connect to the CRM's PostgreSQL. The DSN includes the password, so it must never be printed or logged."""
 
     dsn: str
@@ -32,7 +32,7 @@ class ActiveSite:
     """
 
     site: str
-    primary: Primary | None
+    primary: PrimaryAddress | None
     under_way: bool = False
     switch: int = 0
     newest: int = 0

@@ -22,7 +22,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.keys import Keyring, outdated_key_file
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.sealed_document import DocumentFormat, nonce_from
-from threefold.protect.commit_wait import CommitReport, Problem
+from threefold.protect.commit_wait import CommitReport, CommitWaitProblem
 from threefold.quorum.majority import QUORUM
 from threefold.quorum.parts import line_of, timeline_of
 from threefold.stores.beacons import BeaconCopies, decode_copies, read_beacon, write_beacon
@@ -102,7 +102,7 @@ def _status_from(record: dict[str, Any]) -> LeaderStatus:
     record["stores"] = tuple(StoreLine(**_known(StoreLine, line)) for line in record["stores"])
     record |= {name: Lsn.parse(record[name]) for name in ("settled", "received")}
     if (commits := record.get("commits")) is not None:
-        problems = tuple(Problem.from_record(each) for each in commits["problems"])
+        problems = tuple(CommitWaitProblem.from_record(each) for each in commits["problems"])
         record["commits"] = CommitReport(**_known(CommitReport, commits) | {"problems": problems})
     if record.get("voters") is not None:
         record["voters"] = tuple(record["voters"])

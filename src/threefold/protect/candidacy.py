@@ -61,7 +61,7 @@ from threefold.quorum.slot_view import Scope
 from threefold.quorum.start import EpochOpening, opening, opening_of_part, start
 from threefold.quorum.store_status import classify_stores
 from threefold.quorum.timelines import open_history, seal_history
-from threefold.stores.confirm import Stored, Taken, create_confirmed
+from threefold.stores.confirm import KeyTaken, Stored, create_confirmed
 from threefold.stores.fan_out import answers_before_deadline
 from threefold.stores.store import ObjectStore
 
@@ -148,7 +148,7 @@ class Candidate:
     def writer(self) -> str:
         return self._scope.writer
 
-    async def look(self) -> NewPart | None:
+    async def compare_with_log(self) -> NewPart | None:
         """Compare the primary with the log and change nothing. Returns why a new part has to begin, or None.
 
         Raises Refused for another database system.
@@ -165,11 +165,11 @@ class Candidate:
     async def lead(self, restart: Lsn, *, may_begin_part: bool = False) -> Leadership:
         """Claim an epoch, take over, check again and begin. Raises SiteChangedError, Fenced, Refused, Unavailable.
 
-        ``restart``: the oldest LSN that the replication slot keeps. ``may_begin_part``: an earlier `look` found that a
-        new part has to begin, and no leader is alive. Without it a new part raises Unavailable, so that the caller
-        repeats those checks.
+        ``restart``: the oldest LSN that the replication slot keeps. ``may_begin_part``: an earlier `compare_with_log`
+        found that a new part has to begin, and no leader is alive. Without it a new part raises Unavailable, so that
+        the caller repeats those checks.
         """
-        epoch, found = await self._driver.run(fence(self._scope), patience=READ_TIMEOUT_S)
+        epoch, found = await self._driver.run(fence(self._scope), timeout_s=READ_TIMEOUT_S)
         await self._check_site_active(epoch)
         await self._check_stores_kept_data()
         decision = await self._comparison.decide(found) if found is not None else None
@@ -187,7 +187,7 @@ class Candidate:
                 begin = await self._opening_of_part(found, epoch, decision)
         else:
             begin = await self._opening(found, decision)
-        first = await self._driver.run(start(self._scope, epoch, begin), patience=READ_TIMEOUT_S)
+        first = await self._driver.run(start(self._scope, epoch, begin), timeout_s=READ_TIMEOUT_S)
         resumed = await self._driver.run(resume(self._scope, found, first))
         scope = replace(self._scope, bundles_opened=None)
         self.release()
@@ -258,7 +258,7 @@ class Candidate:
         now = classify_stores(answers)
         for name, known in self._log.incarnations.items():
             member = now.members.get(name)
-            if name in now.strangers or (member is not None and member.incarnation != known):
+            if name in now.uninitialised or (member is not None and member.incarnation != known):
                 raise Unavailable(f"{name} lost its memory while the log was taken over", hint="it is tried again")
 
     async def _put_history(self, line: int) -> bool:
@@ -276,7 +276,7 @@ class Candidate:
             answers = await asyncio.gather(
                 *(create_confirmed(self._stores[member], key, body) for member in self._log.members)
             )
-            if any(isinstance(answer, Taken) for answer in answers):
+            if any(isinstance(answer, KeyTaken) for answer in answers):
                 return False
             if sum(isinstance(answer, Stored) for answer in answers) >= QUORUM:
                 return True

@@ -30,7 +30,7 @@ class Effect(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Problem:
+class CommitWaitProblem:
     """``hint`` is the command or the SQL that solves it."""
 
     effect: Effect
@@ -38,7 +38,7 @@ class Problem:
     hint: str = ""
 
     @classmethod
-    def from_record(cls, record: Mapping[str, Any]) -> Problem:
+    def from_record(cls, record: Mapping[str, Any]) -> CommitWaitProblem:
         return cls(Effect(record["effect"]), str(record["text"]), str(record["hint"]))
 
     def record(self) -> dict[str, str]:
@@ -49,7 +49,7 @@ class Problem:
 class CommitReport:
     """The primary's answers, in the leader's beacon. Times are seconds before the beacon; None: never answered."""
 
-    problems: tuple[Problem, ...] = ()
+    problems: tuple[CommitWaitProblem, ...] = ()
     answered_s: float | None = None
     since_s: float | None = None  # how long ``problems`` have been the same
     clock_ahead_s: float = 0.0  # the primary's clock, compared with the leader's
@@ -86,23 +86,25 @@ class PrimaryState:
     system_identifier: int | None = None
 
 
-def problems(state: PrimaryState, *, sync: bool, us: str = APPLICATION_NAME, expected: int = 0) -> tuple[Problem, ...]:
+def problems(
+    state: PrimaryState, *, sync: bool, us: str = APPLICATION_NAME, expected: int = 0
+) -> tuple[CommitWaitProblem, ...]:
     """Everything that lets commits return before they are on two stores, or keeps them from returning. Empty: none.
 
     ``sync``: the durability. ``expected``: the system identifier of the protected database, 0 if it is unknown.
     """
     if expected and state.system_identifier not in {None, expected}:
         text = f"the primary's address leads to another database system, {state.system_identifier}"
-        return (Problem(Effect.UNCONFIRMED, text, "name the protected server in [system] dsn"),)
+        return (CommitWaitProblem(Effect.UNCONFIRMED, text, "name the protected server in [system] dsn"),)
     if state.in_recovery:
         text = "the server at the primary's address is in recovery: it takes no writes"
-        return (Problem(Effect.BLOCKED, text, "name the primary in [system] dsn, or promote this server"),)
+        return (CommitWaitProblem(Effect.BLOCKED, text, "name the primary in [system] dsn, or promote this server"),)
     if not our_ack_is_required(state.standby_names, us):
         return (_not_required(state, us), *_settings(state, sync=sync))
     return (*_settings(state, sync=sync), *_standbys(state, us))
 
 
-def _not_required(state: PrimaryState, us: str) -> Problem:
+def _not_required(state: PrimaryState, us: str) -> CommitWaitProblem:
     names = state.standby_names
     hint = f"on the primary: ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 ({us})'; {_RELOAD}"
     if not any(each.ours and each.state == "streaming" for each in state.senders):  # commits would hang until then
@@ -113,21 +115,23 @@ def _not_required(state: PrimaryState, us: str) -> Problem:
         text = f"commits do not always wait for the stores: {names!r} accepts another standby's confirmation"
     else:
         text = f"commits do not wait for the stores: synchronous_standby_names is {names!r}"
-    return Problem(Effect.UNCONFIRMED, text, hint)
+    return CommitWaitProblem(Effect.UNCONFIRMED, text, hint)
 
 
-def _settings(state: PrimaryState, *, sync: bool) -> Iterator[Problem]:
+def _settings(state: PrimaryState, *, sync: bool) -> Iterator[CommitWaitProblem]:
     name, wanted = "synchronous_commit", "on" if sync else "remote_write"
     if state.synchronous_commit is None:
         text = f"synchronous_commit of the server is hidden by a setting of role {state.role} or of its database"
-        yield Problem(Effect.UNKNOWN, text, f"on the primary: ALTER ROLE {identifier(state.role)} RESET {name};")
+        yield CommitWaitProblem(
+            Effect.UNKNOWN, text, f"on the primary: ALTER ROLE {identifier(state.role)} RESET {name};"
+        )
     elif (effect := _effect(state.synchronous_commit, sync=sync)) is not None:
         hint = _SYNC if effect is Effect.BOUNDED else f"on the primary: ALTER SYSTEM SET {name} = '{wanted}'; {_RELOAD}"
-        yield Problem(effect, _meaning(effect, state.synchronous_commit, ""), hint)
+        yield CommitWaitProblem(effect, _meaning(effect, state.synchronous_commit, ""), hint)
     for each in state.overrides:
         if (effect := _effect(each.value, sync=sync)) is not None:
             hint = _SYNC if effect is Effect.BOUNDED else f"on the primary: {each.reset}"
-            yield Problem(effect, _meaning(effect, each.value, f" of {each.whose}"), hint)
+            yield CommitWaitProblem(effect, _meaning(effect, each.value, f" of {each.whose}"), hint)
 
 
 def _effect(value: str, *, sync: bool) -> Effect | None:
@@ -153,37 +157,39 @@ def _meaning(effect: Effect, value: str, whose: str) -> str:
             return f"unknown whether {commits} wait for the stores: {setting}"
 
 
-def _standbys(state: PrimaryState, us: str) -> Iterator[Problem]:
+def _standbys(state: PrimaryState, us: str) -> Iterator[CommitWaitProblem]:
     """Check the standby with our name, when the setting requires it: is it the DRaaS server, and does it stream?"""
     if state.slot_lost:
         text = f"commits wait: the primary no longer keeps the WAL for replication slot {state.slot}"
-        yield Problem(Effect.BLOCKED, text, "threefold protect, or threefold snapshot")
+        yield CommitWaitProblem(Effect.BLOCKED, text, "threefold protect, or threefold snapshot")
     if not state.sees_standbys:
         text = f"role {state.role} may not read pg_stat_replication"
-        yield Problem(Effect.UNKNOWN, text, f"on the primary: GRANT pg_monitor TO {identifier(state.role)};")
+        yield CommitWaitProblem(Effect.UNKNOWN, text, f"on the primary: GRANT pg_monitor TO {identifier(state.role)};")
         return
     named = [each for each in state.senders if each.application_name.lower() == us.lower()]
     if any(not each.ours and each.sync_state in {"sync", "quorum"} for each in named):
         text = f"another standby has the application_name {us}, and commits return on its confirmation"
-        yield Problem(Effect.UNCONFIRMED, text, "give that standby another application_name")
+        yield CommitWaitProblem(Effect.UNCONFIRMED, text, "give that standby another application_name")
         return
     ours = next((each for each in named if each.ours), None)
     if ours is None:
         if not state.slot_lost:
             text = "commits wait: no DRaaS server is connected to the primary"
-            yield Problem(Effect.BLOCKED, text, "threefold protect")
+            yield CommitWaitProblem(Effect.BLOCKED, text, "threefold protect")
     elif ours.state != "streaming":
-        yield Problem(Effect.BLOCKED, f"commits wait: the DRaaS server is not streaming yet ({ours.state})")
+        yield CommitWaitProblem(Effect.BLOCKED, f"commits wait: the DRaaS server is not streaming yet ({ours.state})")
     elif ours.sync_state not in {"sync", "quorum"}:
         text = f"commits do not wait for the stores: the primary counts the DRaaS server as {ours.sync_state}"
-        yield Problem(Effect.UNCONFIRMED, text, "threefold check")
+        yield CommitWaitProblem(Effect.UNCONFIRMED, text, "threefold check")
     else:
         yield from _others_needed(state)
 
 
-def _others_needed(state: PrimaryState) -> Iterator[Problem]:
+def _others_needed(state: PrimaryState) -> Iterator[CommitWaitProblem]:
     count, _ = parse_standby_names(state.standby_names) or (1, ())
     present = sum(each.sync_state in {"sync", "quorum", "potential"} for each in state.senders)
     if present < count:
         text = f"commits wait: {state.standby_names!r} needs {count} standbys, and {present} are connected"
-        yield Problem(Effect.BLOCKED, text, "start the other standby, or take it out of synchronous_standby_names")
+        yield CommitWaitProblem(
+            Effect.BLOCKED, text, "start the other standby, or take it out of synchronous_standby_names"
+        )

@@ -209,7 +209,7 @@ async def compare(driver: Driver, scope: Scope, comparison: Comparison) -> Conti
     """
     end: Lsn | None = None
     for _ in range(_MAX_ATTEMPTS):
-        found = await driver.run(read_log(scope), patience=READ_TIMEOUT_S)
+        found = await driver.run(read_log(scope), timeout_s=READ_TIMEOUT_S)
         if found is None:
             return None
         decision = await comparison.decide(found)

@@ -64,8 +64,8 @@ class Election:
     ``switch``: the number of the switch that made our site active. ``new_part``: our primary does not continue the log.
     """
 
-    def __init__(self, patience: TakeoverTimeouts, switch: int, now: float, *, new_part: bool = False) -> None:
-        self._patience = TakeoverTimeouts(patience.silence) if new_part else patience
+    def __init__(self, timeouts: TakeoverTimeouts, switch: int, now: float, *, new_part: bool = False) -> None:
+        self._timeouts = TakeoverTimeouts(timeouts.silence) if new_part else timeouts
         self._new_part = new_part
         self._beats_elsewhere = 0
         self._switch = switch
@@ -87,8 +87,8 @@ class Election:
                 return ""
             if not seen.unheard:
                 return "no leader has been seen yet"
-            silent = now - self._changed >= self._patience.silence
-            return f"no store has given a leader's beacon for {self._patience.silence:g} s" if silent else ""
+            silent = now - self._changed >= self._timeouts.silence
+            return f"no store has given a leader's beacon for {self._timeouts.silence:g} s" if silent else ""
         if (leader.epoch, leader.beat) != self._beat:
             self._beat, self._changed = (leader.epoch, leader.beat), now
             if self._new_part and seen.production and leader.state == "streaming":
@@ -101,12 +101,12 @@ class Election:
             return "the leader stopped cleanly"
         if seen.gone:
             return "the leader's process has ended"
-        if now - self._changed >= self._patience.silence:
-            return f"the leader has been silent for {self._patience.silence:g} s"
+        if now - self._changed >= self._timeouts.silence:
+            return f"the leader has been silent for {self._timeouts.silence:g} s"
         if seen.claimed != self._claimed or leader.state == "between-epochs" or not seen.production or seen.streams:
             self._claimed, self._idle = seen.claimed, None
         elif self._idle is None:
             self._idle = now
-        elif self._patience.cut_off is not None and now - self._idle >= self._patience.cut_off:
-            return f"the primary is reachable and has had no stream for {self._patience.cut_off:g} s"
+        elif self._timeouts.cut_off is not None and now - self._idle >= self._timeouts.cut_off:
+            return f"the primary is reachable and has had no stream for {self._timeouts.cut_off:g} s"
         return ""

@@ -11,7 +11,7 @@ import psutil
 from threefold.kernel.errors import ThreefoldError
 from threefold.postgres.sql import SqlLink, read_only_session
 from threefold.protect import beacon
-from threefold.protect.active_site import ActiveSite, Primary
+from threefold.protect.active_site import ActiveSite, PrimaryAddress
 from threefold.protect.beacon import LeaderStatus
 from threefold.protect.deployment import Deployment
 from threefold.protect.election import Election, TakeoverObservation, TakeoverTimeouts
@@ -30,8 +30,8 @@ SELECT NOT pg_is_in_recovery() AS production,
 async def wait_for_leadership(
     deps: Deployment,
     active: ActiveSite,
-    primary: Primary,
-    patience: TakeoverTimeouts,
+    primary: PrimaryAddress,
+    timeouts: TakeoverTimeouts,
     *,
     fenced: bool,
     new_part: bool = False,
@@ -42,7 +42,7 @@ async def wait_for_leadership(
     ``new_part``: our primary does not continue the log.
     """
     clock = deps.clock
-    turn = Election(patience, active.switch, clock.monotonic(), new_part=new_part)
+    election = Election(timeouts, active.switch, clock.monotonic(), new_part=new_part)
     waited = warned = False
     async with _PrimaryView(primary) as view:
         while True:
@@ -50,11 +50,11 @@ async def wait_for_leadership(
             ours = leader is not None and leader.machine == deps.machine and leader.pid == os.getpid()
             if ours and not fenced:
                 return waited
-            production, streams = await view.look() if new_part or patience.cut_off is not None else (False, False)
+            production, streams = await view.poll() if new_part or timeouts.cut_off is not None else (False, False)
             gone = leader is not None and leader.machine == deps.machine and not psutil.pid_exists(leader.pid)
             claimed = await _highest_claim(deps, leader) if production and not streams else 0
             seen = TakeoverObservation(leader, gone, claimed, production, streams, unheard=not known)
-            why = turn.come(seen, clock.monotonic())
+            why = election.come(seen, clock.monotonic())
             if why:
                 if waited:
                     deps.report("taking over", reason=why)
@@ -64,7 +64,7 @@ async def wait_for_leadership(
             elif not waited:
                 deps.report("waiting: too few stores answer to know whether a leader is alive", level="warning")
             waited = True
-            if turn.protects_another and not warned and leader is not None:
+            if election.protects_another and not warned and leader is not None:
                 warned = True
                 deps.report(
                     "this primary is not protected: another DRaaS server protects another server of this database",
@@ -89,7 +89,7 @@ async def _highest_claim(deps: Deployment, leader: LeaderStatus | None) -> int:
 class _PrimaryView:
     """A session on the primary that is opened again after an error."""
 
-    def __init__(self, primary: Primary) -> None:
+    def __init__(self, primary: PrimaryAddress) -> None:
         self._primary = primary
         self._stack = AsyncExitStack()
         self._link: SqlLink | None = None
@@ -100,7 +100,7 @@ class _PrimaryView:
     async def __aexit__(self, *_: object) -> None:
         await self._stack.aclose()
 
-    async def look(self) -> tuple[bool, bool]:
+    async def poll(self) -> tuple[bool, bool]:
         """Whether the primary takes writes, and whether a standby streams from it; (False, False) without an answer."""
         try:
             if self._link is None:

@@ -39,7 +39,7 @@ from threefold.quorum.membership import Membership
 from threefold.quorum.parts import part_of, timeline_of
 from threefold.quorum.store_status import Format, read_store_statuses
 from threefold.quorum.trim import trim
-from threefold.stores.health import Operation, StoreHealth
+from threefold.stores.health import StoreHealth, StoreOperation
 from threefold.stores.probe import probe
 from threefold.stores.store import ABSENT
 
@@ -102,7 +102,7 @@ class Leader:
         self._lost: dict[str, str] = {}
         self._refused: set[str] = set()  # stores that this epoch does not try to admit again
         self._process = psutil.Process(os.getpid())
-        self._joining = self._who_joins()
+        self._joining = self._joining_store()
         self._writes = StoreWrites(deps.clock.monotonic())
         self._watch = self._primary_watch()
 
@@ -113,7 +113,7 @@ class Leader:
         sync = deps.durability.max_lag is None
         return PrimaryWatch(primary, deps, sync=sync, system_identifier=self.system_identifier)
 
-    def _who_joins(self) -> JoiningStore | None:
+    def _joining_store(self) -> JoiningStore | None:
         """The store that joins to replace another one, if the settings ask for a replacement."""
         deps = self._deps
         after = deps.named.following(deps.membership) if deps.named else None
@@ -162,7 +162,7 @@ class Leader:
         """The timeline together with the part of the log (quorum/parts.py)."""
         return self._leadership.first.header.timeline
 
-    async def beside(self) -> None:
+    async def run_background_tasks(self) -> None:
         """Run all background tasks until one of them raises. Raises Fenced, NewEpochError."""
         async with asyncio.TaskGroup() as group:
             for task in (self._watch_fence(), self._replies(), self._beacons(), self._memory(), self._trims()):
@@ -223,7 +223,7 @@ class Leader:
             if not spooling.active and self.stream.stalled:
                 epoch = self._leadership.epoch
                 await spooling.begin(self._log.format.log, epoch, self.line, self.appender)
-                self.stream.tell()
+                self.stream.send_status()
 
     async def _replies(self) -> None:
         """Send status: PostgreSQL drops a standby that is silent for wal_sender_timeout, and async limits its lag."""
@@ -231,12 +231,12 @@ class Leader:
         period = STATUS_PERIOD_S if lag is None else min(STATUS_PERIOD_S, max(lag / 2, 0.05))
         while True:
             await self._deps.clock.sleep(period)
-            self.stream.tell()
+            self.stream.send_status()
 
     async def _beacons(self) -> None:
         await self.stream.begun()  # otherwise the first beacon would report that the primary is not connected
         if self.snapshot is not None:
-            await self.snapshot.looked()
+            await self.snapshot.wait_until_checked()
         waiting = False
         while True:
             began = self._deps.clock.monotonic()
@@ -260,16 +260,16 @@ class Leader:
 
         A base backup ends with a segment switch, and `threefold snapshot` waits for the beacon that covers it.
         """
-        least = min(seconds, _MIN_BEACON_INTERVAL_S)
-        await self._deps.clock.sleep(least)
+        min_wait = min(seconds, _MIN_BEACON_INTERVAL_S)
+        await self._deps.clock.sleep(min_wait)
         with suppress(TimeoutError):
-            async with asyncio.timeout(seconds - least):
+            async with asyncio.timeout(seconds - min_wait):
                 await self._segment_ended.wait()
 
     async def _memory(self) -> None:
         """Remove a store that lost its data from the voters: what it accepts proves nothing (store_status.py)."""
         while True:
-            for name in list(self.appender.lanes):
+            for name in list(self.appender.queues):
                 answer = await self._deps.stores[name].read(object_keys.FORMAT)
                 why = ""
                 if answer is ABSENT:
@@ -311,19 +311,19 @@ class Leader:
             await self._deps.clock.sleep(_FILL_PERIOD_S)
             rounds += 1
             for name in self._deps.stores:
-                lane = self.appender.lanes.get(name)
-                if lane is None:
+                queue = self.appender.queues.get(name)
+                if queue is None:
                     await self._admit(name)
-                elif lane.failures:
-                    if lane.failures > 1:
+                elif queue.failures:
+                    if queue.failures > 1:
                         self._away.add(name)
                 elif (
-                    lane.missing > self._filled_missing[name]
+                    queue.missing > self._filled_missing[name]
                     or name in self._away
                     or rounds == 1
                     or rounds % _SWEEP_EVERY == 0
                 ):
-                    missing = lane.missing
+                    missing = queue.missing
                     if await self._fill(name):
                         self._filled_missing[name] = missing
                         self._away.discard(name)
@@ -338,8 +338,8 @@ class Leader:
         """
         now, named = self._deps.membership, self._deps.named
         after = named.following(now) if named else None
-        lanes = [self.appender.lanes.get(name) for name in (after.stores if after and after.is_joint else now.stores)]
-        well = all(lane is not None and not lane.failures for lane in lanes)
+        queues = [self.appender.queues.get(name) for name in (after.stores if after and after.is_joint else now.stores)]
+        well = all(queue is not None and not queue.failures for queue in queues)
         if after is None or not well or self.stream.spools or self.stream.oldest_waiting() > _WAITING_S:
             return
         leadership = self._leadership
@@ -362,7 +362,7 @@ class Leader:
             # The store has its data. If commits wait for a second store it is admitted now, and filled later.
             if self.stream.oldest_waiting() <= _WAITING_S and not await self._fill(name):
                 return
-        elif name not in seen.strangers or not await self._fill(name):
+        elif name not in seen.uninitialised or not await self._fill(name):
             return
         else:
             proof = await probe(store, self._deps.clock)
@@ -391,8 +391,8 @@ class Leader:
 
     async def _fill(self, name: str) -> bool:
         leadership = self._leadership
-        others = {other: lane for other, lane in self.appender.lanes.items() if other != name}
-        sources = [self._deps.stores[other] for other, lane in others.items() if not lane.failures]
+        others = {other: queue for other, queue in self.appender.queues.items() if other != name}
+        sources = [self._deps.stores[other] for other, queue in others.items() if not queue.failures]
         counts = entry_filter(leadership.counted, leadership.epoch, lambda: self.appender.settled_slot)
         self._filling = name
         try:
@@ -414,7 +414,7 @@ class Leader:
             state = "streaming" if self.stream.connected else "waiting-for-primary"
             if oldest > _WAITING_S:
                 state = "spooling" if self.stream.spools else "waiting-for-stores"
-                silent = [f"{name}: {lane.reason}" for name, lane in self.appender.lanes.items() if lane.reason]
+                silent = [f"{name}: {queue.reason}" for name, queue in self.appender.queues.items() if queue.reason]
                 reason = "; ".join(silent) or "the stores take long to answer"
         self._beat += 1
         now = self._deps.clock.monotonic()
@@ -445,23 +445,25 @@ class Leader:
             spool_bytes=self._spooling.spool.size if self._spooling is not None and self._spooling.spool else 0,
             commits=self._watch.report(now) if self._watch else None,
             accepted_s=self._writes.ages(now),
-            voters=tuple(self.appender.lanes),
+            voters=tuple(self.appender.queues),
         )
 
     def _line(self, name: str, health: StoreHealth | None) -> StoreLine:
         creates = (
-            next((each for each in health.latencies if each.operation is Operation.CREATE), None) if health else None
+            next((each for each in health.latencies if each.operation is StoreOperation.CREATE), None)
+            if health
+            else None
         )
-        lane = self.appender.lanes.get(name)
+        queue = self.appender.queues.get(name)
         refusal = self._writes.refusal(name, self._deps.clock.monotonic())
         return StoreLine(
             name=name,
-            state=self._state_of(name, lane, refusal),
-            waiting_bytes=lane.waiting_bytes if lane else 0,
-            missing=max(0, lane.missing - self._filled_missing[name]) if lane else 0,
+            state=self._state_of(name, queue, refusal),
+            waiting_bytes=queue.waiting_bytes if queue else 0,
+            missing=max(0, queue.missing - self._filled_missing[name]) if queue else 0,
             p50_ms=round(creates.p50 * 1000, 2) if creates else 0.0,
             p99_ms=round(creates.p99 * 1000, 2) if creates else 0.0,
-            reason=(lane.reason or refusal if lane else "")
+            reason=(queue.reason or refusal if queue else "")
             or self._lost.get(name, "")
             or self._log.silent.get(name, ""),
         )
@@ -473,11 +475,11 @@ class Leader:
         state = "joining" if self._deps.membership.is_joint else "learner"
         return (StoreLine(joining.name, state, 0, 0, 0.0, 0.0, joining.reason),)
 
-    def _state_of(self, name: str, lane: SendQueue | None, refusal: str) -> str:
-        if lane is None:
+    def _state_of(self, name: str, queue: SendQueue | None, refusal: str) -> str:
+        if queue is None:
             return "filling" if name == self._filling else "lost" if name in self._lost else "not voting"
-        if lane.failures or refusal:
+        if queue.failures or refusal:
             return "silent"
-        if lane.missing <= self._filled_missing[name]:
+        if queue.missing <= self._filled_missing[name]:
             return "voting"
         return "filling" if name == self._filling else "behind"

@@ -19,7 +19,7 @@ from threefold.postgres.timeline import parse_history
 from threefold.postgres.wal import parse_size
 from threefold.postgres.walsender import end_stream
 from threefold.protect import beacon
-from threefold.protect.active_site import ActiveSite, Primary, ReadActiveSite
+from threefold.protect.active_site import ActiveSite, PrimaryAddress, ReadActiveSite
 from threefold.protect.candidacy import Candidate
 from threefold.protect.comparison import wal_of_primary
 from threefold.protect.continuity import same_system, still_sends
@@ -54,7 +54,7 @@ class LeaderLoop:
         self,
         deps: Deployment,
         active: ActiveSite,
-        primary: Primary,
+        primary: PrimaryAddress,
         read_active_site: ReadActiveSite,
         wrapped_key: bytes | None,
     ) -> None:
@@ -64,7 +64,7 @@ class LeaderLoop:
         self._read_active_site = read_active_site
         self._wrapped_key = wrapped_key
         self._leader: Leader | None = None
-        self._told = ""
+        self._reported = ""
         # Another site is active: entries of this epoch that are not settled yet can no longer be settled.
         self.left = False
         self._spooling: SpoolManager | None = None
@@ -87,21 +87,21 @@ class LeaderLoop:
         """Whether this server owns an epoch and receives the primary's WAL."""
         return self._leader is not None and self._leader.stream.connected
 
-    async def run(self, *, our_turn: bool, patience: TakeoverTimeouts, fenced: bool = False) -> None:
+    async def run(self, *, take_over: bool, timeouts: TakeoverTimeouts, fenced: bool = False) -> None:
         """Lead until an error ends it. Raises SiteChangedError, Fenced, Refused, BadInput.
 
-        ``our_turn``: end a living leader's epoch. ``fenced``: another DRaaS server ended our last epoch.
+        ``take_over``: end a living leader's epoch. ``fenced``: another DRaaS server ended our last epoch.
         """
         self._spooling = self._open_spool()
         try:
-            await self._run(take_over=our_turn, patience=patience, fenced=fenced)
+            await self._run(take_over=take_over, timeouts=timeouts, fenced=fenced)
         finally:
             await self._snapshot.stop()
             if self._telling is not None:
                 await cancel_and_wait(self._telling)
 
-    async def _run(self, *, take_over: bool, patience: TakeoverTimeouts, fenced: bool) -> None:
-        our_turn = may_begin_part = take_over
+    async def _run(self, *, take_over: bool, timeouts: TakeoverTimeouts, fenced: bool) -> None:
+        may_claim = may_begin_part = take_over
         while True:
             link = await self._connect()
             try:
@@ -120,23 +120,23 @@ class LeaderLoop:
                     self._spooling,
                     self._own_end,
                 )
-                new_part = await candidate.look() is not None
-                if not our_turn or (new_part and not may_begin_part):
-                    our_turn, may_begin_part = True, new_part
+                new_part = await candidate.compare_with_log() is not None
+                if not may_claim or (new_part and not may_begin_part):
+                    may_claim, may_begin_part = True, new_part
                     candidate.release()
                     if await wait_for_leadership(
-                        self._deps, self._active, self._primary, patience, fenced=fenced, new_part=new_part
+                        self._deps, self._active, self._primary, timeouts, fenced=fenced, new_part=new_part
                     ):
                         continue  # stores may have lost their data during the wait: read again which of them vote
                 restart = await self._slot(link)
                 leadership = await candidate.lead(restart, may_begin_part=may_begin_part)
                 fenced, may_begin_part = False, take_over
             except Unavailable as error:
-                our_turn = may_begin_part = take_over
+                may_claim = may_begin_part = take_over
                 await self._later(error)
                 continue
             except MembershipChangedError as moved:
-                our_turn = may_begin_part = take_over
+                may_claim = may_begin_part = take_over
                 await self._moved(moved.membership)
                 continue
             finally:
@@ -145,7 +145,7 @@ class LeaderLoop:
             try:
                 await self._lead(leader)
             except MembershipChangeError as step:
-                our_turn = take_over
+                may_claim = take_over
                 await self._step(step.after)
             except NewEpochError:
                 if leader.appender.blocked:
@@ -182,7 +182,7 @@ class LeaderLoop:
         known = [store for store in now.stores if store in all_stores and store != now.joining]
         try:
             await Driver(all_stores, deps.clock).run(
-                put_announcement(now, deps.keyring, on=known), patience=READ_TIMEOUT_S
+                put_announcement(now, deps.keyring, on=known), timeout_s=READ_TIMEOUT_S
             )
         except Unavailable as error:
             return await self._later(error)
@@ -239,12 +239,12 @@ class LeaderLoop:
         else:
             await self._see_to_part(leader)
             work = self._stream(leader)
-        beside = asyncio.create_task(leader.beside())
+        background = asyncio.create_task(leader.run_background_tasks())
         stream = asyncio.create_task(work)
         fenced, ended = False, "stopped"
         try:
-            await asyncio.wait({beside, stream}, return_when=asyncio.FIRST_COMPLETED)
-            for task in (beside, stream):
+            await asyncio.wait({background, stream}, return_when=asyncio.FIRST_COMPLETED)
+            for task in (background, stream):
                 if task.done():
                     await task
         except BaseExceptionGroup as group:
@@ -262,7 +262,7 @@ class LeaderLoop:
             await cancel_and_wait(stream)
             if not (fenced or self.left):
                 fenced = await self._settle(leader)
-            await cancel_and_wait(beside)
+            await cancel_and_wait(background)
             await leader.writer.close()
             if fenced and ended == "between-epochs":
                 raise leader.ended_by_another() from None  # otherwise our next epoch would end a healthy leader's
@@ -322,7 +322,7 @@ class LeaderLoop:
                         raise UnusableSlot(f"the primary has invalidated the replication slot: {reason}")
                 await link.start_streaming(slot=self._primary.slot, start=received, timeline=leader.timeline)
                 self._deps.report("streaming", at=str(received), timeline=leader.timeline)
-                leader.reason = self._told = ""
+                leader.reason = self._reported = ""
                 again = self.has_streamed = True
                 await self._ended(leader, await self._received(leader, link))
             except NewEpochError:
@@ -431,8 +431,8 @@ class LeaderLoop:
             await self._deps.clock.sleep(RECONNECT_S)
 
     async def _later(self, error: Unavailable) -> None:
-        if error.message != self._told:  # log a repeated error only once
-            self._told = error.message
+        if error.message != self._reported:  # log a repeated error only once
+            self._reported = error.message
             self._deps.report("trying again", level="warning", reason=error.message, hint=error.hint)
         await self._deps.clock.sleep(RECONNECT_S)
 

@@ -13,11 +13,11 @@ from threefold.kernel.report import discard_event
 from threefold.postgres.replication import ReplicationLink
 from threefold.postgres.slots import invalidated
 from threefold.postgres.wal import parse_size
-from threefold.protect.active_site import Primary
+from threefold.protect.active_site import PrimaryAddress
 from threefold.protect.comparison import Comparison, compare
 from threefold.protect.continuity import Continuation, NewPart, same_system
 from threefold.protect.log_init import is_uninitialised, open_or_create_log
-from threefold.protect.preflight import Finding, Level
+from threefold.protect.preflight import Level, PreflightFinding
 from threefold.quorum.driver import Driver
 from threefold.quorum.majority import QUORUM
 from threefold.quorum.membership import Membership, MembershipChangedError
@@ -33,47 +33,49 @@ async def check_log(
     stores: Mapping[str, ObjectStore],
     keyring: Keyring,
     clock: Clock,
-    primary: Primary,
+    primary: PrimaryAddress,
     membership: Membership,
     spool: Path | None = None,
-) -> Finding:
+) -> PreflightFinding:
     """``spool``: the file on this machine that holds commits that the log does not have yet."""
     if spool is not None:
         detail = f"{spool} holds confirmed changes: `threefold protect` writes them to the log first"
-        return Finding(_NAME, Level.WARNING, detail, "-- shell: threefold protect")
+        return PreflightFinding(_NAME, Level.WARNING, detail, "-- shell: threefold protect")
     try:
         decision = await _decide(stores, keyring, clock, primary, membership)
         lost = await invalidated(primary.dsn, primary.slot)
     except (BadInput, Refused) as error:
-        return Finding(_NAME, Level.FAILED, error.message, error.hint)
+        return PreflightFinding(_NAME, Level.FAILED, error.message, error.hint)
     except MembershipChangedError:
-        return Finding(_NAME, Level.WARNING, "a store is being replaced: check the log again when that is finished")
+        return PreflightFinding(
+            _NAME, Level.WARNING, "a store is being replaced: check the log again when that is finished"
+        )
     except ThreefoldError as error:
         detail = f"unknown whether the primary continues the log: {error.message}"
-        return Finding(_NAME, Level.WARNING, detail, error.hint)
+        return PreflightFinding(_NAME, Level.WARNING, detail, error.hint)
     return finding(decision, lost or "")
 
 
-def finding(decision: Continuation | NewPart | None, lost_slot: str) -> Finding:
+def finding(decision: Continuation | NewPart | None, lost_slot: str) -> PreflightFinding:
     """Describe the decision. ``lost_slot``: why the primary has invalidated our replication slot."""
     slot = f"; the replication slot was lost ({lost_slot}), and protect creates it again" if lost_slot else ""
     if decision is None:
-        return Finding(_NAME, Level.FINE, "the stores hold no log yet: protect begins one")
+        return PreflightFinding(_NAME, Level.FINE, "the stores hold no log yet: protect begins one")
     if isinstance(decision, Continuation):
-        return Finding(_NAME, Level.FINE, f"the primary continues the log at {decision.at}{slot}")
+        return PreflightFinding(_NAME, Level.FINE, f"the primary continues the log at {decision.at}{slot}")
     lacks = "; confirmed changes that it lacks stay recoverable from the stores" if decision.lacks else ""
     detail = f"protect will begin a new part of the log and take a new snapshot, because {decision.reason}{slot}{lacks}"
-    return Finding(_NAME, Level.WARNING, detail, "-- shell: threefold protect")
+    return PreflightFinding(_NAME, Level.WARNING, detail, "-- shell: threefold protect")
 
 
 async def _decide(
-    stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, primary: Primary, membership: Membership
+    stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, primary: PrimaryAddress, membership: Membership
 ) -> Continuation | NewPart | None:
     driver = Driver(stores, clock)
     async with await ReplicationLink.connect(primary.dsn, application_name="threefold check", clock=clock) as link:
         identity = await link.identify()
-        roll = await driver.run(read_store_statuses(tuple(stores)))
-        if len(roll.members) < QUORUM and not membership.generation and await is_uninitialised(stores, roll):
+        statuses = await driver.run(read_store_statuses(tuple(stores)))
+        if len(statuses.members) < QUORUM and not membership.generation and await is_uninitialised(stores, statuses):
             return None
         log = await open_or_create_log(
             stores,

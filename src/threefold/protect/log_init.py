@@ -55,14 +55,14 @@ async def open_or_create_log(
 ) -> Log:
     """Raises Refused, Unavailable, BadInput (another master key). ``found``: initialise the log if none exists."""
     driver = Driver(stores, clock)
-    roll = await driver.run(read_store_statuses(tuple(stores)))
-    if found and len(roll.members) < QUORUM and await is_uninitialised(stores, roll):
-        await _found(stores, roll, keyring, clock, report, system_identifier, wal_segment_bytes, wrapped_key)
-        roll = await driver.run(read_store_statuses(tuple(stores)))
-    agreed = agreed_format(roll, keyring, QUORUM)
+    statuses = await driver.run(read_store_statuses(tuple(stores)))
+    if found and len(statuses.members) < QUORUM and await is_uninitialised(stores, statuses):
+        await _found(stores, statuses, keyring, clock, report, system_identifier, wal_segment_bytes, wrapped_key)
+        statuses = await driver.run(read_store_statuses(tuple(stores)))
+    agreed = agreed_format(statuses, keyring, QUORUM)
     await _key_can_be_recovered(stores, keyring)
-    incarnations = {name: each.incarnation for name, each in roll.members.items()}
-    return Log(agreed, tuple(roll.members), roll.silent, incarnations, membership)
+    incarnations = {name: each.incarnation for name, each in statuses.members.items()}
+    return Log(agreed, tuple(statuses.members), statuses.silent, incarnations, membership)
 
 
 async def _key_can_be_recovered(stores: Mapping[str, ObjectStore], keyring: Keyring) -> None:
@@ -99,24 +99,25 @@ async def _wraps(store: ObjectStore, keyring: Keyring) -> set[bytes] | None:
             return None
         with suppress(Damaged):
             if isinstance(body, bytes):
-                said = wrapped_keys.describe(body)
-                later = said.key_id not in keyring.ids and keyring.key_id in said.keys
+                info = wrapped_keys.describe(body)
+                later = info.key_id not in keyring.ids and keyring.key_id in info.keys
                 if later or wrapped_keys.contains_master_key(body, keyring, keyring.key_id):
                     held.add(body)
     return held
 
 
-async def is_uninitialised(stores: Mapping[str, ObjectStore], roll: StoreStatuses) -> bool:
+async def is_uninitialised(stores: Mapping[str, ObjectStore], statuses: StoreStatuses) -> bool:
     """Whether all stores answer and no epoch was ever claimed. Raises Refused if a store holds the remains of a log.
 
     An attacker or a wrong lifecycle rule deletes the objects without a retention lock: formats and claims. A new log
     over the remaining objects would hide them from every recovery.
     """
-    if roll.silent:
-        if not roll.members and roll.strangers:
-            silent = "; ".join(f"{name}: {why}" for name, why in roll.silent.items())
+    if statuses.silent:
+        if not statuses.members and statuses.uninitialised:
+            silent = "; ".join(f"{name}: {why}" for name, why in statuses.silent.items())
+            empty = " and ".join(statuses.uninitialised)
             raise Unavailable(
-                f"{' and '.join(roll.strangers)} hold no log yet, and a new one needs all three stores ({silent})",
+                f"{empty} hold no log yet, and a new one needs all three stores ({silent})",
                 hint="check that store's url, bucket and keys: `threefold check`",
             )
         return False
@@ -126,7 +127,7 @@ async def is_uninitialised(stores: Mapping[str, ObjectStore], roll: StoreStatuse
             page = await store.list(prefix, limit=1)
             if isinstance(page, Unknown):
                 raise Unavailable(f"{name} does not answer: {page.reason}", hint="a new log needs all three stores")
-            if page.objects and prefix != object_keys.EPOCHS and not roll.members:
+            if page.objects and prefix != object_keys.EPOCHS and not statuses.members:
                 raise Refused(
                     f"{name} holds {prefix}/ of a log, but no store holds its format object: it was damaged or deleted",
                     hint="nothing was changed; see what `threefold recover` finds, and protect under another prefix",
@@ -137,7 +138,7 @@ async def is_uninitialised(stores: Mapping[str, ObjectStore], roll: StoreStatuse
 
 async def _found(
     stores: Mapping[str, ObjectStore],
-    roll: StoreStatuses,
+    statuses: StoreStatuses,
     keyring: Keyring,
     clock: Clock,
     report: Report,
@@ -145,17 +146,17 @@ async def _found(
     wal_segment_bytes: int,
     wrapped_key: bytes | None,
 ) -> None:
-    proofs = await asyncio.gather(*(probe(stores[name], clock) for name in roll.strangers))
-    for name, proof in zip(roll.strangers, proofs, strict=True):
+    proofs = await asyncio.gather(*(probe(stores[name], clock) for name in statuses.uninitialised))
+    for name, proof in zip(statuses.uninitialised, proofs, strict=True):
         if not proof.passed:
             failed = next(finding for finding in proof.findings if not finding.passed)
             raise Refused(f"{name} may not vote: {failed.name}: {failed.detail}", hint=failed.hint)
         report("store probed", store=name, create_p50_ms=round(proof.create_p50 * 1000, 1))
     ours = next(
-        iter(roll.members.values()),
+        iter(statuses.members.values()),
         Format(system_identifier, keyring.founding, clock.new_id(), wal_segment_bytes=wal_segment_bytes),
     )
-    for name in roll.strangers:
+    for name in statuses.uninitialised:
         if wrapped_key is not None:
             await create_confirmed(
                 stores[name], object_keys.wrapped_key(wrapped_keys.describe(wrapped_key).key_id), wrapped_key

@@ -55,7 +55,7 @@ class PartSnapshot:
         self._report = report
         self._part = 0
         self._task: asyncio.Task[None] | None = None
-        self._looked = asyncio.Event()  # set once it is known whether the part has a snapshot
+        self._checked = asyncio.Event()  # set once it is known whether the part has a snapshot
         self.pending = False
 
     async def ensure(self, part: int, begin: Lsn) -> None:
@@ -67,16 +67,16 @@ class PartSnapshot:
             return
         await self.stop()
         self._part, self.pending = part, part > 0
-        self._looked.clear()
+        self._checked.clear()
         if part > 0:
             self._task = asyncio.create_task(self._until_taken(part, begin))
 
-    async def looked(self) -> None:
+    async def wait_until_checked(self) -> None:
         """Wait until ``pending`` is known, for a second at most: a restart would otherwise report it without need."""
         if self.pending:
             with suppress(TimeoutError):
                 async with asyncio.timeout(_CHECK_TIMEOUT_S):
-                    await self._looked.wait()
+                    await self._checked.wait()
 
     async def stop(self) -> None:
         """Stop a running snapshot. The next attempt does not send the same data again."""
@@ -90,7 +90,7 @@ class PartSnapshot:
         while True:
             try:
                 self.pending = not await self._has_snapshot(part, begin)
-                self._looked.set()
+                self._checked.set()
                 if not self.pending:
                     return
                 if not self._command or await self._one_runs():

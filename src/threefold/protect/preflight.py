@@ -39,7 +39,7 @@ class Level(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class PreflightFinding:
     """The result of one check. ``remedy``: SQL to run on the primary as it is; other remedies are SQL comments."""
 
     name: str
@@ -48,7 +48,9 @@ class Finding:
     remedy: str = ""
 
 
-def judge(facts: Facts, *, sync: bool, application_name: str, side: RecoverySide | None = None) -> list[Finding]:
+def judge(
+    facts: Facts, *, sync: bool, application_name: str, side: RecoverySide | None = None
+) -> list[PreflightFinding]:
     """Return all findings, in the order in which they are best solved."""
     return [
         *_primary(facts),
@@ -68,7 +70,7 @@ def judge(facts: Facts, *, sync: bool, application_name: str, side: RecoverySide
 # --- the server and our role ---
 
 
-def _primary(facts: Facts) -> Iterator[Finding]:
+def _primary(facts: Facts) -> Iterator[PreflightFinding]:
     version = facts.settings["server_version"].split()[0]
     remedy = f"-- PostgreSQL {MAJORS[0]} to {MAJORS[-1]} can be protected: pg_upgrade"
     yield _either(facts.major in MAJORS, "version", f"PostgreSQL {version}", f"PostgreSQL {version}", remedy)
@@ -76,7 +78,7 @@ def _primary(facts: Facts) -> Iterator[Finding]:
     yield _either(not facts.in_recovery, "primary", "it takes writes", "it is in recovery: a standby", remedy)
 
 
-def _rights(facts: Facts) -> Iterator[Finding]:
+def _rights(facts: Facts) -> Iterator[PreflightFinding]:
     role, who = identifier(facts.role), facts.role
     yield _either(
         facts.replication, "role", f"{who} may replicate", f"{who} may not replicate", f"ALTER ROLE {role} REPLICATION;"
@@ -91,10 +93,10 @@ def _rights(facts: Facts) -> Iterator[Finding]:
     )
 
 
-def _capacity(facts: Facts, us: str) -> Iterator[Finding]:
+def _capacity(facts: Facts, us: str) -> Iterator[PreflightFinding]:
     level = facts.settings["wal_level"]
     if level in {"replica", "logical"}:
-        yield Finding("wal_level", Level.FINE, f"wal_level is {level}")
+        yield PreflightFinding("wal_level", Level.FINE, f"wal_level is {level}")
     else:
         yield _set("wal_level", Level.FAILED, f"{level} omits data that recovery needs", "replica", restart=True)
     streams = _streams(facts, us)
@@ -104,7 +106,7 @@ def _capacity(facts: Facts, us: str) -> Iterator[Finding]:
     ):
         limit = int(facts.settings[name])
         if limit - used >= needed:
-            yield Finding(name, Level.FINE, f"{used} of {limit} in use")
+            yield PreflightFinding(name, Level.FINE, f"{used} of {limit} in use")
         else:
             detail = f"{used} of {limit} in use, and {needed} more needed"
             yield _set(name, Level.FAILED, detail, str(used + needed + 2), restart=True)
@@ -113,16 +115,16 @@ def _capacity(facts: Facts, us: str) -> Iterator[Finding]:
 # --- whether commits wait, and for what ---
 
 
-def _commits_wait(facts: Facts, us: str, *, sync: bool) -> Iterator[Finding]:
+def _commits_wait(facts: Facts, us: str, *, sync: bool) -> Iterator[PreflightFinding]:
     name, names = "synchronous_standby_names", facts.settings["synchronous_standby_names"]
     wanted = f"ANY 1 ({us if re.fullmatch('[a-z_][a-z0-9_]*', us) else identifier(us)})"
     listed = us.lower() in (parse_standby_names(names) or (0, ()))[1]
     streams = _streams(facts, us)
     if our_ack_is_required(names, us):
-        yield Finding(name, Level.FINE, f"every commit waits for {us}")
+        yield PreflightFinding(name, Level.FINE, f"every commit waits for {us}")
         if not streams:
             detail = f"every commit waits for {us}, which is not connected: commits hang until `threefold protect` runs"
-            yield Finding("standby", Level.WARNING, detail, "-- shell: threefold protect")
+            yield PreflightFinding("standby", Level.WARNING, detail, "-- shell: threefold protect")
     elif listed or "*" in names:
         detail = f"{names!r} lets a commit return once another standby confirms it, before it is on two storage servers"
         yield _set(name, Level.FAILED if sync else Level.WARNING, detail, wanted)
@@ -134,7 +136,7 @@ def _commits_wait(facts: Facts, us: str, *, sync: bool) -> Iterator[Finding]:
     same_name = sum(standby.application_name == us for standby in facts.standbys)
     if same_name > 1:
         detail = f"{same_name} standbys have the application_name {us}: any of them can confirm commits in our place"
-        yield Finding("application_name", Level.FAILED, detail, "-- give the others another application_name")
+        yield PreflightFinding("application_name", Level.FAILED, detail, "-- give the others another application_name")
 
 
 def _streams(facts: Facts, us: str) -> bool:
@@ -153,7 +155,7 @@ _ASYNC = {
 }
 
 
-def _what_commits_wait_for(facts: Facts, *, sync: bool) -> Iterator[Finding]:
+def _what_commits_wait_for(facts: Facts, *, sync: bool) -> Iterator[PreflightFinding]:
     name, wanted = "synchronous_commit", "on" if sync else "remote_write"
     known = (_SYNC if sync else _ASYNC) | {
         "remote_apply": (Level.FAILED, _HANGS),
@@ -164,14 +166,14 @@ def _what_commits_wait_for(facts: Facts, *, sync: bool) -> Iterator[Finding]:
         level, meaning = known.get(canonical(value), (Level.WARNING, "is unknown to this version of Threefold"))
         if override is None:
             detail = f"{value}: {meaning}"
-            yield Finding(name, level, detail) if level is Level.FINE else _set(name, level, detail, wanted)
+            yield PreflightFinding(name, level, detail) if level is Level.FINE else _set(name, level, detail, wanted)
         elif level is not Level.FINE:
             # This may be intended, for example for an import that can be repeated: only a value that hangs fails.
             level = Level.FAILED if canonical(value) == "remote_apply" else Level.WARNING
             yield _overridden(override, level, f"{value} {meaning}")
 
 
-def _cut_commits(facts: Facts) -> Iterator[Finding]:
+def _cut_commits(facts: Facts) -> Iterator[PreflightFinding]:
     for name in ("statement_timeout", "transaction_timeout"):
         for override, value in _values(facts, name):
             if re.fullmatch(r"0\s*[a-z]*", value):
@@ -186,13 +188,13 @@ def _cut_commits(facts: Facts) -> Iterator[Finding]:
 # --- data safety on the primary, and WAL kept for the replication slot ---
 
 
-def _safety_of_pages(facts: Facts) -> Iterator[Finding]:
+def _safety_of_pages(facts: Facts) -> Iterator[PreflightFinding]:
     for name, danger in (
         ("fsync", "a crash of the primary's machine damages its files"),
         ("full_page_writes", "a crash leaves half-written pages, which WAL cannot repair"),
     ):
         if facts.settings[name] == "on":
-            yield Finding(name, Level.FINE, f"{name} is on")
+            yield PreflightFinding(name, Level.FINE, f"{name} is on")
         else:
             yield _set(name, Level.FAILED, f"off: {danger}", "on")
     yield _either(
@@ -205,17 +207,17 @@ def _safety_of_pages(facts: Facts) -> Iterator[Finding]:
     )
 
 
-def _slot_and_link(facts: Facts) -> Iterator[Finding]:
+def _slot_and_link(facts: Facts) -> Iterator[PreflightFinding]:
     name, timeout_ms = "wal_sender_timeout", int(facts.settings.get("wal_sender_timeout", -1))
     if timeout_ms < 0:
         detail = "the server's value is unknown, because the role overrides it"
-        yield Finding(name, Level.WARNING, detail, f"ALTER ROLE {identifier(facts.role)} RESET {name};")
+        yield PreflightFinding(name, Level.WARNING, detail, f"ALTER ROLE {identifier(facts.role)} RESET {name};")
     elif timeout_ms == 0:
         yield _set(name, Level.WARNING, "0: a connection that broke silently occupies the slot for hours", "60s")
     elif timeout_ms < _MIN_WAL_SENDER_TIMEOUT_MS:
         yield _set(name, Level.WARNING, f"{timeout_ms} ms: a short delay ends the stream", "60s")
     else:
-        yield Finding(name, Level.FINE, f"{timeout_ms // 1000} s")
+        yield PreflightFinding(name, Level.FINE, f"{timeout_ms // 1000} s")
     name, keep_mb = "max_slot_wal_keep_size", int(facts.settings["max_slot_wal_keep_size"])
     if keep_mb < 0:
         detail = "no limit: while Threefold is down, WAL fills the primary's disk; choose a size that it can spare"
@@ -224,64 +226,68 @@ def _slot_and_link(facts: Facts) -> Iterator[Finding]:
         detail = f"{keep_mb} MB: after a short outage of Threefold the slot is lost, and protect takes a new snapshot"
         yield _set(name, Level.WARNING, detail, "50GB")
     else:
-        yield Finding(name, Level.FINE, f"at most {keep_mb // 1024} GB of WAL are kept for Threefold")
+        yield PreflightFinding(name, Level.FINE, f"at most {keep_mb // 1024} GB of WAL are kept for Threefold")
     name = "idle_replication_slot_timeout"
     if facts.settings.get(name, "0") != "0":
         detail = "after an outage of Threefold of this length the slot is lost, and protect takes a new snapshot"
         yield _set(name, Level.WARNING, detail, "0")
 
 
-def _pending(facts: Facts) -> Iterator[Finding]:
+def _pending(facts: Facts) -> Iterator[PreflightFinding]:
     if facts.pending_restart:
         names = ", ".join(facts.pending_restart)
-        yield Finding("restart", Level.WARNING, f"changed, but not in force until a restart: {names}", _RESTART)
+        yield PreflightFinding(
+            "restart", Level.WARNING, f"changed, but not in force until a restart: {names}", _RESTART
+        )
 
 
 # --- what a recovery restores, and the programs that it needs ---
 
 
-def _contents(facts: Facts) -> Iterator[Finding]:
+def _contents(facts: Facts) -> Iterator[PreflightFinding]:
     for database in facts.databases:
         if database.unseen:
             detail = f"database {database.name} could not be checked: {database.unseen}"
             remedy = f"GRANT CONNECT ON DATABASE {identifier(database.name)} TO {identifier(facts.role)};"
-            yield Finding("databases", Level.WARNING, detail, remedy)
+            yield PreflightFinding("databases", Level.WARNING, detail, remedy)
         if database.unlogged:
             detail = f"unlogged tables of {database.name} are empty after a recovery: {_some(database.unlogged)}"
             remedy = "\n".join(f"ALTER TABLE {table} SET LOGGED;" for table in database.unlogged)
-            yield Finding("unlogged tables", Level.WARNING, detail, remedy)
+            yield PreflightFinding("unlogged tables", Level.WARNING, detail, remedy)
     if facts.tablespaces:
-        yield Finding("tablespaces", Level.FINE, f"included in snapshots: {_some(facts.tablespaces)}")
+        yield PreflightFinding("tablespaces", Level.FINE, f"included in snapshots: {_some(facts.tablespaces)}")
     if facts.settings["archive_mode"] != "off":
         detail = "WAL is archived elsewhere as well; a recovered copy does not archive there"
-        yield Finding("archive_mode", Level.FINE, detail)
+        yield PreflightFinding("archive_mode", Level.FINE, detail)
     if facts.settings.get("summarize_wal") == "off":
-        yield Finding("summarize_wal", Level.FINE, "off; PostgreSQL's incremental backups would need it, ours do not")
+        yield PreflightFinding(
+            "summarize_wal", Level.FINE, "off; PostgreSQL's incremental backups would need it, ours do not"
+        )
     if facts.size_bytes is not None:
-        yield Finding("size", Level.FINE, f"{facts.size_bytes / 1e9:.2f} GB")
+        yield PreflightFinding("size", Level.FINE, f"{facts.size_bytes / 1e9:.2f} GB")
 
 
-def _recovery(facts: Facts, side: RecoverySide) -> Iterator[Finding]:
+def _recovery(facts: Facts, side: RecoverySide) -> Iterator[PreflightFinding]:
     if side.postgres is None:
-        yield Finding("programs for recovery", Level.FAILED, side.problem, f"-- here: {side.hint}")
+        yield PreflightFinding("programs for recovery", Level.FAILED, side.problem, f"-- here: {side.hint}")
         return
-    yield Finding("programs for recovery", Level.FINE, f"PostgreSQL {side.postgres} is here")
+    yield PreflightFinding("programs for recovery", Level.FINE, f"PostgreSQL {side.postgres} is here")
     used = {extension for database in facts.databases for extension in database.extensions}
     preloads = {name.strip().strip('"') for name in facts.settings.get("shared_preload_libraries", "").split(",")}
     install = f"-- here: install them for PostgreSQL {facts.major}"
     if side.extensions is not None and (missing := used - side.extensions):
         detail = f"in use on the primary, but not installed here: {_some(sorted(missing))}"
-        yield Finding("extensions", Level.WARNING, detail, install)
+        yield PreflightFinding("extensions", Level.WARNING, detail, install)
     if foreign := preloads - _CONTRIB_PRELOADS - {""}:
         detail = f"preloaded on the primary: a recovered copy does not start without them: {_some(sorted(foreign))}"
-        yield Finding("shared_preload_libraries", Level.WARNING, detail, install)
+        yield PreflightFinding("shared_preload_libraries", Level.WARNING, detail, install)
     for database in facts.databases:
         if database.provider == "i" and side.icu is False:
             detail = (
                 f"database {database.name} sorts by ICU, but PostgreSQL here was built without it: it would not open"
             )
             remedy = f"-- here: another PostgreSQL {facts.major}, with ICU (apt install postgresql-{facts.major})"
-            yield Finding("collation", Level.FAILED, detail, remedy)
+            yield PreflightFinding("collation", Level.FAILED, detail, remedy)
         by_libc = database.provider == "c" and database.collation not in _CODE_POINT_ORDER
         if by_libc and database.collation_version != side.libc_version:
             detail = (
@@ -289,7 +295,7 @@ def _recovery(facts: Facts, side: RecoverySide) -> Iterator[Finding]:
                 f"and {side.libc_version or 'another'} is here: a recovered copy's text indexes may be out of order"
             )
             remedy = f"-- after a recovery: REINDEX DATABASE {identifier(database.name)};"
-            yield Finding("collation", Level.WARNING, detail, remedy)
+            yield PreflightFinding("collation", Level.WARNING, detail, remedy)
 
 
 # --- helpers ---
@@ -304,17 +310,21 @@ def _values(facts: Facts, name: str) -> Iterator[tuple[Override | None, str]]:
 
 def _either(
     good: bool, name: str, fine: str, otherwise_detail: str, remedy: str, *, otherwise: Level = Level.FAILED
-) -> Finding:
-    return Finding(name, Level.FINE, fine) if good else Finding(name, otherwise, otherwise_detail, remedy)
+) -> PreflightFinding:
+    return (
+        PreflightFinding(name, Level.FINE, fine)
+        if good
+        else PreflightFinding(name, otherwise, otherwise_detail, remedy)
+    )
 
 
-def _set(name: str, level: Level, detail: str, value: str, *, restart: bool = False) -> Finding:
+def _set(name: str, level: Level, detail: str, value: str, *, restart: bool = False) -> PreflightFinding:
     after = _RESTART if restart else _RELOAD
-    return Finding(name, level, detail, f"ALTER SYSTEM SET {name} = '{value}'; {after}")
+    return PreflightFinding(name, level, detail, f"ALTER SYSTEM SET {name} = '{value}'; {after}")
 
 
-def _overridden(override: Override, level: Level, detail: str) -> Finding:
-    return Finding(f"{override.name} of {override.whose}", level, detail, override.reset)
+def _overridden(override: Override, level: Level, detail: str) -> PreflightFinding:
+    return PreflightFinding(f"{override.name} of {override.whose}", level, detail, override.reset)
 
 
 def _some(names: Iterable[str], max_names: int = 5) -> str:

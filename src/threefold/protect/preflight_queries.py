@@ -14,19 +14,28 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.postgres.binaries import Binaries, features
 from threefold.postgres.replication import ReplicationLink
 from threefold.postgres.sql import Row, SqlLink, read_only_session
-from threefold.protect.preflight import Finding, Level, judge
+from threefold.protect.preflight import Level, PreflightFinding, judge
 from threefold.protect.primary_facts import (
     OVERRIDABLE,
     SETTINGS,
-    Database,
+    DatabaseFacts,
     Facts,
     Override,
     RecoverySide,
-    Standby,
+    StandbyFacts,
     base_unit,
 )
 
-__all__ = ["Facts", "Finding", "Level", "RecoverySide", "judge", "query_primary", "recovery_side", "try_replication"]
+__all__ = [
+    "Facts",
+    "Level",
+    "PreflightFinding",
+    "RecoverySide",
+    "judge",
+    "query_primary",
+    "recovery_side",
+    "try_replication",
+]
 
 
 async def query_primary(dsn: str, slot: str) -> Facts:
@@ -77,16 +86,16 @@ async def _hidden(dsn: str, seen: list[Row]) -> dict[str, str]:
     return found
 
 
-async def try_replication(dsn: str) -> Finding:
+async def try_replication(dsn: str) -> PreflightFinding:
     """Whether the role and pg_hba.conf allow a replication connection; pg_hba.conf has separate lines for these."""
     try:
         # Use another application_name: the primary could take this connection for the standby that commits wait for.
         async with await ReplicationLink.connect(dsn, application_name="threefold check") as link:
             identity = await link.identify()
     except ThreefoldError as error:
-        return Finding("replication connection", Level.FAILED, error.message, error.hint)
+        return PreflightFinding("replication connection", Level.FAILED, error.message, error.hint)
     detail = f"system {identity.system_id}, timeline {identity.timeline}"
-    return Finding("replication connection", Level.FINE, detail)
+    return PreflightFinding("replication connection", Level.FINE, detail)
 
 
 def recovery_side(find_binaries: Callable[[int], Binaries], major: int) -> RecoverySide:
@@ -113,11 +122,11 @@ async def _overrides(sql: SqlLink) -> tuple[Override, ...]:
     return tuple(Override(row["datname"], row["rolname"], name, value) for row, (name, _, value) in split)
 
 
-async def _standbys(sql: SqlLink) -> tuple[Standby, ...]:
+async def _standbys(sql: SqlLink) -> tuple[StandbyFacts, ...]:
     found = await sql.rows(
         "SELECT application_name, state, sync_state FROM pg_stat_replication WHERE state IS NOT NULL"
     )
-    return tuple(Standby(row["application_name"], row["state"], row["sync_state"]) for row in found)
+    return tuple(StandbyFacts(row["application_name"], row["state"], row["sync_state"]) for row in found)
 
 
 async def _tablespaces(sql: SqlLink) -> tuple[str, ...]:
@@ -135,7 +144,7 @@ async def _size(sql: SqlLink) -> int | None:
     return int(row["size"])
 
 
-async def _databases(dsn: str, sql: SqlLink) -> tuple[Database, ...]:
+async def _databases(dsn: str, sql: SqlLink) -> tuple[DatabaseFacts, ...]:
     """All databases that allow connections. Unlogged tables and extensions are only visible from within each one."""
     found = await sql.rows(
         "SELECT datname, datlocprovider, datcollate, datcollversion FROM pg_database WHERE datallowconn"
@@ -144,7 +153,7 @@ async def _databases(dsn: str, sql: SqlLink) -> tuple[Database, ...]:
     return tuple([await _database(dsn, row["datname"], row) for row in found])
 
 
-async def _database(dsn: str, name: str, row: Mapping[str, str]) -> Database:
+async def _database(dsn: str, name: str, row: Mapping[str, str]) -> DatabaseFacts:
     unlogged: tuple[str, ...] = ()
     extensions: tuple[str, ...] = ()
     unseen = ""
@@ -159,4 +168,4 @@ async def _database(dsn: str, name: str, row: Mapping[str, str]) -> Database:
     except ThreefoldError as error:
         unseen = error.message
     provider, collation = row["datlocprovider"], row["datcollate"]
-    return Database(name, provider, collation, row["datcollversion"], unlogged, extensions, unseen)
+    return DatabaseFacts(name, provider, collation, row["datcollversion"], unlogged, extensions, unseen)

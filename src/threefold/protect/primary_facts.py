@@ -70,7 +70,7 @@ class Override:
 
 
 @dataclass(frozen=True, slots=True)
-class Database:
+class DatabaseFacts:
     name: str
     provider: str  # c: the C library, i: ICU, b: built in
     collation: str
@@ -81,7 +81,7 @@ class Database:
 
 
 @dataclass(frozen=True, slots=True)
-class Standby:
+class StandbyFacts:
     application_name: str
     state: str
     sync_state: str
@@ -95,11 +95,11 @@ class Facts:
     in_recovery: bool
     settings: Mapping[str, str]
     overrides: tuple[Override, ...] = ()
-    standbys: tuple[Standby, ...] = ()
+    standbys: tuple[StandbyFacts, ...] = ()
     wal_senders: int = 0
     slots: tuple[str, ...] = ()
     slot: str = "threefold"  # the name of our slot, which may not exist yet
-    databases: tuple[Database, ...] = ()
+    databases: tuple[DatabaseFacts, ...] = ()
     tablespaces: tuple[str, ...] = ()
     size_bytes: int | None = None
     pending_restart: tuple[str, ...] = ()

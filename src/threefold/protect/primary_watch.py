@@ -24,8 +24,8 @@ from threefold.postgres import server_errors
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.dns import with_addresses
 from threefold.postgres.replication import ReplicationLink
-from threefold.protect.active_site import Primary
-from threefold.protect.commit_wait import CommitReport, Effect, PrimaryState, Problem, WalSender, problems
+from threefold.protect.active_site import PrimaryAddress
+from threefold.protect.commit_wait import CommitReport, CommitWaitProblem, Effect, PrimaryState, WalSender, problems
 from threefold.protect.primary_facts import Override
 
 PERIOD_S: Final = 1.0
@@ -65,7 +65,7 @@ class PrimaryAnswer:
 class PrimaryLink:
     """One connection, opened on first use and again after an error."""
 
-    def __init__(self, primary: Primary, clock: Clock, application_name: str) -> None:
+    def __init__(self, primary: PrimaryAddress, clock: Clock, application_name: str) -> None:
         self._primary = primary
         self._clock = clock
         self._name = application_name
@@ -166,7 +166,7 @@ class CommitLog:
         self._known: tuple[str, ...] | None = None
         self._waited = False  # commits have waited for the stores at least once
 
-    def observe(self, found: tuple[Problem, ...], report: Report) -> None:
+    def observe(self, found: tuple[CommitWaitProblem, ...], report: Report) -> None:
         unconfirmed = [each for each in found if each.effect is Effect.UNCONFIRMED]
         texts, before = tuple(each.text for each in unconfirmed), self._known
         self._known = texts
@@ -198,13 +198,13 @@ class WatchDeps(Protocol):
 class PrimaryWatch:
     """Queries the primary every second while the leader runs."""
 
-    def __init__(self, primary: Primary, deps: WatchDeps, *, sync: bool, system_identifier: int) -> None:
+    def __init__(self, primary: PrimaryAddress, deps: WatchDeps, *, sync: bool, system_identifier: int) -> None:
         self._link = PrimaryLink(primary, deps.clock, f"{primary.application_name} watch")
         self._us = primary.application_name
         self._deps = deps
         self._sync = sync
         self._system_identifier = system_identifier
-        self._problems: tuple[Problem, ...] = ()
+        self._problems: tuple[CommitWaitProblem, ...] = ()
         self._answered_at: float | None = None
         self._since: float | None = None  # since when the problems are the same
         self._clock_ahead_s = 0.0
@@ -215,7 +215,7 @@ class PrimaryWatch:
         try:
             while True:
                 try:
-                    answered = await self.look()
+                    answered = await self.poll()
                 except Exception as error:  # noqa: BLE001 - an error here must not end the protection
                     answered = False
                     self._failed(f"{type(error).__name__}: {error}")
@@ -228,7 +228,7 @@ class PrimaryWatch:
             self._deps.report("unknown whether commits wait for the stores", level="error", reason=error)
         self._error = error
 
-    async def look(self) -> bool:
+    async def poll(self) -> bool:
         """Query the primary once. Returns whether it answered."""
         try:
             answer = await self._link.ask()

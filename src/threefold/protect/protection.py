@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
-from threefold.protect.commit_wait import Effect, Problem
+from threefold.protect.commit_wait import CommitWaitProblem, Effect
 from threefold.protect.store_writes import STALE_S
 from threefold.quorum.majority import QUORUM, STORES
 
@@ -46,7 +46,7 @@ class Commits:
     ``since_s``: how long the problems have been the same, or how long the primary has not answered.
     """
 
-    problems: tuple[Problem, ...] | None
+    problems: tuple[CommitWaitProblem, ...] | None
     error: str = ""
     since_s: float | None = None
 
@@ -159,9 +159,9 @@ def _of_commits(commits: Commits, *, begins: bool) -> Iterator[Reason]:
 
 
 def _of_leader(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...], commits: Commits) -> Iterator[Reason]:
-    heard = sum(each.answers for each in stores) >= QUORUM
+    has_quorum = sum(each.answers for each in stores) >= QUORUM
     if leader is None:
-        if heard:
+        if has_quorum:
             yield Reason(Protection.UNPROTECTED, "no DRaaS server has protected this database yet", "threefold protect")
         else:
             yield Reason(Protection.UNKNOWN, "unknown whether a DRaaS server runs: too few stores answer")
@@ -179,7 +179,7 @@ def _of_leader(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...], commits
         yield Reason(Protection.UNKNOWN, text, "synchronise the clocks of both machines (NTP)")
     elif leader.age_s > LEADER_SILENT_S:
         text = f"the DRaaS server does not report{waiting}"
-        protection = Protection.UNPROTECTED if heard else Protection.UNKNOWN
+        protection = Protection.UNPROTECTED if has_quorum else Protection.UNKNOWN
         yield Reason(protection, text, "threefold protect", leader.age_s)
     else:
         yield from _of_state(leader, Protection.UNKNOWN if commits.problems is None else Protection.UNPROTECTED)

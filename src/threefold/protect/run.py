@@ -12,7 +12,7 @@ import asyncio
 
 from threefold.kernel.errors import Fenced, Refused, Unavailable
 from threefold.protect import beacon
-from threefold.protect.active_site import ActiveSite, Primary, ReadActiveSite, SiteChangedError
+from threefold.protect.active_site import ActiveSite, PrimaryAddress, ReadActiveSite, SiteChangedError
 from threefold.protect.deployment import Deployment
 from threefold.protect.election import TakeoverTimeouts
 from threefold.protect.leader_loop import RECONNECT_S, LeaderLoop, cancel_and_wait
@@ -26,8 +26,8 @@ _STREAMING_POLL_S = 2.0
 
 # A server started with ``--wait`` takes over sooner, and also when the leader is cut off from the primary. A server
 # without ``--wait`` does not: merely starting it could otherwise end the epoch of a healthy leader.
-_PATIENCE = TakeoverTimeouts(beacon.SILENCE_S)
-_PATIENCE_WAITING = TakeoverTimeouts(beacon.SILENCE_WAITING_S, cut_off=2.0)
+_TAKEOVER_TIMEOUTS = TakeoverTimeouts(beacon.SILENCE_S)
+_WAITING_TAKEOVER_TIMEOUTS = TakeoverTimeouts(beacon.SILENCE_WAITING_S, cut_off=2.0)
 
 
 async def protect(
@@ -74,7 +74,7 @@ class _Server:
             active, primary = await self._serving()
             leading = LeaderLoop(self._deps, active, primary, self._read_active_site, self._wrapped_key)
             try:
-                await self._until_elsewhere(active, leading, our_turn=take_over)
+                await self._until_elsewhere(active, leading, take_over=take_over)
             except SiteChangedError:
                 continue
             except (Fenced, Refused) as error:
@@ -90,11 +90,11 @@ class _Server:
                 self._by_another = True
                 take_over = False
 
-    async def _serving(self) -> tuple[ActiveSite, Primary]:
+    async def _serving(self) -> tuple[ActiveSite, PrimaryAddress]:
         """Return the active site as soon as no switch is in progress and the site's address is known."""
         reported: ActiveSite | None = None
         while True:
-            now = await self._ask()
+            now = await self._wait_for_active_site()
             if not now.under_way and now.primary is not None:
                 return now, now.primary
             if now != reported:
@@ -105,7 +105,7 @@ class _Server:
                     self._deps.report("the address of the active site is unknown", level="error", site=now.site)
             await self._deps.clock.sleep(_SWITCHING_POLL_S)
 
-    async def _ask(self) -> ActiveSite:
+    async def _wait_for_active_site(self) -> ActiveSite:
         """Read the active site, and retry until enough stores answer."""
         reported = ""
         while True:
@@ -131,19 +131,19 @@ class _Server:
             return error.hint
         driver = Driver(self._deps.stores, self._deps.clock)
         seen = await driver.run(read_store_statuses(tuple(self._deps.stores)))
-        if seen.members or not seen.silent or not seen.strangers:
+        if seen.members or not seen.silent or not seen.uninitialised:
             return error.hint
-        empty, silent = " and ".join(seen.strangers), " and ".join(seen.silent)
+        empty, silent = " and ".join(seen.uninitialised), " and ".join(seen.silent)
         return f"{empty} hold no log, and a new log needs all three stores; to see why {silent} fails: threefold check"
 
     async def _by_a_switch(self, active: ActiveSite) -> bool:
-        now = await self._ask()
+        now = await self._wait_for_active_site()
         return now.newest != active.newest or not now.is_still(active)
 
-    async def _until_elsewhere(self, active: ActiveSite, leading: LeaderLoop, *, our_turn: bool) -> None:
+    async def _until_elsewhere(self, active: ActiveSite, leading: LeaderLoop, *, take_over: bool) -> None:
         """Lead for one site. Raises SiteChangedError when another site becomes active, or the error that ended it."""
-        patience = (_PATIENCE_WAITING if self._waits else _PATIENCE).times(self._fenced)
-        work = asyncio.create_task(leading.run(our_turn=our_turn, patience=patience, fenced=self._by_another))
+        timeouts = (_WAITING_TAKEOVER_TIMEOUTS if self._waits else _TAKEOVER_TIMEOUTS).times(self._fenced)
+        work = asyncio.create_task(leading.run(take_over=take_over, timeouts=timeouts, fenced=self._by_another))
         watch = asyncio.create_task(self._watch(active, leading))
         try:
             await asyncio.wait({work, watch}, return_when=asyncio.FIRST_COMPLETED)

@@ -36,7 +36,7 @@ from threefold.quorum.appender import Appender
 from threefold.quorum.degraded import Declaration
 from threefold.quorum.driver import LogWriter
 from threefold.stores.fan_out import answers_before_deadline
-from threefold.stores.store import Made, ObjectStore
+from threefold.stores.store import CreateResult, ObjectStore
 
 # No entry has settled for this long although some are waiting: fewer than two stores answer.
 STALLED_S: Final = 4.0
@@ -244,9 +244,9 @@ class SpoolManager:
         answers = await answers_before_deadline(
             {n: self._stores[n] for n in sorted(on)},
             lambda store: store.create(declaration.key, body),
-            patiently=True,
+            wait_for_all=True,
         )
-        return {name for name, answer in answers.items() if isinstance(answer, Made)}
+        return {name for name, answer in answers.items() if isinstance(answer, CreateResult)}
 
 
 async def _finish_if_cancelled(work: Coroutine[Any, Any, None]) -> None:

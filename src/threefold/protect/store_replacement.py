@@ -57,23 +57,23 @@ async def change_membership(
     """
     both = (after if after.is_joint else before).stores
     driver = Driver({name: stores[name] for name in both}, clock)
-    roll = await driver.run(read_store_statuses(both), patience=READ_TIMEOUT_S)
-    log = agreed_format(roll, keyring, QUORUM)
+    statuses = await driver.run(read_store_statuses(both), timeout_s=READ_TIMEOUT_S)
+    log = agreed_format(statuses, keyring, QUORUM)
     scope = Scope(both, Codec(keyring, log.log), clock.new_id(), QUORUM, log.segment_bytes, membership=before)
-    epoch, found = await driver.run(fence(scope), patience=READ_TIMEOUT_S)
+    epoch, found = await driver.run(fence(scope), timeout_s=READ_TIMEOUT_S)
     if found is None:
         raise NotFound("the log has not begun: there is nothing to move", hint="start `threefold protect` first")
     if before.generation:  # it is in force, as just checked; readers look for the next notice after it, on these stores
-        await driver.run(put_announcement(before, keyring, on=both), patience=READ_TIMEOUT_S)
+        await driver.run(put_announcement(before, keyring, on=both), timeout_s=READ_TIMEOUT_S)
     begin = replace(opening(found, found.timeline, found.end), membership=after)
-    again = await driver.run(read_store_statuses(both), patience=READ_TIMEOUT_S)
-    for name, known in roll.members.items():
+    again = await driver.run(read_store_statuses(both), timeout_s=READ_TIMEOUT_S)
+    for name, known in statuses.members.items():
         now = again.members.get(name)
         if now is None or now.incarnation != known.incarnation:
             # The answers during the take-over count only if the store still has its data now.
             raise Unavailable(f"{name} does not answer, or has lost its data since", hint="this is retried")
-    await driver.run(start(scope, epoch, begin), patience=READ_TIMEOUT_S)
-    await driver.run(put_announcement(after, keyring), patience=READ_TIMEOUT_S)
+    await driver.run(start(scope, epoch, begin), timeout_s=READ_TIMEOUT_S)
+    await driver.run(put_announcement(after, keyring), timeout_s=READ_TIMEOUT_S)
     return epoch
 
 
@@ -85,11 +85,11 @@ async def membership_in_log(
     Raises Unavailable if fewer than two of them answer, NotFound if there is no log.
     """
     driver = Driver(stores, clock)
-    roll = await driver.run(read_store_statuses(tuple(stores)), patience=READ_TIMEOUT_S)
-    log = agreed_format(roll, keyring, QUORUM)
+    statuses = await driver.run(read_store_statuses(tuple(stores)), timeout_s=READ_TIMEOUT_S)
+    log = agreed_format(statuses, keyring, QUORUM)
     codec = Codec(keyring, log.log)
-    scope = Scope(tuple(roll.members), codec, clock.new_id(), QUORUM, log.segment_bytes, membership=assumed)
-    return await driver.run(membership_now(scope), patience=READ_TIMEOUT_S)
+    scope = Scope(tuple(statuses.members), codec, clock.new_id(), QUORUM, log.segment_bytes, membership=assumed)
+    return await driver.run(membership_now(scope), timeout_s=READ_TIMEOUT_S)
 
 
 @dataclass(slots=True)
@@ -114,12 +114,12 @@ class JoiningStore:
 
     async def ahead(self, counts: EntryFilter) -> bool:
         """Copy most of the data before the membership changes. Returns whether it can change now."""
-        if self.refused or not await self._may_join() or not await self._can_tell():
+        if self.refused or not await self._may_join() or not await self._journals_agree():
             return False
         self.reason = "is being filled"
         if self.leaving is not None:
             await self._fill([*self.staying, self.leaving], AHEAD, counts)
-        return await self._copy(AHEAD, counts) and await self._verify() and await self._can_tell()
+        return await self._copy(AHEAD, counts) and await self._verify() and await self._journals_agree()
 
     async def last(self, counts: EntryFilter) -> bool:
         """In the middle membership: copy everything that the two other stores hold, then write the format object.
@@ -130,8 +130,8 @@ class JoiningStore:
         self.reason = "is getting the data that arrived while it was filled"
         if not await self._noticed():
             return False
-        if doubt := await self._undecided():
-            self._set_reason(doubt)
+        if reason := await self._undecided():
+            self._set_reason(reason)
             return False
         if not await self._copy(LAST, counts):
             return False
@@ -151,7 +151,9 @@ class JoiningStore:
         """Whether both stores that stay have the notice. It may be missing if its author died, so write it again."""
         both = dict(zip(self.membership.stores, self.staying, strict=True))
         try:
-            await Driver(both, self.clock).run(put_announcement(self.membership, self.keyring), patience=READ_TIMEOUT_S)
+            await Driver(both, self.clock).run(
+                put_announcement(self.membership, self.keyring), timeout_s=READ_TIMEOUT_S
+            )
         except Unavailable as error:
             self._set_reason(error.message)
             return False
@@ -191,7 +193,7 @@ class JoiningStore:
             self._set_reason(f"damaged on both stores that stay: {keys_damaged}; run `threefold store scrub`")
         return done.complete and not done.damaged
 
-    async def _can_tell(self) -> bool:
+    async def _journals_agree(self) -> bool:
         """Whether both stores that stay hold the same steps of all switches.
 
         A step is created once and cannot be corrected. If it differed in the middle membership, no process could read

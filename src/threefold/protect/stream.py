@@ -65,7 +65,7 @@ class Stream:
         self._moved = clock.monotonic()  # when an entry last settled
         self.last = b""  # the last bytes received in this epoch, at most KNOWN_BY_BYTES
         self._link: ReplicationLink | None = None
-        self._gathering = GroupCommit()
+        self._group_commit = GroupCommit()
         self._arrivals: deque[tuple[Lsn, float]] = deque()  # unsettled changes: (end LSN, time of arrival)
 
     @property
@@ -119,14 +119,14 @@ class Stream:
     async def run(self, link: ReplicationLink) -> StreamEnd:
         """Receive until the primary ends the stream. Raises Unavailable when the connection is lost."""
         self._link = link
-        self.tell()
+        self.send_status()
         gathers = self._durability.max_lag is None  # with async, commits wait for the received LSN and not for a slot
         came, gather = 0, 0.0
         try:
             while True:
                 await self.room()
                 if gathers and came < _BULK_BYTES and not self.spools:
-                    await self._writer.turn(self._gathering.apart)
+                    await self._writer.wait_settled(self._group_commit.apart)
                 got = await link.receive(gather=gather)
                 if isinstance(got, StreamEnd):
                     return got
@@ -152,13 +152,13 @@ class Stream:
                     self.last = (self.last + recent[-KNOWN_BY_BYTES:])[-KNOWN_BY_BYTES:]
                     if self._spooling is not None and self._spooling.active:
                         parts = [await self._spooling.keep(b"".join(parts))]
-                        self.tell()
+                        self.send_status()
                     if any(parts):
                         self._writer.offer(*parts)
                 came = end - start
-                gather = self._gathering.together(commits) if gathers and came < _BULK_BYTES else 0.0
+                gather = self._group_commit.together(commits) if gathers and came < _BULK_BYTES else 0.0
                 if reply_requested or (parts and self._durability.max_lag is not None):
-                    self.tell()
+                    self.send_status()
         finally:
             self._link = None
 
@@ -166,10 +166,10 @@ class Stream:
         """Handle a new settled LSN: report it immediately, because commits on the primary wait for it."""
         self._moved = self._clock.monotonic()
         while self._arrivals and self._arrivals[0][0] <= lsn:
-            self._gathering.settled(self._clock.monotonic() - self._arrivals.popleft()[1])
-        self.tell()
+            self._group_commit.settled(self._clock.monotonic() - self._arrivals.popleft()[1])
+        self.send_status()
 
-    def tell(self) -> None:
+    def send_status(self) -> None:
         """Send a status update. A fenced writer settles nothing, so it never reports more than is settled."""
         if self._link is None:
             return

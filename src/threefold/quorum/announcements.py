@@ -27,7 +27,7 @@ from threefold.kernel.sealed_document import DocumentFormat, seal_object
 from threefold.quorum.majority import QUORUM, STORES
 from threefold.quorum.membership import INITIAL_MEMBERSHIP, Membership, decode_membership, encode_membership
 from threefold.quorum.object_keys import announcement_key
-from threefold.quorum.requests import Answer, Answers, Ask, Create, Pause, Procedure, Read
+from threefold.quorum.requests import Answer, Answers, Create, FanOut, Pause, Procedure, Read
 from threefold.quorum.slot_view import GRACE_S
 from threefold.stores.store import ABSENT
 
@@ -55,7 +55,7 @@ def newest_announcement(stores: Iterable[str], keyring: Keyring) -> Procedure[Me
 
     while True:
         key = announcement_key(now.generation + 1)
-        answers: Answers = yield Ask(tuple(Read(store, key) for store in names), decided, grace)
+        answers: Answers = yield FanOut(tuple(Read(store, key) for store in names), decided, grace)
         found = find_announcement(answers.values(), key, keyring)
         if found is not None:
             now = found
@@ -97,8 +97,8 @@ def put_announcement(membership: Membership, keyring: Keyring, *, on: Sequence[s
     lacking = list(on) or [store for store in membership.stores if store != membership.joining]
     damaged_reads = 0
     while lacking:
-        yield Ask(tuple(Create(store, key, body) for store in lacking))
-        answers: Answers = yield Ask(tuple(Read(store, key) for store in lacking))
+        yield FanOut(tuple(Create(store, key, body) for store in lacking))
+        answers: Answers = yield FanOut(tuple(Read(store, key) for store in lacking))
         answer_of = {store: answers.get(place) for place, store in enumerate(lacking)}
         lacking = [store for store in lacking if find_announcement([answer_of[store]], key, keyring) != membership]
         damaged = [store for store in lacking if isinstance(answer_of[store], bytes)]

@@ -37,11 +37,11 @@ from threefold.quorum.objects import Frame, Header, LogObject, ObjectKind
 from threefold.quorum.requests import Answer, Create, Read
 from threefold.quorum.segments import segment_of
 from threefold.quorum.slot_view import Scope
-from threefold.stores.store import ABSENT, Made, Unknown
+from threefold.stores.store import ABSENT, CreateResult, Unknown
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class AppenderLimits:
     """Sizes in bytes, pauses in seconds."""
 
     entry_bytes: int = 1024 * 1024  # maximum WAL in one entry; a larger one would delay the small commits behind it
@@ -54,7 +54,7 @@ class Limits:
     retry_max: float = 2.0
 
 
-LIMITS = Limits()
+LIMITS = AppenderLimits()
 # After this many damaged reads the stored copy counts as damaged, and the entry needs the other two stores.
 _MAX_DAMAGED_READS = 3
 
@@ -153,7 +153,7 @@ class Appender:
     """Writes the entries of one epoch, from slot 1 on."""
 
     def __init__(
-        self, scope: Scope, first: LogObject, recent: Sequence[SettledWal], begin: Lsn, limits: Limits = LIMITS
+        self, scope: Scope, first: LogObject, recent: Sequence[SettledWal], begin: Lsn, limits: AppenderLimits = LIMITS
     ) -> None:
         """Start after slot 0 (``first``), which must be settled.
 
@@ -169,7 +169,7 @@ class Appender:
         self._unsettled: deque[_Item] = deque()
         self._token = self._order = 0
         self._flying: dict[int, tuple[str, _Item, bool]] = {}
-        self.lanes = {store: SendQueue() for store in scope.stores}
+        self.queues = {store: SendQueue() for store in scope.stores}
         self._limits = limits
         self._builder = SegmentBuilder(begin, scope.segment_bytes, limits.large_bytes)
         self._bundler = bundles.Bundler(scope.bundle_slots)
@@ -216,8 +216,8 @@ class Appender:
     @property
     def idle(self) -> bool:
         """Whether all queues are empty and no request is in flight."""
-        lanes = self.lanes.values()
-        return not (self._buffer or self._unsettled or self._flying or any(lane.waiting for lane in lanes))
+        queues = self.queues.values()
+        return not (self._buffer or self._unsettled or self._flying or any(queue.waiting for queue in queues))
 
     def offer(self, data: bytes | memoryview) -> None:
         """The next bytes of the log, from `received` on."""
@@ -225,7 +225,7 @@ class Appender:
 
     def drop(self, store: str) -> None:
         """Stop counting a member that has lost its data. It stays excluded for the rest of this epoch."""
-        self.lanes.pop(store, None)
+        self.queues.pop(store, None)
         for item in (*self._unsettled, *([self._segment[0]] if self._segment is not None else [])):
             item.on.discard(store)
             item.foreign.discard(store)
@@ -237,18 +237,18 @@ class Appender:
             return []
         self._cut_entries()
         sends = [*self._next_segment(), *self._next_bundles()]
-        for store, lane in self.lanes.items():
-            while lane.may_send(self._limits.flying_bytes) and lane.retry_at <= now:
-                item, read = lane.waiting.popleft()
-                lane.waiting_bytes -= len(item.body)
-                sends.append(self._send(store, lane, item, read))
+        for store, queue in self.queues.items():
+            while queue.may_send(self._limits.flying_bytes) and queue.retry_at <= now:
+                item, read = queue.waiting.popleft()
+                queue.waiting_bytes -= len(item.body)
+                sends.append(self._send(store, queue, item, read))
         return sends
 
     def next_retry(self) -> float | None:
         """When to call `poll` again if no answer arrives before (monotonic seconds)."""
         if self.fenced or self.blocked:
             return None
-        at = [lane.retry_at for lane in self.lanes.values() if lane.may_send(self._limits.flying_bytes)]
+        at = [queue.retry_at for queue in self.queues.values() if queue.may_send(self._limits.flying_bytes)]
         return min(at) if at else None
 
     def answer(self, token: int, answer: Answer | Encoded, now: float) -> None:
@@ -258,29 +258,29 @@ class Appender:
             item.body = answer.body
             self._spread(item)
             return
-        lane = self.lanes.get(store)
-        if lane is None or self.fenced or self.blocked:
+        queue = self.queues.get(store)
+        if queue is None or self.fenced or self.blocked:
             return
-        lane.count(item, -1)
+        queue.count(item, -1)
         if was_read and isinstance(answer, bytes):
-            self._compare(store, lane, item, answer)
+            self._compare(store, queue, item, answer)
         elif item.optional:
             pass  # a bundle is sent once, and its outcome does not affect the state of the store
-        elif answer is Made.CREATED:
-            self._stored(store, lane, item)
-        elif answer is Made.EXISTS:
-            lane.put_back(item, read=True)
+        elif answer is CreateResult.CREATED:
+            self._stored(store, queue, item)
+        elif answer is CreateResult.EXISTS:
+            queue.put_back(item, read=True)
         else:
             # Unknown, or absent when read back: the create has not taken effect yet.
-            lane.reason = answer.reason if isinstance(answer, Unknown) else ""
-            lane.failures += 1
-            if now >= lane.retry_at:  # requests that were in flight together fail together, and count as one failure
-                pause = self._limits.retry_first * 2 ** min(lane.pauses, 16)
-                lane.pauses += 1
-                lane.retry_at = now + min(pause, self._limits.retry_max)
-            lane.put_back(item, read=was_read and answer is not ABSENT)
+            queue.reason = answer.reason if isinstance(answer, Unknown) else ""
+            queue.failures += 1
+            if now >= queue.retry_at:  # requests that were in flight together fail together, and count as one failure
+                pause = self._limits.retry_first * 2 ** min(queue.pauses, 16)
+                queue.pauses += 1
+                queue.retry_at = now + min(pause, self._limits.retry_max)
+            queue.put_back(item, read=was_read and answer is not ABSENT)
 
-    def _compare(self, store: str, lane: SendQueue, item: _Item, found: bytes) -> None:
+    def _compare(self, store: str, queue: SendQueue, item: _Item, found: bytes) -> None:
         """Compare an existing object with the one that we tried to create.
 
         It counts as ours if the bytes are equal, or if it is a segment of another leader with the same WAL.
@@ -296,35 +296,35 @@ class Appender:
                 if len(item.foreign) >= QUORUM:
                     self.fenced = f"the log continues with master key {foreign.key_id}, which this server does not have"
                     return
-                lane.reason, lane.missing = f"{item.key}: {foreign}", lane.missing + 1
+                queue.reason, queue.missing = f"{item.key}: {foreign}", queue.missing + 1
                 self._check_blocked(item)
                 return
             except Damaged as damage:
                 # A damaged copy of our own object, or damage in transit. Another writer's object would decode.
-                lane.reason = f"{item.key}: {damage}"
+                queue.reason = f"{item.key}: {damage}"
                 item.damaged_reads[store] = item.damaged_reads.get(store, 0) + 1
                 if item.damaged_reads[store] < _MAX_DAMAGED_READS:
-                    lane.put_back(item, read=True)
+                    queue.put_back(item, read=True)
                 else:
-                    lane.missing += 1
+                    queue.missing += 1
                     self._check_blocked(item)
                 return
             same = item.segment and other.payload == self._scope.codec.open(item.body).payload
             ours = same and other.header.epoch <= self._epoch
         if ours:
-            self._stored(store, lane, item)
+            self._stored(store, queue, item)
         else:
             self.fenced = f"{item.key} on {store} was written by another DRaaS server"
 
     def _check_blocked(self, item: _Item) -> None:
         """Set `blocked` if fewer than two stores are left that can hold this entry."""
-        unusable = [store for store in self.lanes if item.is_unusable_on(store)]
-        if unusable and item.part is not None and len(self.lanes) - len(unusable) < QUORUM:
+        unusable = [store for store in self.queues if item.is_unusable_on(store)]
+        if unusable and item.part is not None and len(self.queues) - len(unusable) < QUORUM:
             self.blocked = f"{item.key} cannot be read back from {' and '.join(unusable)}"
 
-    def _stored(self, store: str, lane: SendQueue, item: _Item) -> None:
-        lane.failures = lane.pauses = 0
-        lane.retry_at, lane.reason = 0.0, ""
+    def _stored(self, store: str, queue: SendQueue, item: _Item) -> None:
+        queue.failures = queue.pauses = 0
+        queue.retry_at, queue.reason = 0.0, ""
         item.on.add(store)
         while self._unsettled and self._unsettled[0].is_settled:
             entry = self._unsettled.popleft()
@@ -339,10 +339,10 @@ class Appender:
             self.covered = (self._segment[1].next_epoch, self._segment[1].next_slot)
             self._segment = None
 
-    def _send(self, store: str, lane: SendQueue, item: _Item, read: bool) -> Send:
+    def _send(self, store: str, queue: SendQueue, item: _Item, read: bool) -> Send:
         self._token += 1
         self._flying[self._token] = (store, item, read)
-        lane.count(item, 1)
+        queue.count(item, 1)
         return Send(self._token, Read(store, item.key) if read else Create(store, item.key, item.body))
 
     def _cut_entries(self) -> None:
@@ -376,14 +376,14 @@ class Appender:
     def _spread(self, item: _Item) -> None:
         self._order += 1
         item.order = self._order
-        for lane in self.lanes.values():
-            lane.waiting.append((item, False))
-            lane.waiting_bytes += len(item.body)
+        for queue in self.queues.values():
+            queue.waiting.append((item, False))
+            queue.waiting_bytes += len(item.body)
             # Only settled objects may be dropped: the store's copy may be needed to settle the others.
-            while lane.waiting_bytes > self._limits.lag_bytes and lane.waiting[0][0].is_settled:
-                dropped = lane.waiting.popleft()[0]
-                lane.waiting_bytes -= len(dropped.body)
-                lane.missing += not dropped.optional
+            while queue.waiting_bytes > self._limits.lag_bytes and queue.waiting[0][0].is_settled:
+                dropped = queue.waiting.popleft()[0]
+                queue.waiting_bytes -= len(dropped.body)
+                queue.missing += not dropped.optional
 
     def _next_segment(self) -> list[Send]:
         if self._segment is not None or not self._builder.whole:

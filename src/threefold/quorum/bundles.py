@@ -22,7 +22,7 @@ from typing import Final
 from threefold.kernel.errors import Damaged
 from threefold.quorum import object_keys
 from threefold.quorum.objects import Header, LogObject, ObjectKind
-from threefold.quorum.requests import Answer, Answers, Ask, Procedure, Read
+from threefold.quorum.requests import Answer, Answers, FanOut, Procedure, Read
 from threefold.quorum.slot_view import Scope, decode_answer
 from threefold.stores.store import ABSENT
 
@@ -67,7 +67,7 @@ def read_bundles(scope: Scope, epoch: int, numbers: Sequence[int]) -> Procedure[
 
     After a damaged copy, the other stores' answers are awaited.
     """
-    asked = tuple(Read(store, object_keys.bundle_key(epoch, number)) for number in numbers for store in scope.stores)
+    requests = tuple(Read(store, object_keys.bundle_key(epoch, number)) for number in numbers for store in scope.stores)
     width = len(scope.stores)
     found: dict[int, list[LogObject]] = {}
     absent = dict.fromkeys(numbers, 0)
@@ -82,7 +82,7 @@ def read_bundles(scope: Scope, epoch: int, numbers: Sequence[int]) -> Procedure[
                 found[number] = entries
         return all(number in found or absent[number] >= scope.decisive for number in numbers)
 
-    decided((yield Ask(asked, decided)))
+    decided((yield FanOut(requests, decided)))
     return found
 
 

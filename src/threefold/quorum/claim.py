@@ -14,9 +14,9 @@ from collections.abc import Sequence
 from threefold.quorum import object_keys
 from threefold.quorum.list_procedure import list_on_stores
 from threefold.quorum.majority import QUORUM
-from threefold.quorum.requests import Answers, Ask, Create, Pause, Procedure, Read
+from threefold.quorum.requests import Answers, Create, FanOut, Pause, Procedure, Read
 from threefold.quorum.slot_view import GRACE_S, Scope
-from threefold.stores.store import ABSENT, Listed, Made
+from threefold.stores.store import ABSENT, CreateResult, ListedObject
 
 _RETRY_PAUSE_S = 0.3
 
@@ -28,14 +28,14 @@ def claim(scope: Scope) -> Procedure[int]:
     while True:
         highest = yield from highest_claim(scope, decisive=QUORUM)
         number = max([highest, *beaten]) + 1
-        answers: Answers = yield Ask(
+        answers: Answers = yield FanOut(
             tuple(Create(store, object_keys.epoch_key(number), body) for store in scope.stores), _created_on_quorum
         )
-        mine = sum(answer is Made.CREATED for answer in answers.values())
+        mine = sum(answer is CreateResult.CREATED for answer in answers.values())
         held = mine
-        doubtful = [s for place, s in enumerate(scope.stores) if answers.get(place) is not Made.CREATED]
+        doubtful = [s for place, s in enumerate(scope.stores) if answers.get(place) is not CreateResult.CREATED]
         if mine < QUORUM:
-            answers = yield Ask(tuple(Read(store, object_keys.epoch_key(number)) for store in doubtful))
+            answers = yield FanOut(tuple(Read(store, object_keys.epoch_key(number)) for store in doubtful))
             mine += sum(answer == body for answer in answers.values())
             held += sum(isinstance(answer, bytes) for answer in answers.values())
         if mine >= QUORUM:
@@ -57,7 +57,7 @@ def highest_claim(scope: Scope, *, decisive: int) -> Procedure[int]:
 
     while True:
         key = object_keys.epoch_key(highest + 1)
-        answers: Answers = yield Ask(tuple(Read(store, key) for store in scope.stores), definite, GRACE_S)
+        answers: Answers = yield FanOut(tuple(Read(store, key) for store in scope.stores), definite, GRACE_S)
         held = sum(isinstance(answer, bytes) for answer in answers.values())
         absent = sum(answer is ABSENT for answer in answers.values())
         if held >= decisive:
@@ -71,7 +71,7 @@ def highest_claim(scope: Scope, *, decisive: int) -> Procedure[int]:
 def _listed(scope: Scope, decisive: int) -> Procedure[int]:
     seen: dict[int, set[str]] = {}
 
-    def receive(store: str, page: Sequence[Listed]) -> None:
+    def receive(store: str, page: Sequence[ListedObject]) -> None:
         for claimed in page:
             number = object_keys.last_number(claimed.key)
             if number is not None:
@@ -82,4 +82,4 @@ def _listed(scope: Scope, decisive: int) -> Procedure[int]:
 
 
 def _created_on_quorum(answers: Answers) -> bool:
-    return sum(answer is Made.CREATED for answer in answers.values()) >= QUORUM
+    return sum(answer is CreateResult.CREATED for answer in answers.values()) >= QUORUM

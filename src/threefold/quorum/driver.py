@@ -16,7 +16,7 @@ from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.quorum.appender import Appender, Encode, Encoded, Send
 from threefold.quorum.objects import Codec
-from threefold.quorum.requests import Answer, Ask, Create, Delete, List, Pause, Procedure, Read, Request, T
+from threefold.quorum.requests import Answer, Create, Delete, FanOut, List, Pause, Procedure, Read, Request, T
 from threefold.stores.store import ObjectStore, Unknown, create_nowait, hangs
 
 # The maximum number of abandoned reads of one store. Each holds a connection, and so a file descriptor.
@@ -49,10 +49,10 @@ class Driver:
         """See `store.create_nowait`."""
         return create_nowait(self._stores[request.store], request.key, request.body, callback)
 
-    async def run(self, procedure: Procedure[T], *, patience: float | None = None) -> T:
+    async def run(self, procedure: Procedure[T], *, timeout_s: float | None = None) -> T:
         """Run a procedure to its end and return its result.
 
-        ``patience``: the timeout, in seconds. It restarts whenever the procedure reads a key for the first time, so a
+        ``timeout_s``: the timeout, in seconds. It restarts whenever the procedure reads a key for the first time, so a
         long log can be read for longer than that; a procedure that only repeats its requests times out.
 
         Raises Unavailable after the timeout, with the last error of each store.
@@ -60,7 +60,7 @@ class Driver:
         errors: dict[str, str] = {}  # the last error of each store that has not answered since
         read: set[str] = set()
         try:
-            async with asyncio.timeout(patience) as limit:
+            async with asyncio.timeout(timeout_s) as limit:
                 step = next(procedure)
                 while True:
                     if isinstance(step, Pause):
@@ -68,24 +68,24 @@ class Driver:
                         step = procedure.send(None)
                     else:
                         new_keys = {request.key for request in step.requests if isinstance(request, Read)} - read
-                        if patience is not None and new_keys:
-                            limit.reschedule(asyncio.get_running_loop().time() + patience)
+                        if timeout_s is not None and new_keys:
+                            limit.reschedule(asyncio.get_running_loop().time() + timeout_s)
                             read |= new_keys
-                        step = procedure.send(await self._ask(step, errors))
+                        step = procedure.send(await self._fan_out(step, errors))
         except StopIteration as done:
             result: T = done.value
             return result
         except TimeoutError:
             reasons = "; ".join(f"{store}: {reason}" for store, reason in sorted(errors.items()))
             raise Unavailable(
-                f"too few stores answered in {patience:g} s ({reasons or 'no answer'})",
+                f"too few stores answered in {timeout_s:g} s ({reasons or 'no answer'})",
                 hint="two of the three stores are needed: see `threefold status`",
             ) from None
         finally:
             procedure.close()
 
-    async def _ask(self, ask: Ask, errors: dict[str, str]) -> dict[int, Answer]:
-        tasks = {asyncio.create_task(self.perform(request)): place for place, request in enumerate(ask.requests)}
+    async def _fan_out(self, fan_out: FanOut, errors: dict[str, str]) -> dict[int, Answer]:
+        tasks = {asyncio.create_task(self.perform(request)): place for place, request in enumerate(fan_out.requests)}
         answers: dict[int, Answer] = {}
         # A callback for each task, because asyncio.wait would iterate over all tasks each time one completes.
         completed: deque[asyncio.Task[Answer]] = deque()
@@ -100,8 +100,8 @@ class Driver:
         try:
             while len(answers) < len(tasks):
                 # The grace period is spent on a hanging store once, and not again in each of the following steps.
-                late = {request.store for place, request in enumerate(ask.requests) if place not in answers}
-                grace = ask.grace if ask.enough(answers) else None
+                late = {request.store for place, request in enumerate(fan_out.requests) if place not in answers}
+                grace = fan_out.grace if fan_out.enough(answers) else None
                 if grace is not None and (grace == 0.0 or all(self._is_hanging(store) for store in late)):
                     break
                 try:
@@ -114,7 +114,7 @@ class Driver:
                 while completed:
                     task = completed.popleft()
                     answer = answers[tasks[task]] = task.result()
-                    store = ask.requests[tasks[task]].store
+                    store = fan_out.requests[tasks[task]].store
                     if isinstance(answer, Unknown):
                         errors[store] = answer.reason
                     else:
@@ -123,7 +123,7 @@ class Driver:
         finally:
             for task, place in tasks.items():
                 if not task.done():
-                    self._abandon(task, ask.requests[place])
+                    self._abandon(task, fan_out.requests[place])
         return answers
 
     def _is_hanging(self, store: str) -> bool:
@@ -182,7 +182,7 @@ class LogWriter:
             self._room.clear()
             await self._room.wait()
 
-    async def turn(self, max_wait: float) -> None:
+    async def wait_settled(self, max_wait: float) -> None:
         """Wait until every slot is settled, for at most ``max_wait`` seconds.
 
         WAL received meanwhile shares one entry.

@@ -32,7 +32,7 @@ from threefold.quorum.announcements import find_announcement
 from threefold.quorum.majority import QUORUM
 from threefold.quorum.membership import StoreReplacedError
 from threefold.quorum.object_keys import announcement_key
-from threefold.stores.store import ABSENT, Made, ObjectStore, Unknown, list_pages
+from threefold.stores.store import ABSENT, CreateResult, ObjectStore, Unknown, list_pages
 
 PREFIX: Final = "intake"
 _TIMEOUT_S: Final = 4.0
@@ -102,9 +102,9 @@ class StoreIntake:
         StoreReplacedError is returned, not raised: after the other stores have decided, no caller awaits this task.
         """
         answer = await store.create(key, sealed)
-        if not isinstance(answer, Made):
+        if not isinstance(answer, CreateResult):
             return None
-        stored = body if answer is Made.CREATED else await self._read(store, key)
+        stored = body if answer is CreateResult.CREATED else await self._read(store, key)
         try:
             return stored if await self._still_counts(store) else None
         except StoreReplacedError as moved:

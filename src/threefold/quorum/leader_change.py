@@ -25,11 +25,11 @@ from threefold.quorum.log_walk import LogState
 from threefold.quorum.majority import QUORUM
 from threefold.quorum.objects import LogObject
 from threefold.quorum.parts import part_of
-from threefold.quorum.requests import Answers, Ask, Create, Pause, Procedure, Read
+from threefold.quorum.requests import Answers, Create, FanOut, Pause, Procedure, Read
 from threefold.quorum.segments import RETRY_PAUSE_S, segment_of
 from threefold.quorum.slot_view import Scope, decode_answer
 from threefold.quorum.takeover import take_over
-from threefold.stores.store import Made
+from threefold.stores.store import CreateResult
 
 _MAX_ATTEMPTS = 20
 
@@ -79,14 +79,14 @@ def segment_on_two(scope: Scope, timeline: int, number: int) -> Procedure[LogObj
     key = object_keys.segment_key(timeline, number)
     for _ in range(_MAX_ATTEMPTS):
         reads = tuple(Read(store, key) for store in scope.stores)
-        answers: Answers = yield Ask(reads, partial(_on_quorum, scope))
+        answers: Answers = yield FanOut(reads, partial(_on_quorum, scope))
         there = {store for place, store in enumerate(scope.stores) if isinstance(answers.get(place), bytes)}
         segment = next((copy for answer in answers.values() if (copy := decode_answer(scope.codec, answer))), None)
         if segment is not None:
             lacking = [store for store in scope.stores if store not in there]
             if len(there) < QUORUM:
-                answers = yield Ask(tuple(Create(store, key, segment.body) for store in lacking))
-                there |= {store for place, store in enumerate(lacking) if answers.get(place) is Made.CREATED}
+                answers = yield FanOut(tuple(Create(store, key, segment.body) for store in lacking))
+                there |= {store for place, store in enumerate(lacking) if answers.get(place) is CreateResult.CREATED}
             if len(there) >= QUORUM:
                 return segment
         yield Pause(RETRY_PAUSE_S)

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from functools import partial
 
-from threefold.quorum.requests import Answers, Ask, List, Procedure
+from threefold.quorum.requests import Answers, FanOut, List, Procedure
 from threefold.quorum.slot_view import GRACE_S, Scope
-from threefold.stores.store import Listed, Page
+from threefold.stores.store import ListedObject, Page
 
 
 def listed(decisive: int, answers: Answers) -> bool:
@@ -16,7 +16,7 @@ def listed(decisive: int, answers: Answers) -> bool:
 
 
 def list_on_stores(
-    scope: Scope, prefix: str, decisive: int, receive: Callable[[str, Sequence[Listed]], None]
+    scope: Scope, prefix: str, decisive: int, receive: Callable[[str, Sequence[ListedObject]], None]
 ) -> Procedure[None]:
     """List all pages, and pass each to ``receive`` with the name of its store.
 
@@ -26,8 +26,8 @@ def list_on_stores(
     after = dict.fromkeys(scope.stores, "")
     while after:
         stores = tuple(after)
-        asked = tuple(List(store, prefix, after[store]) for store in stores)
-        answers: Answers = yield Ask(asked, partial(listed, decisive), GRACE_S)
+        requests = tuple(List(store, prefix, after[store]) for store in stores)
+        answers: Answers = yield FanOut(requests, partial(listed, decisive), GRACE_S)
         for place, store in enumerate(stores):
             page = answers.get(place)
             if isinstance(page, Page) and page.objects:

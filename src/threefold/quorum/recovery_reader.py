@@ -104,7 +104,7 @@ async def read_extent(
     clock: Clock,
     note: Callable[[str], None] = lambda _: None,
     *,
-    patience: float = READ_TIMEOUT_S,
+    timeout_s: float = READ_TIMEOUT_S,
     hurried: bool = False,
     part: int | None = None,
 ) -> Extent:
@@ -119,20 +119,22 @@ async def read_extent(
     """
     driver = Driver(stores, clock)
     decisive = min(QUORUM, len(stores))
-    roll = await _roll(driver, tuple(stores), clock, decisive, min(patience, _FORMAT_TIMEOUT_S))
-    found_format = agreed_format(roll, keyring, decisive)
-    members = tuple(roll.members)
-    notes = [f"{name} does not answer ({why}); the other stores are used" for name, why in roll.silent.items()]
-    notes += [f"{name} has no log (it is new, or was emptied); the other stores are used" for name in roll.strangers]
+    statuses = await _read_statuses(driver, tuple(stores), clock, decisive, min(timeout_s, _FORMAT_TIMEOUT_S))
+    found_format = agreed_format(statuses, keyring, decisive)
+    members = tuple(statuses.members)
+    notes = [f"{name} does not answer ({why}); the other stores are used" for name, why in statuses.silent.items()]
+    notes += [
+        f"{name} has no log (it is new, or was emptied); the other stores are used" for name in statuses.uninitialised
+    ]
     for sentence in notes:
         note(sentence)
     codec = Codec(keyring, found_format.log)
     scope = Scope(members, codec, clock.new_id(), decisive, found_format.segment_bytes, thorough=True)
     while True:
         try:
-            found = await driver.run(read_log(scope), patience=patience)
+            found = await driver.run(read_log(scope), timeout_s=timeout_s)
             if found is not None and part is not None and part != part_of(found.timeline):
-                found = await driver.run(read_part(scope, part), patience=patience)
+                found = await driver.run(read_part(scope, part), timeout_s=timeout_s)
                 if found is None:
                     raise NotFound(f"the log has no part {part}", hint="`threefold list` shows the parts")
             break
@@ -144,7 +146,7 @@ async def read_extent(
     for sentence in _damage(found):
         notes.append(sentence)
         note(sentence)
-    for sentence in await _degraded(stores, keyring, patiently=not hurried):
+    for sentence in await _degraded(stores, keyring, wait_for_all=not hurried):
         notes.append(sentence)
         note(sentence)
     reader = Reader({name: stores[name] for name in members}, clock, note)
@@ -176,16 +178,18 @@ def expected_segments(extent: Extent, start: Lsn) -> Iterator[tuple[str, ...]]:
                 yield tuple(object_keys.segment_key(timeline, number) for timeline in timelines)
 
 
-async def _roll(driver: Driver, stores: tuple[str, ...], clock: Clock, decisive: int, patience: float) -> StoreStatuses:
+async def _read_statuses(
+    driver: Driver, stores: tuple[str, ...], clock: Clock, decisive: int, timeout_s: float
+) -> StoreStatuses:
     """Read the ``format`` objects, and retry briefly.
 
     With one store down, a single failed request to another one must not stop a recovery.
     """
-    until, pause = clock.monotonic() + patience, _FORMAT_RETRY_PAUSE_S
+    until, pause = clock.monotonic() + timeout_s, _FORMAT_RETRY_PAUSE_S
     while True:
-        roll = await driver.run(read_store_statuses(stores))
-        if len(roll.members) >= decisive or not roll.silent or clock.monotonic() + pause > until:
-            return roll
+        statuses = await driver.run(read_store_statuses(stores))
+        if len(statuses.members) >= decisive or not statuses.silent or clock.monotonic() + pause > until:
+            return statuses
         await clock.sleep(pause * (0.5 + clock.random()))
         pause *= 2
 
@@ -202,11 +206,11 @@ def _moved(scope: Scope, named: tuple[str, ...], now: Membership) -> Scope:
     return replace(scope, stores=members, membership=now)
 
 
-async def _degraded(stores: Mapping[str, ObjectStore], keyring: Keyring, *, patiently: bool) -> list[str]:
+async def _degraded(stores: Mapping[str, ObjectStore], keyring: Keyring, *, wait_for_all: bool) -> list[str]:
     """The messages of all declarations of reduced durability that are in force (degraded.py)."""
-    patience = _DEGRADED_TIMEOUT_S
+    timeout_s = _DEGRADED_TIMEOUT_S
     pages = await answers_before_deadline(
-        stores, lambda store: store.list(degraded.DEGRADED), patience, patiently=patiently
+        stores, lambda store: store.list(degraded.DEGRADED), timeout_s, wait_for_all=wait_for_all
     )
     listed = {each.key: name for name, page in pages.items() if isinstance(page, Page) for each in page.objects}
     messages = []
@@ -230,27 +234,30 @@ def _damage(found: LogState) -> list[str]:
     ]
 
 
-def agreed_format(roll: StoreStatuses, keyring: Keyring, decisive: int) -> Format:
+def agreed_format(statuses: StoreStatuses, keyring: Keyring, decisive: int) -> Format:
     """The ``format`` object that enough stores agree on. Raises as `read_extent`."""
-    if len(roll.members) < decisive:
-        silent = "; ".join(f"{name}: {why}" for name, why in roll.silent.items())
-        if roll.silent:
-            known = f"only {', '.join(roll.members)} answers with the log" if roll.members else "no store answers"
-            lone = next(iter(roll.members), "") or next(iter(roll.strangers), "")
+    if len(statuses.members) < decisive:
+        silent = "; ".join(f"{name}: {why}" for name, why in statuses.silent.items())
+        if statuses.silent:
+            known = (
+                f"only {', '.join(statuses.members)} answers with the log" if statuses.members else "no store answers"
+            )
+            lone = next(iter(statuses.members), "") or next(iter(statuses.uninitialised), "")
             alone = f", or recover from {lone} alone, which may lack the last changes: --from {lone}"
+            total = len(statuses.members) + len(statuses.silent) + len(statuses.uninitialised)
             raise Unavailable(
-                f"{known}, {decisive} of {len(roll.members) + len(roll.silent) + len(roll.strangers)} must ({silent})",
+                f"{known}, {decisive} of {total} must ({silent})",
                 hint=f"wait until the stores answer{alone if lone else ''}",
             )
-        if roll.members:
-            only = ", ".join(roll.members)
+        if statuses.members:
+            only = ", ".join(statuses.members)
             raise Unavailable(
                 f"only {only} has the log, the other stores are empty",
                 hint=f"recover with --from {only}; the last changes may be missing",
             )
         raise NotFound("the stores have no log of this system", hint="check the stores' urls and the [system] name")
-    first = next(iter(roll.members.values()))
-    for name, other in roll.members.items():
+    first = next(iter(statuses.members.values()))
+    for name, other in statuses.members.items():
         if (other.log, other.key_id) != (first.log, first.key_id):
             raise Refused(
                 f"{name} has the log of another database system ({other.log}, not {first.log})",

@@ -2,7 +2,7 @@
 
 The protocol code has two forms. Neither performs I/O, reads a clock or uses random numbers:
 
-- A *procedure* (claim, take-over, reading) is a generator. It yields an `Ask` (requests to send in parallel, and a
+- A *procedure* (claim, take-over, reading) is a generator. It yields an `FanOut` (requests to send in parallel, and a
   condition for when enough have been answered) or a `Pause`, and receives the answers.
 - The *appender* (appender.py) is a state machine, because the answers for many slots arrive in any order.
 
@@ -15,7 +15,7 @@ from collections.abc import Callable, Generator, Mapping
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
-from threefold.stores.store import Gone, Locked, Made, Page, Unknown
+from threefold.stores.store import CreateResult, Gone, Locked, Page, Unknown
 
 T = TypeVar("T")
 
@@ -56,7 +56,7 @@ class Delete:
 
 
 Request = Create | Read | List | Delete
-Answer = Made | Gone | bytes | Page | Locked | Unknown | None
+Answer = CreateResult | Gone | bytes | Page | Locked | Unknown | None
 Answers = Mapping[int, Answer]  # by the index of the request in Ask.requests; a missing index has no answer yet
 
 
@@ -65,7 +65,7 @@ def _all_answered(_: Answers) -> bool:
 
 
 @dataclass(frozen=True, slots=True)
-class Ask:
+class FanOut:
     """Send the requests in parallel. Continue when ``enough(answers)`` is true, or when all have been answered.
 
     Every request has a timeout, after which its answer is Unknown. When ``enough`` is true, the remaining requests get
@@ -84,5 +84,5 @@ class Pause:
     seconds: float
 
 
-Step = Ask | Pause
-Procedure = Generator[Step, Any, T]
+ProcedureStep = FanOut | Pause
+Procedure = Generator[ProcedureStep, Any, T]

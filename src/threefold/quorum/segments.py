@@ -16,9 +16,9 @@ from threefold.quorum import object_keys
 from threefold.quorum.list_procedure import list_on_stores
 from threefold.quorum.majority import QUORUM, STORES
 from threefold.quorum.objects import HEADER_BYTES, Header, ObjectKind
-from threefold.quorum.requests import Answer, Answers, Ask, Pause, Procedure, Read
+from threefold.quorum.requests import Answer, Answers, FanOut, Pause, Procedure, Read
 from threefold.quorum.slot_view import GRACE_S, Scope, decode_answer
-from threefold.stores.store import ABSENT, Listed
+from threefold.stores.store import ABSENT, ListedObject
 
 RETRY_PAUSE_S = 0.2
 
@@ -85,7 +85,7 @@ def _segment(scope: Scope, timeline: int, number: int) -> Procedure[SegmentAt | 
         return absent(answers) >= scope.decisive or any(header(answer) for answer in answers.values())
 
     while True:
-        answers: Answers = yield Ask(requests, enough)
+        answers: Answers = yield FanOut(requests, enough)
         for answer in answers.values():
             found = header(answer)
             if found is not None:
@@ -93,7 +93,7 @@ def _segment(scope: Scope, timeline: int, number: int) -> Procedure[SegmentAt | 
         if absent(answers) >= scope.decisive:
             if not scope.thorough or len(answers) == len(requests):
                 return None
-            answers = yield Ask(requests, enough, GRACE_S)
+            answers = yield FanOut(requests, enough, GRACE_S)
             for answer in answers.values():
                 found = header(answer)
                 if found is not None:
@@ -115,9 +115,9 @@ def _usable(scope: Scope, at: SegmentAt) -> Procedure[bool]:
         found = sum(_header(scope, at.timeline, at.number, answer) is not None for answer in answers.values())
         return found >= scope.decisive
 
-    answers: Answers = yield Ask(tuple(Read(store, key, HEADER_BYTES) for store in scope.stores), headers, GRACE_S)
+    answers: Answers = yield FanOut(tuple(Read(store, key, HEADER_BYTES) for store in scope.stores), headers, GRACE_S)
     while not headers(answers):
-        answers = yield Ask(tuple(Read(store, key) for store in scope.stores))
+        answers = yield FanOut(tuple(Read(store, key) for store in scope.stores))
         if any(decode_answer(scope.codec, answer) for answer in answers.values()):
             return True
         if all(answer is ABSENT or isinstance(answer, bytes) for answer in answers.values()):
@@ -147,7 +147,7 @@ def _hints(scope: Scope, timeline: int) -> Procedure[list[int]]:
     """The newest segment number in the listing of each store, highest first."""
     newest: dict[str, str] = {}
 
-    def receive(store: str, page: Sequence[Listed]) -> None:
+    def receive(store: str, page: Sequence[ListedObject]) -> None:
         newest[store] = page[-1].key
 
     yield from list_on_stores(scope, object_keys.wal_prefix(timeline), scope.decisive, receive)

@@ -20,8 +20,8 @@ from threefold.quorum.majority import QUORUM
 from threefold.quorum.membership import INITIAL_MEMBERSHIP, Membership
 from threefold.quorum.object_keys import BUNDLE_SLOTS, SEGMENT_BYTES
 from threefold.quorum.objects import Codec, LogObject, ObjectKind
-from threefold.quorum.requests import Answer, Answers, Ask, Create, Procedure, Read
-from threefold.stores.store import ABSENT, Made
+from threefold.quorum.requests import Answer, Answers, Create, FanOut, Procedure, Read
+from threefold.stores.store import ABSENT, CreateResult
 
 # How long to wait for further answers when there are already enough (seconds).
 GRACE_S = 0.3
@@ -175,7 +175,7 @@ def read_positions(
             undecided -= tally[place // width] == scope.decisive > other[place // width]
         return undecided == 0
 
-    answers: Answers = yield Ask(requests, enough, grace)
+    answers: Answers = yield FanOut(requests, enough, grace)
     views = [SlotView(epoch, slot) for epoch, slot in positions]
     for place, answer in answers.items():
         views[place // width].learn(scope.codec, requests[place].store, answer)
@@ -231,30 +231,30 @@ def put(
     body: bytes,
     stores: Sequence[str],
     *,
-    patiently: bool = False,
+    wait_for_all: bool = False,
     needed: int | None = None,
 ) -> Procedure[None]:
     """Create ``body`` in the slot on ``stores``, and update ``view`` with what the slot contains then.
 
     For every answer other than CREATED, the slot is read back. The procedure waits for ``needed`` definite answers
-    (default: `Scope.decisive`). ``patiently``: wait for all stores, when an earlier attempt was not sufficient.
+    (default: `Scope.decisive`). ``wait_for_all``: wait for all stores, when an earlier attempt was not sufficient.
     """
     creates = tuple(Create(store, view.key, body) for store in stores)
 
     def enough(answers: Answers) -> bool:
-        made = sum(isinstance(answer, Made) for answer in answers.values())
-        return not patiently and made >= min(needed or scope.decisive, len(stores))
+        made = sum(isinstance(answer, CreateResult) for answer in answers.values())
+        return not wait_for_all and made >= min(needed or scope.decisive, len(stores))
 
-    answers: Answers = yield Ask(creates, enough, GRACE_S)
+    answers: Answers = yield FanOut(creates, enough, GRACE_S)
     doubtful = []
     for place, store in enumerate(stores):
-        if answers.get(place) is Made.CREATED:
+        if answers.get(place) is CreateResult.CREATED:
             view.learn(scope.codec, store, body)
         elif place in answers:
             doubtful.append(store)
     if doubtful:
         reads = tuple(Read(store, view.key) for store in doubtful)
-        answers = yield Ask(reads, _any, GRACE_S)
+        answers = yield FanOut(reads, _any, GRACE_S)
         for place, store in enumerate(doubtful):
             view.learn(scope.codec, store, answers.get(place))
         _refuse_other_key(scope, view)

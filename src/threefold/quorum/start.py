@@ -82,7 +82,7 @@ def start(scope: Scope, epoch: int, begin: EpochOpening) -> Procedure[LogObject]
     while len(view.copies) < QUORUM:
         lacking = [store for store in scope.stores if store not in view.copies]
         try:
-            yield from put(scope, view, ours.body, lacking, patiently=retry)
+            yield from put(scope, view, ours.body, lacking, wait_for_all=retry)
         except Refused:
             raise Fenced(f"another DRaaS server started epoch {epoch}") from None
         if view.seals or (view.entry is not None and view.entry.digest != ours.digest):

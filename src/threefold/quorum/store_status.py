@@ -15,7 +15,7 @@ from threefold.kernel.errors import Damaged
 from threefold.quorum import object_keys
 from threefold.quorum.majority import QUORUM
 from threefold.quorum.object_keys import SEGMENT_BYTES
-from threefold.quorum.requests import Answer, Answers, Ask, Procedure, Read
+from threefold.quorum.requests import Answer, Answers, FanOut, Procedure, Read
 from threefold.stores.store import ABSENT, Unknown
 
 VERSION = 1
@@ -59,7 +59,7 @@ class StoreStatuses:
     """The status of each store, by the answer to a read of its ``format`` object."""
 
     members: Mapping[str, Format]
-    strangers: tuple[str, ...]  # uninitialised: the store answers and has no format object (new, or emptied)
+    uninitialised: tuple[str, ...]  # uninitialised: the store answers and has no format object (new, or emptied)
     silent: Mapping[str, str]  # no answer, or an invalid one: the reason
 
 
@@ -69,12 +69,12 @@ def read_store_statuses(stores: tuple[str, ...]) -> Procedure[StoreStatuses]:
     def has_quorum(answers: Answers) -> bool:
         return sum(isinstance(answer, bytes) for answer in answers.values()) >= QUORUM
 
-    answers: Answers = yield Ask(tuple(Read(store, object_keys.FORMAT) for store in stores), has_quorum, _GRACE_S)
+    answers: Answers = yield FanOut(tuple(Read(store, object_keys.FORMAT) for store in stores), has_quorum, _GRACE_S)
     return classify_stores({store: answers.get(place) for place, store in enumerate(stores)})
 
 
 def classify_stores(answers: Mapping[str, Answer]) -> StoreStatuses:
-    members, strangers, silent = {}, [], {}
+    members, uninitialised, silent = {}, [], {}
     for store, answer in answers.items():
         if isinstance(answer, bytes):
             try:
@@ -82,7 +82,7 @@ def classify_stores(answers: Mapping[str, Answer]) -> StoreStatuses:
             except Damaged as damage:
                 silent[store] = damage.message
         elif answer is ABSENT:
-            strangers.append(store)
+            uninitialised.append(store)
         else:
             silent[store] = answer.reason if isinstance(answer, Unknown) else "did not answer"
-    return StoreStatuses(members, tuple(strangers), silent)
+    return StoreStatuses(members, tuple(uninitialised), silent)

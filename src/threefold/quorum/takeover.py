@@ -27,7 +27,7 @@ from threefold.quorum.list_procedure import listed
 from threefold.quorum.log_walk import LogState, SupersededError, check_membership, walk
 from threefold.quorum.majority import QUORUM, WINDOW
 from threefold.quorum.objects import SEAL_BYTES, Header, ObjectKind
-from threefold.quorum.requests import Answers, Ask, List, Pause, Procedure, Read
+from threefold.quorum.requests import Answers, FanOut, List, Pause, Procedure, Read
 from threefold.quorum.segments import RETRY_PAUSE_S
 from threefold.quorum.slot_view import GRACE_S, Scope, SlotView, decode_answer, put, read_slots
 from threefold.stores.store import Page, Unknown
@@ -75,7 +75,7 @@ def seal_or_adopt(scope: Scope, view: SlotView) -> Procedure[None]:
     while view.entry is None and len(view.seals) < QUORUM:
         if contested:
             yield Pause(RETRY_PAUSE_S)
-        yield from put(scope, view, seal, [s for s in scope.stores if s not in view.seals], patiently=contested)
+        yield from put(scope, view, seal, [s for s in scope.stores if s not in view.seals], wait_for_all=contested)
         contested = True
         damaged_reads += view.slot > 0 and view.may_be_sent_again(scope)
         if damaged_reads >= _MIN_DAMAGED_READS:
@@ -99,15 +99,15 @@ def _copy_to_quorum(scope: Scope, view: SlotView, body: bytes) -> Procedure[None
         if attempt:
             yield Pause(RETRY_PAUSE_S)
         needed = QUORUM - len(view.copies)  # so that a hanging store does not delay every slot
-        yield from put(scope, view, body, lacking, patiently=attempt > 0, needed=needed)
+        yield from put(scope, view, body, lacking, wait_for_all=attempt > 0, needed=needed)
 
 
 def _nothing_beyond(scope: Scope, epoch: int, found: LogState) -> Procedure[None]:
     """Check the end of the log: a writer has at most WINDOW unsettled slots, so no entry can be further above it."""
     last = max((e.header.slot for e in found.recent if e.header.epoch == epoch), default=0)
     after = object_keys.slot_key(epoch, last + WINDOW)
-    asked = tuple(List(store, object_keys.log_prefix(epoch), after) for store in scope.stores)
-    answers: Answers = yield Ask(asked, partial(listed, scope.decisive), GRACE_S)
+    requests = tuple(List(store, object_keys.log_prefix(epoch), after) for store in scope.stores)
+    answers: Answers = yield FanOut(requests, partial(listed, scope.decisive), GRACE_S)
     suspects = [
         Read(store, beyond.key)
         for place, store in enumerate(scope.stores)
@@ -116,7 +116,7 @@ def _nothing_beyond(scope: Scope, epoch: int, found: LogState) -> Procedure[None
         if beyond.size > SEAL_BYTES
     ]
     while suspects:
-        answers = yield Ask(tuple(suspects))
+        answers = yield FanOut(tuple(suspects))
         for place, request in enumerate(suspects):
             found_there = decode_answer(scope.codec, answers.get(place))
             if found_there is not None and not found_there.is_seal:

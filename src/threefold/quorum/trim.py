@@ -20,7 +20,7 @@ from __future__ import annotations
 from threefold.quorum import object_keys
 from threefold.quorum.history import History
 from threefold.quorum.objects import SEAL_BYTES
-from threefold.quorum.requests import Answers, Ask, Delete, List, Procedure
+from threefold.quorum.requests import Answers, Delete, FanOut, List, Procedure
 from threefold.quorum.slot_view import Scope
 from threefold.stores.store import Page
 
@@ -51,7 +51,7 @@ def trim(scope: Scope, spans: History, epoch: int, covered: tuple[int, int]) -> 
 def _trim_epoch(store: str, epoch: int, first: int, below: int) -> Procedure[int]:
     after, requested = "", 0
     while True:
-        answers: Answers = yield Ask((List(store, object_keys.log_prefix(epoch), after),))
+        answers: Answers = yield FanOut((List(store, object_keys.log_prefix(epoch), after),))
         page = answers.get(0)
         if not isinstance(page, Page) or not page.objects:
             return requested
@@ -63,7 +63,7 @@ def _trim_epoch(store: str, epoch: int, first: int, below: int) -> Procedure[int
         )
         if covered_keys:
             requested += len(covered_keys)
-            yield Ask((Delete(store, covered_keys),))
+            yield FanOut((Delete(store, covered_keys),))
         after = page.objects[-1].key
         if page.last or (slots[-1][0] or 0) >= below:
             return requested
@@ -71,10 +71,10 @@ def _trim_epoch(store: str, epoch: int, first: int, below: int) -> Procedure[int
 
 def _trim_bundles(store: str, epoch: int, below: int) -> Procedure[None]:
     """Delete the bundles below a number. Only the first page of the listing is used; the next trim continues."""
-    answers: Answers = yield Ask((List(store, object_keys.bundle_prefix(epoch)),))
+    answers: Answers = yield FanOut((List(store, object_keys.bundle_prefix(epoch)),))
     page = answers.get(0)
     if isinstance(page, Page):
         numbers = [(object_keys.last_number(listed.key), listed.key) for listed in page.objects]
         covered_keys = tuple(key for number, key in numbers if number is not None and number < below)
         if covered_keys:
-            yield Ask((Delete(store, covered_keys),))
+            yield FanOut((Delete(store, covered_keys),))

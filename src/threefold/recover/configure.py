@@ -148,6 +148,6 @@ def _localize(into: Path, files: list[Path], progress: Progress) -> None:
             files += (file.parent / path).glob("*.conf") if kind == "include_dir" else [file.parent / path]
 
 
-def _restored(into: Path, beside: Path, path: str) -> bool:
-    """Whether the included file was restored, too. ``beside``: the folder of the including file."""
-    return (beside / path).is_relative_to(into) and ".." not in Path(path).parts and (beside / path).exists()
+def _restored(into: Path, base: Path, path: str) -> bool:
+    """Whether the included file was restored, too. ``base``: the folder of the including file."""
+    return (base / path).is_relative_to(into) and ".." not in Path(path).parts and (base / path).exists()

@@ -16,7 +16,14 @@ from threefold.postgres.single_user import SingleUser
 from threefold.recover import overrides
 from threefold.recover.configure import AUTO_CONF
 from threefold.recover.destination import write_durably
-from threefold.recover.isolation import PRELOADED, WORKERS_OFF, Outward, libraries_kept, separate, switched_off
+from threefold.recover.isolation import (
+    PRELOADED,
+    WORKERS_OFF,
+    OutboundConnection,
+    libraries_kept,
+    separate,
+    switched_off,
+)
 from threefold.recover.original_server import Decision, decide, decide_again
 from threefold.recover.protected_server import ProtectedServer
 
@@ -34,8 +41,8 @@ class Connections:
 
     progress: Progress
     decision: Decision | None = None
-    disabled: list[Outward] = field(default_factory=list)
-    named: list[Outward] = field(default_factory=list)
+    disabled: list[OutboundConnection] = field(default_factory=list)
+    named: list[OutboundConnection] = field(default_factory=list)
     _before: Mapping[str, str] = field(default_factory=dict)
     _deciding: asyncio.Task[Decision] | None = None
     _protected: ProtectedServer | None = None
@@ -119,10 +126,10 @@ class Connections:
         write_durably(auto_conf, overrides.appended(text, own) if own else text)
 
     def _workers_stay_off(self) -> None:
-        self.disabled.append(Outward("subscription", "*", enable=_ENABLE))
+        self.disabled.append(OutboundConnection("subscription", "*", enable=_ENABLE))
         self.progress.note(f"logical subscriptions stay disabled by {_WORKERS} = 0. To use them: {_ENABLE}")
 
-    def _disabled(self, *found: Outward) -> None:
+    def _disabled(self, *found: OutboundConnection) -> None:
         self.disabled += found
         for each in found:
             self.progress.note(each.sentence)

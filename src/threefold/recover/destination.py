@@ -48,12 +48,12 @@ class Destination:
         if unknown:
             there = ", ".join(f"{space.oid} ({_shown(space.location)})" for space in tablespaces) or "none"
             raise BadInput(f"the snapshot has no tablespace {unknown[0]}", hint=f"it has {there}")
-        beside = into.with_name(f"{into.name}-tablespaces")
+        sibling = into.with_name(f"{into.name}-tablespaces")
         return cls(
             into,
             {
                 # A relative location is one in place (allow_in_place_tablespaces): a folder, not a link.
-                space.oid: mapping.get(space.oid, beside / str(space.oid)).absolute()
+                space.oid: mapping.get(space.oid, sibling / str(space.oid)).absolute()
                 for space in tablespaces
                 if Path(space.location).is_absolute()
             },

@@ -29,7 +29,7 @@ from threefold.quorum import object_keys
 from threefold.quorum.driver import Driver
 from threefold.quorum.majority import QUORUM
 from threefold.quorum.parts import line_of
-from threefold.quorum.requests import Answers, Ask, Procedure, Read
+from threefold.quorum.requests import Answers, FanOut, Procedure, Read
 from threefold.quorum.slot_view import GRACE_S
 from threefold.quorum.timelines import open_history
 from threefold.recover.destination import sync_folder
@@ -272,7 +272,7 @@ _REBUILD_HINT: Final = "it is rebuilt from the stores; only the chunks that diff
 
 
 async def taken_timelines(
-    stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, *, part: int, above: int, patience: float
+    stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, *, part: int, above: int, timeout_s: float
 ) -> dict[int, bytes]:
     """Timelines after ``above`` that other promoted servers have registered in the stores without writing to the log.
 
@@ -280,7 +280,7 @@ async def taken_timelines(
     Unavailable.
     """
     taken: dict[int, bytes] = {}
-    driver, until = Driver(stores, clock), clock.monotonic() + patience
+    driver, until = Driver(stores, clock), clock.monotonic() + timeout_s
     while True:
         timeline = above + len(taken) + 1
         line = line_of(part, timeline)
@@ -305,5 +305,5 @@ def _read_each(stores: tuple[str, ...], key: str) -> Procedure[Answers]:
         answered = sum(answer is ABSENT or isinstance(answer, bytes) for answer in answers.values())
         return answered >= min(QUORUM, len(stores))
 
-    answers: Answers = yield Ask(tuple(Read(store, key) for store in stores), is_decided, GRACE_S)
+    answers: Answers = yield FanOut(tuple(Read(store, key) for store in stores), is_decided, GRACE_S)
     return answers

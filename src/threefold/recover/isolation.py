@@ -37,7 +37,7 @@ UNION ALL SELECT 'extension', extname, '' FROM pg_extension WHERE extname IN ('d
 
 
 @dataclass(frozen=True, slots=True)
-class Outward:
+class OutboundConnection:
     """Something that connects to other servers. ``enable``: the SQL that enables it again; "": it is enabled."""
 
     kind: str  # subscription, library, setting, foreign server, extension
@@ -58,30 +58,32 @@ def libraries_kept(preloaded: str) -> str:
     return ",".join(each for each in setting_list(preloaded) if _base(each) not in _LIBRARIES)
 
 
-def switched_off(settings: Mapping[str, str]) -> Iterator[Outward]:
+def switched_off(settings: Mapping[str, str]) -> Iterator[OutboundConnection]:
     """The libraries and settings of the old server that are disabled in a copy."""
     preloaded = setting_list(settings.get(PRELOADED, ""))
     libraries = ", ".join(f"'{each}'" for each in preloaded)
     for each in preloaded:
         if _base(each) in _LIBRARIES:
-            yield Outward("library", _base(each), enable=f"ALTER SYSTEM SET {PRELOADED} = {libraries}; then restart")
+            yield OutboundConnection(
+                "library", _base(each), enable=f"ALTER SYSTEM SET {PRELOADED} = {libraries}; then restart"
+            )
     for name in _SETTINGS:
         if settings.get(name):
             archive_hint = "" if name == "primary_conninfo" else "; ALTER SYSTEM SET archive_mode = 'on'; then restart"
-            yield Outward("setting", name, enable=f"ALTER SYSTEM SET {name} = '...'{archive_hint}")
+            yield OutboundConnection("setting", name, enable=f"ALTER SYSTEM SET {name} = '...'{archive_hint}")
 
 
-async def separate(single: SingleUser) -> tuple[list[Outward], list[Outward]]:
+async def separate(single: SingleUser) -> tuple[list[OutboundConnection], list[OutboundConnection]]:
     """Disable the subscriptions of a stopped server: (what is disabled, what can still reach other servers)."""
     rows = await single.run("template1", query=_DATABASES)
     subscriptions = [row for row in rows if row["name"] is not None]
-    named: list[Outward] = []
+    named: list[OutboundConnection] = []
     for database in dict.fromkeys(str(row["database"]) for row in rows):
         own = [row for row in subscriptions if row["database"] == database]
         found = await single.run(database, _disabling(own), _FOREIGN)
-        named += [Outward(row["kind"], _through(row), database) for row in found]
+        named += [OutboundConnection(row["kind"], _through(row), database) for row in found]
     disabled = [
-        Outward("subscription", row["name"], row["database"], _enabling(row))
+        OutboundConnection("subscription", row["name"], row["database"], _enabling(row))
         for row in subscriptions
         if row["enabled"] or row["slot"]
     ]

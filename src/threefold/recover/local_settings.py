@@ -1,7 +1,7 @@
 """Replaces settings of the old server that this machine does not support. Pure.
 
-Each change is a `Change` with its reason and is reported to the user. Settings that the user gives with ``--set`` are
-never changed.
+Each change is a `SettingChange` with its reason and is reported to the user. Settings that the user gives with
+``--set`` are never changed.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ MB: Final = 1024 * 1024
 
 
 @dataclass(frozen=True, slots=True)
-class Change:
+class SettingChange:
     """``name`` is set to ``value``; ``why`` reads after "NAME is VALUE here: "."""
 
     name: str
@@ -42,33 +42,33 @@ class MachineChecks:
     has_library: Callable[[str], bool]
 
 
-def paths(settings: Mapping[str, str], here: MachineChecks) -> Iterator[Change]:
+def paths(settings: Mapping[str, str], machine: MachineChecks) -> Iterator[SettingChange]:
     """Replace settings that refer to files of the old machine. Relative paths refer to the restored data folder."""
     if _is_on(settings.get("ssl", "off")):
         for name in ("ssl_cert_file", "ssl_key_file"):
             file = settings.get(name, "")
-            if _is_absolute(file) and not here.readable(file):
-                yield Change(
+            if _is_absolute(file) and not machine.readable(file):
+                yield SettingChange(
                     "ssl", "off", f"cannot read {name} = {file} on this machine; copy the file there and set ssl = on"
                 )
                 break
     for name in _TLS_FILES:
         file = settings.get(name, "")
-        if _is_absolute(file) and not here.readable(file):
-            yield Change(name, "", f"cannot read {file} on this machine")
+        if _is_absolute(file) and not machine.readable(file):
+            yield SettingChange(name, "", f"cannot read {file} on this machine")
     folder = settings.get("log_directory", "log")
-    if _is_absolute(folder) and not here.writable(folder):
-        yield Change("log_directory", "log", f"cannot write to {folder} on this machine")
+    if _is_absolute(folder) and not machine.writable(folder):
+        yield SettingChange("log_directory", "log", f"cannot write to {folder} on this machine")
 
 
-def libraries(settings: Mapping[str, str], here: MachineChecks) -> Iterator[Change]:
+def libraries(settings: Mapping[str, str], machine: MachineChecks) -> Iterator[SettingChange]:
     """Remove libraries that are not installed here: PostgreSQL would not start, or would reject every client."""
     for name in PRELOADS:
         listed = setting_list(settings.get(name, ""))
-        missing = [each for each in listed if not here.has_library(each)]
+        missing = [each for each in listed if not machine.has_library(each)]
         if missing:
             kept = ",".join(each for each in listed if each not in missing)
-            yield Change(
+            yield SettingChange(
                 name,
                 kept,
                 f"{', '.join(missing)} is not installed; install it, set {name} = '{','.join(listed)}', and restart",
@@ -99,11 +99,13 @@ def is_exposed(settings: Mapping[str, str], folders: str, *, recorded: bool) -> 
     return not set(setting_list(folders)) <= set(setting_list(value))
 
 
-def memory(settings: Mapping[str, str], shared_bytes: int, *, machine_bytes: int, huge_bytes: int) -> Iterator[Change]:
+def memory(
+    settings: Mapping[str, str], shared_bytes: int, *, machine_bytes: int, huge_bytes: int
+) -> Iterator[SettingChange]:
     """Reduce the memory settings. ``shared_bytes``: what PostgreSQL would allocate; ``huge_bytes``: free huge pages."""
     if shared_bytes > machine_bytes * _MEMORY_SHARE:
         reduced = max(machine_bytes // _BUFFERS_SHARE // MB, 1)
-        yield Change(
+        yield SettingChange(
             "shared_buffers",
             f"{reduced}MB",
             f"PostgreSQL would need {shared_bytes // MB} MB of shared memory, and this machine has "
@@ -111,7 +113,7 @@ def memory(settings: Mapping[str, str], shared_bytes: int, *, machine_bytes: int
         )
         shared_bytes = reduced * MB
     if settings.get("huge_pages", "try").lower() == "on" and shared_bytes > huge_bytes:
-        yield Change(
+        yield SettingChange(
             "huge_pages",
             "try",
             f"{huge_bytes // MB} MB are free in huge pages, and PostgreSQL needs {shared_bytes // MB} MB; "

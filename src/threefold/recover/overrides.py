@@ -92,7 +92,7 @@ def without_standby(auto_conf: str) -> str:
 
 
 @dataclass(frozen=True, slots=True)
-class Local:
+class LocalizedFile:
     """A settings file that was adapted to this machine."""
 
     text: str
@@ -117,7 +117,7 @@ def taken_out(text: str, name: str, value: str | None = None) -> tuple[str, tupl
     return pattern.sub(comment, text), tuple(found)
 
 
-def localized(text: str, is_here: Callable[[str], bool]) -> Local:
+def localized(text: str, is_here: Callable[[str], bool]) -> LocalizedFile:
     """Comment out lines that refer to the primary's machine. An include remains where ``is_here(path)`` is true."""
     taken_out: list[str] = []
     includes: list[tuple[str, str]] = []
@@ -131,4 +131,4 @@ def localized(text: str, is_here: Callable[[str], bool]) -> Local:
         taken_out.append(line[0].strip())
         return f"{_TAKEN_OUT}{line[0].strip()}"
 
-    return Local(_EXTERNAL.sub(comment_out, text), tuple(taken_out), tuple(includes))
+    return LocalizedFile(_EXTERNAL.sub(comment_out, text), tuple(taken_out), tuple(includes))

@@ -94,7 +94,7 @@ class _PartialLogReader:
         self._keyring = keyring
         self._clock = clock
         self._note = note
-        self._reader = Reader(stores, clock, note, patience_seconds=_READ_TIMEOUT_S)
+        self._reader = Reader(stores, clock, note, timeout_s=_READ_TIMEOUT_S)
 
     async def format_of(self, snapshots: Sequence[Summary]) -> Format | None:
         """The format, from the manifests and from the first segment that shows the segment size."""
@@ -120,7 +120,7 @@ class _PartialLogReader:
         for _ in range(_MAX_MEMBERSHIP_CHANGES):
             try:
                 reading = read_log(scope, up_to_damage=True)
-                found = await Driver(self._stores, self._clock).run(reading, patience=_READ_TIMEOUT_S)
+                found = await Driver(self._stores, self._clock).run(reading, timeout_s=_READ_TIMEOUT_S)
             except MembershipChangedError as moved:  # a store was replaced: read the current members
                 members = tuple(name for name in names if name in moved.membership.stores)
                 scope = replace(scope, stores=members or names, membership=moved.membership)

@@ -70,7 +70,7 @@ class ServerOptions:
 
 
 @dataclass(frozen=True, slots=True)
-class Recovery:
+class RecoveryResult:
     """The result of a recovery."""
 
     snapshot: str
@@ -108,7 +108,7 @@ async def recover(
     protected: ProtectedServer | None = None,
     production: bool = False,
     open_log: LogOpener = open_quorum_log,
-) -> Recovery:
+) -> RecoveryResult:
     """Recover to ``target`` in a new folder. With ``start``, also start the server and promote it.
 
     ``only``: read only this store; a note says what that cannot prove. To continue an interrupted recovery, call this
@@ -143,7 +143,7 @@ async def recover(
             f"{slot.statement()}"
         )
     destination.mark({**_record(plan), "finished": True, "finished_at": clock.now().isoformat()})
-    return Recovery(
+    return RecoveryResult(
         snapshot=plan.snapshot.id,
         target=str(target),
         into=destination.into,

@@ -94,13 +94,14 @@ def _collations(database: DatabaseNeeds, offered: LocalFeatures) -> Iterator[str
         )
         return
     for each in database.collations:
-        here = offered.versions.get(each, each.version)
-        if here != each.version:
+        local_version = offered.versions.get(each, each.version)
+        if local_version != each.version:
             library = "ICU" if each.provider == "i" else "the C library"
             quoted = identifier(database.name)
             yield (
-                f"database {database.name} sorts {each.locale} by {library} {each.version}, and here it is {here}: "
-                f"indexes on text may be out of order; after the recovery: REINDEX DATABASE {quoted}; "
+                f"database {database.name} sorts {each.locale} by {library} {each.version}, "
+                f"and here it is {local_version}: indexes on text may be out of order; "
+                f"after the recovery: REINDEX DATABASE {quoted}; "
                 f"ALTER DATABASE {quoted} REFRESH COLLATION VERSION;"
             )
 

@@ -33,7 +33,7 @@ _PARALLEL_SYNCS: Final = 8
 
 
 @dataclass(slots=True)
-class _Spot:
+class _FilePosition:
     """The position of a chunk in a file."""
 
     path: Path
@@ -41,12 +41,12 @@ class _Spot:
 
 
 @dataclass(slots=True)
-class _Wanted:
+class _NeededChunk:
     """A chunk to fetch, with its positions in files."""
 
     name: bytes
     place: ChunkLocation
-    spots: list[_Spot] = field(default_factory=list)
+    spots: list[_FilePosition] = field(default_factory=list)
 
 
 async def restore(
@@ -64,7 +64,7 @@ async def restore(
             await asyncio.to_thread(_delete_unknown_files, manifest, destination, files)
     namer = ChunkNamer(vault.keyring) if resumed else None
     progress.step("restore-compare", "comparing existing files", total=len(files), unit="files")
-    wanted: dict[int, _Wanted] = {}
+    wanted: dict[int, _NeededChunk] = {}
     room: dict[Path, int] = dict.fromkeys(destination.roots(), 0)
     room[destination.into] += wal_bytes
     for file, path in files:
@@ -74,8 +74,8 @@ async def restore(
         root = next(root for root in reversed(destination.roots()) if path.is_relative_to(root))
         lacking_bytes = 0
         for number, offset in lacking:
-            chunk = wanted.setdefault(number, _Wanted(manifest.names[number], manifest.places[number]))
-            chunk.spots.append(_Spot(path, offset))
+            chunk = wanted.setdefault(number, _NeededChunk(manifest.names[number], manifest.places[number]))
+            chunk.spots.append(_FilePosition(path, offset))
             lacking_bytes += manifest.places[number].size
         room[root] += min(lacking_bytes, still_to_take)
         progress.advance(1)
@@ -91,11 +91,11 @@ async def restore(
     return sum(chunk.place.size for chunk in wanted.values())
 
 
-def _place(chunk: _Wanted) -> ChunkLocation:
+def _place(chunk: _NeededChunk) -> ChunkLocation:
     return chunk.place
 
 
-async def _fetch_all(vault: Vault, reads: list[list[_Wanted]], progress: Progress) -> None:
+async def _fetch_all(vault: Vault, reads: list[list[_NeededChunk]], progress: Progress) -> None:
     waiting = iter(reads)
 
     async def work() -> None:
@@ -197,7 +197,7 @@ def _room_taken(path: Path) -> int:
         return 0
 
 
-def _write(read: Sequence[_Wanted], plain: Sequence[bytes]) -> None:
+def _write(read: Sequence[_NeededChunk], plain: Sequence[bytes]) -> None:
     for chunk, data in zip(read, plain, strict=True):
         for spot in chunk.spots:
             file = BulkFile(spot.path, os.O_WRONLY | os.O_NOFOLLOW)

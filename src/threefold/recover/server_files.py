@@ -141,8 +141,10 @@ async def fit_standby(into: Path, server: Server, progress: Progress, chosen: Ma
 async def fit_files(into: Path, server: Server, progress: Progress, chosen: Mapping[str, str]) -> dict[str, str]:
     """New values for settings that refer to files of the old machine. Comments out settings that PostgreSQL rejects."""
     files = effective(into)
-    here = await asyncio.to_thread(inspect_machine, server.binaries, server.account)
-    changes = _reported([*local_settings.paths(files, here), *local_settings.libraries(files, here)], progress, chosen)
+    machine = await asyncio.to_thread(inspect_machine, server.binaries, server.account)
+    changes = _reported(
+        [*local_settings.paths(files, machine), *local_settings.libraries(files, machine)], progress, chosen
+    )
     why, found = f"PostgreSQL {server.binaries.version} here does not accept it", True
     while found:  # an earlier line may set it, too
         files = effective(into)
@@ -162,7 +164,7 @@ async def fit_memory(into: Path, server: Server, progress: Progress, chosen: Map
 
 
 def _reported(
-    changes: Iterable[local_settings.Change], progress: Progress, chosen: Mapping[str, str]
+    changes: Iterable[local_settings.SettingChange], progress: Progress, chosen: Mapping[str, str]
 ) -> dict[str, str]:
     """Report the changes, without those of settings that the user has chosen."""
     made = [change for change in changes if change.name not in chosen]

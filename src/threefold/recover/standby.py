@@ -305,7 +305,7 @@ class Standby:
             self._replays = timeline_at(history, max(position.replayed - 1, 0))
         timeline = max(self._replays, position.timeline)
         stores, keyring, part = self._deps.stores, self._deps.keyring, (read_marker(self.data_dir) or {}).get("part", 0)
-        taken = await taken_timelines(stores, keyring, self._clock, part=part, above=timeline, patience=_TIMEOUT_S)
+        taken = await taken_timelines(stores, keyring, self._clock, part=part, above=timeline, timeout_s=_TIMEOUT_S)
         target = str(timeline) if taken else "latest"
         laid = standby_overrides(control.limits, control.segment_size, follow="", timeline=target, cancel_queries=True)
         self._write_overrides({**laid, **settings})

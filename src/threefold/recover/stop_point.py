@@ -22,13 +22,13 @@ from typing import Final
 
 from threefold.kernel.errors import BadInput
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.timed_records import Timed, TimedRecord, may_have_timed, timed_records
+from threefold.postgres.timed_records import TimedKind, TimedRecord, may_have_timed, timed_records
 from threefold.postgres.timeline import History, history_name, timeline_at
 from threefold.postgres.wal import PAGE_BYTES, segment_name
 from threefold.recover.plan import Plan
 from threefold.recover.targets import RestorePoint, Time
 
-_TRANSACTION_ENDS: Final = (Timed.COMMIT, Timed.ABORT)
+_TRANSACTION_ENDS: Final = (TimedKind.COMMIT, TimedKind.ABORT)
 _WINDOW_BYTES: Final = 64 * 1024
 _TAIL_BYTES: Final = 1024 * 1024  # read after a window, for records that begin in it and end later
 _ORDERED_WINDOWS: Final = 16  # commits that are further apart have ascending times
@@ -141,13 +141,13 @@ class _RestoredWal:
                 near = begin + found.start() // (PAGE_BYTES - _PAGE_HEADER) * PAGE_BYTES
                 window = max(near - PAGE_BYTES, 0) // _WINDOW_BYTES
                 for record in self._timed(window, window + 2):
-                    if record.kind is Timed.RESTORE_POINT and record.name == name:
+                    if record.kind is TimedKind.RESTORE_POINT and record.name == name:
                         return record.end
         return None
 
     def last_commit(self, end: Lsn) -> datetime | None:
         """The time of the last commit whose record ends at or before ``end``."""
-        return next((each.at for each in self._backwards(end) if each.kind is Timed.COMMIT), None)
+        return next((each.at for each in self._backwards(end) if each.kind is TimedKind.COMMIT), None)
 
     def _backwards(self, end: Lsn) -> Iterator[TimedRecord]:
         for window in range(-(-end // _WINDOW_BYTES) - 1, self._start // _WINDOW_BYTES - 1, -1):

@@ -34,7 +34,7 @@ _DAMAGED_REMEDY: Final = (
 
 
 @dataclass(frozen=True, slots=True)
-class Problem:
+class VerifyProblem:
     """``store``: "" for a problem of all stores. ``costs_recovery``: some recovery point is not restorable."""
 
     store: str
@@ -55,7 +55,7 @@ class VerifyReport:
     wal_start: Lsn | None = None
     wal_end: Lsn | None = None
     wal_bytes_read: int = 0
-    problems: list[Problem] = field(default_factory=list)
+    problems: list[VerifyProblem] = field(default_factory=list)
 
     @property
     def restorable(self) -> bool:
@@ -69,7 +69,7 @@ async def verify_stored(vault: Vault, log: OpenLog | ThreefoldError, progress: P
     catalogue = await vault.catalogue()
     for snapshot in catalogue.damaged:
         report.problems.append(
-            Problem(
+            VerifyProblem(
                 "",
                 snapshot_key(snapshot),
                 "no copy of the manifest is readable",
@@ -86,7 +86,7 @@ async def verify_stored(vault: Vault, log: OpenLog | ThreefoldError, progress: P
             manifest = await vault.restorable(summary.id)
         except (Damaged, NotFound, Unavailable) as error:
             report.problems.append(
-                Problem("", snapshot_key(summary.id), error.message, "take a new snapshot", costs_recovery=True)
+                VerifyProblem("", snapshot_key(summary.id), error.message, "take a new snapshot", costs_recovery=True)
             )
             continue
         for pack in manifest.packs():
@@ -142,7 +142,9 @@ async def _verify_chunks(
                 bad_everywhere &= bad
                 if bad:
                     what = f"{len(bad)} of its {len(chunks)} chunks are damaged"
-                    report.problems.append(Problem(name, pack_key(pack), what, _DAMAGED_REMEDY, costs_recovery=False))
+                    report.problems.append(
+                        VerifyProblem(name, pack_key(pack), what, _DAMAGED_REMEDY, costs_recovery=False)
+                    )
             if copies and bad_everywhere:
                 what = f"{len(bad_everywhere)} of its chunks are damaged on every store"
                 report.problems.append(_lost(pack, what, used_by[pack]))
@@ -156,7 +158,7 @@ async def _verify_log(
 ) -> None:
     if isinstance(log, ThreefoldError):
         report.problems.append(
-            Problem("", "log", log.message, log.hint or "start `threefold protect`", costs_recovery=True)
+            VerifyProblem("", "log", log.message, log.hint or "start `threefold protect`", costs_recovery=True)
         )
         return
     report.wal_start, report.wal_end = log.extent.start, log.extent.end
@@ -167,7 +169,7 @@ async def _verify_log(
             opened = log if part == log.extent.part else await _open_part(vault, part, progress)
         except (Damaged, NotFound, Unavailable) as error:
             what = f"cannot open part {part} of the log: {error.message}"
-            report.problems.append(Problem("", "log", what, error.hint, costs_recovery=True))
+            report.problems.append(VerifyProblem("", "log", what, error.hint, costs_recovery=True))
             continue
         await _verify_part(opened, of_part, report, progress, deep=deep)
 
@@ -187,7 +189,7 @@ async def _verify_part(
             start = plan.start if start is None else min(start, plan.start)
         except (NotFound, BadInput) as error:
             report.problems.append(
-                Problem("", snapshot_key(summary.id), error.message, "take a new snapshot", costs_recovery=True)
+                VerifyProblem("", snapshot_key(summary.id), error.message, "take a new snapshot", costs_recovery=True)
             )
     if start is None or not deep:
         return
@@ -199,7 +201,7 @@ async def _verify_part(
             progress.advance(len(data))
     except (Damaged, NotFound, Unavailable) as error:
         what = f"cannot read the log from {Lsn(start + read)} on: {error.message}"
-        report.problems.append(Problem("", "wal", what, "take a new snapshot", costs_recovery=True))
+        report.problems.append(VerifyProblem("", "wal", what, "take a new snapshot", costs_recovery=True))
     report.wal_bytes_read += read
 
 
@@ -211,16 +213,16 @@ def _copies(
             report.problems.append(_unknown(name, key, "the store does not answer"))
         elif name not in on:
             what = f"it is missing or incomplete; {len(on)} of the other stores have it"
-            report.problems.append(Problem(name, key, what, _MISSING_REMEDY, costs_recovery=False))
+            report.problems.append(VerifyProblem(name, key, what, _MISSING_REMEDY, costs_recovery=False))
 
 
-def _unknown(store: str, key: str, what: str) -> Problem:
-    return Problem(store, key, what, "verify again when the store is back", costs_recovery=False)
+def _unknown(store: str, key: str, what: str) -> VerifyProblem:
+    return VerifyProblem(store, key, what, "verify again when the store is back", costs_recovery=False)
 
 
-def _lost(pack: str, what: str, snapshots: Sequence[str]) -> Problem:
+def _lost(pack: str, what: str, snapshots: Sequence[str]) -> VerifyProblem:
     where = ", ".join(snapshots)
-    return Problem(
+    return VerifyProblem(
         "", pack_key(pack), f"{what}; snapshots that need it: {where}", "take a new snapshot", costs_recovery=True
     )
 

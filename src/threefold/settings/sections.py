@@ -38,9 +38,9 @@ from threefold.settings.values import (
     Reference,
     Section,
     clean,
-    doubt_of_secret,
-    doubts_of_public_url,
     is_place,
+    public_url_warnings,
+    secret_warning,
     warn_of_secret,
 )
 
@@ -300,8 +300,8 @@ class _File(BaseSettings):
         Raises as `secret_bytes` does; no error contains the secret.
         """
         text = text_file.stripped(text_file.decode(self.secret_bytes(reference), reference))
-        if doubt := doubt_of_secret(text):
-            warn_of_secret(reference, doubt)
+        if warning := secret_warning(text):
+            warn_of_secret(reference, warning)
         return text
 
     def secret_bytes(self, reference: str) -> bytes:
@@ -328,7 +328,7 @@ class CrmSettings(_File):
 
     def warnings(self) -> list[str]:
         """Settings that are valid, but limit what works."""
-        return doubts_of_public_url(self.crm.public_url)
+        return public_url_warnings(self.crm.public_url)
 
 
 class Settings(_File):

@@ -40,7 +40,7 @@ def is_reference(text: str) -> str:
     return text
 
 
-def doubt_of_secret(secret: str) -> str:
+def secret_warning(secret: str) -> str:
     """What looks wrong with a secret, for a warning; "" for nothing. The text contains no character of the secret."""
     if not secret:
         return "is empty"
@@ -52,9 +52,9 @@ def doubt_of_secret(secret: str) -> str:
 
 
 @cache
-def warn_of_secret(reference: str, doubt: str) -> None:
+def warn_of_secret(reference: str, warning: str) -> None:
     """Log the warning, once per process."""
-    _log.warning("the secret %s %s", reference, doubt)
+    _log.warning("the secret %s %s", reference, warning)
 
 
 def clean(text: object) -> object:
@@ -73,7 +73,7 @@ def is_address(text: str) -> str:
     return text
 
 
-def doubts_of_public_url(url: str) -> list[str]:
+def public_url_warnings(url: str) -> list[str]:
     """What does not work with this public URL."""
     parts = urlsplit(url)
     found = []

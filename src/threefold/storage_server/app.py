@@ -24,8 +24,8 @@ from threefold.kernel.errors import Damaged, ThreefoldError
 from threefold.storage_server import checksums, s3
 from threefold.storage_server.disk import Vanished
 from threefold.storage_server.engine import Engine
-from threefold.storage_server.entries import INLINE, LOCK_MODES, Entry
-from threefold.storage_server.messages import Disconnected, Reply, Request
+from threefold.storage_server.entries import INLINE, LOCK_MODES, CatalogEntry
+from threefold.storage_server.messages import Disconnected, HttpResponse, Request
 from threefold.storage_server.multipart import Multipart
 from threefold.storage_server.payload import Payload, named
 from threefold.storage_server.s3 import S3Error, bad_request, disk_full, slow_down
@@ -75,7 +75,7 @@ class App:
         self._held = 0
         self._memory = 0
 
-    async def __call__(self, request: Request) -> Reply:
+    async def __call__(self, request: Request) -> HttpResponse:
         try:
             signed = self._verifier.verify(
                 request.method, request.path, request.query, request.headers, self._clock.now()
@@ -97,7 +97,7 @@ class App:
             reply = _error(request, disk_full())
         return reply
 
-    def handle_nowait(self, request: Request, answer: Callable[[Reply], None]) -> bool:
+    def handle_nowait(self, request: Request, answer: Callable[[HttpResponse], None]) -> bool:
         """Fast path for small creates, for which every commit waits: verify and journal them without a task.
 
         True: ``answer`` is called when the object is durable. False: nothing was done, and the caller uses the normal
@@ -123,13 +123,13 @@ class App:
 
         def on_durable(failure: ThreefoldError | None) -> None:
             if failure is None:
-                answer(Reply(200, (("etag", f'"{signed}"'),)))
+                answer(HttpResponse(200, (("etag", f'"{signed}"'),)))
             else:
                 answer(_error(request, _unavailable(failure)))
 
         return self._engine.create_nowait(bucket, key, body, sha256.digest(), on_durable)
 
-    async def _reject_signature(self, request: Request, error: SignatureError) -> Reply:
+    async def _reject_signature(self, request: Request, error: SignatureError) -> HttpResponse:
         delay = self._throttle.failed(request.address, self._clock.monotonic())
         if delay and self._held >= HELD_MAX:
             return _error(request, slow_down())
@@ -141,13 +141,13 @@ class App:
                 self._held -= 1
         return _error(request, S3Error(403, error.code, error.message, error.details))
 
-    async def _route(self, request: Request, signed: str) -> Reply:
+    async def _route(self, request: Request, signed: str) -> HttpResponse:
         bucket, key = s3.split_path(request.path)
         query = s3.parse_query(request.query)
         method = request.method
         if not bucket:
             if method == "GET" and request.path == "/":
-                return Reply(200, (_XML,), s3.buckets_xml(await self._engine.buckets()))
+                return HttpResponse(200, (_XML,), s3.buckets_xml(await self._engine.buckets()))
             raise _not_supported()
         s3.check_bucket(bucket)
         if not key:
@@ -159,12 +159,12 @@ class App:
             return await self._put(request, signed, bucket, key)
         if method == "DELETE" and not query.keys() - {"x-id"}:
             await self._engine.delete(bucket, key)
-            return Reply(204)
+            return HttpResponse(204)
         if query.keys() - {"x-id"} == {"retention"}:
             return await self._retention(request, signed, bucket, key)
         return await self._route_upload(request, signed, bucket, key, query)
 
-    async def _route_bucket(self, request: Request, signed: str, bucket: str, query: dict[str, str]) -> Reply:
+    async def _route_bucket(self, request: Request, signed: str, bucket: str, query: dict[str, str]) -> HttpResponse:
         method = request.method
         if method == "GET" and query.get("list-type") == "2":
             return await self._list(bucket, query)
@@ -173,20 +173,22 @@ class App:
         if method == "HEAD" and not query:
             self._engine.bucket(bucket)
             await self._engine.buckets()
-            return Reply(200)
+            return HttpResponse(200)
         if method == "PUT" and not query:
             await self._document(request, signed)
             if await self._engine.make_bucket(bucket):
-                return Reply(200, (("location", f"/{bucket}"),))
+                return HttpResponse(200, (("location", f"/{bucket}"),))
             raise S3Error(409, "BucketAlreadyOwnedByYou", "the bucket exists already")
         raise _not_supported()
 
-    async def _route_upload(self, request: Request, signed: str, bucket: str, key: str, query: dict[str, str]) -> Reply:
+    async def _route_upload(
+        self, request: Request, signed: str, bucket: str, key: str, query: dict[str, str]
+    ) -> HttpResponse:
         method = request.method
         if method == "POST" and "uploads" in query:
             lock = s3.parse_lock(request.headers, self._clock.now())
             upload_id = await self._multipart.begin(bucket, key, attributes=_attributes(request.headers), lock=lock)
-            return Reply(
+            return HttpResponse(
                 200, (_XML,), s3.upload_xml("InitiateMultipartUploadResult", bucket, key, ("UploadId", upload_id))
             )
         upload_id = query.get("uploadId", "")
@@ -197,20 +199,20 @@ class App:
                 etag = await self._multipart.add(
                     bucket, key, upload_id, int(number) if number.isdecimal() else 0, request, payload
                 )
-            return Reply(200, (("etag", f'"{etag}"'), *payload.reply_headers()))
+            return HttpResponse(200, (("etag", f'"{etag}"'), *payload.reply_headers()))
         if method == "POST" and upload_id:
             expected = named(request.headers)  # of the object, not of this document
             parts = s3.parse_complete(await self._document(request, signed, checked=False))
             condition = s3.put_condition(request.headers)
             entry = await self._multipart.complete(bucket, key, upload_id, parts, condition, expected)
             fields = [("ETag", f'"{entry.etag}"'), *((f"Checksum{kind.upper()}", expected[kind]) for kind in expected)]
-            return Reply(200, (_XML,), s3.upload_xml("CompleteMultipartUploadResult", bucket, key, *fields))
+            return HttpResponse(200, (_XML,), s3.upload_xml("CompleteMultipartUploadResult", bucket, key, *fields))
         if method == "DELETE" and upload_id:
             await self._multipart.abort(bucket, key, upload_id)
-            return Reply(204)
+            return HttpResponse(204)
         raise _not_supported()
 
-    async def _get(self, request: Request, bucket: str, key: str) -> Reply:
+    async def _get(self, request: Request, bucket: str, key: str) -> HttpResponse:
         while True:
             entry = await self._engine.find(bucket, key)
             try:
@@ -220,19 +222,19 @@ class App:
                 if await self._engine.find(bucket, key) is entry:
                     raise
 
-    async def _get_entry(self, request: Request, entry: Entry) -> Reply:
+    async def _get_entry(self, request: Request, entry: CatalogEntry) -> HttpResponse:
         etag = f'"{entry.etag}"'
         if (match := request.headers.get("if-match")) is not None and match.strip('"') not in {"*", entry.etag}:
             raise s3.precondition_failed()
         if request.headers.get("if-none-match") in {"*", etag, entry.etag}:
-            return Reply(304, (("etag", etag),))
+            return HttpResponse(304, (("etag", etag),))
         headers = [("etag", etag), ("last-modified", _http_date(entry.modified_ms)), ("accept-ranges", "bytes")]
         headers += _object_headers(entry)
         if request.headers.get("x-amz-checksum-mode", "").upper() == "ENABLED" and "range" not in request.headers:
             headers.append((f"{checksums.PREFIX}sha256", checksums.encoded(bytes.fromhex(entry.etag))))
             headers.append((f"{checksums.PREFIX}type", "FULL_OBJECT"))
         if request.method == "HEAD":
-            return Reply(200, tuple(headers), length=entry.size)
+            return HttpResponse(200, tuple(headers), length=entry.size)
         span = s3.parse_range(request.headers.get("range"), entry.size)
         start, end = span or (0, entry.size)
         if span is not None:
@@ -240,25 +242,25 @@ class App:
         status = 200 if span is None else 206
         if entry.file_id == INLINE:
             body = await self._engine.read_small(entry)
-            return Reply(status, tuple(headers), body if span is None else body[start:end])
+            return HttpResponse(status, tuple(headers), body if span is None else body[start:end])
         blocks = self._engine.read_file(entry, start, end)
         first = await anext(blocks, b"")  # verified before the status is sent
-        return Reply(status, tuple(headers), _joined(first, blocks), length=end - start)
+        return HttpResponse(status, tuple(headers), _joined(first, blocks), length=end - start)
 
-    async def _retention(self, request: Request, signed: str, bucket: str, key: str) -> Reply:
+    async def _retention(self, request: Request, signed: str, bucket: str, key: str) -> HttpResponse:
         """GetObjectRetention and PutObjectRetention. The latter can extend a lock, but not shorten it."""
         if request.method == "GET":
             entry = await self._engine.find(bucket, key)
             if not entry.lock_mode:
                 raise s3.no_lock()
-            return Reply(200, (_XML,), s3.retention_xml(LOCK_MODES[entry.lock_mode], entry.locked_until_ms))
+            return HttpResponse(200, (_XML,), s3.retention_xml(LOCK_MODES[entry.lock_mode], entry.locked_until_ms))
         if request.method != "PUT":
             raise _not_supported()
         lock = s3.parse_retention(await self._document(request, signed), self._clock.now())
         await self._engine.lengthen_lock(bucket, key, lock)
-        return Reply(200)
+        return HttpResponse(200)
 
-    async def _put(self, request: Request, signed: str, bucket: str, key: str) -> Reply:
+    async def _put(self, request: Request, signed: str, bucket: str, key: str) -> HttpResponse:
         headers = request.headers
         if "x-amz-copy-source" in headers:
             raise _not_supported()
@@ -278,7 +280,7 @@ class App:
                 entry = await self._engine.put_small(
                     bucket, key, body, sha256=sha256, condition=condition, attributes=attributes, lock=lock
                 )
-            return Reply(200, (("etag", f'"{entry.etag}"'), *payload.reply_headers()))
+            return HttpResponse(200, (("etag", f'"{entry.etag}"'), *payload.reply_headers()))
         await self._engine.admit(bucket, key, condition, size)
         writer = await self._engine.blobs.act(self._engine.blobs.create)
         try:
@@ -292,9 +294,9 @@ class App:
             # The journal does not reference the file, so delete it. After other errors, the journal may reference it.
             await self._engine.blobs.act(writer.abandon)
             raise
-        return Reply(200, (("etag", f'"{entry.etag}"'), *payload.reply_headers()))
+        return HttpResponse(200, (("etag", f'"{entry.etag}"'), *payload.reply_headers()))
 
-    async def _list(self, bucket: str, query: dict[str, str]) -> Reply:
+    async def _list(self, bucket: str, query: dict[str, str]) -> HttpResponse:
         prefix, delimiter = query.get("prefix", ""), query.get("delimiter", "")
         token, start_after = query.get("continuation-token", ""), query.get("start-after", "")
         limit_text, encoding = query.get("max-keys", "1000"), query.get("encoding-type", "")
@@ -316,9 +318,9 @@ class App:
         fields += [("NextContinuationToken", _to_token(page.last))] if more else []
         fields += [("EncodingType", encoding)] if encoding else []
         contents = ((name(key), entry.modified_ms, entry.size, entry.etag) for key, entry in page.objects)
-        return Reply(200, (_XML,), s3.list_xml(fields, contents, map(name, page.prefixes)))
+        return HttpResponse(200, (_XML,), s3.list_xml(fields, contents, map(name, page.prefixes)))
 
-    async def _delete_many(self, bucket: str, document: bytes) -> Reply:
+    async def _delete_many(self, bucket: str, document: bytes) -> HttpResponse:
         keys, quiet = s3.parse_delete(document)
         self._engine.bucket(bucket)
         answers = await asyncio.gather(*(self._engine.delete(bucket, key) for key in keys), return_exceptions=True)
@@ -330,7 +332,7 @@ class App:
                 raise answer
         failed = {key for key, _ in errors}
         deleted = () if quiet else (key for key in keys if key not in failed)
-        return Reply(200, (_XML,), s3.deleted_xml(deleted, errors))
+        return HttpResponse(200, (_XML,), s3.deleted_xml(deleted, errors))
 
     def _payload(self, request: Request, signed: str) -> Payload:
         signer = self._verifier.chunk_signer(request.headers) if signed in SIGNED_CHUNKS else None
@@ -373,10 +375,10 @@ def _incomplete() -> S3Error:
     return bad_request("the length of the body differs from the one in the headers", "IncompleteBody")
 
 
-def _error(request: Request, error: S3Error) -> Reply:
+def _error(request: Request, error: S3Error) -> HttpResponse:
     if request.method == "HEAD":
-        return Reply(error.status)
-    return Reply(error.status, (_XML,), s3.error_xml(error, request.path))
+        return HttpResponse(error.status)
+    return HttpResponse(error.status, (_XML,), s3.error_xml(error, request.path))
 
 
 def _object_size(request: Request) -> int:
@@ -421,7 +423,7 @@ def _attributes(headers: Mapping[str, str]) -> bytes:
     return encoded
 
 
-def _object_headers(entry: Entry) -> list[tuple[str, str]]:
+def _object_headers(entry: CatalogEntry) -> list[tuple[str, str]]:
     described: list[tuple[str, str]] = list(json.loads(entry.attributes).items()) if entry.attributes else []
     if not any(name == "content-type" for name, _ in described):
         described.append(("content-type", _DEFAULT_TYPE))

@@ -20,7 +20,7 @@ import google_crc32c
 from threefold.kernel.bulk_file import BulkFile
 from threefold.kernel.errors import Damaged
 from threefold.storage_server.disk import Vanished, make_folder, sync_folder
-from threefold.storage_server.entries import BLOCK_BYTES, INLINE, Entry
+from threefold.storage_server.entries import BLOCK_BYTES, INLINE, CatalogEntry
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -69,7 +69,7 @@ class Blobs:
                 swept += 1
         return swept
 
-    async def read(self, entry: Entry, start: int, end: int) -> AsyncIterator[bytes]:
+    async def read(self, entry: CatalogEntry, start: int, end: int) -> AsyncIterator[bytes]:
         """Yield the bytes [start, end) in blocks. Raises Damaged instead of yielding a damaged block."""
         try:
             fd = await self.act(os.open, self.path(entry.file_id), os.O_RDONLY | os.O_CLOEXEC)

@@ -14,7 +14,7 @@ from bisect import bisect_left
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from threefold.storage_server.entries import Entry, Place
+from threefold.storage_server.entries import CatalogEntry, JournalPosition
 
 _SLACK = 10_000
 
@@ -23,7 +23,7 @@ _SLACK = 10_000
 class Listing:
     """A page of objects and common prefixes. ``last``: the last one in sort order. ``more``: others follow it."""
 
-    objects: tuple[tuple[str, Entry], ...]
+    objects: tuple[tuple[str, CatalogEntry], ...]
     prefixes: tuple[str, ...]
     last: str
     more: bool
@@ -32,13 +32,13 @@ class Listing:
 class Bucket:
     """The objects of one bucket."""
 
-    def __init__(self, place: Place) -> None:
+    def __init__(self, place: JournalPosition) -> None:
         self.place = place
-        self.objects: dict[str, Entry] = {}
+        self.objects: dict[str, CatalogEntry] = {}
         self._ordered: list[str] = []
         self._in_order = True
 
-    def put(self, key: str, entry: Entry) -> Entry | None:
+    def put(self, key: str, entry: CatalogEntry) -> CatalogEntry | None:
         """Add an entry and return the one that it replaces."""
         before = self.objects.get(key)
         self.objects[key] = entry
@@ -49,7 +49,7 @@ class Bucket:
                 self._ordered = list(self.objects)
         return before
 
-    def delete(self, key: str) -> Entry | None:
+    def delete(self, key: str) -> CatalogEntry | None:
         return self.objects.pop(key, None)
 
     def _keys_from(self, start: str) -> Iterator[str]:
@@ -65,7 +65,7 @@ class Bucket:
 
     def list(self, *, prefix: str, after: str, delimiter: str, limit: int) -> Listing:
         """List keys with ``prefix`` that sort after ``after``. Keys that share ``prefix…delimiter`` are grouped."""
-        objects: list[tuple[str, Entry]] = []
+        objects: list[tuple[str, CatalogEntry]] = []
         prefixes: list[str] = []
         last = after
         start = max(prefix, after)
@@ -107,7 +107,7 @@ class Catalog:
         self.vanished_batch = 0  # the newest batch with a delete: "not found" is returned only when it is durable
         self.lengthened_batch = 0  # the newest batch that extends a lock
 
-    def make_bucket(self, name: str, place: Place) -> None:
+    def make_bucket(self, name: str, place: JournalPosition) -> None:
         bucket = self.buckets.get(name)
         if bucket is None:
             self.buckets[name] = Bucket(place)
@@ -116,7 +116,7 @@ class Catalog:
             bucket.place = place
         self.live_bytes += place.record_bytes
 
-    def put(self, bucket: str, key: str, entry: Entry) -> Entry | None:
+    def put(self, bucket: str, key: str, entry: CatalogEntry) -> CatalogEntry | None:
         """Add an entry and return the one that it replaces."""
         before = self.buckets[bucket].put(key, entry)
         self.live_bytes += entry.place.record_bytes
@@ -124,22 +124,22 @@ class Catalog:
             self.live_bytes -= before.place.record_bytes
         return before
 
-    def delete(self, bucket: str, key: str, batch: int) -> Entry | None:
+    def delete(self, bucket: str, key: str, batch: int) -> CatalogEntry | None:
         before = self.buckets[bucket].delete(key)
         self.vanished_batch = batch
         if before is not None:
             self.live_bytes -= before.place.record_bytes
         return before
 
-    def lengthen(self, entry: Entry, mode: int, until_ms: int, batch: int) -> None:
+    def lengthen(self, entry: CatalogEntry, mode: int, until_ms: int, batch: int) -> None:
         entry.lengthen(mode, until_ms)
         self.lengthened_batch = batch
 
-    def entry(self, bucket: str, key: str) -> Entry | None:
+    def entry(self, bucket: str, key: str) -> CatalogEntry | None:
         there = self.buckets.get(bucket)
         return there.objects.get(key) if there else None
 
-    def move(self, entry: Entry, place: Place) -> None:
+    def move(self, entry: CatalogEntry, place: JournalPosition) -> None:
         """Set the new position of an entry whose record was copied by compaction."""
         self.live_bytes += place.record_bytes - entry.place.record_bytes
         entry.place = place

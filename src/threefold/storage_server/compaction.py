@@ -19,10 +19,10 @@ import asyncio
 import logging
 
 from threefold.storage_server.catalog import Catalog
-from threefold.storage_server.entries import INLINE, Entry, Place, decode_put, encode_put
+from threefold.storage_server.entries import INLINE, CatalogEntry, JournalPosition, decode_put, encode_put
 from threefold.storage_server.journal import Journal
 from threefold.storage_server.journal_file import JournalFile
-from threefold.storage_server.records import Kind, scan
+from threefold.storage_server.records import RecordKind, scan
 
 _log = logging.getLogger(__name__)
 _STEP_BYTES = 256 << 10  # rewritten before waiting for the disk, to keep the batches of clients small
@@ -59,10 +59,10 @@ def _names(file: JournalFile) -> list[tuple[str, str]] | None:
         return None
     names = []
     for record in result.records:
-        if record.kind == Kind.BUCKET:
+        if record.kind == RecordKind.BUCKET:
             names.append((record.meta.decode(), ""))
-        elif record.kind in {Kind.PUT, Kind.PUT_FILE, Kind.PUT_DAMAGED}:
-            names.append(decode_put(record.meta, Place(0, 0, 0, 0, 0, 0, 0), damaged=False)[:2])
+        elif record.kind in {RecordKind.PUT, RecordKind.PUT_FILE, RecordKind.PUT_DAMAGED}:
+            names.append(decode_put(record.meta, JournalPosition(0, 0, 0, 0, 0, 0, 0), damaged=False)[:2])
     return names
 
 
@@ -80,22 +80,22 @@ def _move(journal: Journal, catalog: Catalog, file: JournalFile, bucket: str, ke
     if not key:
         if catalog.buckets[bucket].place.file != number:
             return 0
-        place = journal.append(Kind.BUCKET, bucket.encode())
+        place = journal.append(RecordKind.BUCKET, bucket.encode())
         catalog.make_bucket(bucket, place)
         return place.record_bytes
     entry = catalog.entry(bucket, key)
     if entry is None or entry.place.file != number:
         return 0
-    kind, body = (Kind.PUT_FILE, b"") if entry.file_id != INLINE else _body(file, entry, bucket, key)
+    kind, body = (RecordKind.PUT_FILE, b"") if entry.file_id != INLINE else _body(file, entry, bucket, key)
     catalog.move(entry, journal.append(kind, encode_put(bucket, key, entry), body))
     return entry.place.record_bytes
 
 
-def _body(file: JournalFile, entry: Entry, bucket: str, key: str) -> tuple[Kind, bytes]:
+def _body(file: JournalFile, entry: CatalogEntry, bucket: str, key: str) -> tuple[RecordKind, bytes]:
     body = file.read(entry.place)
     if body is not None and not entry.damaged:
-        return Kind.PUT, body
+        return RecordKind.PUT, body
     # Copying would compute a new checksum and hide the damage, so the new record marks the object as damaged.
     _log.error("the object %s/%s is damaged", bucket, key)
     entry.damaged = True
-    return Kind.PUT_DAMAGED, b""
+    return RecordKind.PUT_DAMAGED, b""

@@ -25,12 +25,20 @@ from threefold.storage_server.blobs import Blobs, BlobWriter
 from threefold.storage_server.catalog import Bucket, Catalog, Listing
 from threefold.storage_server.compaction import compact_oldest, is_due
 from threefold.storage_server.disk import DiskFull, FolderLock, NoNextFile, free_bytes, make_folder
-from threefold.storage_server.entries import INLINE, LOCK_MODES, Entry, Place, encode_delete, encode_lock, encode_put
+from threefold.storage_server.entries import (
+    INLINE,
+    LOCK_MODES,
+    CatalogEntry,
+    JournalPosition,
+    encode_delete,
+    encode_lock,
+    encode_put,
+)
 from threefold.storage_server.journal import DurableCallback, Journal
-from threefold.storage_server.records import Kind
+from threefold.storage_server.records import RecordKind
 from threefold.storage_server.replay import open_journal
 from threefold.storage_server.s3 import (
-    Condition,
+    Precondition,
     disk_full,
     locked,
     no_such_bucket,
@@ -39,7 +47,7 @@ from threefold.storage_server.s3 import (
 )
 
 _log = logging.getLogger(__name__)
-_NOWHERE = Place(0, 0, 0, 0, 0, 0, 0)
+_NOWHERE = JournalPosition(0, 0, 0, 0, 0, 0, 0)
 _NO_LOCK = ("", 0)
 _TICK_S = 1.0
 
@@ -85,7 +93,7 @@ class Engine:
             raise
         self._tender = asyncio.create_task(self._tend())
 
-    def _entries(self) -> list[Entry]:
+    def _entries(self) -> list[CatalogEntry]:
         return [entry for bucket in self._catalog.buckets.values() for entry in bucket.objects.values()]
 
     async def close(self) -> None:
@@ -101,7 +109,7 @@ class Engine:
         bucket = self._catalog.buckets.get(name)
         made = bucket is None
         if bucket is None:
-            place = self._append(Kind.BUCKET, name.encode())
+            place = self._append(RecordKind.BUCKET, name.encode())
             self._catalog.make_bucket(name, place)
         else:
             place = bucket.place
@@ -121,7 +129,7 @@ class Engine:
 
     # reading
 
-    async def find(self, bucket: str, key: str) -> Entry:
+    async def find(self, bucket: str, key: str) -> CatalogEntry:
         """The object's entry, when it is durable. Raises S3Error if the object does not exist."""
         while (entry := self.bucket(bucket).objects.get(key)) is not None:
             if (batch := self._required_batch(entry)) <= self.journal.durable_batch:
@@ -133,7 +141,7 @@ class Engine:
         self.journal.files[entry.place.file].check_linked()
         return entry
 
-    async def read_small(self, entry: Entry) -> bytes:
+    async def read_small(self, entry: CatalogEntry) -> bytes:
         """The bytes of an object in the journal, right after `find`. Raises Damaged."""
         file, place = self.journal.files[entry.place.file], entry.place
         body = None if entry.damaged else file.read_cached(place)
@@ -143,7 +151,7 @@ class Engine:
             raise Damaged("the object is damaged: its checksum does not match")
         return body
 
-    def read_file(self, entry: Entry, start: int, end: int) -> AsyncIterator[bytes]:
+    def read_file(self, entry: CatalogEntry, start: int, end: int) -> AsyncIterator[bytes]:
         return self.blobs.read(entry, start, end)
 
     async def list(self, bucket: str, *, prefix: str, after: str, delimiter: str, limit: int) -> Listing:
@@ -153,7 +161,7 @@ class Engine:
 
     # writing
 
-    async def admit(self, bucket: str, key: str, condition: Condition, size: int) -> None:
+    async def admit(self, bucket: str, key: str, condition: Precondition, size: int) -> None:
         """Raises S3Error if the put must be refused. If this returns without waiting, append before any other await."""
         before = self.bucket(bucket).objects.get(key)
         if not condition.holds(before.etag if before else None):
@@ -176,13 +184,13 @@ class Engine:
         body: bytes,
         *,
         sha256: bytes,
-        condition: Condition,
+        condition: Precondition,
         attributes: bytes,
         lock: tuple[str, int],
-    ) -> Entry:
+    ) -> CatalogEntry:
         """Store a small object in the journal, durably."""
         entry = self._entry(len(body), sha256, INLINE, b"", attributes, lock)
-        await self._commit(bucket, key, entry, Kind.PUT, body, condition)
+        await self._commit(bucket, key, entry, RecordKind.PUT, body, condition)
         return entry
 
     def create_nowait(self, bucket: str, key: str, body: bytes, sha256: bytes, callback: DurableCallback) -> bool:
@@ -195,7 +203,7 @@ class Engine:
             return False
         entry = self._entry(len(body), sha256, INLINE, b"", b"", _NO_LOCK)
         try:
-            entry.place = self.journal.append(Kind.PUT, encode_put(bucket, key, entry), body)
+            entry.place = self.journal.append(RecordKind.PUT, encode_put(bucket, key, entry), body)
         except (ThreefoldError, OSError):
             return False
         self._catalog.put(bucket, key, entry)
@@ -210,14 +218,14 @@ class Engine:
         writer: BlobWriter,
         *,
         sha256: bytes,
-        condition: Condition,
+        condition: Precondition,
         attributes: bytes,
         lock: tuple[str, int],
-    ) -> Entry:
+    ) -> CatalogEntry:
         """Store a large object, whose file is written, durably. After an S3Error, the caller deletes the file."""
         checksums = await self.blobs.act(writer.finish)
         entry = self._entry(writer.size, sha256, writer.file_id, checksums, attributes, lock)
-        await self._commit(bucket, key, entry, Kind.PUT_FILE, b"", condition)
+        await self._commit(bucket, key, entry, RecordKind.PUT_FILE, b"", condition)
         return entry
 
     async def delete(self, bucket: str, key: str) -> None:
@@ -227,7 +235,7 @@ class Engine:
             await self.journal.durable(self._catalog.vanished_batch)
             return
         await self._check_lock(before)
-        place = self._append(Kind.DELETE, encode_delete(bucket, key))
+        place = self._append(RecordKind.DELETE, encode_delete(bucket, key))
         self._catalog.delete(bucket, key, place.batch)
         await self.journal.durable(place.batch)
         await self._discard(before)
@@ -238,11 +246,13 @@ class Engine:
         mode, until_ms = LOCK_MODES.index(lock[0]), lock[1]
         if until_ms < entry.locked_until_ms and entry.locked_until_ms > self._clock.now().timestamp() * 1000:
             raise locked()
-        place = self._append(Kind.LOCK, encode_lock(bucket, key, mode, until_ms))
+        place = self._append(RecordKind.LOCK, encode_lock(bucket, key, mode, until_ms))
         self._catalog.lengthen(entry, mode, until_ms, place.batch)
         await self.journal.durable(place.batch)
 
-    async def _commit(self, bucket: str, key: str, entry: Entry, kind: Kind, body: bytes, condition: Condition) -> None:
+    async def _commit(
+        self, bucket: str, key: str, entry: CatalogEntry, kind: RecordKind, body: bytes, condition: Precondition
+    ) -> None:
         await self.admit(bucket, key, condition, entry.size)
         entry.place = self._append(kind, encode_put(bucket, key, entry), body)
         before = self._catalog.put(bucket, key, entry)
@@ -251,7 +261,7 @@ class Engine:
         if before is not None:
             await self._discard(before)
 
-    async def _discard(self, before: Entry) -> None:
+    async def _discard(self, before: CatalogEntry) -> None:
         """Delete the file of an entry whose removal is durable. If this fails, the next start deletes the file."""
         if before.file_id == INLINE:
             return
@@ -262,8 +272,8 @@ class Engine:
 
     def _entry(
         self, size: int, sha256: bytes, file_id: bytes, checksums: bytes, attributes: bytes, lock: tuple[str, int]
-    ) -> Entry:
-        return Entry(
+    ) -> CatalogEntry:
+        return CatalogEntry(
             size=size,
             modified_ms=int(self._clock.now().timestamp() * 1000),
             locked_until_ms=lock[1],
@@ -275,17 +285,17 @@ class Engine:
             place=_NOWHERE,
         )
 
-    async def _check_lock(self, entry: Entry | None) -> None:
+    async def _check_lock(self, entry: CatalogEntry | None) -> None:
         """Returns without waiting, or raises S3Error once the lock is durable."""
         if entry is not None and entry.locked_until_ms > self._clock.now().timestamp() * 1000:
             await self.journal.durable(self._required_batch(entry))
             raise locked()
 
-    def _required_batch(self, entry: Entry) -> int:
+    def _required_batch(self, entry: CatalogEntry) -> int:
         """The batch that must be durable before a response may depend on the entry."""
         return max(entry.place.batch, self._catalog.lengthened_batch) if entry.lock_mode else entry.place.batch
 
-    def _append(self, kind: Kind, meta: bytes, body: bytes = b"") -> Place:
+    def _append(self, kind: RecordKind, meta: bytes, body: bytes = b"") -> JournalPosition:
         try:
             return self.journal.append(kind, meta, body)
         except DiskFull:

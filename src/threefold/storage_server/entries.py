@@ -27,7 +27,7 @@ LOCK_MODES = ("", "GOVERNANCE", "COMPLIANCE")
 
 
 @dataclass(slots=True)
-class Place:
+class JournalPosition:
     """The position of a record and its body in the journal. ``batch``: the group commit that makes it durable."""
 
     file: int
@@ -40,7 +40,7 @@ class Place:
 
 
 @dataclass(slots=True)
-class Entry:
+class CatalogEntry:
     """One object. In the catalog, only its ``place`` changes (by compaction) and its lock (by `lengthen`)."""
 
     size: int
@@ -51,7 +51,7 @@ class Entry:
     file_id: bytes
     attributes: bytes
     checksums: bytes
-    place: Place
+    place: JournalPosition
     damaged: bool = False
 
     def lengthen(self, mode: int, until_ms: int) -> None:
@@ -62,7 +62,7 @@ class Entry:
         return self.sha256.hex()
 
 
-def encode_put(bucket: str, key: str, entry: Entry) -> bytes:
+def encode_put(bucket: str, key: str, entry: CatalogEntry) -> bytes:
     """Encode the meta. It does not contain ``entry.place``."""
     bucket_name, key_name = bucket.encode(), key.encode()
     return (
@@ -85,13 +85,13 @@ def encode_put(bucket: str, key: str, entry: Entry) -> bytes:
     )
 
 
-def decode_put(meta: bytes, place: Place, *, damaged: bool) -> tuple[str, str, Entry]:
+def decode_put(meta: bytes, place: JournalPosition, *, damaged: bool) -> tuple[str, str, CatalogEntry]:
     """Bucket, key, entry."""
     size, modified, until, sha256, file_id, mode, bucket_len, key_len, attr_len, blocks = _PUT.unpack_from(meta)
     key_at = _PUT.size + bucket_len
     attr_at = key_at + key_len
     sums_at = attr_at + attr_len
-    entry = Entry(
+    entry = CatalogEntry(
         size=size,
         modified_ms=modified,
         locked_until_ms=until,

@@ -26,8 +26,8 @@ from threefold.kernel.clock import Clock
 from threefold.storage_server.messages import (
     Disconnected,
     Handler,
+    HttpResponse,
     NowaitHandler,
-    Reply,
     Request,
     encode_head,
     encode_refusal,
@@ -44,7 +44,7 @@ DISCARD_TIMEOUT_S = 10.0
 CONNECTIONS_MAX = 512
 
 
-class Server:
+class HttpServer:
     """The state that connections share: the handler, the clock, and the open connections."""
 
     def __init__(
@@ -81,9 +81,9 @@ class Server:
         idle = [connection for connection in self.connections if connection.idle]
         if not idle:
             return False
-        least = min(idle, key=lambda connection: connection.eviction_order)
-        self.connections.discard(least)
-        least.abort()
+        victim = min(idle, key=lambda connection: connection.eviction_order)
+        self.connections.discard(victim)
+        victim.abort()
         return True
 
     async def close(self, *, within_s: float) -> None:
@@ -101,7 +101,7 @@ class Server:
 class Connection(asyncio.Protocol):
     """One client."""
 
-    def __init__(self, server: Server, *, secure: bool) -> None:
+    def __init__(self, server: HttpServer, *, secure: bool) -> None:
         self.secure = secure
         self.address = ""
         self._server = server
@@ -261,7 +261,7 @@ class Connection(asyncio.Protocol):
             return
         self._task = self._loop.create_task(self._answer(request))
 
-    def _write_nowait(self, request: Request, reply: Reply) -> None:
+    def _write_nowait(self, request: Request, reply: HttpResponse) -> None:
         """``reply`` has its body in memory."""
         if self._transport is None:
             return
@@ -284,7 +284,7 @@ class Connection(asyncio.Protocol):
                 raise
             except Exception:  # noqa: BLE001 - an error in one request must not affect others; it is logged with its traceback
                 _log.exception("a request failed")
-                reply = Reply(500)
+                reply = HttpResponse(500)
             await self._write(request, reply)
         except Disconnected:
             self.abort()
@@ -293,7 +293,7 @@ class Connection(asyncio.Protocol):
             _log.exception("an answer broke off")
             self.abort()
 
-    async def _write(self, request: Request, reply: Reply) -> None:
+    async def _write(self, request: Request, reply: HttpResponse) -> None:
         transport = self._transport
         if transport is None:
             raise Disconnected

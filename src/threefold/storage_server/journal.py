@@ -35,9 +35,9 @@ from threading import Thread
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.storage_server.disk import DiskFull, NoNextFile, sync_folder, write_all
-from threefold.storage_server.entries import Place
+from threefold.storage_server.entries import JournalPosition
 from threefold.storage_server.journal_file import JournalFile
-from threefold.storage_server.records import PAGE, SALT_BYTES, FileHeader, Kind, encode, record_bytes
+from threefold.storage_server.records import PAGE, SALT_BYTES, FileHeader, RecordKind, encode, record_bytes
 
 _log = logging.getLogger(__name__)
 # Called once: with None when the batch is durable, or with the error that stopped the journal.
@@ -107,7 +107,7 @@ class Journal:
 
     # collecting records, on the event loop
 
-    def append(self, kind: Kind, meta: bytes, body: bytes = b"") -> Place:
+    def append(self, kind: RecordKind, meta: bytes, body: bytes = b"") -> JournalPosition:
         """Append a record. It is durable only after `durable(place.batch)`.
 
         Raises NoNextFile, or the error that stopped the journal.
@@ -125,7 +125,7 @@ class Journal:
         batch.parts.append(head)
         batch.parts.append(body)
         batch.parts.append(bytes(size - len(head) - len(body)))
-        place = Place(
+        place = JournalPosition(
             file=self._active.header.number,
             position=self._end,
             body_at=self._end + len(head),
@@ -225,7 +225,9 @@ class Journal:
         if not batch.parts and not self._writing:
             self._loop.call_soon(self._send)
         meta = spare.header.number.to_bytes(8, "little")
-        batch.parts.append(encode(self._active.header.salt, Kind.END, batch.number, self._end, batch.start, meta, b""))
+        batch.parts.append(
+            encode(self._active.header.salt, RecordKind.END, batch.number, self._end, batch.start, meta, b"")
+        )
         self._active = spare
         self._end = PAGE
         self.files[spare.header.number] = spare
@@ -281,7 +283,7 @@ class Journal:
 
     async def drop_before(self, first: int) -> None:
         """Record durably that files below ``first`` are not needed, then remove them."""
-        place = self.append(Kind.FIRST, first.to_bytes(8, "little"))
+        place = self.append(RecordKind.FIRST, first.to_bytes(8, "little"))
         await self.durable(place.batch)
         self._first = first
         gone = [number for number in self.files if number < first]
@@ -293,7 +295,7 @@ class Journal:
         if self.failure is None:
             await self.durable(self.newest_batch)
             with suppress(NoNextFile):
-                await self.durable(self.append(Kind.CLOSED, b"").batch)
+                await self.durable(self.append(RecordKind.CLOSED, b"").batch)
         self._queue.put(None)
         await self._loop.run_in_executor(None, self._thread.join)
         await self._loop.run_in_executor(None, self._maker.shutdown)

@@ -9,7 +9,7 @@ from typing import Final
 import google_crc32c
 
 from threefold.storage_server.disk import Vanished, fill_with_zeros, sync_folder, write_all
-from threefold.storage_server.entries import Place
+from threefold.storage_server.entries import JournalPosition
 from threefold.storage_server.records import PAGE, FileHeader, encode_file_header
 
 _NOWAIT: Final[int] = getattr(os, "RWF_NOWAIT", 0)  # Linux: EAGAIN instead of waiting for the disk
@@ -59,7 +59,7 @@ class JournalFile:
                 hint="restart the server, and let repair copy the objects from the other stores",
             )
 
-    def read_cached(self, place: Place) -> bytes | None:
+    def read_cached(self, place: JournalPosition) -> bytes | None:
         """The record's body from the page cache. None if this would block on the disk, or if the body is damaged."""
         if not _NOWAIT:
             return None
@@ -73,7 +73,7 @@ class JournalFile:
         data = bytes(body)
         return data if google_crc32c.value(data) == place.body_crc else None
 
-    def read(self, place: Place) -> bytes | None:
+    def read(self, place: JournalPosition) -> bytes | None:
         """The record's body, or None if it is damaged."""
         data = os.pread(self.fd, place.body_bytes, place.body_at)
         return data if google_crc32c.value(data) == place.body_crc else None

@@ -22,7 +22,7 @@ class Disconnected(Exception):
 
 
 @dataclass(frozen=True, slots=True)
-class Reply:
+class HttpResponse:
     """A response. ``length``: the size of a streamed ``body``, or of the body that a HEAD response omits."""
 
     status: int
@@ -93,10 +93,10 @@ class Request:
         return b"".join([piece async for piece in self.chunks()])
 
 
-Handler = Callable[[Request], Awaitable[Reply]]
+Handler = Callable[[Request], Awaitable[HttpResponse]]
 # Called for a request that has arrived completely. True: it calls the second argument with the reply, at once or later.
 # False: it did nothing, and `Handler` is called.
-NowaitHandler = Callable[[Request, Callable[[Reply], None]], bool]
+NowaitHandler = Callable[[Request, Callable[[HttpResponse], None]], bool]
 
 
 def header_name(raw: bytes) -> str:
@@ -104,7 +104,7 @@ def header_name(raw: bytes) -> str:
     return _NAMES.get(raw) or raw.decode("ascii").lower()
 
 
-def encode_head(reply: Reply, date: str, *, last: bool) -> bytes:
+def encode_head(reply: HttpResponse, date: str, *, last: bool) -> bytes:
     """Encode status line and headers. ``date``: the Date header's line. ``last``: the connection closes afterwards."""
     length = len(reply.body) if isinstance(reply.body, bytes) and reply.length is None else reply.length
     head = [_STATUS_LINES[reply.status], date]

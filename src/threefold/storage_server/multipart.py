@@ -13,12 +13,12 @@ from threefold.kernel.clock import Clock
 from threefold.storage_server import checksums
 from threefold.storage_server.blobs import BlobWriter
 from threefold.storage_server.engine import Engine
-from threefold.storage_server.entries import BLOCK_BYTES, Entry
+from threefold.storage_server.entries import BLOCK_BYTES, CatalogEntry
 from threefold.storage_server.messages import Request
 from threefold.storage_server.payload import Payload
-from threefold.storage_server.s3 import Condition, S3Error, bad_request
+from threefold.storage_server.s3 import Precondition, S3Error, bad_request
 from threefold.storage_server.transfer import receive
-from threefold.storage_server.uploads import Part, Upload, Uploads
+from threefold.storage_server.uploads import MultipartUpload, MultipartUploads, Part
 
 
 class Multipart:
@@ -28,7 +28,7 @@ class Multipart:
         self._engine = engine
         self._clock = clock
         self._object_bytes_max = object_bytes_max
-        self._uploads = Uploads.open(engine.data_dir)
+        self._uploads = MultipartUploads.open(engine.data_dir)
 
     async def begin(self, bucket: str, key: str, *, attributes: bytes, lock: tuple[str, int]) -> str:
         """Start an upload and return its id. Removes expired uploads first."""
@@ -68,9 +68,9 @@ class Multipart:
         key: str,
         upload_id: str,
         named: list[tuple[int, str]],
-        condition: Condition,
+        condition: Precondition,
         expected: Mapping[str, str],
-    ) -> Entry:
+    ) -> CatalogEntry:
         """Join the parts into one durable object. ``expected``: checksums of the whole object, by kind."""
         upload = self._uploads.find(bucket, key, upload_id, self._clock.monotonic())
         size = sum(part.size for part in upload.parts.values())
@@ -92,7 +92,7 @@ class Multipart:
         return entry
 
     async def abort(self, bucket: str, key: str, upload_id: str) -> None:
-        upload: Upload = self._uploads.find(bucket, key, upload_id, self._clock.monotonic())
+        upload: MultipartUpload = self._uploads.find(bucket, key, upload_id, self._clock.monotonic())
         await self._remove(self._uploads.end(upload))
 
     async def _remove(self, folder: Path) -> None:

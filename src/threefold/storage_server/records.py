@@ -44,7 +44,7 @@ HEADER_BYTES = _HEADER.size
 SALT_BYTES = 8
 
 
-class Kind(IntEnum):
+class RecordKind(IntEnum):
     """The type of a record. The numbers are stored on disk and must not change."""
 
     BUCKET = 1
@@ -66,7 +66,7 @@ class FileHeader:
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class ScannedRecord:
     """A record with an intact head and meta. ``whole``: its body is intact too."""
 
     kind: int
@@ -93,7 +93,7 @@ class Gap:
 class Scan:
     """The result of checking one file: its valid records, the position of the next one, and the damage."""
 
-    records: tuple[Found, ...]
+    records: tuple[ScannedRecord, ...]
     end: int
     torn: bool  # bytes of the unacknowledged last batch follow ``end`` and must be zeroed
     lost: tuple[Gap, ...]  # positions where unknown acknowledged records are lost
@@ -127,7 +127,7 @@ def encode(salt: bytes, kind: int, batch: int, position: int, batch_start: int, 
     return head[:8] + crc.to_bytes(4, "little") + head[12:] + meta
 
 
-def decode_at(data: bytes, salt: bytes, position: int) -> Found | None:
+def decode_at(data: bytes, salt: bytes, position: int) -> ScannedRecord | None:
     """The record at ``position``, or None if its head or meta is damaged."""
     if position + HEADER_BYTES > len(data):
         return None
@@ -140,10 +140,10 @@ def decode_at(data: bytes, salt: bytes, position: int) -> Found | None:
         return None
     body_at = meta_at + meta_bytes
     whole = google_crc32c.value(data[body_at : body_at + body_bytes]) == body_crc
-    return Found(kind, position, batch, start, data[meta_at:body_at], body_at, body_bytes, body_crc, end, whole)
+    return ScannedRecord(kind, position, batch, start, data[meta_at:body_at], body_at, body_bytes, body_crc, end, whole)
 
 
-def _walk(data: bytes, salt: bytes) -> Iterator[Found | Gap]:
+def _walk(data: bytes, salt: bytes) -> Iterator[ScannedRecord | Gap]:
     position = PAGE
     while position < len(data):
         found = decode_at(data, salt, position)
@@ -164,14 +164,14 @@ def _walk(data: bytes, salt: bytes) -> Iterator[Found | Gap]:
 def scan(data: bytes, salt: bytes, *, continued: bool) -> Scan:
     """Check a whole file. ``continued``: later files have records, so damage in this one is not a torn tail."""
     parts = list(_walk(data, salt))
-    found = [part for part in parts if isinstance(part, Found)]
+    found = [part for part in parts if isinstance(part, ScannedRecord)]
     newest = max((record.batch for record in found), default=0)
     last_start = max((record.batch_start for record in found if record.batch == newest), default=PAGE)
-    records: list[Found] = []
+    records: list[ScannedRecord] = []
     lost: list[Gap] = []
     end = PAGE
     for index, part in enumerate(parts):
-        if isinstance(part, Found):
+        if isinstance(part, ScannedRecord):
             if not part.whole and part.batch == newest and not continued:
                 return Scan(tuple(records), end, torn=True, lost=tuple(lost))
             records.append(part)

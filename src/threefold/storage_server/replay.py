@@ -20,16 +20,16 @@ from pathlib import Path
 from threefold.kernel.errors import Damaged
 from threefold.storage_server.catalog import Catalog
 from threefold.storage_server.disk import sync_folder, write_all
-from threefold.storage_server.entries import Place, decode_delete, decode_lock, decode_put
+from threefold.storage_server.entries import JournalPosition, decode_delete, decode_lock, decode_put
 from threefold.storage_server.journal import JournalState
 from threefold.storage_server.journal_file import JournalFile, path_of
 from threefold.storage_server.records import (
     PAGE,
     SALT_BYTES,
     FileHeader,
-    Found,
-    Kind,
+    RecordKind,
     Scan,
+    ScannedRecord,
     decode_file_header,
     scan,
 )
@@ -97,13 +97,13 @@ def _replay(files: dict[int, JournalFile]) -> Replayed:
         file = files[number]
         data = file.path.read_bytes()
         result = scan(data, file.header.salt, continued=number < written)
-        ended = bool(result.records) and result.records[-1].kind == Kind.END
+        ended = bool(result.records) and result.records[-1].kind == RecordKind.END
         if result.lost or (number < written and not ended):
             at = result.lost[0].position if result.lost else result.end
             raise Damaged(f"journal file {file.path} is damaged at byte {at}", hint=_HINT)
         for record in result.records:
             newest = record.batch
-            if record.kind == Kind.FIRST:
+            if record.kind == RecordKind.FIRST:
                 first = max(first, int.from_bytes(record.meta, "little"))
             else:
                 _apply(catalog, number, record, damaged)
@@ -134,8 +134,8 @@ def _settle_end(file: JournalFile, data: bytes, result: Scan) -> None:
     os.fdatasync(file.fd)
 
 
-def _apply(catalog: Catalog, number: int, record: Found, damaged: dict[tuple[str, str], None]) -> None:
-    place = Place(
+def _apply(catalog: Catalog, number: int, record: ScannedRecord, damaged: dict[tuple[str, str], None]) -> None:
+    place = JournalPosition(
         file=number,
         position=record.position,
         body_at=record.body_at,
@@ -144,22 +144,22 @@ def _apply(catalog: Catalog, number: int, record: Found, damaged: dict[tuple[str
         batch=record.batch,
         record_bytes=record.end - record.position,
     )
-    if record.kind == Kind.BUCKET:
+    if record.kind == RecordKind.BUCKET:
         catalog.make_bucket(record.meta.decode(), place)
-    elif record.kind in {Kind.PUT, Kind.PUT_FILE, Kind.PUT_DAMAGED}:
-        whole = record.whole and record.kind != Kind.PUT_DAMAGED
+    elif record.kind in {RecordKind.PUT, RecordKind.PUT_FILE, RecordKind.PUT_DAMAGED}:
+        whole = record.whole and record.kind != RecordKind.PUT_DAMAGED
         bucket, key, entry = decode_put(record.meta, place, damaged=not whole)
         _expect_bucket(catalog, bucket)
         catalog.put(bucket, key, entry)
         damaged.pop((bucket, key), None)
         if not whole:
             damaged[bucket, key] = None
-    elif record.kind == Kind.DELETE:
+    elif record.kind == RecordKind.DELETE:
         bucket, key = decode_delete(record.meta)
         _expect_bucket(catalog, bucket)
         catalog.delete(bucket, key, 0)
         damaged.pop((bucket, key), None)
-    elif record.kind == Kind.LOCK:
+    elif record.kind == RecordKind.LOCK:
         bucket, key, mode, until_ms = decode_lock(record.meta)
         entry_there = catalog.entry(bucket, key)
         if entry_there is not None:
@@ -169,4 +169,4 @@ def _apply(catalog: Catalog, number: int, record: Found, damaged: dict[tuple[str
 def _expect_bucket(catalog: Catalog, bucket: str) -> None:
     """Create the bucket if needed: compaction may have moved the bucket's record behind those of its objects."""
     if bucket not in catalog.buckets:
-        catalog.make_bucket(bucket, Place(0, 0, 0, 0, 0, 0, 0))
+        catalog.make_bucket(bucket, JournalPosition(0, 0, 0, 0, 0, 0, 0))

@@ -121,7 +121,7 @@ def parse_range(header: str | None, size: int) -> tuple[int, int] | None:
 
 
 @dataclass(frozen=True, slots=True)
-class Condition:
+class Precondition:
     """The If-None-Match and If-Match of a write.
 
     ``create``: only if the object does not exist. ``etag``: only if the object has this ETag; "*" matches any.
@@ -137,11 +137,11 @@ class Condition:
         return self.etag is None or (etag is not None and self.etag in {"*", etag})
 
 
-def put_condition(headers: Mapping[str, str]) -> Condition:
+def put_condition(headers: Mapping[str, str]) -> Precondition:
     none_match, match = headers.get("if-none-match"), headers.get("if-match")
     if none_match is not None and none_match.strip() != "*":
         raise S3Error(501, "NotImplemented", "a write supports only * in if-none-match")
-    return Condition(create=none_match is not None, etag=match.strip().strip('"') if match is not None else None)
+    return Precondition(create=none_match is not None, etag=match.strip().strip('"') if match is not None else None)
 
 
 def parse_lock(headers: Mapping[str, str], now: datetime) -> tuple[str, int]:

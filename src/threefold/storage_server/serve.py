@@ -27,7 +27,7 @@ from threefold.kernel.errors import BadInput, Refused
 from threefold.storage_server import credentials, s3
 from threefold.storage_server.app import App, AppOptions
 from threefold.storage_server.engine import Engine, EngineOptions
-from threefold.storage_server.http import HEAD_TIMEOUT_S, Connection, Server
+from threefold.storage_server.http import HEAD_TIMEOUT_S, Connection, HttpServer
 from threefold.storage_server.sigv4 import Credentials
 
 _DRAIN_S = 5.0
@@ -123,7 +123,7 @@ async def _serve(
     gc.freeze()  # the catalog is long-lived and has no cycles: scanning it repeatedly would delay commits
     gc.set_threshold(_GC_THRESHOLD)
     app = App(engine, owners, clock, config.app)
-    server = Server(app, clock, app.handle_nowait)
+    server = HttpServer(app, clock, app.handle_nowait)
     try:
         try:
             listener = await loop.create_server(

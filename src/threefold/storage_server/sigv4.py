@@ -94,7 +94,7 @@ def signing_key(secret: str, date: str, region: str, service: str) -> bytes:
 
 
 @dataclass(frozen=True, slots=True)
-class _Terms:
+class _Authorization:
     """The parsed Authorization header without the signature. It is cached, because a client repeats it for a day.
 
     Parsing it takes a fifth of the time of a small put.
@@ -113,7 +113,7 @@ class Verifier:
     def __init__(self, credentials: Mapping[str, Credentials]) -> None:
         self._credentials = dict(credentials)
         self._keys: dict[str, bytes] = {}
-        self._terms: dict[str, _Terms] = {}  # by the Authorization header up to the signature
+        self._terms: dict[str, _Authorization] = {}  # by the Authorization header up to the signature
         self._window: tuple[datetime, str, str] | None = None
 
     def verify(self, method: str, path: str, query: str, headers: Mapping[str, str], now: datetime) -> str:
@@ -166,7 +166,7 @@ class Verifier:
             self._window = (second, (second - SKEW).strftime(form), (second + SKEW).strftime(form))
         return self._window[1], self._window[2]
 
-    def _key(self, terms: _Terms) -> bytes:
+    def _key(self, terms: _Authorization) -> bytes:
         key = self._keys.get(terms.credential)
         if key is None:
             access_key_id, *scope = terms.credential.split("/")
@@ -179,7 +179,7 @@ class Verifier:
         return key
 
 
-def _parse(authorization: str) -> tuple[_Terms, str]:
+def _parse(authorization: str) -> tuple[_Authorization, str]:
     """Split the Authorization header into its terms and the signature."""
     algorithm, _, rest = authorization.partition(" ")
     fields = dict(part.strip().partition("=")[::2] for part in rest.split(","))
@@ -188,4 +188,4 @@ def _parse(authorization: str) -> tuple[_Terms, str]:
     credential, names = fields["Credential"], tuple(fields["SignedHeaders"].split(";"))
     _, *scope = credential.split("/")
     day = scope[0] if len(scope) == 4 and scope[2:] == ["s3", "aws4_request"] else ""  # "" matches no date
-    return _Terms(credential, "/".join(scope), day, names, "host" in names), fields["Signature"]
+    return _Authorization(credential, "/".join(scope), day, names, "host" in names), fields["Signature"]

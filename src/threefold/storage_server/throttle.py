@@ -12,7 +12,7 @@ from collections import OrderedDict
 FREE_FAILURES = 5
 HOLD_FIRST_S = 0.1
 HOLD_MAX_S = 3.0
-FORGET_AFTER_S = 60.0
+EXPIRY_S = 60.0
 ADDRESSES_MAX = 10_000
 HELD_MAX = 256
 
@@ -26,7 +26,7 @@ class Throttle:
     def failed(self, address: str, now: float) -> float:
         """Record a failure and return the delay of its response in seconds. ``now``: from a monotonic clock."""
         count, last = self._failures.pop(address, (0, now))
-        count = 1 if now - last > FORGET_AFTER_S else count + 1
+        count = 1 if now - last > EXPIRY_S else count + 1
         self._failures[address] = (count, now)
         if len(self._failures) > ADDRESSES_MAX:
             self._failures.popitem(last=False)

@@ -35,7 +35,7 @@ class Part:
 
 
 @dataclass(slots=True)
-class Upload:
+class MultipartUpload:
     """One upload; ``used`` is when it was last touched (monotonic seconds)."""
 
     upload_id: str
@@ -48,44 +48,44 @@ class Upload:
     parts: dict[int, Part] = field(default_factory=dict)
 
 
-class Uploads:
+class MultipartUploads:
     """All uploads in progress."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
-        self._uploads: dict[str, Upload] = {}
+        self._uploads: dict[str, MultipartUpload] = {}
 
     @classmethod
-    def open(cls, data_dir: Path) -> Uploads:
+    def open(cls, data_dir: Path) -> MultipartUploads:
         """Removes the uploads that an earlier process left."""
         folder = data_dir / "uploads"
         shutil.rmtree(folder, ignore_errors=True)
         make_folder(folder)
         return cls(folder)
 
-    def begin(self, bucket: str, key: str, *, attributes: bytes, lock: tuple[str, int], now: float) -> Upload:
+    def begin(self, bucket: str, key: str, *, attributes: bytes, lock: tuple[str, int], now: float) -> MultipartUpload:
         if len(self._uploads) >= UPLOADS_MAX:
             raise slow_down()
         upload_id = os.urandom(16).hex()
         folder = self._folder / upload_id
         folder.mkdir(mode=0o700)
-        upload = Upload(upload_id, bucket, key, folder, attributes, lock, now)
+        upload = MultipartUpload(upload_id, bucket, key, folder, attributes, lock, now)
         self._uploads[upload_id] = upload
         return upload
 
-    def find(self, bucket: str, key: str, upload_id: str, now: float) -> Upload:
+    def find(self, bucket: str, key: str, upload_id: str, now: float) -> MultipartUpload:
         upload = self._uploads.get(upload_id)
         if upload is None or (upload.bucket, upload.key) != (bucket, key):
             raise no_such_upload()
         upload.used = now
         return upload
 
-    def part_path(self, upload: Upload, number: int) -> Path:
+    def part_path(self, upload: MultipartUpload, number: int) -> Path:
         if not 1 <= number <= PARTS_MAX:
             raise bad_request(f"invalid part number: use 1 to {PARTS_MAX}")
         return upload.folder / f"{number}-{os.urandom(8).hex()}"
 
-    def add(self, upload: Upload, number: int, part: Part) -> Part | None:
+    def add(self, upload: MultipartUpload, number: int, part: Part) -> Part | None:
         """Add a part and return the part that it replaces. Raises S3Error if the upload has ended in the meantime."""
         if self._uploads.get(upload.upload_id) is not upload:
             raise no_such_upload()
@@ -93,7 +93,7 @@ class Uploads:
         upload.parts[number] = part
         return before
 
-    def take(self, upload: Upload, named: list[tuple[int, str]]) -> list[Part]:
+    def take(self, upload: MultipartUpload, named: list[tuple[int, str]]) -> list[Part]:
         """End the upload and return the parts to join."""
         numbers = [number for number, _ in named]
         if numbers != sorted(set(numbers)):
@@ -107,14 +107,14 @@ class Uploads:
         self._uploads.pop(upload.upload_id, None)
         return parts
 
-    def restore(self, upload: Upload) -> None:
+    def restore(self, upload: MultipartUpload) -> None:
         """Undo `take` after joining failed. The parts still exist, so the client can retry."""
         self._uploads[upload.upload_id] = upload
 
-    def end(self, upload: Upload) -> Path:
+    def end(self, upload: MultipartUpload) -> Path:
         """End the upload and return its folder, which the caller removes."""
         self._uploads.pop(upload.upload_id, None)
         return upload.folder
 
-    def expired(self, now: float) -> list[Upload]:
+    def expired(self, now: float) -> list[MultipartUpload]:
         return [upload for upload in self._uploads.values() if now - upload.used > EXPIRES_AFTER_S]

@@ -54,10 +54,10 @@ async def read_beacon(
     decode: Callable[[bytes], T],
     within: float | None = TIMEOUT_S,
     *,
-    patiently: bool = False,
+    wait_for_all: bool = False,
 ) -> BeaconCopies[T]:
-    """Read a beacon from all stores. ``within``, ``patiently``: as in `answers_before_deadline`."""
-    answers = await answers_before_deadline(stores, lambda store: store.read(key), within, patiently=patiently)
+    """Read a beacon from all stores. ``within``, ``wait_for_all``: as in `answers_before_deadline`."""
+    answers = await answers_before_deadline(stores, lambda store: store.read(key), within, wait_for_all=wait_for_all)
     return decode_copies(answers, decode)
 
 
@@ -67,15 +67,17 @@ async def write_beacon(
     body: bytes,
     within: float | None = TIMEOUT_S,
     *,
-    patiently: bool = False,
+    wait_for_all: bool = False,
 ) -> dict[str, None | Unknown]:
     """Write a beacon to all stores. Returns the answers that arrived in time: None if the store accepted it."""
-    return await answers_before_deadline(stores, lambda store: store.write(key, body), within, patiently=patiently)
+    return await answers_before_deadline(
+        stores, lambda store: store.write(key, body), within, wait_for_all=wait_for_all
+    )
 
 
-async def list_beacons(stores: Mapping[str, ObjectStore], prefix: str, *, patiently: bool = False) -> list[str]:
+async def list_beacons(stores: Mapping[str, ObjectStore], prefix: str, *, wait_for_all: bool = False) -> list[str]:
     """The keys of the beacons that start with ``prefix``, from the stores that answer in time."""
-    pages = await answers_before_deadline(stores, lambda store: store.list(PREFIX), patiently=patiently)
+    pages = await answers_before_deadline(stores, lambda store: store.list(PREFIX), wait_for_all=wait_for_all)
     return sorted({key for page in pages.values() if isinstance(page, Page) for key in beacon_keys(page, prefix)})
 
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from threefold.stores.store import Gone, Made, ObjectStore, Unknown
+from threefold.stores.store import CreateResult, Gone, ObjectStore, Unknown
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,16 +21,16 @@ class Stored:
 
 
 @dataclass(frozen=True, slots=True)
-class Taken:
+class KeyTaken:
     """An object with other bytes already exists. It is unchanged."""
 
     existing: bytes
 
 
-async def create_confirmed(store: ObjectStore, key: str, body: bytes) -> Stored | Taken | Unknown:
+async def create_confirmed(store: ObjectStore, key: str, body: bytes) -> Stored | KeyTaken | Unknown:
     """Send at most two requests. After Unknown the create may still take effect: call again with the same bytes."""
     answer = await store.create(key, body)
-    if answer is Made.CREATED:
+    if answer is CreateResult.CREATED:
         return Stored()
     existing = await store.read(key)
     if isinstance(existing, Unknown):
@@ -39,4 +39,4 @@ async def create_confirmed(store: ObjectStore, key: str, body: bytes) -> Stored 
         if isinstance(answer, Unknown):
             return answer
         return Unknown(f"{store.name} contradicts itself: a create found the object, a read did not")
-    return Stored() if existing == body else Taken(existing)
+    return Stored() if existing == body else KeyTaken(existing)

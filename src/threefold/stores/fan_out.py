@@ -22,18 +22,18 @@ async def answers_before_deadline(
     ask: Callable[[ObjectStore], Coroutine[Any, Any, T]],
     within: float | None = TIMEOUT_S,
     *,
-    patiently: bool = False,
+    wait_for_all: bool = False,
 ) -> dict[str, T]:
     """Run ``ask`` on all stores and return the answers that arrive ``within`` seconds, by store. Cancel the others.
 
-    For a store that is known to hang, wait only briefly once the others have answered. ``patiently``: wait the full
+    For a store that is known to hang, wait only briefly once the others have answered. ``wait_for_all``: wait the full
     time for these stores too, because the answer of every store matters. If ``within`` is None, the requests have only
     the time limits of the stores.
     """
     if not stores:
         return {}
     tasks = {name: asyncio.create_task(ask(store)) for name, store in stores.items()}
-    responsive = {task for name, task in tasks.items() if patiently or not hangs(stores[name])}
+    responsive = {task for name, task in tasks.items() if wait_for_all or not hangs(stores[name])}
     if len(responsive) < QUORUM:  # the answers of stores that hang are needed
         responsive = set(tasks.values())
     try:

@@ -33,7 +33,7 @@ HEDGE_CEILING = 1.0  # seconds: the longest wait before a second store is querie
 _WEIGHT = 1 / 8
 
 
-class Operation(Enum):
+class StoreOperation(Enum):
     __hash__ = object.__hash__  # faster than Enum's hash, a Python function that each create would call four times
 
     CREATE = "create"
@@ -54,7 +54,7 @@ class HealthState(Enum):
 class Latency:
     """Latency of small requests within the window, in seconds."""
 
-    operation: Operation
+    operation: StoreOperation
     ewma: float
     p50: float
     p99: float
@@ -87,7 +87,7 @@ class _Track:
 
 @dataclass(slots=True)
 class _StoreStats:
-    tracks: dict[Operation, _Track] = field(default_factory=dict)
+    tracks: dict[StoreOperation, _Track] = field(default_factory=dict)
     requests: int = 0
     failures: int = 0
     consecutive_failures: int = 0
@@ -96,14 +96,14 @@ class _StoreStats:
     last_answer_at: float | None = None
     lost: bool = False
 
-    def took(self, operation: Operation, seconds: float, now: float) -> None:
+    def took(self, operation: StoreOperation, seconds: float, now: float) -> None:
         track = self.tracks.get(operation)
         if track is None:
             track = self.tracks[operation] = _Track(ewma=seconds)
         track.ewma += _WEIGHT * (seconds - track.ewma)
         track.samples.append((now, seconds))
 
-    def latency(self, operation: Operation, now: float) -> float | None:
+    def latency(self, operation: StoreOperation, now: float) -> float | None:
         """The smoothed latency, or None if the last sample is older than `WINDOW`: then the latency is unknown."""
         track = self.tracks.get(operation)
         return track.ewma if track is not None and now - track.samples[-1][0] <= WINDOW else None
@@ -115,7 +115,9 @@ class HealthBook:
     def __init__(self, names: Iterable[str]) -> None:
         self._stats = {name: _StoreStats() for name in names}
 
-    def record(self, name: str, operation: Operation, seconds: float, size: int, error: str | None, now: float) -> None:
+    def record(
+        self, name: str, operation: StoreOperation, seconds: float, size: int, error: str | None, now: float
+    ) -> None:
         """Record a finished request. ``error``: the reason, if the answer was Unknown."""
         stats = self._stats[name]
         stats.requests += 1
@@ -129,7 +131,7 @@ class HealthBook:
         if size <= SMALL:
             stats.took(operation, seconds, now)
 
-    def given_up(self, name: str, operation: Operation, seconds: float, now: float) -> None:
+    def given_up(self, name: str, operation: StoreOperation, seconds: float, now: float) -> None:
         """Record a request that was cancelled after ``seconds``. It counts as a latency sample, but not as a failure.
 
         Otherwise a store that always loses hedged reads would keep an outdated low latency.
@@ -174,7 +176,7 @@ class HealthBook:
             for name, stats in self._stats.items()
         )
 
-    def fastest_first(self, operation: Operation, now: float) -> tuple[str, ...]:
+    def fastest_first(self, operation: StoreOperation, now: float) -> tuple[str, ...]:
         """All stores, ordered by state, number of consecutive failures and latency. Lost stores are last.
 
         A store without a recent sample comes before others with as many failures, so that its latency is measured.
@@ -186,7 +188,7 @@ class HealthBook:
 
         return tuple(sorted(self._stats, key=rank))
 
-    def hedge_after(self, name: str, operation: Operation, now: float) -> float:
+    def hedge_after(self, name: str, operation: StoreOperation, now: float) -> float:
         """Seconds to wait for this store before a second one is queried too: its p95, within fixed bounds.
 
         0 if the last request to this store failed.
@@ -198,7 +200,7 @@ class HealthBook:
         recent = track.recent(now) if track is not None else []
         return min(max(_percentile(recent, 95), HEDGE_FLOOR), HEDGE_CEILING)
 
-    def _is_slow(self, stats: _StoreStats, operation: Operation, now: float) -> bool:
+    def _is_slow(self, stats: _StoreStats, operation: StoreOperation, now: float) -> bool:
         own = stats.latency(operation, now)
         others = [
             latency
@@ -211,7 +213,7 @@ class HealthBook:
         return own > SLOW_FACTOR * min(others) and own > min(others) + SLOW_MARGIN
 
 
-def _latency(operation: Operation, track: _Track, now: float) -> Latency:
+def _latency(operation: StoreOperation, track: _Track, now: float) -> Latency:
     recent = track.recent(now)
     return Latency(operation, track.ewma, _percentile(recent, 50), _percentile(recent, 99), len(recent))
 

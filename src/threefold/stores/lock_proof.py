@@ -20,7 +20,7 @@ from typing import Final
 
 from threefold.kernel.clock import Clock
 from threefold.stores.retrying import RetryingStore
-from threefold.stores.store import Locked, Made, ObjectStore, Page, Unknown
+from threefold.stores.store import CreateResult, Locked, ObjectStore, Page, Unknown
 
 PERIOD: Final = timedelta(seconds=60)
 _PREFIX: Final = "probe/locks"
@@ -56,7 +56,7 @@ async def probe_lock(store: ObjectStore, clock: Clock) -> LockProof:
         return LockProof(store.name, locked=False, detail=detail, hint=hint)
 
     made = await store.create_locked(key, body, until)
-    if made is not Made.CREATED:
+    if made is not CreateResult.CREATED:
         return failed(f"it refuses locks ({made.reason if isinstance(made, Unknown) else made.value})", _SETUP_HINT)
     held = await store.locked_until(key)
     if not isinstance(held, datetime):

@@ -19,7 +19,7 @@ from collections.abc import Callable, Sequence
 from datetime import datetime, timedelta
 
 from threefold.kernel.clock import Clock
-from threefold.stores.store import Gone, Locked, Made, NotLocked, ObjectStore, Page, Unknown, create_nowait
+from threefold.stores.store import CreateResult, Gone, Locked, NotLocked, ObjectStore, Page, Unknown, create_nowait
 
 
 class LockingStore:
@@ -35,18 +35,18 @@ class LockingStore:
     def name(self) -> str:
         return self._store.name
 
-    async def create(self, key: str, body: bytes) -> Made | Unknown:
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         if key.startswith(self._prefixes):
             answer = await self._store.create_locked(key, body, self._clock.now() + self._period)
             if not isinstance(answer, NotLocked):
                 return answer
         return await self._store.create(key, body)
 
-    def create_nowait(self, key: str, body: bytes, callback: Callable[[Made | Unknown], None]) -> bool:
+    def create_nowait(self, key: str, body: bytes, callback: Callable[[CreateResult | Unknown], None]) -> bool:
         """As `store.create_nowait`, for keys that are not locked."""
         return not key.startswith(self._prefixes) and create_nowait(self._store, key, body, callback)
 
-    async def create_locked(self, key: str, body: bytes, until: datetime) -> Made | Unknown:
+    async def create_locked(self, key: str, body: bytes, until: datetime) -> CreateResult | Unknown:
         return await self._store.create_locked(key, body, until)
 
     async def lock(self, key: str, until: datetime) -> None | Unknown:

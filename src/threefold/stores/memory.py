@@ -9,7 +9,7 @@ from collections.abc import Sequence
 from datetime import datetime
 
 from threefold.kernel.clock import Clock
-from threefold.stores.store import ABSENT, Gone, Listed, Locked, Made, NotLocked, Page, Unknown
+from threefold.stores.store import ABSENT, CreateResult, Gone, ListedObject, Locked, NotLocked, Page, Unknown
 
 
 class MemoryStore:
@@ -26,15 +26,15 @@ class MemoryStore:
     def name(self) -> str:
         return self._name
 
-    async def create(self, key: str, body: bytes) -> Made | Unknown:
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         if key in self.objects:
-            return Made.EXISTS
+            return CreateResult.EXISTS
         self.objects[key] = bytes(body)
-        return Made.CREATED
+        return CreateResult.CREATED
 
-    async def create_locked(self, key: str, body: bytes, until: datetime) -> Made | Unknown:
+    async def create_locked(self, key: str, body: bytes, until: datetime) -> CreateResult | Unknown:
         made = await self.create(key, body)
-        if made is Made.CREATED:
+        if made is CreateResult.CREATED:
             self.locks[key] = until
         return made
 
@@ -66,7 +66,7 @@ class MemoryStore:
     async def list(self, prefix: str, *, after: str = "", limit: int = 1000) -> Page | Unknown:
         under = f"{prefix.rstrip('/')}/" if prefix else ""
         keys = sorted(key for key in self.objects if key.startswith(under) and key > after)
-        listed = tuple(Listed(key, len(self.objects[key])) for key in keys[:limit])
+        listed = tuple(ListedObject(key, len(self.objects[key])) for key in keys[:limit])
         return Page(listed, last=len(keys) <= limit)
 
     async def delete(self, keys: Sequence[str]) -> None | Locked | Unknown:

@@ -14,8 +14,8 @@ from datetime import datetime
 from typing import Final, TypeVar
 
 from threefold.kernel.clock import Clock
-from threefold.stores.health import SMALL, HealthBook, Operation
-from threefold.stores.store import Gone, Locked, Made, ObjectStore, Page, Unknown, create_nowait
+from threefold.stores.health import SMALL, HealthBook, StoreOperation
+from threefold.stores.store import CreateResult, Gone, Locked, ObjectStore, Page, Unknown, create_nowait
 from threefold.stores.traffic import Traffic
 
 T = TypeVar("T")
@@ -39,7 +39,7 @@ class _Count:
 class _Request:
     """One request in progress. ``prompt``: it is small, so a response is expected soon."""
 
-    operation: Operation
+    operation: StoreOperation
     count: _Count
     sent: int
     began: float
@@ -53,7 +53,7 @@ class ObservedStore:
         self._store = store
         self._clock = clock
         self._health = health
-        self._counts: dict[tuple[Operation, str], _Count] = {}
+        self._counts: dict[tuple[StoreOperation, str], _Count] = {}
         self._unanswered_since: float | None = None  # start of the current silence, measured by small requests
         self._in_flight = 0
 
@@ -89,44 +89,46 @@ class ObservedStore:
             )
         )
 
-    async def create(self, key: str, body: bytes) -> Made | Unknown:
-        return await self._watch(Operation.CREATE, key, self._store.create(key, body), sent=len(body))
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
+        return await self._watch(StoreOperation.CREATE, key, self._store.create(key, body), sent=len(body))
 
-    def create_nowait(self, key: str, body: bytes, callback: Callable[[Made | Unknown], None]) -> bool:
+    def create_nowait(self, key: str, body: bytes, callback: Callable[[CreateResult | Unknown], None]) -> bool:
         """As `store.create_nowait`."""
 
-        def on_answer(answer: Made | Unknown) -> None:
+        def on_answer(answer: CreateResult | Unknown) -> None:
             self._answered(pending, answer)
             callback(answer)
 
         if not create_nowait(self._store, key, body, on_answer):
             return False
-        pending = self._ask(Operation.CREATE, key, len(body))
+        pending = self._begin(StoreOperation.CREATE, key, len(body))
         return True
 
-    async def create_locked(self, key: str, body: bytes, until: datetime) -> Made | Unknown:
-        return await self._watch(Operation.CREATE, key, self._store.create_locked(key, body, until), sent=len(body))
+    async def create_locked(self, key: str, body: bytes, until: datetime) -> CreateResult | Unknown:
+        return await self._watch(
+            StoreOperation.CREATE, key, self._store.create_locked(key, body, until), sent=len(body)
+        )
 
     async def lock(self, key: str, until: datetime) -> None | Unknown:
-        return await self._watch(Operation.WRITE, key, self._store.lock(key, until))
+        return await self._watch(StoreOperation.WRITE, key, self._store.lock(key, until))
 
     async def locked_until(self, key: str) -> datetime | None | Unknown:
-        return await self._watch(Operation.READ, key, self._store.locked_until(key))
+        return await self._watch(StoreOperation.READ, key, self._store.locked_until(key))
 
     async def write(self, key: str, body: bytes) -> None | Unknown:
-        return await self._watch(Operation.WRITE, key, self._store.write(key, body), sent=len(body))
+        return await self._watch(StoreOperation.WRITE, key, self._store.write(key, body), sent=len(body))
 
     async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
-        return await self._watch(Operation.READ, key, self._store.read(key, start=start, length=length))
+        return await self._watch(StoreOperation.READ, key, self._store.read(key, start=start, length=length))
 
     async def list(self, prefix: str, *, after: str = "", limit: int = 1000) -> Page | Unknown:
-        return await self._watch(Operation.LIST, prefix, self._store.list(prefix, after=after, limit=limit))
+        return await self._watch(StoreOperation.LIST, prefix, self._store.list(prefix, after=after, limit=limit))
 
     async def delete(self, keys: Sequence[str]) -> None | Locked | Unknown:
-        return await self._watch(Operation.DELETE, keys[0] if keys else "", self._store.delete(keys))
+        return await self._watch(StoreOperation.DELETE, keys[0] if keys else "", self._store.delete(keys))
 
     async def erase(self, key: str) -> None | Locked | Unknown:
-        return await self._watch(Operation.DELETE, key, self._store.erase(key))
+        return await self._watch(StoreOperation.DELETE, key, self._store.erase(key))
 
     async def close(self) -> None:
         await self._store.close()
@@ -149,8 +151,8 @@ class ObservedStore:
         elif early and not self._in_flight and since is not None and now - since < HANGS_S:
             self._unanswered_since = None
 
-    async def _watch(self, operation: Operation, key: str, request: Awaitable[T], *, sent: int = 0) -> T:
-        pending = self._ask(operation, key, sent)
+    async def _watch(self, operation: StoreOperation, key: str, request: Awaitable[T], *, sent: int = 0) -> T:
+        pending = self._begin(operation, key, sent)
         try:
             answer = await request
         except asyncio.CancelledError:
@@ -162,7 +164,7 @@ class ObservedStore:
         self._answered(pending, answer)
         return answer
 
-    def _ask(self, operation: Operation, key: str, sent: int) -> _Request:
+    def _begin(self, operation: StoreOperation, key: str, sent: int) -> _Request:
         counted = (operation, key.partition("/")[0])
         count = self._counts.get(counted)
         if count is None:

@@ -37,7 +37,7 @@ def open_store(config: StoreConfig) -> ObjectStore:
         log_timeout=config.log_timeout,
         bulk_timeout=config.bulk_timeout,
         clock=SystemClock(),
-        redirected=_redirects(config, place).look if place.scheme == "s3" else None,
+        redirected=_redirects(config, place).resolve if place.scheme == "s3" else None,
     )
 
 

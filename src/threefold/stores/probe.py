@@ -25,7 +25,7 @@ from dataclasses import dataclass
 from threefold.kernel.clock import Clock
 from threefold.stores import hints
 from threefold.stores.retrying import RetryingStore
-from threefold.stores.store import ABSENT, Gone, Made, ObjectStore, Page, Unknown
+from threefold.stores.store import ABSENT, CreateResult, Gone, ObjectStore, Page, Unknown
 
 ROUNDS = 5
 RIVALS = 20
@@ -44,7 +44,7 @@ _PERMISSIONS_HINT = (
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class ProbeFinding:
     """The result of one test."""
 
     name: str
@@ -58,7 +58,7 @@ class ProbeReport:
     """All findings for one store, and the latency of creates of 8 kB in seconds (0 if none succeeded)."""
 
     store: str
-    findings: tuple[Finding, ...]
+    findings: tuple[ProbeFinding, ...]
     create_p50: float
     create_p99: float
 
@@ -75,7 +75,7 @@ class ProbeReport:
 async def probe(store: ObjectStore, clock: Clock) -> ProbeReport:
     """Run all tests: about 160 requests, and a second on a fast connection. Store failures are not raised."""
     tests = _Probe(store, clock)
-    findings: list[Finding] = []
+    findings: list[ProbeFinding] = []
     try:
         for name, attempt in tests.test_cases():
             findings.append(await _run_test(name, attempt))
@@ -85,7 +85,7 @@ async def probe(store: ObjectStore, clock: Clock) -> ProbeReport:
         leftover = await store.delete(sorted(tests.written))
     if leftover is not None and findings[0].passed:
         findings.append(
-            Finding(
+            ProbeFinding(
                 "clean up",
                 passed=False,
                 detail=leftover.reason,
@@ -109,11 +109,11 @@ class _TestFailed(Exception):
         self.hint = hint
 
 
-async def _run_test(name: str, attempt: Callable[[], Awaitable[str]]) -> Finding:
+async def _run_test(name: str, attempt: Callable[[], Awaitable[str]]) -> ProbeFinding:
     try:
-        return Finding(name, passed=True, detail=await attempt())
+        return ProbeFinding(name, passed=True, detail=await attempt())
     except _TestFailed as broken:
-        return Finding(name, passed=False, detail=str(broken), hint=broken.hint)
+        return ProbeFinding(name, passed=False, detail=str(broken), hint=broken.hint)
 
 
 class _Probe:
@@ -151,16 +151,16 @@ class _Probe:
     async def _create_once(self) -> str:
         key = await self._made("once", b"the first")
         second = await self._store.create(key, b"the second")
-        if second is Made.CREATED:
+        if second is CreateResult.CREATED:
             raise _TestFailed("a second create of the same key succeeded", _CONDITIONAL_HINT)
-        self._expect(second, Made.EXISTS, "a second create of the same key")
+        self._expect(second, CreateResult.EXISTS, "a second create of the same key")
         self._expect(await self._store.read(key), b"the first", "the key after a second create")
         return "the second create was refused, and the first object is unchanged"
 
     async def _race(self) -> str:
         """Start each round when the previous one has a winner: SeaweedFS delays the losers for seconds."""
         async with asyncio.TaskGroup() as running:
-            rounds: list[tuple[str, dict[asyncio.Task[Made | Unknown], bytes]]] = []
+            rounds: list[tuple[str, dict[asyncio.Task[CreateResult | Unknown], bytes]]] = []
             for number in range(ROUNDS):
                 key = self._key(f"race/{number}")
                 bodies = [f"round {number} rival {rival} ".encode() * 400 for rival in range(RIVALS)]
@@ -168,7 +168,7 @@ class _Probe:
                 await _wait_for_winner(rounds[-1][1])
         undecided = 0
         for key, rivals in rounds:
-            winners = [body for rival, body in rivals.items() if rival.result() is Made.CREATED]
+            winners = [body for rival, body in rivals.items() if rival.result() is CreateResult.CREATED]
             answers = [rival.result() for rival in rivals]
             unknown = [answer.reason for answer in answers if isinstance(answer, Unknown)]
             undecided += len(unknown)  # a loser may get an error such as 409 on AWS; the winner must get a success
@@ -204,7 +204,7 @@ class _Probe:
     async def _large(self) -> str:
         body = self._test_prefix.ljust(64).encode() * (_LARGE_BYTES // 64)
         key = await self._made("large", body)
-        self._expect(await self._store.create(key, body[1:]), Made.EXISTS, "a second create of a large object")
+        self._expect(await self._store.create(key, body[1:]), CreateResult.EXISTS, "a second create of a large object")
         self._expect(await self._store.read(key), body, "a large object")
         tail = await self._store.read(key, start=len(body) - 9)
         self._expect(tail, body[-9:], "the tail of a large object")
@@ -243,7 +243,7 @@ class _Probe:
             self._expect(await self._store.delete(batch), None, "a delete", hint=_PERMISSIONS_HINT)
         for key in keys:
             self._expect(await self._store.read(key), ABSENT, "a deleted object", hint=_PERMISSIONS_HINT)
-        self._expect(await self._store.create(keys[0], b"y"), Made.CREATED, "a create after a delete")
+        self._expect(await self._store.create(keys[0], b"y"), CreateResult.CREATED, "a create after a delete")
         return "deleted objects are absent, and deleting a missing object succeeds"
 
     def _key(self, tail: str) -> str:
@@ -253,7 +253,7 @@ class _Probe:
 
     async def _made(self, tail: str, body: bytes) -> str:
         key = self._key(tail)
-        self._expect(await self._store.create(key, body), Made.CREATED, "a create of a new key")
+        self._expect(await self._store.create(key, body), CreateResult.CREATED, "a create of a new key")
         return key
 
     def _expect(self, answer: object, wanted: object, what: str, *, hint: str = "") -> None:
@@ -268,18 +268,18 @@ class _Probe:
         )
 
 
-async def _wait_for_winner(rivals: Iterable[asyncio.Task[Made | Unknown]]) -> None:
+async def _wait_for_winner(rivals: Iterable[asyncio.Task[CreateResult | Unknown]]) -> None:
     """Wait until one create has succeeded, or all have failed."""
     waiting = set(rivals)
     while waiting:
         done, waiting = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
-        if any(rival.result() is Made.CREATED for rival in done):
+        if any(rival.result() is CreateResult.CREATED for rival in done):
             return
 
 
 def _describe(answer: object) -> str:
     if isinstance(answer, bytes):
         return f"{len(answer)} bytes" if len(answer) > 24 else f"{answer!r}"
-    if isinstance(answer, (Made, Gone)):
+    if isinstance(answer, (CreateResult, Gone)):
         return f'"{answer.value}"'
     return "done" if answer is None else "something else"

@@ -59,12 +59,12 @@ class Reader:
         clock: Clock,
         note: Callable[[str], None],
         *,
-        patience_seconds: float = _TIMEOUT_S,
+        timeout_s: float = _TIMEOUT_S,
     ) -> None:
         self._stores = stores
         self._clock = clock
         self._note = note
-        self._patience_seconds = patience_seconds
+        self._timeout_s = timeout_s
         self._measured_rate: dict[str, float] = {}  # seconds a byte
         self._in_flight = dict.fromkeys(stores, 0)
         self._noted: set[str] = set()
@@ -82,7 +82,7 @@ class Reader:
     ) -> T:
         """Read the object and return ``accept(body)``, which verifies the bytes and raises Damaged if they differ."""
         size = _FIXED_BYTES + (length if length is not None else expected_bytes or 0)
-        give_up_at = self._clock.monotonic() + self._patience_seconds
+        give_up_at = self._clock.monotonic() + self._timeout_s
         pause = 0.2
         while True:
             answers: dict[str, Gone | Unknown | Damaged] = {}
@@ -110,41 +110,41 @@ class Reader:
         answers: dict[str, Gone | Unknown | Damaged],
     ) -> tuple[T] | None:
         waiting = sorted(self._stores, key=lambda name: self._rate(name) * (1 + self._in_flight[name]))
-        asked: dict[asyncio.Task[tuple[T] | Gone | Unknown | Damaged], str] = {}
+        requests: dict[asyncio.Task[tuple[T] | Gone | Unknown | Damaged], str] = {}
         order: list[str] = []
         hedge = wait = self._hedge_seconds(size)
         self._hedges.earn()
         ask_another = True
         try:
-            while waiting or asked:
-                if waiting and (ask_another or not asked):
+            while waiting or requests:
+                if waiting and (ask_another or not requests):
                     name = waiting.pop(0)
-                    task = asyncio.create_task(self._ask(name, key, accept, start, length, size))
-                    asked[task] = name
+                    task = asyncio.create_task(self._read_from(name, key, accept, start, length, size))
+                    requests[task] = name
                     order.append(name)
                     self._in_flight[name] += 1
                     task.add_done_callback(partial(self._request_ended, name))
                 done, _ = await asyncio.wait(
-                    asked, timeout=wait if waiting else None, return_when=asyncio.FIRST_COMPLETED
+                    requests, timeout=wait if waiting else None, return_when=asyncio.FIRST_COMPLETED
                 )
                 # After a bad answer, query the next store immediately. Without an answer, query it only if the hedging
                 # budget allows it or the wait was long.
                 ask_another = bool(done) or wait >= _HEDGE_SECONDS[1] or self._hedges.spend()
                 wait = hedge if ask_another else _HEDGE_SECONDS[1]
                 for task in done:
-                    name, answer = asked.pop(task), task.result()
+                    name, answer = requests.pop(task), task.result()
                     if isinstance(answer, tuple):
                         before = order[: order.index(name)]
-                        self._overtaken([slow for slow in asked.values() if slow in before], size, hedge)
+                        self._overtaken([slow for slow in requests.values() if slow in before], size, hedge)
                         return answer
                     answers[name] = answer
             return None
         finally:
-            for task in asked:
+            for task in requests:
                 task.cancel()
-            await asyncio.gather(*asked, return_exceptions=True)
+            await asyncio.gather(*requests, return_exceptions=True)
 
-    async def _ask(
+    async def _read_from(
         self,
         name: str,
         key: str,
@@ -182,8 +182,8 @@ class Reader:
         return min(self._measured_rate.values(), default=_INITIAL_RATE)
 
     def _hedge_seconds(self, size: int) -> float:
-        least, most = _HEDGE_SECONDS
-        return min(max(_HEDGE_FACTOR * size * self._best_rate(), least), most)
+        min_wait, max_wait = _HEDGE_SECONDS
+        return min(max(_HEDGE_FACTOR * size * self._best_rate(), min_wait), max_wait)
 
     def _overtaken(self, names: Iterable[str], size: int, hedge: float) -> None:
         for name in names:

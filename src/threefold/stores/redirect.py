@@ -78,13 +78,13 @@ class Redirects:
     ) -> None:
         self._config, self._bucket, self._trusted, self._reopen = config, bucket, trusted, reopen
 
-    async def look(self, failure: Failure) -> Clients | Failure:
+    async def resolve(self, failure: Failure) -> Clients | Failure:
         """Return clients for the correct address, or the failure, if possible with a better explanation."""
         url = f"{endpoint_of(self._config).rstrip('/')}/{self._bucket}/?list-type=2&max-keys=1"
         asked_at = SystemClock().now()
         try:
             async with asyncio.timeout(self._config.log_timeout):
-                answer = await asyncio.to_thread(self._ask, url)
+                answer = await asyncio.to_thread(self._send, url)
         except TimeoutError:
             return failure
         if answer is None:
@@ -110,7 +110,7 @@ class Redirects:
         region = f', region = "{answer.region}"' if answer.region else ""
         return Failure(f"redirects to {endpoint}", answer.status, hint=f'set endpoint = "{endpoint}"{region}')
 
-    def _ask(self, url: str) -> RedirectResponse | None:
+    def _send(self, url: str) -> RedirectResponse | None:
         """Send a request without credentials, and do not follow redirects."""
         handlers = [_NoRedirects(), HTTPSHandler(context=self._trusted(self._config))]
         if not asks_through_proxy(self._config):

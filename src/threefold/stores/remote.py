@@ -33,7 +33,18 @@ from threefold.kernel.clock import Clock
 from threefold.stores.failures import Failure, failure_of
 from threefold.stores.s3_create import S3Creates
 from threefold.stores.s3_lock import S3Locks
-from threefold.stores.store import ABSENT, Gone, Listed, Locked, Made, NotLocked, Page, Throttled, Unknown, Unreadable
+from threefold.stores.store import (
+    ABSENT,
+    CreateResult,
+    Gone,
+    ListedObject,
+    Locked,
+    NotLocked,
+    Page,
+    Throttled,
+    Unknown,
+    Unreadable,
+)
 from threefold.stores.transfer import transfer_timeout
 
 _LOCK_REFUSED = frozenset({400, 403, 501})
@@ -89,7 +100,7 @@ class RemoteStore:
     def name(self) -> str:
         return self._name
 
-    async def create(self, key: str, body: bytes) -> Made | Unknown:
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         failure = await self._create(key, body)
         if failure is not None and not failure.exists:
             explained = await self._resolve_redirect(failure)
@@ -101,7 +112,7 @@ class RemoteStore:
             return await self._creates.create(f"{self._root}{key}", body, self._log_timeout)
         return await self._put(key, body, "create")
 
-    def create_nowait(self, key: str, body: bytes, callback: Callable[[Made | Unknown], None]) -> bool:
+    def create_nowait(self, key: str, body: bytes, callback: Callable[[CreateResult | Unknown], None]) -> bool:
         """As `store.create_nowait`, for small bodies, if an idle connection is available."""
         if self._creates is None or len(body) > SMALL:
             return False
@@ -110,21 +121,21 @@ class RemoteStore:
             path, body, self._log_timeout, lambda failure: callback(self._create_answer(failure))
         )
 
-    def _create_answer(self, failure: Failure | None) -> Made | Unknown:
+    def _create_answer(self, failure: Failure | None) -> CreateResult | Unknown:
         if failure is None:
-            return Made.CREATED
+            return CreateResult.CREATED
         if 300 <= failure.status < 400:
             self._creates, self._answered = None, False  # the next request determines the bucket's address
-        return Made.EXISTS if failure.exists else self._unknown(failure)
+        return CreateResult.EXISTS if failure.exists else self._unknown(failure)
 
-    async def create_locked(self, key: str, body: bytes, until: datetime) -> Made | Unknown:
+    async def create_locked(self, key: str, body: bytes, until: datetime) -> CreateResult | Unknown:
         if self._locks is None:
             return self._cannot_lock()
         seconds = self._timeout_for(len(body))
         failure = await self._ask_once(seconds, self._locks.create(f"{self._root}{key}", body, until, seconds))
         if failure is None:
-            return Made.CREATED
-        return Made.EXISTS if failure.exists else self._lock_answer(failure)
+            return CreateResult.CREATED
+        return CreateResult.EXISTS if failure.exists else self._lock_answer(failure)
 
     async def lock(self, key: str, until: datetime) -> None | Unknown:
         if self._locks is None:
@@ -154,7 +165,7 @@ class RemoteStore:
         # HTTP has no empty range. So for length 0 one byte is read, to find out whether the object exists.
         end = None if length is None else start + max(length, 1)
         wanted: Any = {"range": (start, end)} if end else {"range": {"offset": start}} if start else None
-        answer = await self._ask(
+        answer = await self._send(
             self._log_timeout, lambda: obstore.get_async(self._client, f"{self._root}{key}", options=wanted)
         )
         if isinstance(answer, Failure):
@@ -166,14 +177,14 @@ class RemoteStore:
         return self._unknown(body) if isinstance(body, Failure) else bytes(body)[:length]
 
     async def list(self, prefix: str, *, after: str = "", limit: int = 1000) -> Page | Unknown:
-        page = await self._ask(self._bulk_timeout, lambda: self._list(prefix, after, limit))
+        page = await self._send(self._bulk_timeout, lambda: self._list(prefix, after, limit))
         return self._unknown(page) if isinstance(page, Failure) else page
 
     async def delete(self, keys: Sequence[str]) -> None | Locked | Unknown:
         if not keys:
             return None
         paths = [f"{self._root}{key}" for key in keys]
-        failure = await self._ask(self._bulk_timeout, lambda: obstore.delete_async(self._client, paths))
+        failure = await self._send(self._bulk_timeout, lambda: obstore.delete_async(self._client, paths))
         if not isinstance(failure, Failure):
             return None
         # Azure and GCS report an error for a missing key, without the results for the other keys. With retention locks,
@@ -209,7 +220,7 @@ class RemoteStore:
         def put() -> Awaitable[Any]:  # "create" is always one request
             return obstore.put_async(self._client, f"{self._root}{key}", body, mode=mode)
 
-        answer = await self._ask(self._timeout_for(len(body)), put)
+        answer = await self._send(self._timeout_for(len(body)), put)
         return answer if isinstance(answer, Failure) else None
 
     async def _list(self, prefix: str, after: str, limit: int) -> Page:
@@ -220,7 +231,7 @@ class RemoteStore:
         """
         under = f"{self._root}{prefix}".rstrip("/")
         stream = obstore.list(self._client, under, offset=f"{self._root}{after}" if after else None)
-        found: list[Listed] = []
+        found: list[ListedObject] = []
         in_order, came, ended = True, 0, False
         while True:
             # Each response is small, so the short timeout applies.
@@ -234,14 +245,14 @@ class RemoteStore:
                 key = meta["path"][len(self._root) :]
                 if key > after:
                     in_order = in_order and (not found or found[-1].key < key)
-                    found.append(Listed(key, meta["size"]))
+                    found.append(ListedObject(key, meta["size"]))
             if in_order and len(found) >= limit:
                 break
         found.sort(key=lambda listed: listed.key)
         requests = max(-(-came // self._page), 1)
         return Page(tuple(found[:limit]), last=ended and len(found) <= limit, requests=requests)
 
-    async def _ask(self, seconds: float, request: Callable[[], Awaitable[T]]) -> T | Failure:
+    async def _send(self, seconds: float, request: Callable[[], Awaitable[T]]) -> T | Failure:
         """Send a request. If it was redirected, send it to the new address: a redirected request has had no effect."""
         answer = await self._ask_once(seconds, request())
         if not isinstance(answer, Failure) or answer.absent or answer.exists:

@@ -12,7 +12,7 @@ from datetime import datetime
 from typing import Final, TypeVar
 
 from threefold.kernel.clock import Clock
-from threefold.stores.store import Gone, Locked, Made, ObjectStore, Page, Throttled, Unknown
+from threefold.stores.store import CreateResult, Gone, Locked, ObjectStore, Page, Throttled, Unknown
 
 T = TypeVar("T")
 FIRST_PAUSE_S: Final = 1.1
@@ -31,42 +31,42 @@ class RetryingStore:
     def name(self) -> str:
         return self._store.name
 
-    async def create(self, key: str, body: bytes) -> Made | Unknown:
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         """Create with retries. A store may execute a create that it throttled: then the existing object is ours."""
         first = await self._store.create(key, body)
         if not isinstance(first, Throttled):
             return first
-        answer = await self._ask(lambda: self._store.create(key, body))
-        return Made.CREATED if answer is Made.EXISTS and await self.read(key) == body else answer
+        answer = await self._send(lambda: self._store.create(key, body))
+        return CreateResult.CREATED if answer is CreateResult.EXISTS and await self.read(key) == body else answer
 
-    async def create_locked(self, key: str, body: bytes, until: datetime) -> Made | Unknown:
-        return await self._ask(lambda: self._store.create_locked(key, body, until))
+    async def create_locked(self, key: str, body: bytes, until: datetime) -> CreateResult | Unknown:
+        return await self._send(lambda: self._store.create_locked(key, body, until))
 
     async def lock(self, key: str, until: datetime) -> None | Unknown:
-        return await self._ask(lambda: self._store.lock(key, until))
+        return await self._send(lambda: self._store.lock(key, until))
 
     async def locked_until(self, key: str) -> datetime | None | Unknown:
-        return await self._ask(lambda: self._store.locked_until(key))
+        return await self._send(lambda: self._store.locked_until(key))
 
     async def write(self, key: str, body: bytes) -> None | Unknown:
-        return await self._ask(lambda: self._store.write(key, body))
+        return await self._send(lambda: self._store.write(key, body))
 
     async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
-        return await self._ask(lambda: self._store.read(key, start=start, length=length))
+        return await self._send(lambda: self._store.read(key, start=start, length=length))
 
     async def list(self, prefix: str, *, after: str = "", limit: int = 1000) -> Page | Unknown:
-        return await self._ask(lambda: self._store.list(prefix, after=after, limit=limit))
+        return await self._send(lambda: self._store.list(prefix, after=after, limit=limit))
 
     async def delete(self, keys: Sequence[str]) -> None | Locked | Unknown:
-        return await self._ask(lambda: self._store.delete(keys))
+        return await self._send(lambda: self._store.delete(keys))
 
     async def erase(self, key: str) -> None | Locked | Unknown:
-        return await self._ask(lambda: self._store.erase(key))
+        return await self._send(lambda: self._store.erase(key))
 
     async def close(self) -> None:
         await self._store.close()
 
-    async def _ask(self, request: Callable[[], Awaitable[T]]) -> T:
+    async def _send(self, request: Callable[[], Awaitable[T]]) -> T:
         pause = FIRST_PAUSE_S
         while True:
             answer = await request()

@@ -17,7 +17,7 @@ from enum import Enum
 from typing import Protocol
 
 
-class Made(Enum):
+class CreateResult(Enum):
     """Definite answers to a create."""
 
     CREATED = "created"  # this request created the object, and it is durable
@@ -73,7 +73,7 @@ class Locked:
 
 
 @dataclass(frozen=True, slots=True)
-class Listed:
+class ListedObject:
     """One object of a listing. A listing is a hint and proves nothing (invariant 2)."""
 
     key: str
@@ -87,7 +87,7 @@ class Page:
     ``requests``: the number of requests that this page took, as the provider bills them.
     """
 
-    objects: tuple[Listed, ...]
+    objects: tuple[ListedObject, ...]
     last: bool
     requests: int = 1
 
@@ -100,11 +100,11 @@ class ObjectStore(Protocol):
         """``S1``, ``S2``, ``S3``."""
         ...
 
-    async def create(self, key: str, body: bytes) -> Made | Unknown:
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         """Create the object atomically if it does not exist. CREATED means that it is durable. Does not retry."""
         ...
 
-    async def create_locked(self, key: str, body: bytes, until: datetime) -> Made | Unknown:
+    async def create_locked(self, key: str, body: bytes, until: datetime) -> CreateResult | Unknown:
         """As `create`, with a retention lock that starts at creation. NotLocked: nothing was created."""
         ...
 
@@ -144,7 +144,9 @@ def hangs(store: ObjectStore) -> bool:
     return bool(getattr(store, "hangs", False))
 
 
-def create_nowait(store: ObjectStore, key: str, body: bytes, callback: Callable[[Made | Unknown], None]) -> bool:
+def create_nowait(
+    store: ObjectStore, key: str, body: bytes, callback: Callable[[CreateResult | Unknown], None]
+) -> bool:
     """Start a create without a separate task, if the store supports it. Returns whether it was started.
 
     ``callback`` receives the answer later, after this function has returned. If False is returned, the caller uses

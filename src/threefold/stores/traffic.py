@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from threefold.stores.health import Operation
+from threefold.stores.health import StoreOperation
 
 
 @dataclass(frozen=True, slots=True)
@@ -12,7 +12,7 @@ class Traffic:
     """The requests to one store for one operation and purpose. ``purpose``: the first part of the keys."""
 
     store: str
-    operation: Operation
+    operation: StoreOperation
     purpose: str
     requests: int
     unknown: int  # requests without a definite answer

@@ -12,7 +12,7 @@ from threefold.kernel.keys import Keyring
 from threefold.quorum import object_keys
 from threefold.stores.health import HealthBook
 from threefold.stores.store import ObjectStore
-from threefold.upkeep.listing import Holding, holdings
+from threefold.upkeep.listing import StoreListing, holdings
 from threefold.upkeep.repair_plan import PREFIXES, PURPOSES
 from threefold.upkeep.score import Score, Tally, scores
 from threefold.upkeep.scrub_record import ScrubRecord, read_record
@@ -25,7 +25,7 @@ class StoreStatus:
     """One store. ``holds``: contents by purpose; claims, keys and timelines count as `other`."""
 
     name: str
-    holds: dict[str, Holding] = field(default_factory=dict)
+    holds: dict[str, StoreListing] = field(default_factory=dict)
     trouble: str = ""  # why its listing is incomplete
     found: Mapping[str, int] = field(default_factory=dict)  # counts of the last scrub: missing, damaged, mended
     today: Tally = field(default_factory=Tally)
@@ -72,7 +72,7 @@ async def _add_holdings(
     silent: dict[str, str] = {}
     purpose = PURPOSES.get(prefix, "other")
     for name, holding in (await holdings(stores, prefix, clock, silent)).items():
-        total = found[name].holds.setdefault(purpose, Holding())
+        total = found[name].holds.setdefault(purpose, StoreListing())
         total.objects += holding.objects
         total.bytes += holding.bytes
     for name, why in silent.items():

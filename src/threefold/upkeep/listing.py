@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from threefold.kernel.clock import Clock
-from threefold.stores.store import Listed, ObjectStore, Page, Unknown
+from threefold.stores.store import ListedObject, ObjectStore, Page, Unknown
 
 _TRIES: Final = 3
 _PAUSE_S: Final = 0.3
@@ -54,7 +54,7 @@ class _StoreListing:
         self._store = store
         self._prefix = prefix
         self._after = after
-        self.page: list[Listed] = []
+        self.page: list[ListedObject] = []
         self.last = False
         self.trouble = ""
 
@@ -72,7 +72,7 @@ class _StoreListing:
                 await clock.sleep(_PAUSE_S * (1 + attempt))
         self.trouble = answer.reason if isinstance(answer, Unknown) else "it returned no listing"
 
-    def take(self, last_complete: str | None) -> list[Listed]:
+    def take(self, last_complete: str | None) -> list[ListedObject]:
         """Remove and return the keys up to ``last_complete``, or all if it is None (every listing is at its end)."""
         taken = [listed for listed in self.page if last_complete is None or listed.key <= last_complete]
         self.page = self.page[len(taken) :]
@@ -80,7 +80,7 @@ class _StoreListing:
 
 
 @dataclass(slots=True)
-class Holding:
+class StoreListing:
     """What one store lists under one prefix."""
 
     objects: int = 0
@@ -89,7 +89,7 @@ class Holding:
 
 async def holdings(
     stores: Mapping[str, ObjectStore], prefix: str, clock: Clock, silent: dict[str, str]
-) -> dict[str, Holding]:
+) -> dict[str, StoreListing]:
     """Count objects and bytes for each store, one page in memory at a time."""
 
     async def count(name: str, store: ObjectStore) -> None:
@@ -103,6 +103,6 @@ async def holdings(
             found[name].bytes += sum(listed.size for listed in listing.page)
             listing.page = []
 
-    found = {name: Holding() for name in stores}
+    found = {name: StoreListing() for name in stores}
     await asyncio.gather(*(count(name, store) for name, store in stores.items()))
     return found

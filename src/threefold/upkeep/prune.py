@@ -42,7 +42,7 @@ from threefold.upkeep.survey import PREFIXES, Surveyor, SurveyResult
 from threefold.vault import pack as packs
 from threefold.vault.delete_intents import Mark, Marks, encode, read_marks
 from threefold.vault.manifest import snapshot_key
-from threefold.vault.retention import Policy
+from threefold.vault.retention import RetentionPolicy
 
 # Keys per delete request. The intent is checked before each batch, and some stores delete the keys one by one, so this
 # bounds how long after the check a delete can happen.
@@ -91,7 +91,7 @@ class Prune:
         keyring: Keyring,
         clock: Clock,
         progress: Progress,
-        policy: Policy,
+        policy: RetentionPolicy,
         *,
         fork_bytes: int = FORK_BYTES,
         repack: Thresholds | None = None,
@@ -114,7 +114,7 @@ class Prune:
     async def run(self, *, dry_run: bool = False) -> PruneReport:
         """Raises Unavailable if fewer than two stores list completely, Refused if a listing contradicts a mark."""
         marks = await read_marks(self._stores, self._keyring)
-        seen = await self._surveyor.look()
+        seen = await self._surveyor.survey()
         now = self._clock.now()
         report = PruneReport(dry_run, seen.verdict.kept, seen.verdict.wal_from, away=dict(seen.away))
         await self._check_listings(marks.marks, seen)
@@ -172,7 +172,7 @@ class Prune:
             first_intent = intent = await self._write_intent(mark, candidates)
             intent_keys.append(first_intent.key)
             try:
-                seen = await self._surveyor.look(own=first_intent.key)
+                seen = await self._surveyor.survey(own=first_intent.key)
                 to_delete = candidates & seen.verdict.keys
                 if to_delete and to_delete != candidates:
                     intent = await self._write_intent(mark, to_delete)
@@ -314,13 +314,13 @@ class Prune:
                 for key in batch:
                     if not await self._intent_is_valid(intent):
                         return _INTENT_UNCONFIRMED
-                    asked = self._clock.monotonic()
+                    sent_at = self._clock.monotonic()
                     answer = await store.delete([key])
                     if isinstance(answer, Locked):
                         report.locked[key] = answer.until
                     # A store that refuses one key quickly may still delete the next. A store that hangs on every key
                     # would use up the twelve hours, so the run stops there after a few.
-                    hung = isinstance(answer, Unknown) and self._clock.monotonic() - asked >= _HANG_S
+                    hung = isinstance(answer, Unknown) and self._clock.monotonic() - sent_at >= _HANG_S
                     in_a_row = in_a_row + 1 if hung else 0
                     if isinstance(answer, Unknown) and in_a_row >= _MAX_CONSECUTIVE_HANGS:
                         return f"it does not answer delete requests ({answer.reason})"
@@ -339,16 +339,16 @@ class Prune:
                 await self._still_members()
             except Unavailable:
                 return False
-        asking = {asyncio.create_task(store.read(intent.key, length=1)) for store in self._stores.values()}
+        pending = {asyncio.create_task(store.read(intent.key, length=1)) for store in self._stores.values()}
         on = 0
         try:
-            while asking and on < QUORUM:  # does not wait for the slowest store
-                done, asking = await asyncio.wait(asking, return_when=asyncio.FIRST_COMPLETED)
+            while pending and on < QUORUM:  # does not wait for the slowest store
+                done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
                 on += sum(isinstance(each.result(), bytes) for each in done)
         finally:
-            for each in asking:
+            for each in pending:
                 each.cancel()
-            await asyncio.gather(*asking, return_exceptions=True)
+            await asyncio.gather(*pending, return_exceptions=True)
         return on >= QUORUM
 
     # --- repacking ---
@@ -383,7 +383,7 @@ class Prune:
         report.copied_bytes = done.copied * copies
         # If the repack stopped early, some manifests still name the old packs, so nothing is saved until a later run.
         report.won_bytes = 0 if done.stopped else sum(e.dead for e in plan.packs if e.pack in done.packs) * copies
-        return await self._surveyor.look()
+        return await self._surveyor.survey()
 
     # --- marks ---
 

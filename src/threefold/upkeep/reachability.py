@@ -46,7 +46,7 @@ from threefold.quorum.parts import PART_MAX
 from threefold.upkeep.wal_needs import WalNeeds, begins_of
 from threefold.vault.manifest import Summary, snapshot_key
 from threefold.vault.pack import pack_key
-from threefold.vault.retention import Policy, kept, window_begin
+from threefold.vault.retention import RetentionPolicy, kept, window_begin
 from threefold.vault.revisions import by_original, original
 
 FORK_BYTES: Final = 2**30  # more than the largest WAL record: 1020 MiB (PostgreSQL: XLogRecordMaxSize)
@@ -82,7 +82,9 @@ class PruneDecision:
     held_by_epoch: int = 0  # bytes of log that are kept only because of the protocol's floor
 
 
-def decide_prune(survey: Survey, policy: Policy, now: datetime, *, fork_bytes: int = FORK_BYTES) -> PruneDecision:
+def decide_prune(
+    survey: Survey, policy: RetentionPolicy, now: datetime, *, fork_bytes: int = FORK_BYTES
+) -> PruneDecision:
     heads, replaced = _revisions(survey)
     usable = [survey.summaries[name] for name in heads]
     if not usable:

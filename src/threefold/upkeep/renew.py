@@ -31,7 +31,7 @@ from threefold.upkeep.survey import Surveyor
 from threefold.upkeep.wrapped import copies
 from threefold.vault.chunk_store import Vault
 from threefold.vault.manifest import snapshot_key
-from threefold.vault.retention import Policy
+from threefold.vault.retention import RetentionPolicy
 
 MANIFESTS: Final = "snapshots"
 _MAX_CONCURRENT_PACKS: Final = 8
@@ -65,7 +65,7 @@ class Renewal:
         locking: Collection[str],
         keyring: Keyring,
         clock: Clock,
-        policy: Policy,
+        policy: RetentionPolicy,
         period: timedelta,
         *,
         progress: Progress | None = None,
@@ -121,7 +121,7 @@ class Renewal:
     async def _find_unneeded(self, done: RenewalResult) -> tuple[set[str], set[str] | None]:
         """Returns the keys whose locks may expire, and the manifests that are final (None: treat all as final)."""
         try:
-            seen = await self._surveyor.look()
+            seen = await self._surveyor.survey()
         except ThreefoldError as error:
             done.notes.append(f"cannot determine which objects are needed, so all locks are extended: {error.message}")
             return set(), None

@@ -206,7 +206,7 @@ class Repack:
         """Create the object on every store and read it back from each. Raises Unavailable, Damaged."""
 
         async def on(store: ObjectStore) -> None:
-            await create_with_retry(store, key, body, self._clock, patience_seconds=_WRITE_TIMEOUT_S)
+            await create_with_retry(store, key, body, self._clock, timeout_s=_WRITE_TIMEOUT_S)
             for again in range(_TRIES):
                 answer = await store.read(key)
                 if not isinstance(answer, Unknown):

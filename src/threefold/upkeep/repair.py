@@ -25,7 +25,7 @@ from threefold.kernel.majority import QUORUM
 from threefold.quorum import object_keys
 from threefold.quorum.check import check_log_object
 from threefold.quorum.objects import Codec
-from threefold.stores.confirm import Stored, Taken, create_confirmed
+from threefold.stores.confirm import KeyTaken, Stored, create_confirmed
 from threefold.stores.store import ABSENT, Gone, Locked, ObjectStore, Unknown, Unreadable
 from threefold.upkeep.listing import ListedCopies
 from threefold.upkeep.rate_limit import RateLimit
@@ -40,7 +40,7 @@ _VAULT: Final = ("snapshots", "packs")
 
 
 @dataclass(frozen=True, slots=True)
-class Finding:
+class Defect:
     """A defect of one store's copy. ``store`` is empty if no store has an intact copy."""
 
     store: str
@@ -77,7 +77,7 @@ class Repairer:
         self.read_bytes = dict.fromkeys(stores, 0)
         self.read_objects = dict.fromkeys(stores, 0)
 
-    async def look(self, seen: ListedCopies, *, first: int = 0) -> dict[str, ObjectCopy]:
+    async def read_copies(self, seen: ListedCopies, *, first: int = 0) -> dict[str, ObjectCopy]:
         """Read and verify each store's copy, one body in memory at a time. ``first``: index of the first store."""
         names = list(self._stores)
         known: dict[bytes, bool] = {}  # digest of a verified body → whether it is a log entry
@@ -86,11 +86,11 @@ class Repairer:
             copies[name] = await self._copy(name, seen, known)
         return {name: copies[name] for name in names}
 
-    async def mend(
+    async def repair(
         self, seen: ListedCopies, log: LogFacts | None, *, only: str | None = None, first: int = 0
-    ) -> list[Finding]:
+    ) -> list[Defect]:
         """Verify all copies and repair them. ``only``: the one store to change; None for all."""
-        copies = await self.look(seen, first=first)
+        copies = await self.read_copies(seen, first=first)
         decision = plan_repair(seen.key, copies, log, replaced=seen.key in self._replaced)
         if decision.fine:
             return []
@@ -100,32 +100,32 @@ class Repairer:
             good = [name for name in good if copies[name].entry]
         if decision.lost:
             states = ", ".join(f"{copy.state.value} on {name}" for name, copy in copies.items())
-            findings.append(Finding("", key, "lost", states))
+            findings.append(Defect("", key, "lost", states))
         findings += [
-            Finding(name, key, "unknown", copies[name].why) for name in decision.unknown if name not in self.away
+            Defect(name, key, "unknown", copies[name].why) for name in decision.unknown if name not in self.away
         ]
         for name in decision.missing:
             why = decision.why.get(name, "")
             if name in decision.copy_to and _may_change(only, name):
                 why = await self._create_copy(key, name, good)
                 good = [*good, name] if not why else good
-                findings.append(Finding(name, key, "missing", why, mended=not why))
+                findings.append(Defect(name, key, "missing", why, mended=not why))
             elif _may_change(only, name):
-                findings.append(Finding(name, key, "missing", why))
+                findings.append(Defect(name, key, "missing", why))
         for name in decision.damaged:
             findings += await self._damaged(key, name, copies[name], good, decision, only)
         return findings
 
     async def _damaged(
         self, key: str, name: str, copy: ObjectCopy, good: list[str], decision: RepairPlan, only: str | None
-    ) -> list[Finding]:
+    ) -> list[Defect]:
         if name in decision.replace and _may_change(only, name):
             why = await self._replace(key, name, [each for each in good if each != name])
-            return [Finding(name, key, "damaged", f"{copy.why}; {why}" if why else copy.why, mended=not why)]
+            return [Defect(name, key, "damaged", f"{copy.why}; {why}" if why else copy.why, mended=not why)]
         if not _may_change(only, name):
             return []
         why = decision.why.get(name, "")
-        return [Finding(name, key, "damaged", f"{copy.why}; {why}" if why else copy.why)]
+        return [Defect(name, key, "damaged", f"{copy.why}; {why}" if why else copy.why)]
 
     async def _copy(self, name: str, seen: ListedCopies, known: dict[bytes, bool]) -> ObjectCopy:
         if name in self.away:
@@ -226,7 +226,7 @@ class Repairer:
         return await self._create(key, name, bodies[0]) if bodies else "no store returns an intact copy at the moment"
 
     async def _create(self, key: str, name: str, body: bytes) -> str:
-        answer: Stored | Taken | Unknown = Unknown("not requested")
+        answer: Stored | KeyTaken | Unknown = Unknown("not requested")
         for attempt in range(_TRIES):
             answer = await create_confirmed(self._stores[name], key, body)
             if not isinstance(answer, Unknown):
@@ -236,7 +236,7 @@ class Repairer:
         await self._pace.passed(name, len(body))
         if isinstance(answer, Unknown):
             return f"could not create the copy: {answer.reason}"
-        if isinstance(answer, Taken) and not await asyncio.to_thread(self._is_intact, key, answer.existing):
+        if isinstance(answer, KeyTaken) and not await asyncio.to_thread(self._is_intact, key, answer.existing):
             return "another object with this key exists there, and is damaged too"
         return ""  # our copy, or an intact object of another process: a take-over's seal, a leader's equivalent segment
 

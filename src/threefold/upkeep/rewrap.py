@@ -56,7 +56,7 @@ def require_all_keys(there: Sequence[WrappedCopy], keyring: Keyring) -> None:
     """
     unknown: dict[str, set[str]] = {}
     for copy in there:
-        for key_id in () if isinstance(copy.said, Damaged) else copy.said.keys:
+        for key_id in () if isinstance(copy.info, Damaged) else copy.info.keys:
             if key_id not in keyring.ids:
                 unknown.setdefault(key_id, set()).add(copy.store)
     newer = [key_id for key_id, stores in unknown.items() if len(stores) >= QUORUM]
@@ -69,13 +69,13 @@ def require_all_keys(there: Sequence[WrappedCopy], keyring: Keyring) -> None:
 
 def has(there: Sequence[WrappedCopy], *, by_shares: bool) -> bool:
     """Whether a wrapped key for shares (``by_shares``) or for a passphrase is in use."""
-    used = [copy.said for copy in there if not copy.replaced and not isinstance(copy.said, Damaged)]
-    return any((said.split is not None) == by_shares for said in used)
+    used = [copy.info for copy in there if not copy.replaced and not isinstance(copy.info, Damaged)]
+    return any((info.split is not None) == by_shares for info in used)
 
 
 def of_kind(there: Sequence[WrappedCopy], opener: Opener) -> list[WrappedCopy]:
     """The wrapped keys that a new opener of this kind replaces, including damaged ones, which nothing opens."""
-    return [copy for copy in there if isinstance(copy.said, Damaged) or wrapped_keys.accepts_opener(copy.said, opener)]
+    return [copy for copy in there if isinstance(copy.info, Damaged) or wrapped_keys.accepts_opener(copy.info, opener)]
 
 
 async def check(there: Sequence[WrappedCopy], keyring: Keyring, openers: Sequence[Opener]) -> list[Opener]:
@@ -85,15 +85,15 @@ async def check(there: Sequence[WrappedCopy], keyring: Keyring, openers: Sequenc
     """
     exact = list(openers)
     for place, opener in enumerate(openers):
-        fitting = [copy for copy in of_kind(there, opener) if not copy.replaced and not isinstance(copy.said, Damaged)]
+        fitting = [copy for copy in of_kind(there, opener) if not copy.replaced and not isinstance(copy.info, Damaged)]
         failed: WrongOpener | None = None
         for copy in {copy.body: copy for copy in fitting}.values():
             try:
-                ring, exact[place] = await asyncio.to_thread(wrapped_keys.unwrap_exactly, copy.body, opener)
+                unwrapped, exact[place] = await asyncio.to_thread(wrapped_keys.unwrap_exactly, copy.body, opener)
             except WrongOpener as wrong:
                 failed = wrong
             else:
-                if ring.founding != keyring.founding:
+                if unwrapped.founding != keyring.founding:
                     raise BadInput("the stores contain the key of another system", hint="check the key file")
                 failed = None
                 break
@@ -107,7 +107,7 @@ def require_newest_stored(there: Sequence[WrappedCopy], keyring: Keyring, stores
     holding = {
         copy.store
         for copy in there
-        if not isinstance(copy.said, Damaged) and wrapped_keys.contains_master_key(copy.body, keyring, keyring.newest)
+        if not isinstance(copy.info, Damaged) and wrapped_keys.contains_master_key(copy.body, keyring, keyring.newest)
     }
     if len(holding) < QUORUM:
         lacking = ", ".join(sorted(set(stores) - holding))

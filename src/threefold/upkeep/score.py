@@ -20,7 +20,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from threefold.stores.health import Operation, StoreHealth
+from threefold.stores.health import StoreHealth, StoreOperation
 
 FORMULA: Final = "100 * answered^10 * sqrt((best p99 + 50 ms) / (p99 + 50 ms)) / (1 + damaged per 10 000 objects read)"
 _UNNOTICEABLE_MS: Final = 50.0
@@ -44,7 +44,7 @@ class Tally:
         self.requests += health.requests
         self.failures += health.failures
         for latency in health.latencies:
-            if latency.operation is Operation.READ and latency.samples:
+            if latency.operation is StoreOperation.READ and latency.samples:
                 self.p50_ms, self.p99_ms = round(1000 * latency.p50, 2), round(1000 * latency.p99, 2)
 
 

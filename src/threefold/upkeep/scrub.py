@@ -36,7 +36,7 @@ from threefold.stores.store import ObjectStore
 from threefold.upkeep.listing import ListedCopies, holdings, union
 from threefold.upkeep.lost_objects import RecoveryPoint, newest_point
 from threefold.upkeep.rate_limit import RateLimit
-from threefold.upkeep.repair import Finding, Repairer
+from threefold.upkeep.repair import Defect, Repairer
 from threefold.upkeep.repair_plan import PREFIXES, LogFacts
 from threefold.upkeep.scrub_record import ScrubRecord, read_record, write_record
 from threefold.upkeep.wal_needs import WalNeeds, begins_of
@@ -53,7 +53,7 @@ _KEPT_STARTS: Final = 3  # slot 0 of the newest epochs is never trimmed (quorum/
 
 
 @dataclass(frozen=True, slots=True)
-class Needs:
+class SnapshotNeeds:
     """What one snapshot needs: the keys of its packs, and the log from its start on."""
 
     packs: frozenset[str]
@@ -69,7 +69,7 @@ class ScrubReport:
     seconds: float
     objects: Mapping[str, int]
     bytes: Mapping[str, int]
-    findings: Sequence[Finding]
+    findings: Sequence[Defect]
     counts: Mapping[str, Mapping[str, int]]
     away: Mapping[str, str]
     notes: list[str] = field(default_factory=list)
@@ -77,7 +77,7 @@ class ScrubReport:
     newest_point: RecoveryPoint | None = None  # if objects are lost: the newest recovery point that is left
 
     @property
-    def unmended(self) -> list[Finding]:
+    def unmended(self) -> list[Defect]:
         return [finding for finding in self.findings if not finding.mended]
 
 
@@ -112,12 +112,12 @@ class Scrub:
         self._packs_of: dict[str, list[str]] = {}
         self._lost_log = ""
         self._segment_bytes = object_keys.SEGMENT_BYTES
-        self._format_findings: list[Finding] = []
+        self._format_findings: list[Defect] = []
         self._found_now: dict[str, dict[str, int]] = {}  # findings of this run: store → kind → count
         self._marked = self._being_deleted = frozenset[str]()
         self._marks_at = self._needs_at = -math.inf
-        self._needs: dict[str, Needs] = {}
-        self._needed: dict[str, Needs] | None = None
+        self._needs: dict[str, SnapshotNeeds] = {}
+        self._needed: dict[str, SnapshotNeeds] | None = None
         self._wal_seen: dict[int, int] = {}  # timeline → highest segment with an intact copy
 
     async def everything(self, *, fresh: bool = False) -> ScrubReport:
@@ -134,7 +134,7 @@ class Scrub:
 
     async def _run(self, before: ScrubRecord, *, fresh: bool, only: str | None) -> ScrubReport:
         began = self._clock.monotonic()
-        mender = await self._begin(only)
+        repairer = await self._begin(only)
         resumed = bool(before.run) and not before.finished and not fresh
         known = {finding.key for finding in before.findings if finding.store == only and not finding.mended}
         self._record = (
@@ -154,21 +154,21 @@ class Scrub:
             for prefix in PREFIXES[PREFIXES.index(self._record.prefix) if resumed and self._record.prefix else 0 :]:
                 after = self._record.after if prefix == self._record.prefix else ""
                 self._record.prefix, self._record.after = prefix, after
-                await self._scrub_prefix(mender, prefix, after, only, known)
+                await self._scrub_prefix(repairer, prefix, after, only, known)
             self._record.finished = True
         finally:
-            self._update_record(mender, *read_before)
+            self._update_record(repairer, *read_before)
             kept = self._record if only is None else before.repaired(only, self._record.findings)
             await write_record(self._all, kept, self._keyring, self._clock)
         return await self._report(resumed, began)
 
     async def _begin(self, only: str | None) -> Repairer:
         self._progress.step("scrub-log-end", "finding the end of the log", unit="objects")
-        roll = await Driver(self._all, self._clock).run(read_store_statuses(tuple(self._all)))
-        agreed = agreed_format(roll, self._keyring, QUORUM)
+        statuses = await Driver(self._all, self._clock).run(read_store_statuses(tuple(self._all)))
+        agreed = agreed_format(statuses, self._keyring, QUORUM)
         await self._read_marks()
-        self._stores = {name: store for name, store in self._all.items() if name in roll.members or name == only}
-        for name in roll.strangers:
+        self._stores = {name: store for name, store in self._all.items() if name in statuses.members or name == only}
+        for name in statuses.uninitialised:
             if name != only:
                 self._notes.append(f"{name} holds no log (new or emptied): a running `threefold protect` fills it")
         try:
@@ -180,7 +180,7 @@ class Scrub:
             self._lost_log = damage.message
         codec = Codec(self._keyring, agreed.log)
         size = self._segment_bytes = agreed.segment_bytes
-        mender = Repairer(
+        repairer = Repairer(
             self._stores,
             self._keyring,
             codec,
@@ -189,11 +189,11 @@ class Scrub:
             segment_bytes=size,
             replaced=await obsolete_keys_on(self._all.values(), self._keyring),
         )
-        for name in roll.silent:
+        for name in statuses.silent:
             body = await self._all[name].read(object_keys.FORMAT)
             if isinstance(body, bytes):
                 self._add_format_finding(name, body)
-        return mender
+        return repairer
 
     async def _read_earlier(self, newest: Extent) -> None:
         if not newest.earlier:
@@ -210,9 +210,11 @@ class Scrub:
             why = (
                 f"{damage.message}; the store does not vote: delete this object by hand, and the store is filled again"
             )
-            self._format_findings.append(Finding(name, object_keys.FORMAT, "damaged", why))
+            self._format_findings.append(Defect(name, object_keys.FORMAT, "damaged", why))
 
-    async def _scrub_prefix(self, mender: Repairer, prefix: str, after: str, only: str | None, known: set[str]) -> None:
+    async def _scrub_prefix(
+        self, repairer: Repairer, prefix: str, after: str, only: str | None, known: set[str]
+    ) -> None:
         total = None
         silent: dict[str, str] = {}
         if only is None:
@@ -232,19 +234,19 @@ class Scrub:
                 continue  # a prune is deleting it store by store: do not restore it
             batch.append(seen)
             if len(batch) == at_once:
-                await self._scrub_batch(mender, batch, only)
+                await self._scrub_batch(repairer, batch, only)
                 batch = []
         # Needed objects that no store lists are checked by key.
         batch += [ListedCopies(key, {}) for key in sorted(expected.keys() - self._being_deleted) if key > after]
         for at in range(0, len(batch), at_once):
-            await self._scrub_batch(mender, batch[at : at + at_once], only)
+            await self._scrub_batch(repairer, batch[at : at + at_once], only)
         for name, why in silent.items():
-            mender.away.setdefault(name, why)
+            repairer.away.setdefault(name, why)
 
-    async def _scrub_batch(self, mender: Repairer, batch: Sequence[ListedCopies], only: str | None) -> None:
-        before = sum(mender.read_bytes.values())
+    async def _scrub_batch(self, repairer: Repairer, batch: Sequence[ListedCopies], only: str | None) -> None:
+        before = sum(repairer.read_bytes.values())
         found = await asyncio.gather(
-            *(mender.mend(seen, self._facts, only=only, first=place) for place, seen in enumerate(batch))
+            *(repairer.repair(seen, self._facts, only=only, first=place) for place, seen in enumerate(batch))
         )
         for at, findings in enumerate(found):
             # A scrub can take days. Prune may have deleted objects that were needed when the scrub began.
@@ -258,19 +260,19 @@ class Scrub:
         if batch[0].key.startswith(f"{object_keys.WAL}/"):
             self._note_segments(batch, found)
         self._record.after = batch[-1].key
-        self._progress.advance(sum(mender.read_bytes.values()) - before)
+        self._progress.advance(sum(repairer.read_bytes.values()) - before)
         if only is None and self._clock.monotonic() - self._saved_at >= _SAVE_INTERVAL_S:
             self._saved_at = self._clock.monotonic()
             await write_record(self._all, self._record, self._keyring, self._clock)
 
-    def _note_segments(self, batch: Sequence[ListedCopies], found: Sequence[Sequence[Finding]]) -> None:
+    def _note_segments(self, batch: Sequence[ListedCopies], found: Sequence[Sequence[Defect]]) -> None:
         for seen, findings in zip(batch, found, strict=True):
             at = object_keys.segment_of(seen.key)
             if at is not None and not any(finding.what == "lost" for finding in findings):
                 timeline, number = at
                 self._wal_seen[timeline] = max(self._wal_seen.get(timeline, 0), number)
 
-    def _note_finding(self, finding: Finding) -> None:
+    def _note_finding(self, finding: Defect) -> None:
         done = "repaired" if finding.mended else finding.why
         where = f" on {finding.store}" if finding.store else ""
         self._progress.note(f"{finding.key} is {finding.what}{where}: {done}")
@@ -322,7 +324,7 @@ class Scrub:
         newest = self._extent.part if self._extent is not None else 0
         return not WalNeeds(begins, newest).needs(key, self._segment_bytes)
 
-    async def _needs_now(self) -> dict[str, Needs] | None:
+    async def _needs_now(self) -> dict[str, SnapshotNeeds] | None:
         """What each snapshot needs, by manifest key.
 
         None if a listing is incomplete, a manifest is unreadable, or there is no snapshot.
@@ -333,7 +335,7 @@ class Scrub:
             for key in listed:
                 if key not in self._needs:  # manifests are immutable
                     manifest = await self._vault.manifest(key.rpartition("/")[2])
-                    self._needs[key] = Needs(frozenset(manifest.pack_keys()), manifest.summary)
+                    self._needs[key] = SnapshotNeeds(frozenset(manifest.pack_keys()), manifest.summary)
         except (Damaged, NotFound, Unavailable):
             return None
         return {key: self._needs[key] for key in listed} if listed and not silent else None
@@ -349,16 +351,16 @@ class Scrub:
             self._snapshots[summary.id] = summary
             self._packs_of[summary.id] = manifest.pack_keys()
 
-    def _update_record(self, mender: Repairer, objects: Mapping[str, int], size: Mapping[str, int]) -> None:
+    def _update_record(self, repairer: Repairer, objects: Mapping[str, int], size: Mapping[str, int]) -> None:
         now = self._clock.monotonic()
         day = f"{self._clock.now():%Y-%m-%d}"
         health = {each.name: each for each in self._health.snapshot(now)}
-        self._record.away = dict(mender.away)
+        self._record.away = dict(repairer.away)
         for name in self._stores:
-            self._record.objects[name] = objects.get(name, 0) + mender.read_objects[name]
-            self._record.bytes[name] = size.get(name, 0) + mender.read_bytes[name]
+            self._record.objects[name] = objects.get(name, 0) + repairer.read_objects[name]
+            self._record.bytes[name] = size.get(name, 0) + repairer.read_bytes[name]
             tally = self._record.tally(day, name)
-            tally.objects += mender.read_objects[name]
+            tally.objects += repairer.read_objects[name]
             tally.damaged += self._found_now.get(name, {}).get("damaged", 0)
             tally.missing += self._found_now.get(name, {}).get("missing", 0)
             if name in health:

@@ -16,7 +16,7 @@ from threefold.kernel.keys import Keyring
 from threefold.kernel.sealed_document import DocumentFormat, nonce_from
 from threefold.stores.beacons import read_beacon, write_beacon
 from threefold.stores.store import ObjectStore
-from threefold.upkeep.repair import Finding
+from threefold.upkeep.repair import Defect
 from threefold.upkeep.score import Tally
 
 KEY: Final = "beacons/scrub"
@@ -39,18 +39,18 @@ class ScrubRecord:
     objects: dict[str, int] = field(default_factory=dict)  # store → number of objects read and verified
     bytes: dict[str, int] = field(default_factory=dict)
     counts: dict[str, dict[str, int]] = field(default_factory=dict)  # store → missing, damaged, ... and mended
-    findings: list[Finding] = field(default_factory=list)
+    findings: list[Defect] = field(default_factory=list)
     away: dict[str, str] = field(default_factory=dict)
     days: dict[str, dict[str, Tally]] = field(default_factory=dict)  # date → store → tally
 
-    def add(self, finding: Finding) -> None:
+    def add(self, finding: Defect) -> None:
         counts = self.counts.setdefault(finding.store, {})
         counts[finding.what] = counts.get(finding.what, 0) + 1
         counts["mended"] = counts.get("mended", 0) + finding.mended
         if len(self.findings) < FINDINGS_MAX:
             self.findings.append(finding)
 
-    def repaired(self, store: str, findings: Sequence[Finding]) -> ScrubRecord:
+    def repaired(self, store: str, findings: Sequence[Defect]) -> ScrubRecord:
         """Update the record with the ``findings`` of a repair of ``store``, and return it."""
         mended = {finding.key for finding in findings if finding.store == store and finding.mended}
         for place, finding in enumerate(self.findings):
@@ -77,7 +77,7 @@ def decode(body: bytes, keyring: Keyring) -> ScrubRecord:
 
 
 def _record_from(stored: dict[str, Any]) -> ScrubRecord:
-    stored["findings"] = [Finding(**each) for each in stored["findings"]]
+    stored["findings"] = [Defect(**each) for each in stored["findings"]]
     stored["days"] = {
         day: {store: Tally(**tally) for store, tally in stores.items()} for day, stores in stored["days"].items()
     }
@@ -86,7 +86,7 @@ def _record_from(stored: dict[str, Any]) -> ScrubRecord:
 
 async def read_record(stores: Mapping[str, ObjectStore], keyring: Keyring) -> ScrubRecord:
     """The newest readable record of all stores, or a new one if there is none."""
-    copies = await read_beacon(stores, KEY, lambda body: decode(body, keyring), within=None, patiently=True)
+    copies = await read_beacon(stores, KEY, lambda body: decode(body, keyring), within=None, wait_for_all=True)
     return copies.newest(lambda record: (record.started, record.beat)) or ScrubRecord()
 
 
@@ -96,4 +96,4 @@ async def write_record(stores: Mapping[str, ObjectStore], record: ScrubRecord, k
     record.at = clock.now().isoformat(timespec="seconds")
     available = {name: store for name, store in stores.items() if name not in record.away}
     body = encode(record, keyring, nonce_from(clock.new_id()))
-    await write_beacon(available, KEY, body, within=None, patiently=True)
+    await write_beacon(available, KEY, body, within=None, wait_for_all=True)

@@ -3,8 +3,8 @@
 Prune deletes a pack when no kept snapshot references it. One referenced chunk keeps the whole pack of 16 MiB or more,
 so data that rarely changes can keep old packs for years. A chunk is *live* if a kept snapshot references it; a pack is
 *sparse* if less than the fraction ``below`` of its bytes is live. The plan takes the sparsest packs first and copies at
-most ``most`` bytes. It is empty unless it frees at least ``least`` bytes in addition to the size of the manifests that
-must be rewritten.
+most ``max_copied`` bytes. It is empty unless it frees at least ``min_gain`` bytes in addition to the size of the
+manifests that must be rewritten.
 
 Chunks are identified by their position in the pack, not by their name: a chunk stored twice in a pack counts twice. The
 header, index and trailer of a pack count neither as live nor as dead, so a newly written pack is never sparse.
@@ -27,8 +27,8 @@ class Thresholds:
     """Limits from [retention] in the settings. ``below`` 0 disables repacking. Byte counts are for one store."""
 
     below: float = 0.5
-    least: int = 64 * MIB
-    most: int = 16 * 1024 * MIB
+    min_gain: int = 64 * MIB
+    max_copied: int = 16 * 1024 * MIB
 
 
 @dataclass(frozen=True, slots=True)
@@ -78,12 +78,12 @@ def plan_repack(
     chosen: list[Sparse] = []
     copied = 0
     for each in sorted(sparse, key=lambda one: (one.live / (one.live + one.dead), one.pack)):
-        if copied + each.live <= thresholds.most:
+        if copied + each.live <= thresholds.max_copied:
             chosen.append(each)
             copied += each.live
     names = {each.pack for each in chosen}
     snapshots = tuple(sorted(name for name, manifest in manifests.items() if not names.isdisjoint(manifest.packs())))
     won = sum(each.dead for each in chosen)
-    if not chosen or won < thresholds.least + sum(manifest_bytes[name] for name in snapshots):
+    if not chosen or won < thresholds.min_gain + sum(manifest_bytes[name] for name in snapshots):
         return RepackPlan()
     return RepackPlan(tuple(chosen), snapshots, copied, won)

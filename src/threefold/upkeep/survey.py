@@ -33,7 +33,7 @@ from threefold.vault.chunk_store import Vault
 from threefold.vault.delete_intents import read_marks
 from threefold.vault.manifest import Manifest, Summary, decode, snapshot_key
 from threefold.vault.presence import has_one, presence_of
-from threefold.vault.retention import Policy
+from threefold.vault.retention import RetentionPolicy
 from threefold.vault.revisions import by_original
 
 PREFIXES: Final = ("snapshots", "packs", WAL)  # in the order in which prune deletes them on a store
@@ -60,7 +60,7 @@ class Surveyor:
         keyring: Keyring,
         clock: Clock,
         progress: Progress,
-        policy: Policy,
+        policy: RetentionPolicy,
         *,
         fork_bytes: int = FORK_BYTES,
     ) -> None:
@@ -75,7 +75,7 @@ class Surveyor:
         self._earlier: dict[int, Extent | str] = {}  # earlier parts of the log, which no longer grow
         self._confirmed: set[str] = set()  # snapshots whose packs and log were confirmed by key
 
-    async def look(self, *, own: str = "") -> SurveyResult:
+    async def survey(self, *, own: str = "") -> SurveyResult:
         """Raises Unavailable if fewer than two stores list completely. ``own``: key of this run's delete intent."""
         self._progress.step("prune-survey", "listing the objects in the stores", unit="objects")
         # List the snapshots first: the next survey finds those published from here on (vault/delete_intents.py).
@@ -135,13 +135,13 @@ class Surveyor:
     async def _deleted_by_others(self, own: str) -> frozenset[str]:
         """Keys that the delete intents of other prune runs name. Raises Refused, Unavailable."""
         marks = await read_marks(self._stores, self._keyring)
-        if marks.unreadable_sentence:
+        if marks.unreadable_intent:
             raise Refused(
                 "cannot read the delete intent of another prune: "
                 + ", ".join(key for key in marks.unreadable if key.endswith("-now")),
                 hint="nothing was deleted; if this persists and no other prune is running, delete that object by hand",
             )
-        if len(marks.listed) < QUORUM or marks.silent_sentence:
+        if len(marks.listed) < QUORUM or marks.intent_unanswered:
             raise Unavailable(
                 "too few stores return the delete intents of other prune runs",
                 hint="nothing was deleted; run the command again later",

@@ -82,9 +82,9 @@ class _Trial:
         await asyncio.gather(
             *(
                 read(key, name)
-                for key, said in self.answers.items()
+                for key, by_store in self.answers.items()
                 for name in names
-                if isinstance(said.get(name, Unknown("")), Unknown)
+                if isinstance(by_store.get(name, Unknown("")), Unknown)
             )
         )
 
@@ -97,12 +97,12 @@ class _Trial:
                     self.tried[body] = await asyncio.to_thread(wrapped_keys.unwrap, body, self.opener)
                 except ThreefoldError as error:
                     self.tried[body] = error
-            said = self.tried.get(body)
-            lone += holders < QUORUM and isinstance(said, WrongOpener) and not isinstance(said, UnsuitedOpener)
+            by_store = self.tried.get(body)
+            lone += holders < QUORUM and isinstance(by_store, WrongOpener) and not isinstance(by_store, UnsuitedOpener)
 
     def _distinct_copies(self) -> Iterator[tuple[int, bytes]]:
-        for said in self.answers.values():
-            there = [body for body in said.values() if isinstance(body, bytes)]
+        for by_store in self.answers.values():
+            there = [body for body in by_store.values() if isinstance(body, bytes)]
             yield from ((there.count(body), body) for body in dict.fromkeys(there))
 
     @property
@@ -114,14 +114,14 @@ class _Trial:
         """Whether no answer of the remaining stores could change the result."""
         if self._opened:
             return all(
-                any(isinstance(body, bytes) for body in said.values()) or not _unanswered(said)
-                for said in self.answers.values()
+                any(isinstance(body, bytes) for body in by_store.values()) or not _unanswered(by_store)
+                for by_store in self.answers.values()
             )
-        return all(self._refused(said) or not _unanswered(said) for said in self.answers.values())
+        return all(self._refused(by_store) or not _unanswered(by_store) for by_store in self.answers.values())
 
-    def _refused(self, said: Mapping[str, bytes | Gone | Unknown]) -> WrongOpener | None:
+    def _refused(self, by_store: Mapping[str, bytes | Gone | Unknown]) -> WrongOpener | None:
         """The error for a copy that is identical on two stores and that the opener does not open; None if none."""
-        there = [body for body in said.values() if isinstance(body, bytes)]
+        there = [body for body in by_store.values() if isinstance(body, bytes)]
         for body in there:
             answer = self.tried.get(body)
             if isinstance(answer, WrongOpener) and there.count(body) >= QUORUM:
@@ -130,20 +130,20 @@ class _Trial:
 
     def result(self) -> Keyring:
         if found := self._opened:
-            found.sort(key=lambda ring: (-len(ring.ids), ring.ids))
-            return Keyring(*dict.fromkeys(master for ring in found for master in ring.masters()))
-        failed = [error for key, said in self.answers.items() for error in self._errors_for(key, said)]
+            found.sort(key=lambda keyring: (-len(keyring.ids), keyring.ids))
+            return Keyring(*dict.fromkeys(master for keyring in found for master in keyring.masters()))
+        failed = [error for key, by_store in self.answers.items() for error in self._errors_for(key, by_store)]
         # The opener may belong to a damaged copy: then report the damage, and not a wrong passphrase.
         graver = [error for error in failed if isinstance(error, Damaged | Unavailable)]
         tried = [error for error in failed if not isinstance(error, UnsuitedOpener)]
         raise (graver or tried or failed)[0]
 
-    def _errors_for(self, key: str, said: Mapping[str, bytes | Gone | Unknown]) -> Iterator[ThreefoldError]:
-        if refused := self._refused(said):
+    def _errors_for(self, key: str, by_store: Mapping[str, bytes | Gone | Unknown]) -> Iterator[ThreefoldError]:
+        if refused := self._refused(by_store):
             yield refused
             return
-        errors = [self.tried.get(body) for body in said.values() if isinstance(body, bytes)]
-        silent, damaged = _unanswered(said), [error for error in errors if isinstance(error, Damaged)]
+        errors = [self.tried.get(body) for body in by_store.values() if isinstance(body, bytes)]
+        silent, damaged = _unanswered(by_store), [error for error in errors if isinstance(error, Damaged)]
         why = "; ".join(f"{name}: {reason}" for name, reason in sorted(silent.items()))
         for wrong in (error for error in errors if isinstance(error, WrongOpener)):
             if silent and not isinstance(wrong, UnsuitedOpener):
@@ -161,5 +161,5 @@ class _Trial:
             yield NotFound(f"{key} was deleted in the meantime", hint="run the command again")
 
 
-def _unanswered(said: Mapping[str, bytes | Gone | Unknown]) -> dict[str, str]:
-    return {name: answer.reason for name, answer in said.items() if isinstance(answer, Unknown)}
+def _unanswered(by_store: Mapping[str, bytes | Gone | Unknown]) -> dict[str, str]:
+    return {name: answer.reason for name, answer in by_store.items() if isinstance(answer, Unknown)}

@@ -34,7 +34,7 @@ class KeyTestResult(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Proof:
+class StoreKeyTest:
     """The result of one test on one store."""
 
     store: str
@@ -47,7 +47,7 @@ class Proof:
 class Proofs:
     """The results of all tests."""
 
-    proofs: list[Proof] = field(default_factory=list)
+    proofs: list[StoreKeyTest] = field(default_factory=list)
 
     @property
     def good(self) -> bool:
@@ -68,69 +68,75 @@ async def prove(stores: Mapping[str, ObjectStore], clock: Clock, keyring: Keyrin
     return done
 
 
-async def _test_store(store: ObjectStore, clock: Clock, keyring: Keyring, opener: Opener | None) -> list[Proof]:
+async def _test_store(store: ObjectStore, clock: Clock, keyring: Keyring, opener: Opener | None) -> list[StoreKeyTest]:
     found = await _test_wrapped_keys(store, keyring, opener)
     for what, trial in (("log", _read_log), ("newest manifest and a pack", _read_vault)):
         try:
-            found.append(Proof(store.name, what, KeyTestResult.OPENS, await trial(store, clock, keyring)))
+            found.append(StoreKeyTest(store.name, what, KeyTestResult.OPENS, await trial(store, clock, keyring)))
         except ThreefoldError as error:
-            found.append(Proof(store.name, what, _result_of(error), error.message))
+            found.append(StoreKeyTest(store.name, what, _result_of(error), error.message))
     return found
 
 
-async def _test_wrapped_keys(store: ObjectStore, keyring: Keyring, opener: Opener | None) -> list[Proof]:
+async def _test_wrapped_keys(store: ObjectStore, keyring: Keyring, opener: Opener | None) -> list[StoreKeyTest]:
     try:
         snapshots = await copies_on(store, keyring)
     except ThreefoldError as error:
-        return [Proof(store.name, "wrapped keys", KeyTestResult.UNKNOWN, error.message)]
+        return [StoreKeyTest(store.name, "wrapped keys", KeyTestResult.UNKNOWN, error.message)]
     if not snapshots:
-        return [Proof(store.name, "wrapped keys", KeyTestResult.ABSENT, "this store has no wrapped key")]
+        return [StoreKeyTest(store.name, "wrapped keys", KeyTestResult.ABSENT, "this store has no wrapped key")]
     proofs = []
     for copy in snapshots:
         if copy.replaced:
             detail = "the previous passphrase or shares still open it until it is removed"
-            proofs.append(Proof(store.name, copy.key, KeyTestResult.REPLACED, detail))
-        elif isinstance(copy.said, Damaged):
-            proofs.append(Proof(store.name, copy.key, KeyTestResult.DAMAGED, copy.said.message))
-        elif opener is None or wrapped_keys.accepts_opener(copy.said, opener):
+            proofs.append(StoreKeyTest(store.name, copy.key, KeyTestResult.REPLACED, detail))
+        elif isinstance(copy.info, Damaged):
+            proofs.append(StoreKeyTest(store.name, copy.key, KeyTestResult.DAMAGED, copy.info.message))
+        elif opener is None or wrapped_keys.accepts_opener(copy.info, opener):
             proofs.append(await asyncio.to_thread(_test_wrapped_key, copy, keyring, opener))
     if opener is not None and not any(
         proof.found not in {KeyTestResult.DAMAGED, KeyTestResult.REPLACED} for proof in proofs
     ):
         proofs.append(
-            Proof(store.name, "wrapped keys", KeyTestResult.OTHER, "no wrapped key is opened by this kind of secret")
+            StoreKeyTest(
+                store.name, "wrapped keys", KeyTestResult.OTHER, "no wrapped key is opened by this kind of secret"
+            )
         )
     return proofs
 
 
-def _test_wrapped_key(copy: WrappedCopy, keyring: Keyring, opener: Opener | None) -> Proof:
-    assert not isinstance(copy.said, Damaged)  # noqa: S101 - the caller handles damaged copies
-    if opener is None and copy.said.first:
+def _test_wrapped_key(copy: WrappedCopy, keyring: Keyring, opener: Opener | None) -> StoreKeyTest:
+    assert not isinstance(copy.info, Damaged)  # noqa: S101 - the caller handles damaged copies
+    if opener is None and copy.info.first:
         how = "written by the first version of Threefold: only its passphrase can verify it"
-        return Proof(copy.store, copy.key, KeyTestResult.NOT_CHECKED, how)
-    if opener is None and copy.said.key_id in keyring.ids and not wrapped_keys.is_authentic(copy.body, keyring):
-        return Proof(
+        return StoreKeyTest(copy.store, copy.key, KeyTestResult.NOT_CHECKED, how)
+    if opener is None and copy.info.key_id in keyring.ids and not wrapped_keys.is_authentic(copy.body, keyring):
+        return StoreKeyTest(
             copy.store, copy.key, KeyTestResult.DAMAGED, "the key it names did not authenticate it: damaged or forged"
         )
-    lacking = [key_id for key_id in keyring.ids if key_id not in copy.said.keys]
+    lacking = [key_id for key_id in keyring.ids if key_id not in copy.info.keys]
     if lacking:
-        return Proof(copy.store, copy.key, KeyTestResult.OTHER, f"it does not contain the newer key {lacking[-1]}")
-    if opener is None and copy.said.key_id not in keyring.ids:
-        return Proof(
+        return StoreKeyTest(
+            copy.store, copy.key, KeyTestResult.OTHER, f"it does not contain the newer key {lacking[-1]}"
+        )
+    if opener is None and copy.info.key_id not in keyring.ids:
+        return StoreKeyTest(
             copy.store,
             copy.key,
             KeyTestResult.OTHER,
-            f"it belongs to key {copy.said.key_id}, which is not in the key file",
+            f"it belongs to key {copy.info.key_id}, which is not in the key file",
         )
     if opener is None:
-        return Proof(copy.store, copy.key, KeyTestResult.OPENS, f"intact, but not opened: that needs {copy.said.words}")
+        return StoreKeyTest(
+            copy.store, copy.key, KeyTestResult.OPENS, f"intact, but not opened: that needs {copy.info.words}"
+        )
     try:
         opened = wrapped_keys.unwrap(copy.body, opener)
     except ThreefoldError as error:
-        return Proof(copy.store, copy.key, _result_of(error), error.message)
+        return StoreKeyTest(copy.store, copy.key, _result_of(error), error.message)
     same = opened.masters()[: len(keyring.ids)] == keyring.masters()
-    return Proof(
-        copy.store, copy.key, KeyTestResult.OPENS if same else KeyTestResult.OTHER, f"opened by {copy.said.words}"
+    return StoreKeyTest(
+        copy.store, copy.key, KeyTestResult.OPENS if same else KeyTestResult.OTHER, f"opened by {copy.info.words}"
     )
 
 

@@ -26,11 +26,11 @@ _RETRY_HINT = "nothing is lost: run the same command again when all three stores
 
 @dataclass(frozen=True, slots=True)
 class WrappedCopy:
-    """One wrapped key on one store. ``said``: its description, or why it is damaged."""
+    """One wrapped key on one store. ``info``: its description, or why it is damaged."""
 
     store: str
     key: str
-    said: WrappedKeyInfo | Damaged
+    info: WrappedKeyInfo | Damaged
     body: bytes = b""
     replaced: bool = False  # an authentic newer wrapped key replaces this one
 
@@ -101,7 +101,7 @@ async def remove(stores: Mapping[str, ObjectStore], old: list[WrappedCopy], note
 
 def _describe(key: str, body: bytes) -> WrappedKeyInfo | Damaged:
     try:
-        said = wrapped_keys.describe(body)
+        info = wrapped_keys.describe(body)
     except Damaged as damage:
         return damage
-    return said if said.key_id == wrapped_master_key_id(key) else Damaged("its content belongs to another object key")
+    return info if info.key_id == wrapped_master_key_id(key) else Damaged("its content belongs to another object key")

@@ -80,13 +80,13 @@ class Vault:
         clock: Clock,
         *,
         note: Callable[[str], None] = lambda _: None,
-        read_patience_seconds: float = 60.0,
+        read_timeout_s: float = 60.0,
     ) -> None:
         self.stores = stores
         self.keyring = keyring
         self.clock = clock
         self.note = note
-        self.reader = Reader(stores, clock, note, patience_seconds=read_patience_seconds)
+        self.reader = Reader(stores, clock, note, timeout_s=read_timeout_s)
         self._read_snapshots: set[str] = set()  # the original ids of the snapshots read so far
         self._revisions_cache: tuple[float, list[dict[bytes, ChunkLocation]], Unavailable | None] | None = None
         self._unavailable_packs: set[str] = set()  # packs that could not be read because a store was unavailable
@@ -226,11 +226,11 @@ class Vault:
     async def _endangered(self, manifest: Manifest, log: NeededLog | None) -> SnapshotRisk | None:
         marks = await read_marks(self.stores, self.keyring)
         going = marks.sentenced()
-        if marks.unreadable_sentence or not going.isdisjoint(manifest.pack_keys()):
+        if marks.unreadable_intent or not going.isdisjoint(manifest.pack_keys()):
             return SnapshotRisk("`threefold prune` was deleting packs that this snapshot shares with earlier ones")
         if log is not None and any(map(log.needs, going)):
             return SnapshotRisk("`threefold prune` was deleting the log that this snapshot begins with")
-        if len(marks.listed) < QUORUM or marks.silent_sentence:
+        if len(marks.listed) < QUORUM or marks.intent_unanswered:
             return SnapshotRisk("too few stores answer whether a prune is deleting objects", known=False)
         # A delete intent may have been carried out and removed since. What it deleted is absent now.
         presence = await self.presence(packs.ends(manifest.places), enough=QUORUM)

@@ -84,11 +84,11 @@ class Marks:
         return frozenset[str]().union(*(mark.keys for mark in self.sentences))
 
     @property
-    def unreadable_sentence(self) -> bool:
+    def unreadable_intent(self) -> bool:
         return any(key.endswith(_INTENT_SUFFIX) for key in self.unreadable)
 
     @property
-    def silent_sentence(self) -> bool:
+    def intent_unanswered(self) -> bool:
         return any(key.endswith(_INTENT_SUFFIX) for key in self.silent)
 
 

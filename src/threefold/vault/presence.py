@@ -56,18 +56,18 @@ async def presence_of(
 
         await asyncio.gather(*map(ask, answers))
 
-    asking = {asyncio.create_task(ask_all(store)) for store in stores.values()}
+    pending = {asyncio.create_task(ask_all(store)) for store in stores.values()}
     try:
-        while asking:
-            done, asking = await asyncio.wait(asking, return_when=asyncio.FIRST_COMPLETED)
+        while pending:
+            done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
             for task in done:
                 task.result()
             if enough is not None and all(sum(found.values()) >= enough for found in answers.values()):
                 break
     finally:
-        for task in asking:
+        for task in pending:
             task.cancel()
-        await asyncio.gather(*asking, return_exceptions=True)
+        await asyncio.gather(*pending, return_exceptions=True)
     return {
         thing: Presence(
             on=frozenset(name for name, there in found.items() if there),

@@ -17,12 +17,12 @@ def adjacent_chunks(chunks: Iterable[T], place: Callable[[T], ChunkLocation]) ->
     group: list[T] = []
     plain = 0
     for chunk in chunks:
-        here = place(chunk)
-        if group and not _fits(place(group[0]), place(group[-1]), here, plain):
+        location = place(chunk)
+        if group and not _fits(place(group[0]), place(group[-1]), location, plain):
             yield group
             group, plain = [], 0
         group.append(chunk)
-        plain += here.size
+        plain += location.size
     if group:
         yield group
 

@@ -25,7 +25,7 @@ _MIN_KEPT: Final = 2  # snapshots
 
 
 @dataclass(frozen=True, slots=True)
-class Policy:
+class RetentionPolicy:
     """The [retention] section of the settings."""
 
     pitr: timedelta
@@ -35,12 +35,12 @@ class Policy:
     grace: timedelta = timedelta(hours=24)
 
 
-def window_begin(usable: Sequence[Summary], policy: Policy, now: datetime) -> datetime:
+def window_begin(usable: Sequence[Summary], policy: RetentionPolicy, now: datetime) -> datetime:
     """The start of the window for point-in-time recovery. ``usable`` must not be empty."""
     return min(now, max(usable, key=_sort_key).stopped) - policy.pitr
 
 
-def kept(usable: Sequence[Summary], policy: Policy, now: datetime) -> dict[str, str]:
+def kept(usable: Sequence[Summary], policy: RetentionPolicy, now: datetime) -> dict[str, str]:
     """The snapshots to keep, each with the reason. ``usable``: all snapshots that can be restored.
 
     Other snapshots must not be included: otherwise one of them could be kept in place of a usable one.

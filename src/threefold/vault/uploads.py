@@ -20,7 +20,7 @@ from typing import Final, Self
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.majority import QUORUM
-from threefold.stores.confirm import Stored, Taken, create_confirmed
+from threefold.stores.confirm import KeyTaken, Stored, create_confirmed
 from threefold.stores.store import ObjectStore
 
 IN_MEMORY: Final = 3
@@ -51,12 +51,12 @@ class Uploads:
         clock: Clock,
         *,
         in_memory: int = IN_MEMORY,
-        patience_seconds: float = UPLOAD_TIMEOUT_S,
+        timeout_s: float = UPLOAD_TIMEOUT_S,
     ) -> None:
         self._stores = stores
         self._clock = clock
         self._in_memory = in_memory
-        self._patience_seconds = patience_seconds
+        self._timeout_s = timeout_s
         self._open: list[_Upload] = []
         self._slow_stores: set[str] = set()  # their last copy was cancelled
         self._changed = asyncio.Event()
@@ -157,7 +157,7 @@ class Uploads:
 
     async def _upload_copy(self, upload: _Upload, name: str, store: ObjectStore, body: bytes) -> None:
         try:
-            await create_with_retry(store, upload.key, body, self._clock, patience_seconds=self._patience_seconds)
+            await create_with_retry(store, upload.key, body, self._clock, timeout_s=self._timeout_s)
             upload.done.add(name)
             self._slow_stores.discard(name)
         except (Unavailable, Damaged) as error:
@@ -168,19 +168,19 @@ class Uploads:
 
 
 async def create_with_retry(
-    store: ObjectStore, key: str, body: bytes, clock: Clock, *, patience_seconds: float = UPLOAD_TIMEOUT_S
+    store: ObjectStore, key: str, body: bytes, clock: Clock, *, timeout_s: float = UPLOAD_TIMEOUT_S
 ) -> None:
     """Create an object with a unique key, and retry until the store confirms it.
 
-    Raises Unavailable after ``patience_seconds``, Damaged if the store has other bytes with this key.
+    Raises Unavailable after ``timeout_s``, Damaged if the store has other bytes with this key.
     """
-    give_up_at = clock.monotonic() + patience_seconds
+    give_up_at = clock.monotonic() + timeout_s
     delay, max_delay = _BACKOFF_SECONDS
     while True:
         answer = await create_confirmed(store, key, body)
         if isinstance(answer, Stored):
             return
-        if isinstance(answer, Taken):
+        if isinstance(answer, KeyTaken):
             raise Damaged(f"{store.name} has a different object with the key {key}")
         if clock.monotonic() + delay > give_up_at:
             raise Unavailable(f"{store.name}: {answer.reason}")

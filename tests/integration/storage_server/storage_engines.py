@@ -10,14 +10,14 @@ from threefold.kernel.clock import SystemClock
 from threefold.storage_server.engine import Engine, EngineOptions
 from threefold.storage_server.entries import INLINE
 from threefold.storage_server.records import PAGE
-from threefold.storage_server.s3 import Condition, S3Error
+from threefold.storage_server.s3 import Precondition, S3Error
 
 OPTIONS = EngineOptions(journal_file_bytes=PAGE + 6000, inline_bytes_max=1000, min_free_bytes=0)
 NO_LOCK = ("", 0)
 
 
 async def put(engine: Engine, key: str, body: bytes, *, create: bool = False) -> None:
-    sha256, condition = hashlib.sha256(body).digest(), Condition(create=create)
+    sha256, condition = hashlib.sha256(body).digest(), Precondition(create=create)
     if len(body) <= OPTIONS.inline_bytes_max:
         await engine.put_small("b-b", key, body, sha256=sha256, condition=condition, attributes=b"", lock=NO_LOCK)
         return

@@ -24,7 +24,7 @@ from threefold.kernel.errors import Refused
 from threefold.storage_server.app import App, AppOptions
 from threefold.storage_server.compaction import compact_oldest
 from threefold.storage_server.messages import Request
-from threefold.storage_server.s3 import Condition, S3Error
+from threefold.storage_server.s3 import Precondition, S3Error
 from threefold.storage_server.sigv4 import Credentials, Verifier
 
 KEYS = st.sampled_from(["a", "b", "c/d", "c/e", "ä"])
@@ -197,7 +197,7 @@ async def test_lock_takes_effect_only_when_it_is_durable(tmp_path: Path, monkeyp
     monkeypatch.setattr(os, "fdatasync", slow)
     engine.journal.quick_s = -1.0
     new = engine.put_small(
-        "b-b", "new", b"v", sha256=bytes(32), condition=Condition(), attributes=b"", lock=("COMPLIANCE", 2**42)
+        "b-b", "new", b"v", sha256=bytes(32), condition=Precondition(), attributes=b"", lock=("COMPLIANCE", 2**42)
     )
     first = [asyncio.create_task(engine.lengthen_lock("b-b", "k", lock)), asyncio.create_task(new)]
     await asyncio.sleep(0.05)

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from storage_engines import contents, crash, get, journal_files, open_engine, put
 
-from threefold.storage_server.records import PAGE, Kind, scan
+from threefold.storage_server.records import PAGE, RecordKind, scan
 
 
 @pytest.mark.long
@@ -94,7 +94,7 @@ async def test_crash_between_two_journal_files_loses_nothing(
     first, *rest = journal_files(tmp_path)
     data = bytearray(first.read_bytes())
     found = scan(bytes(data), first_salt := bytes(data[20:28]), continued=True).records
-    assert (found[-1].kind, len(first_salt), len(rest)) == (Kind.END, 8, 2)
+    assert (found[-1].kind, len(first_salt), len(rest)) == (RecordKind.END, 8, 2)
     for path in rest:  # no batch after the end has reached the disk
         path.write_bytes(path.read_bytes()[:PAGE].ljust(path.stat().st_size, b"\0"))
     if not ended:

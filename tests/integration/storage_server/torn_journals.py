@@ -17,7 +17,7 @@ from storage_engines import OPTIONS, crash, journal_files, open_engine, put
 from threefold.storage_server.compaction import compact_oldest
 from threefold.storage_server.engine import Engine
 from threefold.storage_server.entries import INLINE
-from threefold.storage_server.records import Found, Kind, decode_file_header, scan
+from threefold.storage_server.records import RecordKind, ScannedRecord, decode_file_header, scan
 from threefold.storage_server.replay import open_journal
 
 SECTOR = 512
@@ -30,38 +30,38 @@ Contents = dict[str, dict[str, tuple[str | None, int]]]
 class Operation:
     """One record: the operation that writes it, and its effect on the contents."""
 
-    kind: Kind
+    kind: RecordKind
     key: str
     do: Callable[[Engine], Awaitable[object]]
     body: bytes = b""
 
     def change(self, contents: Contents) -> None:
         objects = contents["b-b"]
-        if self.kind == Kind.BUCKET:
+        if self.kind == RecordKind.BUCKET:
             contents[self.key] = {}
-        elif self.kind == Kind.DELETE:
+        elif self.kind == RecordKind.DELETE:
             objects.pop(self.key)
-        elif self.kind == Kind.LOCK:
+        elif self.kind == RecordKind.LOCK:
             objects[self.key] = (objects[self.key][0], UNTIL)
-        elif self.kind in {Kind.PUT, Kind.PUT_FILE}:
+        elif self.kind in {RecordKind.PUT, RecordKind.PUT_FILE}:
             objects[self.key] = (hashlib.sha256(self.body).hexdigest(), 0)
 
 
 def put_operation(key: str, body: bytes) -> Operation:
-    kind = Kind.PUT if len(body) <= OPTIONS.inline_bytes_max else Kind.PUT_FILE
+    kind = RecordKind.PUT if len(body) <= OPTIONS.inline_bytes_max else RecordKind.PUT_FILE
     return Operation(kind, key, lambda engine: put(engine, key, body), body)
 
 
 def delete_operation(key: str) -> Operation:
-    return Operation(Kind.DELETE, key, lambda engine: engine.delete("b-b", key))
+    return Operation(RecordKind.DELETE, key, lambda engine: engine.delete("b-b", key))
 
 
 def lock_operation(key: str) -> Operation:
-    return Operation(Kind.LOCK, key, lambda engine: engine.lengthen_lock("b-b", key, ("COMPLIANCE", UNTIL)))
+    return Operation(RecordKind.LOCK, key, lambda engine: engine.lengthen_lock("b-b", key, ("COMPLIANCE", UNTIL)))
 
 
 def bucket_operation(bucket: str) -> Operation:
-    return Operation(Kind.BUCKET, bucket, lambda engine: engine.make_bucket(bucket))
+    return Operation(RecordKind.BUCKET, bucket, lambda engine: engine.make_bucket(bucket))
 
 
 ALONE = {
@@ -132,7 +132,7 @@ class TornJournal:
         return range(self.start - self.start % SECTOR, self.end, SECTOR)
 
 
-def records(data: bytes) -> tuple[Found, ...]:
+def records(data: bytes) -> tuple[ScannedRecord, ...]:
     header = decode_file_header(data)
     assert header is not None
     return scan(data, header.salt, continued=False).records
@@ -180,7 +180,7 @@ async def in_one_batch(engine: Engine, operations: list[Operation], patch: pytes
         await asyncio.sleep(0.02)
         for operation in operations:
             tasks.append(asyncio.ensure_future(operation.do(engine)))  # type: ignore[arg-type]
-            await asyncio.sleep(0.05 if operation.kind == Kind.PUT_FILE else 0.005)
+            await asyncio.sleep(0.05 if operation.kind == RecordKind.PUT_FILE else 0.005)
         gate.set()
         await asyncio.gather(*tasks)
 
@@ -193,7 +193,7 @@ def after_each(contents: Contents, operations: list[Operation]) -> list[Contents
     return states
 
 
-def torn_journal(folder: Path, states: list[Contents], kinds: list[Kind], which: int = 0) -> TornJournal:
+def torn_journal(folder: Path, states: list[Contents], kinds: list[RecordKind], which: int = 0) -> TornJournal:
     """The last batch is in the ``which``th file and has these kinds of records."""
     files = {path.name: path.read_bytes() for path in journal_files(folder)}
     torn = sorted(files)[which]
@@ -217,7 +217,7 @@ async def one_batch(folder: Path, operations: list[Operation], patch: pytest.Mon
 async def closed_journal(folder: Path) -> TornJournal:
     engine, contents = await start_engine(folder)
     await engine.close()
-    return torn_journal(folder, [contents], [Kind.CLOSED])
+    return torn_journal(folder, [contents], [RecordKind.CLOSED])
 
 
 async def batch_over_two_files(folder: Path, patch: pytest.MonkeyPatch) -> tuple[TornJournal, TornJournal]:
@@ -232,8 +232,8 @@ async def batch_over_two_files(folder: Path, patch: pytest.MonkeyPatch) -> tuple
     put_operation("kept", b"held up").change(contents)
     await crash(engine)
     states = after_each(contents, operations)
-    second = torn_journal(folder, states[1:], [Kind.PUT], 1)
-    first = torn_journal(folder, [*states[:2], states[1]], [Kind.PUT, Kind.END])
+    second = torn_journal(folder, states[1:], [RecordKind.PUT], 1)
+    first = torn_journal(folder, [*states[:2], states[1]], [RecordKind.PUT, RecordKind.END])
     blank = first.files | {second.torn: second.before()}  # written after the first file's batch is durable
     return TornJournal(blank, first.torn, first.start, first.end, first.states), second
 
@@ -250,7 +250,7 @@ async def compacted_journals(folder: Path) -> tuple[TornJournal, TornJournal]:
     await compact_oldest(engine.journal, engine._catalog)
     await crash(engine)
     oldest.write_bytes(data)
-    done = torn_journal(folder, [contents], [Kind.FIRST], 1)
+    done = torn_journal(folder, [contents], [RecordKind.FIRST], 1)
     moved = records(done.whole)[-2]
     whole = done.before()
     return TornJournal(done.files | {done.torn: whole}, done.torn, moved.batch_start, moved.end, [contents]), done

@@ -19,9 +19,9 @@ def acknowledges_after_one_store() -> Any:
 
 def acknowledges_out_of_order() -> Any:
     def make(stored: Any) -> Any:
-        def store_and_acknowledge(self: Any, store: str, lane: Any, item: Any) -> None:
+        def store_and_acknowledge(self: Any, store: str, queue: Any, item: Any) -> None:
             ours = item in self._unsettled
-            stored(self, store, lane, item)
+            stored(self, store, queue, item)
             if ours and item.is_settled:
                 self.settled = max(self.settled, item.end)
 
@@ -34,8 +34,8 @@ def writes_segments_ahead() -> Any:
     """Begins the next segment when this one is on a single store."""
 
     def make(stored: Any) -> Any:
-        def store_and_continue(self: Any, store: str, lane: Any, item: Any) -> None:
-            stored(self, store, lane, item)
+        def store_and_continue(self: Any, store: str, queue: Any, item: Any) -> None:
+            stored(self, store, queue, item)
             if self._segment is not None and self._segment[0] is item:
                 self.covered = (self._segment[1].next_epoch, self._segment[1].next_slot)
                 self._segment = None

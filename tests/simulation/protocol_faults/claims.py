@@ -12,8 +12,8 @@ from tests.simulation.world import STORES
 from threefold.kernel.errors import Unavailable
 from threefold.quorum import claim, leader_change, object_keys, store_status, trim
 from threefold.quorum.membership import INITIAL_MEMBERSHIP
-from threefold.quorum.requests import Ask, Create, Delete, Pause
-from threefold.stores.store import Made
+from threefold.quorum.requests import Create, Delete, FanOut, Pause
+from threefold.stores.store import CreateResult
 
 
 @contextmanager
@@ -37,8 +37,8 @@ def skips_epoch_numbers() -> Any:
         while True:
             highest = yield from claim.highest_claim(scope, decisive=2)
             number = max(highest, lost) + 2
-            answers = yield Ask(tuple(Create(store, object_keys.epoch_key(number), body) for store in scope.stores))
-            if sum(answer is Made.CREATED for answer in answers.values()) >= 2:
+            answers = yield FanOut(tuple(Create(store, object_keys.epoch_key(number), body) for store in scope.stores))
+            if sum(answer is CreateResult.CREATED for answer in answers.values()) >= 2:
                 return number
             lost = number
             yield Pause(0.3)
@@ -52,7 +52,7 @@ def deletes_claims() -> Any:
             asked = yield from trimmed(scope, spans, epoch, covered)
             old = tuple(object_keys.epoch_key(span.epoch) for span in spans[:-1])
             if old:
-                yield Ask(tuple(Delete(store, old) for store in scope.stores))
+                yield FanOut(tuple(Delete(store, old) for store in scope.stores))
             return asked
 
         return trim_claims
@@ -66,7 +66,7 @@ def counts_a_store_without_data() -> Any:
     def connect(self: Client, stores: tuple[str, ...] | None = None, membership: Any = INITIAL_MEMBERSHIP) -> Any:
         for _ in range(200):
             statuses = yield from store_status.read_store_statuses(stores or STORES)
-            responding = [*statuses.members, *statuses.strangers]
+            responding = [*statuses.members, *statuses.uninitialised]
             if len(responding) >= 2:
                 for store in responding:
                     found = statuses.members.get(store)

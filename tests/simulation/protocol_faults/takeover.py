@@ -20,7 +20,7 @@ from threefold.quorum import (
     slot_view,
     takeover,
 )
-from threefold.quorum.requests import Ask, Pause, Read
+from threefold.quorum.requests import FanOut, Pause, Read
 from threefold.quorum.start import opening
 from threefold.stores.store import Unknown
 
@@ -101,7 +101,9 @@ def continues_after_a_segment_on_one_store() -> Any:
 
     def read_one_copy(scope: Any, timeline: int, number: int) -> Any:
         while True:
-            answers = yield Ask(tuple(Read(store, object_keys.segment_key(timeline, number)) for store in scope.stores))
+            answers = yield FanOut(
+                tuple(Read(store, object_keys.segment_key(timeline, number)) for store in scope.stores)
+            )
             for answer in answers.values():
                 if (found := slot_view.decode_answer(scope.codec, answer)) is not None:
                     return found

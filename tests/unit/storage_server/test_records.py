@@ -9,7 +9,7 @@ import pytest
 from threefold.storage_server.records import (
     PAGE,
     FileHeader,
-    Kind,
+    RecordKind,
     Scan,
     decode_file_header,
     encode,
@@ -31,7 +31,7 @@ def journal(batches: list[list[bytes]], *, salt: bytes = SALT) -> tuple[bytes, l
         for body in bodies:
             meta = f"key{len(positions)}".encode()
             positions.append(len(data))
-            record = encode(salt, Kind.PUT, number, len(data), start, meta, body) + body
+            record = encode(salt, RecordKind.PUT, number, len(data), start, meta, body) + body
             data += record.ljust(record_bytes(len(meta), len(body)), b"\0")
     return data.ljust(SIZE, b"\0"), positions, len(data)
 

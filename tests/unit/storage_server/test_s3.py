@@ -15,17 +15,17 @@ from hypothesis import strategies as st
 from threefold.storage_server import s3
 from threefold.storage_server.aws_chunked import ChunkSigner
 from threefold.storage_server.catalog import Bucket
-from threefold.storage_server.entries import INLINE, Entry, Place, decode_put, encode_put
+from threefold.storage_server.entries import INLINE, CatalogEntry, JournalPosition, decode_put, encode_put
 from threefold.storage_server.payload import Payload
 from threefold.storage_server.s3 import S3Error
 from threefold.storage_server.sigv4 import signing_key
 from threefold.storage_server.throttle import FREE_FAILURES, HOLD_MAX_S, Throttle
 
-PLACE = Place(1, 2, 3, 4, 5, 6, 7)
+PLACE = JournalPosition(1, 2, 3, 4, 5, 6, 7)
 NOW = datetime(2026, 11, 22, tzinfo=UTC)
 
 
-def entry(**changes: Any) -> Entry:
+def entry(**changes: Any) -> CatalogEntry:
     fields = {
         "size": 1,
         "modified_ms": 2,
@@ -37,7 +37,7 @@ def entry(**changes: Any) -> Entry:
         "checksums": b"abcdefgh",
         "place": PLACE,
     }
-    return Entry(**fields | changes)
+    return CatalogEntry(**fields | changes)
 
 
 @pytest.mark.parametrize(

@@ -69,7 +69,7 @@ class Changes(ResponseModel):
 
 
 async def _me(call: Call) -> Response:
-    actor = call.desk.actor
+    actor = call.ctx.actor
     may = {
         operation.value: [kind for kind in RECORD_TYPES if permissions.allows(actor, operation, kind)]
         for operation in permissions.Permission
@@ -93,8 +93,8 @@ async def _me(call: Call) -> Response:
 
 async def _search(call: Call) -> Response:
     text = call.query["q"]
-    async with call.desk.read() as connection:
-        hits = await records.search(connection, call.desk.actor, text, call.query["limit"]) if text.strip() else []
+    async with call.ctx.read() as connection:
+        hits = await records.search(connection, call.ctx.actor, text, call.query["limit"]) if text.strip() else []
     found = [{"kind": hit.kind, "id": hit.id, "title": hit.title, "detail": hit.detail} for hit in hits]
     return replies.response(replies.value({"items": found}))
 
@@ -107,13 +107,13 @@ async def _changes(call: Call) -> Response:
     """
     after = call.query["after"]
     if after == "now":
-        async with call.desk.read() as connection:
+        async with call.ctx.read() as connection:
             after = await feed.latest_cursor(connection)
     rows, cursor = await _changes_since(call, after)
     if rows or not call.query["wait"]:
         return _changes_page(rows, cursor)
     live: ChangeHub = call.request.app.state.live
-    notifications = live.subscribe(call.desk.actor)
+    notifications = live.subscribe(call.ctx.actor)
     try:
         for _ in range(call.query["wait"]):
             rows, cursor = await _changes_since(call, after)
@@ -127,8 +127,8 @@ async def _changes(call: Call) -> Response:
 
 
 async def _changes_since(call: Call, after: str | None) -> tuple[list[Row], str]:
-    async with call.desk.read() as connection:
-        return await feed.changes(connection, call.desk.actor, after, call.query["limit"])
+    async with call.ctx.read() as connection:
+        return await feed.changes(connection, call.ctx.actor, after, call.query["limit"])
 
 
 def _changes_page(rows: list[Row], cursor: str) -> Response:

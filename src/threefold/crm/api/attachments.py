@@ -62,17 +62,17 @@ class DeletedPage(ResponseModel):
 
 async def _deleted(call: Call) -> Response:
     query = call.query
-    async with call.desk.read() as connection:
+    async with call.ctx.read() as connection:
         rows, before, following = await attachments.deleted(
-            connection, call.desk.actor, query["after"], query["before"], query["limit"]
+            connection, call.ctx.actor, query["after"], query["before"], query["limit"]
         )
     return replies.response(replies.value({"items": rows, "next": following, "prev": before}))
 
 
 def _listing(kind: RecordType) -> Handler:
     async def listing(call: Call) -> Response:
-        async with call.desk.read() as connection:
-            rows = await attachments.of(connection, call.desk.actor, kind, call.id)
+        async with call.ctx.read() as connection:
+            rows = await attachments.of(connection, call.ctx.actor, kind, call.id)
         return replies.response(replies.value({"items": rows}))
 
     return listing
@@ -89,15 +89,15 @@ def _uploading(kind: RecordType) -> Handler:
             row = await attachments.put(tx, kind, call.id, name, sent.media_type, sent.data)
             return replies.value(row, status=201, headers={"Location": f"{replies.PREFIX}/attachments/{row['id']}"})
 
-        return replies.response(await call.desk.write(work))
+        return replies.response(await call.ctx.write(work))
 
     return uploading
 
 
 async def _downloading(call: Call) -> Response:
-    async with call.desk.read() as connection:
-        row, data = await attachments.get(connection, call.desk.actor, call.id)
-    call.desk.saw(row["record_kind"], row["record_id"])
+    async with call.ctx.read() as connection:
+        row, data = await attachments.get(connection, call.ctx.actor, call.id)
+    call.ctx.saw(row["record_kind"], row["record_id"])
     headers = {"ETag": f'"{row["sha256"]}"', "X-Content-Type-Options": "nosniff"}
     if preconditions.unchanged(call.request, headers["ETag"]):
         return Response(status_code=304, headers=headers)
@@ -113,7 +113,7 @@ async def _deleting(call: Call) -> Response:
         await attachments.delete(tx, call.id)
         return replies.NOTHING
 
-    return replies.response(await call.desk.write(work))
+    return replies.response(await call.ctx.write(work))
 
 
 async def _restoring(call: Call) -> Response:
@@ -121,7 +121,7 @@ async def _restoring(call: Call) -> Response:
         await attachments.restore(tx, call.id)
         return replies.NOTHING
 
-    return replies.response(await call.desk.write(work))
+    return replies.response(await call.ctx.write(work))
 
 
 def _describe(kind: RecordType) -> None:

@@ -95,13 +95,13 @@ def _applying(kind: RecordType) -> Handler:
         async def work(tx: Tx) -> Reply:
             return replies.value(await _apply(tx, kind, call.body.root), status=201)
 
-        return replies.response(await call.desk.write(work))
+        return replies.response(await call.ctx.write(work))
 
     return applying
 
 
 async def _listing(call: Call) -> Response:
-    async with call.desk.read() as connection:
+    async with call.ctx.read() as connection:
         rows = await batches.batches(connection, call.query["limit"])
     return replies.response(replies.value({"items": rows}))
 
@@ -110,7 +110,7 @@ async def _undoing(call: Call) -> Response:
     async def work(tx: Tx) -> Reply:
         return replies.value(await batches.undo(tx, call.id))
 
-    return replies.response(await call.desk.write(work))
+    return replies.response(await call.ctx.write(work))
 
 
 def describe() -> None:

@@ -97,7 +97,7 @@ def _bulk(kind: RecordType) -> Handler:
         async def work(tx: Tx) -> Reply:
             return replies.value({"items": await all_or_nothing(tx, kind, call.body.items)})
 
-        return replies.response(await call.desk.write(work))
+        return replies.response(await call.ctx.write(work))
 
     return bulk
 

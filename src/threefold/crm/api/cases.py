@@ -89,7 +89,7 @@ def _answering(kind: RecordType) -> Handler:
     async def answering(call: Call) -> Response:
         values = models.provided_fields(call.body)
         options: dict[str, Any] = {
-            "channel": values.get("channel", "chat" if call.desk.actor.is_customer else "mail"),
+            "channel": values.get("channel", "chat" if call.ctx.actor.is_customer else "mail"),
             "internal": values.get("internal", False),
             "status": values.get("status"),
         }
@@ -98,7 +98,7 @@ def _answering(kind: RecordType) -> Handler:
             row = await cases.answer(tx, kind, call.id, values["body"], **options)
             return replies.record(row, status=201, kind="interactions")
 
-        return replies.response(await call.desk.write(work))
+        return replies.response(await call.ctx.write(work))
 
     return answering
 
@@ -108,7 +108,7 @@ def _changing_status(kind: RecordType) -> Handler:
         async def work(tx: Tx) -> Reply:
             return replies.record(await cases.set_status(tx, kind, call.id, call.body.status))
 
-        return replies.response(await call.desk.write(work))
+        return replies.response(await call.ctx.write(work))
 
     return moving
 
@@ -120,7 +120,7 @@ def _assigning(kind: RecordType) -> Handler:
         async def work(tx: Tx) -> Reply:
             return replies.record(await cases.assign(tx, kind, call.id, **assignment))
 
-        return replies.response(await call.desk.write(work))
+        return replies.response(await call.ctx.write(work))
 
     return assigning
 
@@ -130,7 +130,7 @@ def _watching(kind: RecordType) -> Handler:
         async def work(tx: Tx) -> Reply:
             return replies.record(await cases.watch(tx, kind, call.id, watching=call.body.watching))
 
-        return replies.response(await call.desk.write(work))
+        return replies.response(await call.ctx.write(work))
 
     return watching
 
@@ -140,7 +140,7 @@ def _rating(kind: RecordType) -> Handler:
         async def work(tx: Tx) -> Reply:
             return replies.record(await cases.rate(tx, kind, call.id, call.body.satisfaction))
 
-        return replies.response(await call.desk.write(work))
+        return replies.response(await call.ctx.write(work))
 
     return rating
 
@@ -150,14 +150,14 @@ def _merging(kind: RecordType) -> Handler:
         async def work(tx: Tx) -> Reply:
             return replies.record(await cases.merge_cases(tx, kind, call.id, call.body.other))
 
-        return replies.response(await call.desk.write(work))
+        return replies.response(await call.ctx.write(work))
 
     return absorbing
 
 
 async def _queue(call: Call) -> Response:
-    async with call.desk.read() as connection:
-        rows = await cases.queue(connection, call.desk.actor, **call.query)
+    async with call.ctx.read() as connection:
+        rows = await cases.queue(connection, call.ctx.actor, **call.query)
     return replies.response(replies.value({"items": rows}))
 
 

@@ -87,20 +87,20 @@ class Dispatch:
             raise NotFound(_PATH_NOT_FOUND, hint=_HINT)
         operation, parameters = self.find(scope["method"], scope["path"].removeprefix(PREFIX))
         request = Request(scope, receive)
-        desk: RequestContext | None = None
+        ctx: RequestContext | None = None
         if operation.needs is not None:
-            desk = request.state.desk
-            permissions.check(desk.actor, operation.needs, operation.kind)
-        call = await _parse_call(operation, request, desk, parameters)
+            ctx = request.state.ctx
+            permissions.check(ctx.actor, operation.needs, operation.kind)
+        call = await _parse_call(operation, request, ctx, parameters)
         response = await operation.handler(call)
         await response(scope, receive, send)
 
 
-async def _parse_call(operation: Operation, request: Request, desk: Any, parameters: list[str]) -> Call:
+async def _parse_call(operation: Operation, request: Request, ctx: Any, parameters: list[str]) -> Call:
     ids: tuple[UUID, ...] = tuple(request_parsing.record_id(text) for text in parameters)
     pairs = request_parsing.pairs(request.scope["query_string"])
     query = {} if operation.own_query else request_parsing.query(pairs, operation.params)
-    call = Call(request, desk, ids, query, pairs)
+    call = Call(request, ctx, ids, query, pairs)
     if isinstance(operation.request_body, Body):
-        call.body = await request_parsing.json_body(request, operation.request_body, desk.actor)
+        call.body = await request_parsing.json_body(request, operation.request_body, ctx.actor)
     return call

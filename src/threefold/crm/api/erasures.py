@@ -43,8 +43,8 @@ async def _erasing(call: Call) -> Response:
     async def work(tx: Tx) -> Reply:
         return replies.value(await erase(tx, call.id, reason))
 
-    reply = await call.desk.write(work)
-    call.desk.did("erased", "contacts", call.id)
+    reply = await call.ctx.write(work)
+    call.ctx.did("erased", "contacts", call.id)
     return replies.response(reply)
 
 

@@ -24,8 +24,8 @@ _PAGE_PARAMETERS: Final = ("after", "before", "limit")
 async def _rows(
     call: Call, kind: RecordType, asked: ListQuery, columns: Sequence[str], *, bom: bool
 ) -> AsyncIterator[bytes]:
-    async with call.desk.read() as connection:
-        async for piece in exports.export(connection, call.desk.actor, kind, asked, columns, bom=bom):
+    async with call.ctx.read() as connection:
+        async for piece in exports.export(connection, call.ctx.actor, kind, asked, columns, bom=bom):
             yield piece
 
 
@@ -39,7 +39,7 @@ def _exporting(kind: RecordType) -> Handler:
         query = request_parsing.query([pair for pair in call.pairs if pair[0] in names], own)
         asked = list_query.parse(kind, [pair for pair in call.pairs if pair[0] not in names])
         if asked.deleted:
-            permissions.check(call.desk.actor, permissions.Permission.HISTORY, kind.name)
+            permissions.check(call.ctx.actor, permissions.Permission.HISTORY, kind.name)
         columns = exports.columns_of(kind, query["columns"] or ())
         rows = _rows(call, kind, asked, columns, bom=query["bom"])
         head = await anext(rows)  # raises errors before the response starts
@@ -49,7 +49,7 @@ def _exporting(kind: RecordType) -> Handler:
             async for piece in rows:
                 yield piece
 
-        call.desk.did("exported", kind.name, query="&".join(f"{name}={value}" for name, value in call.pairs)[:500])
+        call.ctx.did("exported", kind.name, query="&".join(f"{name}={value}" for name, value in call.pairs)[:500])
         headers = {
             "Content-Disposition": f'attachment; filename="{kind.name}.csv"',
             "X-Content-Type-Options": "nosniff",

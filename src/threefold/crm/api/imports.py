@@ -22,7 +22,7 @@ from threefold.crm.model.errors import Invalid
 from threefold.crm.model.record_types import RECORD_TYPES, RecordType
 from threefold.crm.request_context import Reply, Row, Tx
 
-MOST: Final = csv_reading.Limits().size
+MAX_FILE_BYTES: Final = csv_reading.CsvLimits().size
 _MAX_FAULTS_IN_ERROR: Final = 50  # a dry run returns up to a thousand
 _DELIMITERS: Final = {"comma": ",", "semicolon": ";", "tab": "\t", "bar": "|"}
 
@@ -100,7 +100,7 @@ def _import_error(row: Row) -> Invalid:
 
 def _uploading(kind: RecordType) -> Handler:
     async def uploading(call: Call) -> Response:
-        sent, query = await uploads.read(call.request, MOST, also=("text/csv",)), call.query
+        sent, query = await uploads.read(call.request, MAX_FILE_BYTES, also=("text/csv",)), call.query
         name = query["name"] or sent.name or f"{kind.name}.csv"
 
         async def work(tx: Tx) -> Reply:
@@ -120,20 +120,20 @@ def _uploading(kind: RecordType) -> Handler:
                     raise _import_error(row)
             return replies.value(row, status=201, headers={"Location": f"{replies.PREFIX}/imports/{row['id']}"})
 
-        return replies.response(await call.desk.write(work))
+        return replies.response(await call.ctx.write(work))
 
     return uploading
 
 
 async def _listing(call: Call) -> Response:
-    async with call.desk.read() as connection:
-        rows = await imports.imports(connection, call.desk.actor, call.query["limit"])
+    async with call.ctx.read() as connection:
+        rows = await imports.imports(connection, call.ctx.actor, call.query["limit"])
     return replies.response(replies.value({"items": rows}))
 
 
 async def _reading(call: Call) -> Response:
-    async with call.desk.read() as connection:
-        row = await imports.get(connection, call.desk.actor, call.id)
+    async with call.ctx.read() as connection:
+        row = await imports.get(connection, call.ctx.actor, call.id)
     return replies.response(replies.value(row))
 
 
@@ -144,15 +144,15 @@ async def _checking(call: Call) -> Response:
         row = await imports.dry_run(tx, call.id, options.get("mapping"), options.get("duplicates"))
         return replies.value(row)
 
-    return replies.response(await call.desk.write(work))
+    return replies.response(await call.ctx.write(work))
 
 
 async def _starting(call: Call) -> Response:
     run: Any = call.request.app.state.run_import
-    async with call.desk.read() as connection:
-        row = await imports.get(connection, call.desk.actor, call.id)
-    permissions.check(call.desk.actor, permissions.Permission.BULK, row["kind"])
-    imports.start(run, call.desk.actor, call.id)
+    async with call.ctx.read() as connection:
+        row = await imports.get(connection, call.ctx.actor, call.id)
+    permissions.check(call.ctx.actor, permissions.Permission.BULK, row["kind"])
+    imports.start(run, call.ctx.actor, call.id)
     return replies.response(replies.value(row, status=202))
 
 
@@ -160,7 +160,7 @@ async def _cancelling(call: Call) -> Response:
     async def work(tx: Tx) -> Reply:
         return replies.value(await imports.cancel(tx, call.id))
 
-    return replies.response(await call.desk.write(work))
+    return replies.response(await call.ctx.write(work))
 
 
 _UPLOAD_PARAMETERS: Final = (
@@ -175,8 +175,8 @@ CSV: Final = Raw(
         "application/octet-stream": uploads.AS_BYTES,
         uploads.FORM: uploads.AS_FORM,
     },
-    f"The file, of at most {MOST // 2**20} MiB: either the body itself, or the part `file` of a form. The first row "
-    "must have the column names.",
+    f"The file, of at most {MAX_FILE_BYTES // 2**20} MiB: either the body itself, or the part `file` of a form. "
+    "The first row must have the column names.",
 )
 
 

@@ -72,12 +72,12 @@ class Mode(ResponseModel):
 
 
 async def _one(call: Call) -> Response:
-    found = await call.request.app.state.intake.one(call.desk.actor, call.id)
+    found = await call.request.app.state.intake.one(call.ctx.actor, call.id)
     return replies.response(replies.value(found))
 
 
 async def _all(call: Call) -> Response:
-    items = await call.request.app.state.intake.listed(call.desk.actor, mine=call.query["mine"])
+    items = await call.request.app.state.intake.listed(call.ctx.actor, mine=call.query["mine"])
     return replies.response(replies.value({"items": items}))
 
 
@@ -85,7 +85,7 @@ async def _handled(call: Call) -> Response:
     async def work(tx: Tx) -> Reply:
         return replies.value(await call.request.app.state.intake.handle(tx, call.id))
 
-    return replies.response(await call.desk.write(work))
+    return replies.response(await call.ctx.write(work))
 
 
 async def _mode(call: Call) -> Response:
@@ -98,8 +98,8 @@ async def _set_mode(call: Call) -> Response:
     async def work(tx: Tx) -> Reply:
         return replies.value(await mode.set(tx, on=sent.read_only, reason=sent.reason, until=sent.until))
 
-    reply = await call.desk.write(work)
-    await mode.heard()
+    reply = await call.ctx.write(work)
+    await mode.refresh()
     return replies.response(reply)
 
 

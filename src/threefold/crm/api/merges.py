@@ -77,7 +77,7 @@ def _duplicates_model(kind: RecordType) -> type[ResponseModel]:
 
 def _finding(kind: RecordType) -> Handler:
     async def finding(call: Call) -> Response:
-        async with call.desk.read() as connection:
+        async with call.ctx.read() as connection:
             groups = await merge.duplicates(connection, kind, call.query["limit"])
         items = [{"why": group.why, "rows": group.rows} for group in groups]
         return replies.response(replies.value({"items": items}))
@@ -94,14 +94,14 @@ def _merging(kind: RecordType) -> Handler:
             merge_id = await merge.merge(tx, kind, sent.keep, sent.drop, choices)
             return replies.value({"id": merge_id, "kept_id": sent.keep, "dropped_id": sent.drop}, status=201)
 
-        return replies.response(await call.desk.write(work))
+        return replies.response(await call.ctx.write(work))
 
     return merging
 
 
 def _listing(kind: RecordType) -> Handler:
     async def listing(call: Call) -> Response:
-        async with call.desk.read() as connection:
+        async with call.ctx.read() as connection:
             rows = await merge.merges(connection, kind, call.query["limit"])
         return replies.response(replies.value({"items": rows}))
 
@@ -113,7 +113,7 @@ async def _undoing(call: Call) -> Response:
         row = await merge.undo(tx, call.id)
         return replies.value({name: row[name] for name in ("id", "kept_id", "dropped_id")})
 
-    return replies.response(await call.desk.write(work))
+    return replies.response(await call.ctx.write(work))
 
 
 def describe() -> None:

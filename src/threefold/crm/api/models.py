@@ -3,7 +3,7 @@
 They are generated from model/record_types.py.
 
 Validation is strict, so that no value is converted silently. Errors are: unknown fields, numbers in quotes, booleans as
-numbers, times without an offset, NUL characters (PostgreSQL cannot store them) and values beyond `Field.most`. The
+numbers, times without an offset, NUL characters (PostgreSQL cannot store them) and values beyond `Field.maximum`. The
 services validate again, because the pages and the imports do not use these models. After a body has passed here, a
 service can refuse it only for reasons that need the database, such as a missing reference or a duplicate.
 """
@@ -109,7 +109,7 @@ KindName = Annotated[str, Constraint(pattern=KIND, examples=["queries"])]
 def _example(field: Field) -> Any:
     by_type: dict[FieldType, Any] = {
         FieldType.EMAIL: "ada@example.com",
-        FieldType.INTEGER: max(field.least, 1),
+        FieldType.INTEGER: max(field.minimum, 1),
         FieldType.CENTS: 129_900,
         FieldType.BOOLEAN: False,
         FieldType.ID: "0199a3c2-7d10-7f3a-9c55-2f6f0d8a4b11",
@@ -140,21 +140,21 @@ def _type(field: Field, *, sent: bool) -> Any:
     match field.type:
         case FieldType.TEXT | FieldType.LONG | FieldType.EMAIL:
             pattern = NAMED_PATTERNS.get(field.name, PATTERNS.get((field.type, field.required), LINE))
-            min_length = max(field.least, 1) if field.required else field.least
+            min_length = max(field.minimum, 1) if field.required else field.minimum
             if not sent:
                 return str
-            return Annotated[str, StringConstraints(min_length=min_length, max_length=field.most, pattern=pattern)]
+            return Annotated[str, StringConstraints(min_length=min_length, max_length=field.maximum, pattern=pattern)]
         case FieldType.INTEGER:
-            maximum = MAX_INTEGER if field.most == Field("").most else field.most
-            return Annotated[int, Constraint(ge=field.least, le=maximum), WHOLE]
+            maximum = MAX_INTEGER if field.maximum == Field("").maximum else field.maximum
+            return Annotated[int, Constraint(ge=field.minimum, le=maximum), WHOLE]
         case FieldType.CENTS:
-            return Annotated[int, Constraint(ge=0, le=field.most), WHOLE]
+            return Annotated[int, Constraint(ge=0, le=field.maximum), WHOLE]
         case FieldType.BOOLEAN:
             return bool
         case FieldType.ID:
             return Id if sent else UUID
         case FieldType.IDS:
-            return Annotated[list[Id], Constraint(max_length=field.most)]
+            return Annotated[list[Id], Constraint(max_length=field.maximum)]
         case FieldType.CHOICE:
             return Literal[field.choices]
         case FieldType.TIME:

@@ -76,7 +76,7 @@ class Call:
     """One request with its parsed parts: path ids, query parameters (with their defaults) and body."""
 
     request: Request
-    desk: RequestContext
+    ctx: RequestContext
     ids: tuple[UUID, ...]
     query: dict[str, Any]
     pairs: Pairs

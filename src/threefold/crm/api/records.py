@@ -21,11 +21,11 @@ from threefold.crm.request_context import Reply, Tx
 
 def _listing(kind: RecordType) -> Handler:
     async def listing(call: Call) -> Response:
-        asked = list_query.parse(kind, call.pairs)
-        if asked.deleted:
-            permissions.check(call.desk.actor, permissions.Permission.HISTORY, kind.name)
-        async with call.desk.read() as connection:
-            items, before, following = await records.page_json(connection, call.desk.actor, kind, asked)
+        query = list_query.parse(kind, call.pairs)
+        if query.deleted:
+            permissions.check(call.ctx.actor, permissions.Permission.HISTORY, kind.name)
+        async with call.ctx.read() as connection:
+            items, before, following = await records.page_json(connection, call.ctx.actor, kind, query)
         ends = (b',"next":', replies.encoded(following), b',"prev":', replies.encoded(before), b"}")
         body = b"".join((b'{"items":', items, *ends))
         return Response(body, media_type="application/json")
@@ -41,23 +41,23 @@ def _creating(kind: RecordType) -> Handler:
             row = await records.create(tx, kind, values)
             return replies.record(row, status=201, kind=kind.name)
 
-        return replies.response(await call.desk.write(work))
+        return replies.response(await call.ctx.write(work))
 
     return creating
 
 
 def _reading(kind: RecordType) -> Handler:
     async def reading_(call: Call) -> Response:
-        desk, query = call.desk, call.query
+        ctx, query = call.ctx, call.query
         as_of = query["as_of"]
         if query["deleted"] or as_of is not None:
-            permissions.check(desk.actor, permissions.Permission.HISTORY, kind.name)
-        async with desk.read() as connection:
+            permissions.check(ctx.actor, permissions.Permission.HISTORY, kind.name)
+        async with ctx.read() as connection:
             if as_of is not None:
-                row = await records.as_of(connection, desk.actor, kind, call.id, as_of)
+                row = await records.as_of(connection, ctx.actor, kind, call.id, as_of)
             else:
-                row = await records.get(connection, desk.actor, kind, call.id, deleted=query["deleted"])
-        desk.saw(kind.name, call.id)
+                row = await records.get(connection, ctx.actor, kind, call.id, deleted=query["deleted"])
+        ctx.saw(kind.name, call.id)
         if as_of is not None:
             return replies.response(replies.value(row))  # without an ETag: a change cannot be based on an earlier state
         etag = replies.tag(row["version"])
@@ -82,7 +82,7 @@ def _changing(kind: RecordType) -> Handler:
             version = await expected.version(partial(_version, tx, kind, call.id))
             return replies.record(await records.update(tx, kind, call.id, changes, version))
 
-        return replies.response(await call.desk.write(work))
+        return replies.response(await call.ctx.write(work))
 
     return changing
 
@@ -96,7 +96,7 @@ def _deleting(kind: RecordType) -> Handler:
             await records.delete(tx, kind, call.id, version)
             return replies.NOTHING
 
-        return replies.response(await call.desk.write(work))
+        return replies.response(await call.ctx.write(work))
 
     return deleting
 
@@ -106,7 +106,7 @@ def _restoring(kind: RecordType) -> Handler:
         async def work(tx: Tx) -> Reply:
             return replies.record(await records.restore(tx, kind, call.id))
 
-        return replies.response(await call.desk.write(work))
+        return replies.response(await call.ctx.write(work))
 
     return restoring
 
@@ -114,8 +114,8 @@ def _restoring(kind: RecordType) -> Handler:
 def _timeline(kind: RecordType) -> Handler:
     async def timeline(call: Call) -> Response:
         limit, after = call.query["limit"], call.query["after"]
-        async with call.desk.read() as connection:
-            entries = await records.timeline(connection, call.desk.actor, kind, call.id, after=after, limit=limit)
+        async with call.ctx.read() as connection:
+            entries = await records.timeline(connection, call.ctx.actor, kind, call.id, after=after, limit=limit)
         following = entries[-1]["version"] if len(entries) == limit and entries[-1]["version"] > 1 else None
         return replies.response(replies.value({"items": entries, "next": following}))
 

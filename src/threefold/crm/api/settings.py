@@ -97,7 +97,7 @@ class SettingsGiven(ResponseModel):
     version: int
 
 
-def _office(found: policies.OfficeHours) -> Reply:
+def _office(found: policies.VersionedOfficeHours) -> Reply:
     office = found.office
     shown = {
         "zone": office.zone,
@@ -109,7 +109,7 @@ def _office(found: policies.OfficeHours) -> Reply:
     return replies.value(shown, headers={"ETag": replies.tag(found.version)})
 
 
-def _settings(found: settings.Settings) -> Reply:
+def _settings(found: settings.CompanySettings) -> Reply:
     shown = {name: getattr(found, name) for name in SettingsGiven.model_fields}
     return replies.value(shown, headers={"ETag": replies.tag(found.version)})
 
@@ -121,7 +121,7 @@ def _conditional(call: Call, reply: Reply) -> Response:
 
 
 async def _reading_office(call: Call) -> Response:
-    async with call.desk.read() as connection:
+    async with call.ctx.read() as connection:
         return _conditional(call, _office(await policies.office_hours(connection)))
 
 
@@ -135,11 +135,11 @@ async def _setting_office(call: Call) -> Response:
 
         return _office(await policies.set_office(tx, office, await expected.version(current)))
 
-    return replies.response(await call.desk.write(work))
+    return replies.response(await call.ctx.write(work))
 
 
 async def _reading_settings(call: Call) -> Response:
-    async with call.desk.read() as connection:
+    async with call.ctx.read() as connection:
         return _conditional(call, _settings(await settings.read(connection)))
 
 
@@ -152,7 +152,7 @@ async def _setting_settings(call: Call) -> Response:
 
         return _settings(await settings.change(tx, values, await expected.version(current)))
 
-    return replies.response(await call.desk.write(work))
+    return replies.response(await call.ctx.write(work))
 
 
 def describe() -> None:

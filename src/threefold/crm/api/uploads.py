@@ -30,7 +30,7 @@ AS_BYTES: Final[dict[str, Any]] = {"type": "string", "format": "binary", "minLen
 
 
 @dataclass(frozen=True, slots=True)
-class Upload:
+class UploadedFile:
     """An uploaded file. ``name`` and ``media_type`` are as declared by the client; empty if missing."""
 
     name: str
@@ -38,17 +38,17 @@ class Upload:
     data: bytes
 
 
-async def read(request: Request, max_bytes: int, *, also: tuple[str, ...] = ()) -> Upload:
+async def read(request: Request, max_bytes: int, *, also: tuple[str, ...] = ()) -> UploadedFile:
     """Read an uploaded file. ``also``: accepted media types of the body, besides application/octet-stream."""
     media_type = request_parsing.media_type(request)
     if media_type == FORM:
         return await _read_form(request, await request_parsing.body(request, max_bytes + _FORM_OVERHEAD), max_bytes)
     if media_type not in ("application/octet-stream", *also):
         raise HTTPException(415, f"send the file as application/octet-stream or in a form ({FORM})")
-    return Upload("", media_type, await request_parsing.body(request, max_bytes))
+    return UploadedFile("", media_type, await request_parsing.body(request, max_bytes))
 
 
-async def _read_form(request: Request, content: bytes, max_bytes: int) -> Upload:
+async def _read_form(request: Request, content: bytes, max_bytes: int) -> UploadedFile:
     async def stream() -> AsyncGenerator[bytes, None]:
         yield content
 
@@ -65,4 +65,4 @@ async def _read_form(request: Request, content: bytes, max_bytes: int) -> Upload
         await form.close()
     if len(data) > max_bytes:
         raise HTTPException(413, f"the file is larger than {max_bytes} bytes")
-    return Upload(file.filename or "", file.content_type or "", data)
+    return UploadedFile(file.filename or "", file.content_type or "", data)

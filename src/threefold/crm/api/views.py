@@ -70,8 +70,8 @@ class Views(ResponseModel):
 
 
 async def _listing(call: Call) -> Response:
-    async with call.desk.read() as connection:
-        rows = await views.views(connection, call.desk.actor, RECORD_TYPES[call.query["kind"]])
+    async with call.ctx.read() as connection:
+        rows = await views.views(connection, call.ctx.actor, RECORD_TYPES[call.query["kind"]])
     return replies.response(replies.value({"items": rows}))
 
 
@@ -82,7 +82,7 @@ async def _saving(call: Call) -> Response:
         row = await views.save(tx, RECORD_TYPES[sent.kind], sent.name, sent.asked, sent.columns, shared=sent.shared)
         return replies.value(row)
 
-    return replies.response(await call.desk.write(work))
+    return replies.response(await call.ctx.write(work))
 
 
 async def _removing(call: Call) -> Response:
@@ -90,7 +90,7 @@ async def _removing(call: Call) -> Response:
         await views.remove(tx, call.id)
         return replies.NOTHING
 
-    return replies.response(await call.desk.write(work))
+    return replies.response(await call.ctx.write(work))
 
 
 def describe() -> None:

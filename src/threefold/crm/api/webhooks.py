@@ -124,7 +124,7 @@ def _private(call: Call) -> bool:
 
 
 async def _listing(call: Call) -> Response:
-    async with call.desk.read() as connection:
+    async with call.ctx.read() as connection:
         rows = await webhooks.subscriptions(connection)
     return replies.response(replies.value({"items": rows}))
 
@@ -138,11 +138,11 @@ async def _creating(call: Call) -> Response:
         )
         return replies.record(row, status=201, kind="webhooks")
 
-    return replies.response(await call.desk.write(work))
+    return replies.response(await call.ctx.write(work))
 
 
 async def _reading(call: Call) -> Response:
-    async with call.desk.read() as connection:
+    async with call.ctx.read() as connection:
         row = await webhooks.subscription(connection, call.id)
     return replies.response(replies.record(row))
 
@@ -160,7 +160,7 @@ async def _changing(call: Call) -> Response:
         version = await expected.version(partial(_version, tx, call.id))
         return replies.record(await webhooks.change(tx, call.id, changes, version, private=private))
 
-    return replies.response(await call.desk.write(work))
+    return replies.response(await call.ctx.write(work))
 
 
 async def _deleting(call: Call) -> Response:
@@ -170,11 +170,11 @@ async def _deleting(call: Call) -> Response:
         await webhooks.unsubscribe(tx, call.id, await expected.version(partial(_version, tx, call.id)))
         return replies.NOTHING
 
-    return replies.response(await call.desk.write(work))
+    return replies.response(await call.ctx.write(work))
 
 
 async def _deliveries(call: Call) -> Response:
-    async with call.desk.read() as connection:
+    async with call.ctx.read() as connection:
         rows, before, following = await webhooks.deliveries(connection, call.id, **call.query)
     return replies.response(replies.value({"items": rows, "next": following, "prev": before}))
 
@@ -185,21 +185,21 @@ async def _resending(call: Call) -> Response:
     async def work(tx: Tx) -> Reply:
         return replies.value(await webhooks.resend(tx, hook, delivery), status=202)
 
-    return replies.response(await call.desk.write(work))
+    return replies.response(await call.ctx.write(work))
 
 
 async def _new_secret(call: Call) -> Response:
     async def work(tx: Tx) -> Reply:
         return replies.record(await webhooks.new_secret(tx, call.id))
 
-    return replies.response(await call.desk.write(work))
+    return replies.response(await call.ctx.write(work))
 
 
 async def _resending_dead(call: Call) -> Response:
     async def work(tx: Tx) -> Reply:
         return replies.value({"resent": await webhooks.resend_dead(tx, call.id)}, status=202)
 
-    return replies.response(await call.desk.write(work))
+    return replies.response(await call.ctx.write(work))
 
 
 _LINKS: Final = ("readWebhook", "changeWebhook", "deleteWebhook", "listDeliveries")

@@ -39,7 +39,7 @@ async def figures(connection: Connection) -> Row:
 
 
 async def customers(
-    connection: Connection, text: str = "", after: str | None = None, most: int = 50, *, before: str | None = None
+    connection: Connection, text: str = "", after: str | None = None, limit: int = 50, *, before: str | None = None
 ) -> AdminPage:
     """Customers with access, by name. ``text``: the beginning of the name."""
     turned = page_request(after, before, _BY_NAME)
@@ -50,16 +50,16 @@ async def customers(
             "text": text.replace("\\", "\\\\").replace("%", r"\%").replace("_", r"\_") + "%",
             "name": turned.place.value if turned.place else None,
             "id": turned.place.id if turned.place else None,
-            "limit": most + 1,
+            "limit": limit + 1,
         },
     )
     return AdminPage(
-        *cut(await cursor.fetchall(), most, turned, lambda row: PagePosition(_BY_NAME, row["full_name"], row["id"]))
+        *cut(await cursor.fetchall(), limit, turned, lambda row: PagePosition(_BY_NAME, row["full_name"], row["id"]))
     )
 
 
 async def erasures(
-    connection: Connection, after: str | None = None, most: int = 50, *, before: str | None = None
+    connection: Connection, after: str | None = None, limit: int = 50, *, before: str | None = None
 ) -> AdminPage:
     """The erasures, newest first: ids, times and the users who ran them."""
     turned = page_request(after, before, _BY_TIME)
@@ -69,12 +69,12 @@ async def erasures(
         {
             "at": turned.place.value if turned.place else None,
             "id": turned.place.id if turned.place else None,
-            "limit": most + 1,
+            "limit": limit + 1,
         },
     )
     return AdminPage(
         *cut(
-            await cursor.fetchall(), most, turned, lambda row: PagePosition(_BY_TIME, row["_value"], row["contact_id"])
+            await cursor.fetchall(), limit, turned, lambda row: PagePosition(_BY_TIME, row["_value"], row["contact_id"])
         )
     )
 
@@ -88,7 +88,7 @@ async def changes(
     since: datetime | None = None,
     until: datetime | None = None,
     before: str | None = None,
-    most: int = 50,
+    limit: int = 50,
 ) -> tuple[list[Row], str | None]:
     """Changes to all records, newest first, with the cursor of the next page. ``did``: one of `DID`.
 
@@ -96,20 +96,20 @@ async def changes(
     short or empty although more pages follow.
     """
     tx, position = _parse_cursor(before)
-    asked = {"kind": kind, "user": user, "did": did, "since": since, "until": until}
+    filters = {"kind": kind, "user": user, "did": did, "since": since, "until": until}
     bounds = {
         "from_tx": await _tx_at(connection, since - _MAX_TX_DELAY) if since else None,
         "to_tx": await _tx_at(connection, until + _MAX_TX_DELAY) if until else None,
     }
     cursor = await connection.execute(
-        _CHANGES, {"tx": tx, "position": position, "looked": SEARCHED_ENTRIES, "most": most, **asked, **bounds}
+        _CHANGES, {"tx": tx, "position": position, "looked": SEARCHED_ENTRIES, "most": limit, **filters, **bounds}
     )
     rows = await cursor.fetchall()
     entries = [row for row in rows if row["record_id"] is not None]
     if not rows:
         return [], None
     looked = rows[-1]
-    last = entries[-1] if len(entries) == most else looked
+    last = entries[-1] if len(entries) == limit else looked
     if looked["end_of_log"] and last["position"] == looked["position"]:
         return entries, None
     return entries, f"{last['tx']}.{last['position']}"

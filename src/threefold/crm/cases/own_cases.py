@@ -47,7 +47,7 @@ _PAGE: Final[LiteralString] = """
     "{requests}", _BRANCH.replace("{kind}", "requests")
 )
 # Messages of the customer have the direction "in": written by the customer's user, or logged by an employee.
-_SAID: Final = sql.SQL(
+_CONVERSATION: Final = sql.SQL(
     "SELECT said.id, said.body, said.channel, said.direction, said.created_at, users.full_name AS who, users.role"
     " FROM crm.interactions said LEFT JOIN crm.users ON users.id = said.created_by"
     " WHERE said.{column} = %(id)s AND said.contact_id = %(contact)s AND NOT said.internal AND said.deleted_at IS NULL"
@@ -76,7 +76,7 @@ async def page(
 
 async def conversation(connection: Connection, actor: Actor, kind: RecordType, id_: UUID) -> list[Row]:
     """The newest `_MAX_MESSAGES` messages of a case, oldest first."""
-    statement = _SAID.format(column=sql.Identifier(f"{kind.one}_id"))
+    statement = _CONVERSATION.format(column=sql.Identifier(f"{kind.one}_id"))
     params = {"id": id_, "contact": actor.contact, "limit": _MAX_MESSAGES}
     rows = await (await connection.execute(statement, params)).fetchall()
     return rows[::-1]

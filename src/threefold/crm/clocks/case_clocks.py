@@ -13,7 +13,7 @@ from uuid import UUID
 from psycopg import sql
 
 from threefold.crm.clocks import case_states, sla
-from threefold.crm.clocks.policies import Policy, policy_of
+from threefold.crm.clocks.policies import SlaPolicy, policy_of
 from threefold.crm.model import permissions
 from threefold.crm.model.errors import Conflict, Invalid
 from threefold.crm.model.record_types import CASES, RECORD_TYPES, RecordType
@@ -205,14 +205,14 @@ def _check_rated(kind: RecordType, case: Row) -> None:
         raise Conflict(f"this {kind.one} is not resolved yet", hint="rate it after it is resolved")
 
 
-def _due(tx: Tx, policy: Policy) -> dict[str, Any]:
+def _due(tx: Tx, policy: SlaPolicy) -> dict[str, Any]:
     return {
         "first_response_due_at": sla.due(tx.now, policy.first_response, policy.office),
         "resolution_due_at": sla.due(tx.now, policy.resolution, policy.office),
     }
 
 
-def _due_again(case: Row, policy: Policy) -> dict[str, Any]:
+def _due_again(case: Row, policy: SlaPolicy) -> dict[str, Any]:
     """The deadlines after a change of priority, as if the case had had the new priority from the start."""
     start, paused = case["created_at"], case["paused_seconds"]
     due = {"resolution_due_at": sla.due(start, policy.resolution, policy.office, paused)}

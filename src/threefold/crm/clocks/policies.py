@@ -16,7 +16,7 @@ DEFAULTS: Final = {1: (60, 480), 2: (240, 1_440), 3: (480, 4_320), 4: (1_440, 10
 
 
 @dataclass(frozen=True, slots=True)
-class Policy:
+class SlaPolicy:
     """A service level, in minutes. ``office``: the office hours if only those count, otherwise None."""
 
     first_response: int
@@ -25,7 +25,7 @@ class Policy:
     escalate_to: UUID | None = None
 
 
-async def policy_of(connection: Connection, kind: str, priority: int) -> Policy:
+async def policy_of(connection: Connection, kind: str, priority: int) -> SlaPolicy:
     cursor = await connection.execute(
         """
         SELECT first_response_minutes, resolution_minutes, office_hours, escalate_to_id, zone, opens, closes, days
@@ -37,9 +37,9 @@ async def policy_of(connection: Connection, kind: str, priority: int) -> Policy:
     )
     row = (await cursor.fetchall())[0]
     if row["first_response_minutes"] is None:
-        return Policy(*DEFAULTS[priority])
+        return SlaPolicy(*DEFAULTS[priority])
     office = _office(row) if row["office_hours"] else None
-    return Policy(row["first_response_minutes"], row["resolution_minutes"], office, row["escalate_to_id"])
+    return SlaPolicy(row["first_response_minutes"], row["resolution_minutes"], office, row["escalate_to_id"])
 
 
 async def offices(connection: Connection) -> Mapping[tuple[str, int], Office]:
@@ -54,7 +54,7 @@ async def offices(connection: Connection) -> Mapping[tuple[str, int], Office]:
 
 
 @dataclass(frozen=True, slots=True)
-class OfficeHours:
+class VersionedOfficeHours:
     """The office hours with their version, which a change must name."""
 
     office: Office
@@ -66,12 +66,12 @@ async def office_of(connection: Connection) -> Office:
     return (await office_hours(connection)).office
 
 
-async def office_hours(connection: Connection) -> OfficeHours:
+async def office_hours(connection: Connection) -> VersionedOfficeHours:
     rows = await (await connection.execute("SELECT zone, opens, closes, days, version FROM crm.office")).fetchall()
-    return OfficeHours(_office(rows[0]), rows[0]["version"])
+    return VersionedOfficeHours(_office(rows[0]), rows[0]["version"])
 
 
-async def set_office(tx: Tx, office: Office, version: int) -> OfficeHours:
+async def set_office(tx: Tx, office: Office, version: int) -> VersionedOfficeHours:
     """Change the office hours. Existing deadlines stay; a current pause is counted with the new hours.
 
     ``version``: the version that the change is based on. Raises Stale if there is a newer one.
@@ -88,7 +88,7 @@ async def set_office(tx: Tx, office: Office, version: int) -> OfficeHours:
             f"the office hours have changed since version {version}, which your change is based on",
             hint="read them again and repeat your change if it is still needed",
         )
-    return OfficeHours(office, row["version"])
+    return VersionedOfficeHours(office, row["version"])
 
 
 async def clocks(connection: Connection, kind: str, case: Row) -> dict[str, ClockReading]:

@@ -19,12 +19,12 @@ from threefold.crm.model.record_types import COMMON_FIELDS, FieldType, RecordTyp
 from threefold.kernel.errors import Damaged, NotFound
 
 Values = dict[str, Any]  # in their JSON form
-Entry = Mapping[str, Any]  # a row of crm.log; `changes` decoded
+LogEntry = Mapping[str, Any]  # a row of crm.log; `changes` decoded
 
 _ENTRY_COLUMNS = {field.name for field in COMMON_FIELDS} - {"deleted_at"}  # these are columns of the entry itself
 
 
-def last_state(columns: Sequence[str], row: Mapping[str, Any] | None, entries: Sequence[Entry]) -> Values:
+def last_state(columns: Sequence[str], row: Mapping[str, Any] | None, entries: Sequence[LogEntry]) -> Values:
     """The newest state: the row, or an empty state for a deleted record. ``entries``: newest first."""
     if row is not None:
         return {name: row[name] for name in columns}
@@ -33,7 +33,7 @@ def last_state(columns: Sequence[str], row: Mapping[str, Any] | None, entries: S
     return {**dict.fromkeys(columns), "version": entries[0]["version"]}
 
 
-def walk_back(state: Mapping[str, Any], entry: Entry) -> Values:
+def walk_back(state: Mapping[str, Any], entry: LogEntry) -> Values:
     """The state before ``entry``. ``state`` is the state after it."""
     if state["version"] != entry["version"]:
         raise Damaged(f"the record has version {state['version']}, but its log has {entry['version']}")
@@ -48,7 +48,7 @@ def walk_back(state: Mapping[str, Any], entry: Entry) -> Values:
     return before
 
 
-def at_version(state: Mapping[str, Any], entries: Iterable[Entry], version: int) -> Values:
+def at_version(state: Mapping[str, Any], entries: Iterable[LogEntry], version: int) -> Values:
     """The state at ``version``. ``entries``: newest first, at least down to ``version``."""
     found = dict(state)
     for entry in entries:
@@ -72,7 +72,9 @@ def created_texts(created: Mapping[str, Any]) -> Iterable[str]:
             return
 
 
-def readable_changes(kind: RecordType, entry: Entry, created: Mapping[str, Any] | None) -> dict[str, list[Any]] | None:
+def readable_changes(
+    kind: RecordType, entry: LogEntry, created: Mapping[str, Any] | None
+) -> dict[str, list[Any]] | None:
     """The changes of an entry as {field: [old, new]}, without internal fields.
 
     ``created``: the first state of the record, for its create entry.

@@ -29,7 +29,7 @@ _SAVE_AS = "save the file as 'CSV UTF-8', or choose its encoding"
 
 
 @dataclass(frozen=True, slots=True)
-class Limits:
+class CsvLimits:
     """The limits for one file."""
 
     size: int = 32 * 2**20
@@ -38,7 +38,7 @@ class Limits:
 
 
 @dataclass(frozen=True, slots=True)
-class Fault:
+class RowError:
     """An error in one row. It names the row and the column, and never quotes the cell, because faults are stored."""
 
     row: int
@@ -57,9 +57,9 @@ class Sheet:
     header: tuple[str, ...]
 
 
-def open_sheet(data: bytes, encoding: str = "", delimiter: str = "", limits: Limits | None = None) -> Sheet:
+def open_sheet(data: bytes, encoding: str = "", delimiter: str = "", limits: CsvLimits | None = None) -> Sheet:
     """Decode a file and read its header. Raises Invalid for a file that is no CSV table or is too large."""
-    max_size = (limits or Limits()).size
+    max_size = (limits or CsvLimits()).size
     if len(data) > max_size:
         raise Invalid(f"the file is larger than {max_size // 2**20} MiB", hint="split it into several files")
     text, found = decode(data, encoding)
@@ -109,12 +109,12 @@ def detect_delimiter(text: str) -> str:
     return max(counts, key=lambda delimiter: counts[delimiter])
 
 
-def rows(sheet: Sheet, faults: list[Fault], limits: Limits | None = None) -> Iterator[tuple[int, list[str]]]:
+def rows(sheet: Sheet, faults: list[RowError], limits: CsvLimits | None = None) -> Iterator[tuple[int, list[str]]]:
     """Yield each row below the header with its number and one cell for each column. Errors are added to ``faults``.
 
     Empty rows are skipped. Raises Invalid if the rest of the file cannot be parsed, or if there are too many rows.
     """
-    allowed = limits or Limits()
+    allowed = limits or CsvLimits()
     width = len(sheet.header)
     records = _records(sheet.text, sheet.delimiter)
     next(records)
@@ -126,12 +126,12 @@ def rows(sheet: Sheet, faults: list[Fault], limits: Limits | None = None) -> Ite
             continue
         if len(cells) != width:
             if any(cells[width:]):
-                faults.append(Fault(number, "", f"has {len(cells)} cells, the header has {width}", _QUOTE_HINT))
+                faults.append(RowError(number, "", f"has {len(cells)} cells, the header has {width}", _QUOTE_HINT))
                 continue
             cells = (cells + [""] * width)[:width]  # noqa: PLW2901 - some programs leave out empty cells at the end
         if len(max(cells, key=len)) > allowed.cell:
             long = next(index for index, cell in enumerate(cells) if len(cell) > allowed.cell)
-            faults.append(Fault(number, sheet.header[long], f"has more than {allowed.cell} characters"))
+            faults.append(RowError(number, sheet.header[long], f"has more than {allowed.cell} characters"))
             continue
         yield number, cells
 

@@ -41,7 +41,7 @@ async def export(
     connection: Connection,
     actor: Actor,
     kind: RecordType,
-    asked: ListQuery,
+    query: ListQuery,
     columns: Sequence[str] = (),
     *,
     bom: bool = False,
@@ -53,8 +53,8 @@ async def export(
     """
     permissions.check(actor, permissions.Permission.EXPORT, kind.name)
     selected = columns_of(kind, columns)
-    which = repository.where(actor, kind, asked)
-    order = asked.sort or kind.sort
+    which = repository.where(actor, kind, query)
+    order = query.sort or kind.sort
     if problem := list_query.unsortable(kind, order):
         raise Invalid("invalid sort order", {"sort": problem})
     direction = sql.SQL("DESC" if order.startswith("-") else "ASC")

@@ -16,7 +16,7 @@ from typing import Any, Final
 from psycopg import sql
 
 from threefold.crm.exchange import csv_reading, import_rules
-from threefold.crm.exchange.csv_reading import Fault, Limits, Sheet
+from threefold.crm.exchange.csv_reading import CsvLimits, RowError, Sheet
 from threefold.crm.model.record_types import RecordType
 from threefold.crm.request_context import Tx
 
@@ -50,7 +50,7 @@ class ImportLoader:
         self._given = frozenset(self._columns)
         self._duplicates = duplicates
 
-    async def copy(self, sheet: Sheet, faults: list[Fault], progress: Progress | None) -> int:
+    async def copy(self, sheet: Sheet, faults: list[RowError], progress: Progress | None) -> int:
         """Copy the rows to ``staged``. Returns their number."""
         names = sql.SQL(", ").join(map(sql.Identifier, self._columns))
         typed = sql.SQL(", ").join(sql.SQL("{} text").format(sql.Identifier(name)) for name in self._columns)
@@ -108,7 +108,7 @@ class ImportLoader:
                 """
             )
 
-    async def faults(self) -> tuple[list[Fault], int]:
+    async def faults(self) -> tuple[list[RowError], int]:
         """The first errors, and the number of rows with errors."""
         bad = [*import_rules.problems(self._kind, self._given), *self._cross_row_problems()]
         any_of = " OR ".join(f"({condition})" for _, condition, _ in bad)
@@ -129,7 +129,7 @@ class ImportLoader:
         for row in rows:
             target, _, what = bad[row["number"]]
             column = self._columns.get(target, target)
-            faults.append(Fault(row["row"], column, what, _HINTS.get(what, "")))
+            faults.append(RowError(row["row"], column, what, _HINTS.get(what, "")))
         return faults, (await counted.fetchall())[0]["many"]
 
     def _cross_row_problems(self) -> Iterator[tuple[str, str, str]]:
@@ -222,10 +222,10 @@ class ImportLoader:
         return await self._tx.connection.execute(statement.encode())
 
 
-def _chunks(sheet: Sheet, picks: list[int], faults: list[Fault]) -> Iterator[tuple[int, bytes]]:
+def _chunks(sheet: Sheet, picks: list[int], faults: list[RowError]) -> Iterator[tuple[int, bytes]]:
     """The selected cells of the rows as CSV for COPY, each with its row number first."""
     quoted = "'" in sheet.text
-    found = csv_reading.rows(sheet, faults, Limits())
+    found = csv_reading.rows(sheet, faults, CsvLimits())
     while part := list(islice(found, _CHUNK)):
         out = io.StringIO(newline="")
         write = csv.writer(out).writerow

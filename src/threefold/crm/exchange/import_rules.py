@@ -28,7 +28,7 @@ EXTRAS: Final[Mapping[str, tuple[Field, ...]]] = {
         Field("last_name", label="Last name"),
         Field("account", label="Account (by its name)"),
     ),
-    "products": (Field("price", label="Price (like 12.50)", most=18),),
+    "products": (Field("price", label="Price (like 12.50)", maximum=18),),
 }
 _COLUMN_NAMES: Final[Mapping[str, tuple[str, ...]]] = {
     "full_name": ("contact", "contact name", "customer"),
@@ -124,15 +124,15 @@ def _problems(field: Field, cell: str) -> Iterator[tuple[str, str]]:
     if field.required:
         yield f"coalesce({cell}, '') = ''", "is required"
     if field.type in (FieldType.TEXT, FieldType.LONG, FieldType.EMAIL):
-        yield f"length({cell}) > {field.most}", f"is longer than {field.most} characters"
+        yield f"length({cell}) > {field.maximum}", f"is longer than {field.maximum} characters"
         # An explicit range, because PostgreSQL's class [[:cntrl:]] matches more characters than validation.py does.
         # Line breaks have their own condition below.
         odd = r"[\x01-\x08\x0b\x0c\x0e-\x1f\x7f]"
         yield f"{cell} ~ '{odd}'", "contains a control character"
         if field.type is not FieldType.LONG:
             yield rf"{cell} ~ '[\n\r]'", "must be one line"
-        if field.least:
-            yield f"{filled} AND length({cell}) < {field.least}", f"must have {field.least} characters"
+        if field.minimum:
+            yield f"{filled} AND length({cell}) < {field.minimum}", f"must have {field.minimum} characters"
     if field.type is FieldType.EMAIL:
         part = '[^\\s@<>",;:]+'
         yield (
@@ -144,7 +144,10 @@ def _problems(field: Field, cell: str) -> Iterator[tuple[str, str]]:
     if field.type in (FieldType.INTEGER, FieldType.CENTS):
         number = f"CASE WHEN {cell} ~ '^[+-]?[0-9]{{1,18}}$' THEN {cell}::bigint END"
         yield f"{filled} AND {cell} !~ '^[+-]?[0-9]{{1,18}}$'", "must be a whole number"
-        yield f"{number} NOT BETWEEN {field.least} AND {field.most}", f"must be from {field.least} to {field.most}"
+        yield (
+            f"{number} NOT BETWEEN {field.minimum} AND {field.maximum}",
+            f"must be from {field.minimum} to {field.maximum}",
+        )
     if field.type is FieldType.BOOLEAN:
         yield f"{filled} AND lower({cell}) NOT IN ({_listed(YES + NO)})", "must be yes or no"
     if field.name == "price":

@@ -1,7 +1,7 @@
 """CSV imports: upload a file, map its columns, check it without writing, and import it.
 
 One transaction imports all rows or none. COPY loads them into a temporary table, where SQL statements check and insert
-all rows at once (import_rules.py). Python handles single rows only to parse the file. Faults name the row and the
+all rows at once (import_rules.py). Python handles single rows only to parse the file. Errors name the row and the
 column and never quote a cell, because they are stored.
 """
 
@@ -18,7 +18,7 @@ from uuid import UUID
 from psycopg.types.json import Jsonb
 
 from threefold.crm.exchange import csv_reading, import_rules
-from threefold.crm.exchange.csv_reading import Fault, Sheet
+from threefold.crm.exchange.csv_reading import RowError, Sheet
 from threefold.crm.exchange.import_load import FAULTS_KEPT, ImportLoader, Progress
 from threefold.crm.model import permissions
 from threefold.crm.model.actor import Actor
@@ -172,7 +172,7 @@ async def fail_interrupted(tx: Tx) -> int:
 
     Returns their number.
     """
-    cursor = await tx.connection.execute(_FAIL_INTERRUPTED, [Jsonb([asdict(Fault(0, "", *_INTERRUPTED))])])
+    cursor = await tx.connection.execute(_FAIL_INTERRUPTED, [Jsonb([asdict(RowError(0, "", *_INTERRUPTED))])])
     return cursor.rowcount
 
 
@@ -235,7 +235,7 @@ async def _process(tx: Tx, row: Row, *, write: bool, progress: Progress | None =
     mapping: dict[str, str] = {column: target for column, target in row["mapping"].items() if target}
     import_rules.check_mapping(kind, tuple(row["header"]), mapping, row["duplicates"])
     sheet = await _sheet(tx.connection, row)
-    faults: list[Fault] = []
+    faults: list[RowError] = []
     load = ImportLoader(tx, kind, mapping, row["duplicates"])
     rows = await load.copy(sheet, faults, progress)
     malformed = len(faults)
@@ -253,7 +253,7 @@ async def _process(tx: Tx, row: Row, *, write: bool, progress: Progress | None =
     return result
 
 
-def _position(fault: Fault) -> tuple[int, str]:
+def _position(fault: RowError) -> tuple[int, str]:
     return fault.row, fault.column
 
 
@@ -276,7 +276,7 @@ async def _sheet(connection: Connection, row: Row) -> Sheet:
 
 
 async def _store_result(tx: Tx, row: Row, status: str, result: Mapping[str, Any]) -> Row:
-    faults = [asdict(fault) for fault in cast("list[Fault]", result["faults"])[:FAULTS_KEPT]]
+    faults = [asdict(fault) for fault in cast("list[RowError]", result["faults"])[:FAULTS_KEPT]]
     cursor = await tx.connection.execute(
         f"""
         UPDATE crm.imports SET status = %(status)s, mapping = %(mapping)s, duplicates = %(duplicates)s, rows = %(rows)s,
@@ -306,5 +306,5 @@ async def _mark_failed(database: Database, actor: Actor, import_id: UUID, error:
     async with database.write(actor) as tx:
         await tx.connection.execute(
             "UPDATE crm.imports SET status = 'failed', done = 0, faults = %s WHERE id = %s AND status <> 'done'",
-            [Jsonb([asdict(Fault(0, "", what, hint))]), import_id],
+            [Jsonb([asdict(RowError(0, "", what, hint))]), import_id],
         )

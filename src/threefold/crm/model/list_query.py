@@ -59,7 +59,7 @@ class ListQuery:
     text: str = ""
     before: str | None = None
 
-    def turn(self, sort: str) -> PageRequest:
+    def page_request(self, sort: str) -> PageRequest:
         """The requested page. ``sort``: the order to use if the query names none."""
         return page_request(self.after, self.before, self.sort or sort)
 
@@ -158,9 +158,9 @@ def _parse_value(field: Field, text: str) -> Any:
             raise ValueError("is longer than 400 characters")
         return text.lower() if field.type is FieldType.EMAIL else text
     if field.type is FieldType.INTEGER:
-        field = Field(field.name, FieldType.INTEGER, required=True, most=2**31 - 1, least=-(2**31))
+        field = Field(field.name, FieldType.INTEGER, required=True, maximum=2**31 - 1, minimum=-(2**31))
     elif field.type is FieldType.CENTS:  # a filter gives cents, as JSON does
-        field = Field(field.name, FieldType.INTEGER, required=True, most=2**63 - 1, least=-(2**63))
+        field = Field(field.name, FieldType.INTEGER, required=True, maximum=2**63 - 1, minimum=-(2**63))
     value = parse_text(field, text)
     if value is None:
         raise ValueError("is required" if not nullable(field) else f"is empty; use {field.name}.empty=true")

@@ -32,8 +32,8 @@ class FieldType(StrEnum):
 class Field:
     """One field.
 
-    ``most``: the maximum length of text, the maximum value of a number, or the maximum number of ids. ``least``: the
-    minimum length or value.
+    ``maximum``: the maximum length of text, the maximum value of a number, or the maximum number of ids.
+    ``minimum``: the minimum length or value.
     """
 
     name: str
@@ -43,8 +43,8 @@ class Field:
     refers: str = ""  # the record type that an ID refers to
     choices: tuple[str, ...] = ()
     default: object = None
-    most: int = 200
-    least: int = 0
+    maximum: int = 200
+    minimum: int = 0
     kept: bool = False  # maintained by the service: clients can read, filter and sort by it, but not set it
     customers_write: bool = False  # customers may set it when they report an issue
 
@@ -106,19 +106,19 @@ _CASE: Final = (
     Field("account_id", FieldType.ID, refers="accounts"),
     Field("contact_id", FieldType.ID, label="Customer", refers="contacts", required=True),
     Field("product_id", FieldType.ID, refers="products", customers_write=True),
-    Field("priority", FieldType.INTEGER, default=3, least=1, most=4),
+    Field("priority", FieldType.INTEGER, default=3, minimum=1, maximum=4),
     Field("assignee_id", FieldType.ID, refers="users"),
     Field("team_id", FieldType.ID, refers="teams"),
-    Field("watchers", FieldType.IDS, refers="users", default=(), most=50),
+    Field("watchers", FieldType.IDS, refers="users", default=(), maximum=50),
     Field("first_response_due_at", FieldType.TIME, label="Answer due", kept=True),
     Field("first_responded_at", FieldType.TIME, label="First answered", kept=True),
     Field("resolution_due_at", FieldType.TIME, label="Resolution due", kept=True),
     Field("resolved_at", FieldType.TIME, label="Resolved", kept=True),
     Field("paused_at", FieldType.TIME, label="Clock paused", kept=True),
-    Field("paused_seconds", FieldType.INTEGER, kept=True, most=2**31 - 1),
+    Field("paused_seconds", FieldType.INTEGER, kept=True, maximum=2**31 - 1),
     Field("escalated_at", FieldType.TIME, label="Escalated", kept=True),
     Field("merged_into_id", FieldType.ID, label="Merged into", kept=True),
-    Field("satisfaction", FieldType.INTEGER, least=1, most=5, customers_write=True),
+    Field("satisfaction", FieldType.INTEGER, minimum=1, maximum=5, customers_write=True),
 )
 
 _KINDS: Final = (
@@ -128,9 +128,9 @@ _KINDS: Final = (
         (
             Field("name", required=True),
             Field("industry", default=""),
-            Field("country", default="", most=2),
+            Field("country", default="", maximum=2),
             Field("city", default=""),
-            Field("employees", FieldType.INTEGER, least=1, most=10_000_000),
+            Field("employees", FieldType.INTEGER, minimum=1, maximum=10_000_000),
             Field("website", default=""),
             Field("owner_id", FieldType.ID, refers="users"),
         ),
@@ -143,9 +143,9 @@ _KINDS: Final = (
         (
             Field("full_name", label="Name", required=True),
             Field("email", FieldType.EMAIL, required=True),
-            Field("phone", default="", most=40),
+            Field("phone", default="", maximum=40),
             Field("role", default=""),
-            Field("language", default="en", most=10),
+            Field("language", default="en", maximum=10),
             Field("account_id", FieldType.ID, refers="accounts"),
             Field("do_not_contact", FieldType.BOOLEAN, default=False),
             Field("consent_mail", FieldType.BOOLEAN, label="Consents to mail", default=False),
@@ -169,12 +169,12 @@ _KINDS: Final = (
         "products",
         "product",
         (
-            Field("sku", label="SKU", required=True, most=60),
+            Field("sku", label="SKU", required=True, maximum=60),
             Field("name", required=True),
             Field("category", default=""),
-            Field("description", FieldType.LONG, default="", most=10_000),
-            Field("price_cents", FieldType.CENTS, label="Price", required=True, most=10**12),
-            Field("currency", default="EUR", most=3, least=3),
+            Field("description", FieldType.LONG, default="", maximum=10_000),
+            Field("price_cents", FieldType.CENTS, label="Price", required=True, maximum=10**12),
+            Field("currency", default="EUR", maximum=3, minimum=3),
         ),
         columns=("name", "sku", "category", "price_cents", "updated_at"),
         searched=("name", "sku"),
@@ -184,8 +184,8 @@ _KINDS: Final = (
         "price",
         (
             Field("product_id", FieldType.ID, refers="products", required=True),
-            Field("currency", required=True, most=3, least=3),
-            Field("price_cents", FieldType.CENTS, label="Price", required=True, most=10**12),
+            Field("currency", required=True, maximum=3, minimum=3),
+            Field("price_cents", FieldType.CENTS, label="Price", required=True, maximum=10**12),
             Field("valid_from", FieldType.DATE, required=True),
         ),
         columns=("product_id", "currency", "price_cents", "valid_from"),
@@ -196,7 +196,7 @@ _KINDS: Final = (
         "query",
         (
             Field("subject", required=True, customers_write=True),
-            Field("body", FieldType.LONG, default="", most=20_000, customers_write=True),
+            Field("body", FieldType.LONG, default="", maximum=20_000, customers_write=True),
             Field("status", FieldType.CHOICE, choices=QUERY_STATES, default="new"),
             *_CASE,
         ),
@@ -209,7 +209,7 @@ _KINDS: Final = (
         "request",
         (
             Field("subject", required=True, customers_write=True),
-            Field("body", FieldType.LONG, default="", most=20_000, customers_write=True),
+            Field("body", FieldType.LONG, default="", maximum=20_000, customers_write=True),
             Field("kind", FieldType.CHOICE, choices=REQUEST_KINDS, required=True, customers_write=True),
             Field("status", FieldType.CHOICE, choices=REQUEST_STATES, default="new"),
             Field("due_at", FieldType.TIME),
@@ -239,7 +239,7 @@ _KINDS: Final = (
             Field("channel", FieldType.CHOICE, choices=CHANNELS, default="note"),
             Field("direction", FieldType.CHOICE, choices=("in", "out"), default="out"),
             Field("internal", FieldType.BOOLEAN, label="For employees only", default=False),
-            Field("body", FieldType.LONG, required=True, most=20_000),
+            Field("body", FieldType.LONG, required=True, maximum=20_000),
         ),
         columns=("body", "channel", "direction", "contact_id", "created_at"),
         owner="contact_id",
@@ -250,7 +250,7 @@ _KINDS: Final = (
         "task",
         (
             Field("subject", required=True),
-            Field("body", FieldType.LONG, default="", most=20_000),
+            Field("body", FieldType.LONG, default="", maximum=20_000),
             Field("due_at", FieldType.TIME),
             Field("done_at", FieldType.TIME),
             Field("assignee_id", FieldType.ID, refers="users"),
@@ -268,8 +268,8 @@ _KINDS: Final = (
             Field("account_id", FieldType.ID, refers="accounts", required=True),
             Field("contact_id", FieldType.ID, refers="contacts"),
             Field("stage", FieldType.CHOICE, choices=STAGES, default="lead"),
-            Field("value_cents", FieldType.CENTS, label="Value", default=0, most=10**14),
-            Field("currency", default="EUR", most=3, least=3),
+            Field("value_cents", FieldType.CENTS, label="Value", default=0, maximum=10**14),
+            Field("currency", default="EUR", maximum=3, minimum=3),
             Field("close_on", FieldType.DATE),
             Field("owner_id", FieldType.ID, refers="users"),
         ),
@@ -279,7 +279,7 @@ _KINDS: Final = (
     RecordType(
         "tags",
         "tag",
-        (Field("name", required=True, most=60), Field("colour", default="", most=20)),
+        (Field("name", required=True, maximum=60), Field("colour", default="", maximum=20)),
         ("name",),
         sort="name",
     ),
@@ -322,9 +322,9 @@ _KINDS: Final = (
         (
             Field("name", required=True),
             Field("record_kind", FieldType.CHOICE, label="For", choices=("queries", "requests"), required=True),
-            Field("priority", FieldType.INTEGER, required=True, least=1, most=4),
-            Field("first_response_minutes", FieldType.INTEGER, required=True, least=1, most=525_600),
-            Field("resolution_minutes", FieldType.INTEGER, required=True, least=1, most=525_600),
+            Field("priority", FieldType.INTEGER, required=True, minimum=1, maximum=4),
+            Field("first_response_minutes", FieldType.INTEGER, required=True, minimum=1, maximum=525_600),
+            Field("resolution_minutes", FieldType.INTEGER, required=True, minimum=1, maximum=525_600),
             Field("office_hours", FieldType.BOOLEAN, label="Office hours only", default=False),
             Field("escalate_to_id", FieldType.ID, label="Escalates to", refers="teams"),
         ),

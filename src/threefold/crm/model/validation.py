@@ -147,10 +147,10 @@ def _a_text(field: Field, value: object) -> str:
         raise InvalidValue("contains an invalid Unicode character") from None
     if field.required and not value.strip():
         raise InvalidValue("is required")
-    if len(value) > field.most:
-        raise InvalidValue(f"is longer than {field.most} characters")
-    if value and len(value) < field.least:
-        raise InvalidValue(f"must have at least {field.least} characters")
+    if len(value) > field.maximum:
+        raise InvalidValue(f"is longer than {field.maximum} characters")
+    if value and len(value) < field.minimum:
+        raise InvalidValue(f"must have at least {field.minimum} characters")
     if field.name == "currency" and not value:
         raise InvalidValue("is required")
     return value.upper() if field.name in _UPPER_CASE_FIELDS else value
@@ -166,14 +166,14 @@ def _an_email(field: Field, value: object) -> str:
 def _a_number(field: Field, value: object) -> int:
     if isinstance(value, bool) or not isinstance(value, int):
         raise InvalidValue("must be a whole number")
-    if not field.least <= value <= _max_value(field):
-        raise InvalidValue(f"must be from {field.least} to {_max_value(field)}")
+    if not field.minimum <= value <= _max_value(field):
+        raise InvalidValue(f"must be from {field.minimum} to {_max_value(field)}")
     return value
 
 
 def _max_value(field: Field) -> int:
-    """`most` does not apply to service-maintained numbers: there it is the default, which is meant for text."""
-    return 2**31 - 1 if field.kept else field.most
+    """`maximum` does not apply to service-maintained numbers: there it is the default, which is meant for text."""
+    return 2**31 - 1 if field.kept else field.maximum
 
 
 def _a_boolean(_: Field, value: object) -> bool:
@@ -196,8 +196,8 @@ def _an_id(_: Field, value: object) -> UUID:
 def _ids(field: Field, value: object) -> list[UUID]:
     if not isinstance(value, (list, tuple)):
         raise InvalidValue("must be a list of ids")
-    if len(value) > field.most:
-        raise InvalidValue(f"has more than {field.most} entries")
+    if len(value) > field.maximum:
+        raise InvalidValue(f"has more than {field.maximum} entries")
     return list(dict.fromkeys(_an_id(field, each) for each in value))
 
 

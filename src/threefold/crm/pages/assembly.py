@@ -14,7 +14,7 @@ from fastapi import APIRouter, Request, Response
 
 from threefold.crm.pages import admin, customer, employee, live, maintenance, personal, public
 from threefold.crm.pages.rendering import ENVIRONMENT, render
-from threefold.crm.pages.site import Site
+from threefold.crm.pages.site import ServingSite
 
 router = APIRouter(include_in_schema=False)
 for part in (public, live, personal, customer, maintenance, employee, admin):
@@ -24,7 +24,7 @@ for part in (public, live, personal, customer, maintenance, employee, admin):
 @cache
 def shell_page() -> bytes:
     """The response to a navigation without a proof. It holds no data: it starts the service worker and reloads."""
-    return ENVIRONMENT.get_template("shell.html").render(site=Site()).encode()
+    return ENVIRONMENT.get_template("shell.html").render(site=ServingSite()).encode()
 
 
 _TITLES = {

@@ -6,10 +6,10 @@ gives 404. An employee who opens the start page is redirected to the employees' 
 
 from __future__ import annotations
 
-from typing import Annotated, Any, Final
+from typing import Any, Final
 from uuid import UUID
 
-from fastapi import APIRouter, Depends, Request, Response
+from fastapi import APIRouter, Request, Response
 from fastapi.responses import RedirectResponse
 
 from threefold.crm.cases import cases, own_cases
@@ -22,11 +22,10 @@ from threefold.crm.pages.clocks import database_now
 from threefold.crm.pages.next_steps import ENDED, next_step
 from threefold.crm.pages.rendering import page_reply, redirect_reply, render, to_response
 from threefold.crm.records import records
-from threefold.crm.request_context import Connection, Reply, RequestContext, Row, Tx, request_context
+from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
 from threefold.kernel.errors import NotFound
 
 router = APIRouter()
-AtDesk = Annotated[RequestContext, Depends(request_context)]
 
 _PRODUCTS: Final = RECORD_TYPES["products"]
 _MAX_PRODUCTS: Final = 1000  # in the form's list of choices
@@ -41,11 +40,11 @@ _REQUEST_LABELS: Final = {
 
 
 @router.get("/")
-async def home(request: Request, desk: AtDesk, after: str | None = None, before: str | None = None) -> Response:
-    if not desk.actor.is_customer:
+async def home(request: Request, ctx: CurrentContext, after: str | None = None, before: str | None = None) -> Response:
+    if not ctx.actor.is_customer:
         return RedirectResponse(_STAFF_HOME, 303)
-    async with desk.read() as connection:
-        found = await own_cases.page(connection, desk.actor, after=after, before=before)
+    async with ctx.read() as connection:
+        found = await own_cases.page(connection, ctx.actor, after=after, before=before)
         now = await database_now(connection)
     rows = [{**row, "step": next_step(row, now)} for row in found.rows]
     context = {
@@ -58,16 +57,16 @@ async def home(request: Request, desk: AtDesk, after: str | None = None, before:
 
 
 @router.get("/report")
-async def report_form(request: Request, desk: AtDesk, product: str = "") -> Response:
-    async with desk.read() as connection:
-        products = await _product_choices(connection, desk)
+async def report_form(request: Request, ctx: CurrentContext, product: str = "") -> Response:
+    async with ctx.read() as connection:
+        products = await _product_choices(connection, ctx)
     return render(request, "customer/report.html", {"products": products, "chosen": product})
 
 
 @router.post("/report")
-async def report(request: Request, desk: AtDesk) -> Response:
+async def report(request: Request, ctx: CurrentContext) -> Response:
     """Create a query for a question, and a request of the chosen kind for everything else."""
-    _customers_only(desk)
+    _customers_only(ctx)
     sent = await forms.fields(request)
     about = sent.get("about", "")
     if about not in ("question", *REQUEST_KINDS):
@@ -82,23 +81,23 @@ async def report(request: Request, desk: AtDesk) -> Response:
         row = await cases.open_case(tx, kind, values)
         return redirect_reply(f"/cases/{kind.name}/{row['id']}", "Sent. You can follow your issue here.")
 
-    return to_response(await desk.write(work))
+    return to_response(await ctx.write(work))
 
 
 @router.get("/cases/{kind_name}/{case_id}")
-async def case(request: Request, kind_name: str, case_id: str, desk: AtDesk) -> Response:
+async def case(request: Request, kind_name: str, case_id: str, ctx: CurrentContext) -> Response:
     kind, id_ = _case_of(kind_name, case_id)
-    _customers_only(desk)
-    async with desk.read() as connection:
-        context = await _case_context(connection, desk, kind, id_)
-    desk.saw(kind.name, id_)
+    _customers_only(ctx)
+    async with ctx.read() as connection:
+        context = await _case_context(connection, ctx, kind, id_)
+    ctx.saw(kind.name, id_)
     return render(request, "customer/case.html", context)
 
 
 @router.post("/cases/{kind_name}/{case_id}/answer")
-async def answer_case(request: Request, kind_name: str, case_id: str, desk: AtDesk) -> Response:
+async def answer_case(request: Request, kind_name: str, case_id: str, ctx: CurrentContext) -> Response:
     kind, id_ = _case_of(kind_name, case_id)
-    _customers_only(desk)
+    _customers_only(ctx)
     sent = await forms.fields(request)
     forms.required(sent, {"body": "please enter a message"})
 
@@ -106,48 +105,48 @@ async def answer_case(request: Request, kind_name: str, case_id: str, desk: AtDe
         await cases.answer(tx, kind, id_, sent["body"].strip(), channel="chat", internal=False)
         return redirect_reply("", "Sent")
 
-    return to_response(await desk.write(work))
+    return to_response(await ctx.write(work))
 
 
 @router.post("/cases/{kind_name}/{case_id}/rate")
-async def rate(request: Request, kind_name: str, case_id: str, desk: AtDesk) -> Response:
+async def rate(request: Request, kind_name: str, case_id: str, ctx: CurrentContext) -> Response:
     kind, id_ = _case_of(kind_name, case_id)
-    _customers_only(desk)
+    _customers_only(ctx)
     stars = (await forms.fields(request)).get("satisfaction", "")
     if stars not in {"1", "2", "3", "4", "5"}:
         raise Invalid("invalid rating", {"satisfaction": "choose one to five stars"}, hint="choose one to five stars")
 
     async def work(tx: Tx) -> Reply:
         await cases.rate(tx, kind, id_, int(stars))
-        context = await _case_context(tx.connection, desk, kind, id_)
+        context = await _case_context(tx.connection, ctx, kind, id_)
         return page_reply(request, "customer/case.html", context, block="rating")
 
-    return to_response(await desk.write(work))
+    return to_response(await ctx.write(work))
 
 
 @router.get("/products")
 async def products(
-    request: Request, desk: AtDesk, q: str = "", after: str | None = None, before: str | None = None
+    request: Request, ctx: CurrentContext, q: str = "", after: str | None = None, before: str | None = None
 ) -> Response:
-    if not desk.actor.is_customer:
+    if not ctx.actor.is_customer:
         return RedirectResponse("/records/products", 303)
     words = q.strip()[:200]
-    asked = ListQuery(sort="name", after=after, before=before, limit=48, text=words)
-    async with desk.read() as connection:
-        found = await records.page(connection, desk.actor, _PRODUCTS, asked)
+    query = ListQuery(sort="name", after=after, before=before, limit=48, text=words)
+    async with ctx.read() as connection:
+        found = await records.page(connection, ctx.actor, _PRODUCTS, query)
     context = {"products": found.rows, "following": found.next, "preceding": found.prev, "words": words}
     return render(request, "customer/products.html", context)
 
 
 @router.get("/products/{product_id}")
-async def product(request: Request, product_id: str, desk: AtDesk) -> Response:
+async def product(request: Request, product_id: str, ctx: CurrentContext) -> Response:
     id_ = forms.id_in_path(product_id)
-    if not desk.actor.is_customer:
+    if not ctx.actor.is_customer:
         return RedirectResponse(f"/records/products/{id_}", 303)
-    async with desk.read() as connection:
-        row = await records.get(connection, desk.actor, _PRODUCTS, id_)
-        asked = ListQuery((Filter("product_id", "eq", id_),), sort="-valid_from", limit=100)
-        prices = await records.page(connection, desk.actor, RECORD_TYPES["prices"], asked)
+    async with ctx.read() as connection:
+        row = await records.get(connection, ctx.actor, _PRODUCTS, id_)
+        query = ListQuery((Filter("product_id", "eq", id_),), sort="-valid_from", limit=100)
+        prices = await records.page(connection, ctx.actor, RECORD_TYPES["prices"], query)
         today = (await database_now(connection)).date()
     return render(request, "customer/product.html", {"product": row, "prices": _current(prices.rows, today)})
 
@@ -165,16 +164,16 @@ def _current(prices: list[Row], today: Any) -> list[Row]:
     return sorted(shown, key=lambda price: (price["currency"], price["valid_from"]))
 
 
-async def _case_context(connection: Connection, desk: RequestContext, kind: RecordType, id_: UUID) -> dict[str, Any]:
-    row = await records.get(connection, desk.actor, kind, id_)
-    said = await own_cases.conversation(connection, desk.actor, kind, id_)
+async def _case_context(connection: Connection, ctx: RequestContext, kind: RecordType, id_: UUID) -> dict[str, Any]:
+    row = await records.get(connection, ctx.actor, kind, id_)
+    messages = await own_cases.conversation(connection, ctx.actor, kind, id_)
     named = None
     if row["product_id"] is not None:
-        named = await records.get(connection, desk.actor, _PRODUCTS, row["product_id"], deleted=True)
+        named = await records.get(connection, ctx.actor, _PRODUCTS, row["product_id"], deleted=True)
     return {
         "kind": kind,
         "case": row,
-        "said": said,
+        "said": messages,
         "product": named,
         "about": _REQUEST_LABELS.get(row.get("kind", ""), "A question"),
         "step": next_step(row, await database_now(connection)),
@@ -183,11 +182,11 @@ async def _case_context(connection: Connection, desk: RequestContext, kind: Reco
     }
 
 
-async def _product_choices(connection: Connection, desk: RequestContext) -> list[tuple[str, str]]:
+async def _product_choices(connection: Connection, ctx: RequestContext) -> list[tuple[str, str]]:
     choices: list[tuple[str, str]] = []
     after: str | None = None
     while len(choices) < _MAX_PRODUCTS:
-        found = await records.page(connection, desk.actor, _PRODUCTS, ListQuery(sort="name", after=after, limit=200))
+        found = await records.page(connection, ctx.actor, _PRODUCTS, ListQuery(sort="name", after=after, limit=200))
         choices += [(str(row["id"]), f"{row['name']} ({row['sku']})") for row in found.rows]
         after = found.next
         if after is None:
@@ -201,6 +200,6 @@ def _case_of(kind_name: str, case_id: str) -> tuple[RecordType, UUID]:
     return RECORD_TYPES[kind_name], forms.id_in_path(case_id)
 
 
-def _customers_only(desk: RequestContext) -> None:
-    if not desk.actor.is_customer:
+def _customers_only(ctx: RequestContext) -> None:
+    if not ctx.actor.is_customer:
         raise NotFound("this page is for customers", hint="open the case under Queries or Requests")

@@ -12,7 +12,7 @@ from typing import Final
 _MINUTES: Final = {"d": 1440, "h": 60, "min": 1}
 _NAMES: Final = {"": "min", "m": "min", "min": "min", "minute": "min", "h": "h", "hour": "h", "d": "d", "day": "d"}
 _PART: Final = re.compile(r"(\d{1,6})\s*([a-z]*)[\s,]*")
-MOST: Final = 525_600  # a year: crm/model/record_types.py
+MAX_MINUTES: Final = 525_600  # a year: crm/model/record_types.py
 
 
 def span(minutes: int) -> str:
@@ -36,4 +36,4 @@ def minutes_of(text: str) -> int | None:
             return None
         total += int(found[1]) * _MINUTES[unit]
         at = found.end()
-    return total if 0 < total <= MOST else None
+    return total if 0 < total <= MAX_MINUTES else None

@@ -114,7 +114,7 @@ def plural(number: int, one: str, many: str = "") -> str:
 
 def sentence(text: str) -> str:
     """Turn an error message into a sentence: messages are lower case and have no full stop."""
-    return text[:1].upper() + text[1:] + ("" if text.endswith((".", "?", "!")) else ".")
+    return text[:1].upper() + text[1:] + ("" if not text or text.endswith((".", "?", "!")) else ".")
 
 
 def bytes_size(size: int) -> str:

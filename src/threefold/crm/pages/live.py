@@ -28,20 +28,20 @@ _RETRY = b"retry: 3000\n\n"
 
 
 @router.get("/live")
-async def live(request: Request, desk: Annotated[RequestContext, Depends(request_context)]) -> StreamingResponse:
+async def live(request: Request, ctx: Annotated[RequestContext, Depends(request_context)]) -> StreamingResponse:
     headers = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
-    return StreamingResponse(_events(request, desk), media_type="text/event-stream", headers=headers)
+    return StreamingResponse(_events(request, ctx), media_type="text/event-stream", headers=headers)
 
 
-async def _events(request: Request, desk: RequestContext) -> AsyncIterator[bytes]:
+async def _events(request: Request, ctx: RequestContext) -> AsyncIterator[bytes]:
     """Changes as they happen, with heartbeats between them.
 
     One task at a time waits for the next change. It is cancelled when the reader disconnects.
     """
-    last_sent = _site(request, desk)
+    last_sent = _site(request, ctx)
     yield _RETRY + _event(last_sent)
     quiet_seconds = 0.0
-    changes = request.app.state.live.subscribe(desk.actor)
+    changes = request.app.state.live.subscribe(ctx.actor)
     next_change: asyncio.Task[Any] | None = None
     try:
         while True:
@@ -49,7 +49,7 @@ async def _events(request: Request, desk: RequestContext) -> AsyncIterator[bytes
             done, _ = await asyncio.wait([next_change], timeout=SITE_CHECK_SECONDS)
             if not done:
                 quiet_seconds += SITE_CHECK_SECONDS
-                now = _site(request, desk)
+                now = _site(request, ctx)
                 if quiet_seconds >= HEARTBEAT_SECONDS or _state(now) != _state(last_sent):
                     quiet_seconds, last_sent = 0.0, now
                     yield _event(now)
@@ -71,8 +71,8 @@ async def _events(request: Request, desk: RequestContext) -> AsyncIterator[bytes
         await changes.aclose()
 
 
-def _site(request: Request, desk: RequestContext) -> dict[str, Any]:
-    return site_of(request).as_event(customer=desk.actor.is_customer)
+def _site(request: Request, ctx: RequestContext) -> dict[str, Any]:
+    return site_of(request).as_event(customer=ctx.actor.is_customer)
 
 
 def _event(site: dict[str, Any]) -> bytes:

@@ -15,7 +15,6 @@ from fastapi import APIRouter, Request, Response
 from threefold.crm.model.errors import Invalid
 from threefold.crm.pages.rendering import render, to_response
 from threefold.crm.pages.staff import (
-    CurrentContext,
     error_alert,
     form_of,
     id_of,
@@ -24,7 +23,7 @@ from threefold.crm.pages.staff import (
     texts_in,
     with_message,
 )
-from threefold.crm.request_context import Reply, RequestContext, Tx
+from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx
 from threefold.kernel.errors import BadInput
 from threefold.kernel.time_text import read_moment
 
@@ -33,32 +32,32 @@ _TECHNICAL_FIELDS = {"id", "about"}  # form fields that the sender did not write
 
 
 @router.get("/intake")
-async def intake(request: Request, desk: CurrentContext) -> Response:
-    only_staff(desk.actor)
-    return await _intake(request, desk)
+async def intake(request: Request, ctx: CurrentContext) -> Response:
+    only_staff(ctx.actor)
+    return await _intake(request, ctx)
 
 
-async def _intake(request: Request, desk: RequestContext) -> Response:
-    items = await request.app.state.intake.listed(desk.actor, mine=False)
+async def _intake(request: Request, ctx: RequestContext) -> Response:
+    items = await request.app.state.intake.listed(ctx.actor, mine=False)
     rejected = [{**each, "said": _sent_fields(each["sent"])} for each in items if each["state"] == "rejected"]
     waiting = [each for each in items if each["state"] == "waiting"]
     return render(request, "employee/intake.html", {"waiting": waiting, "rejected": rejected})
 
 
 @router.post("/intake/{record}/handled")
-async def handled(request: Request, desk: CurrentContext, record: str) -> Response:
-    only_staff(desk.actor)
+async def handled(request: Request, ctx: CurrentContext, record: str) -> Response:
+    only_staff(ctx.actor)
     id_ = id_of(record)
 
     async def work(tx: Tx) -> Reply:
         await request.app.state.intake.handle(tx, id_)
         return Reply(204)
 
-    reply = await desk.write(work)
+    reply = await ctx.write(work)
     return (
         to_response(reply)
         if reply.status >= 400
-        else with_message(await _intake(request, desk), "Removed from the list.")
+        else with_message(await _intake(request, ctx), "Removed from the list.")
     )
 
 
@@ -78,8 +77,8 @@ def _sent_fields(sent: dict[str, Any] | None) -> list[tuple[str, str]]:
 
 
 @router.get("/admin/read-only")
-async def read_only(request: Request, desk: CurrentContext) -> Response:
-    only_administrators(desk.actor)
+async def read_only(request: Request, ctx: CurrentContext) -> Response:
+    only_administrators(ctx.actor)
     return await _mode(request)
 
 
@@ -91,8 +90,8 @@ async def _mode(request: Request, error: Exception | None = None, typed: dict[st
 
 
 @router.post("/admin/read-only")
-async def set_read_only(request: Request, desk: CurrentContext) -> Response:
-    only_administrators(desk.actor)
+async def set_read_only(request: Request, ctx: CurrentContext) -> Response:
+    only_administrators(ctx.actor)
     texts = texts_in(await form_of(request))
     on = texts.get("read_only") == "true"
     typed = {"reason": texts.get("reason", ""), "until": texts.get("until", "")}
@@ -104,10 +103,10 @@ async def set_read_only(request: Request, desk: CurrentContext) -> Response:
             await mode.set(tx, on=on, reason=typed["reason"], until=until)
             return Reply(204)
 
-        reply = await desk.write(work)
+        reply = await ctx.write(work)
     except Invalid as error:
         return await _mode(request, error, typed)
-    await mode.heard()
+    await mode.refresh()
     message = "The CRM is now read-only." if on else "The CRM accepts changes again."
     return to_response(reply) if reply.status >= 400 else with_message(await _mode(request), message)
 

@@ -16,7 +16,7 @@ ENDED: Final = ("answered", "closed", "done", "cancelled")
 
 
 @dataclass(frozen=True, slots=True)
-class Step:
+class NextStep:
     """``text`` is followed by the time ``at``, if there is one. ``yours``: the customer has to act."""
 
     text: str
@@ -24,31 +24,31 @@ class Step:
     yours: bool = False
 
 
-def next_step(case: Mapping[str, Any], now: datetime) -> Step:
+def next_step(case: Mapping[str, Any], now: datetime) -> NextStep:
     """The next step. A deadline is named only while it is in the future."""
     status = case["status"]
     if status in _IN_PROGRESS:
         if case["first_responded_at"] is None:
             due = case["first_response_due_at"]
             if due is not None and due > now:
-                return Step("We will reply by", due)
-            return Step(
+                return NextStep("We will reply by", due)
+            return NextStep(
                 "We have received it and will reply as soon as we can."
                 if due is None
                 else "Our reply is late. We are working on it."
             )
         due = case["resolution_due_at"]
         if due is not None and due > now:
-            return Step("We are working on it and expect to finish by", due)
-        return Step("We are working on it.")
+            return NextStep("We are working on it and expect to finish by", due)
+        return NextStep("We are working on it.")
     if status == "waiting":
-        return Step("We are waiting for your reply.", yours=True)
+        return NextStep("We are waiting for your reply.", yours=True)
     if status in ("answered", "done"):
         rated = case["satisfaction"] is not None
-        return Step(
+        return NextStep(
             "Solved. Reply if you still need help." if rated else "Did this help? Please rate it, or reply.",
             yours=not rated,
         )
     if status == "cancelled":
-        return Step("Cancelled. Reply if you still need it.")
-    return Step("Closed. Reply if the problem comes back.")
+        return NextStep("Cancelled. Reply if you still need it.")
+    return NextStep("Closed. Reply if the problem comes back.")

@@ -6,29 +6,28 @@ contact data.
 
 from __future__ import annotations
 
-from typing import Annotated, Any
+from typing import Any
 
-from fastapi import APIRouter, Depends, Request, Response
+from fastapi import APIRouter, Request, Response
 
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.pages.rendering import render
 from threefold.crm.records import records
-from threefold.crm.request_context import RequestContext, request_context
+from threefold.crm.request_context import CurrentContext
 
 router = APIRouter()
-AtDesk = Annotated[RequestContext, Depends(request_context)]
 
 
 @router.get("/me")
-async def me(request: Request, desk: AtDesk) -> Response:
+async def me(request: Request, ctx: CurrentContext) -> Response:
     contact: dict[str, Any] | None = None
-    if desk.actor.contact is not None:
-        async with desk.read() as connection:
-            contact = await records.get(connection, desk.actor, RECORD_TYPES["contacts"], desk.actor.contact)
-        desk.saw("contacts", desk.actor.contact)
+    if ctx.actor.contact is not None:
+        async with ctx.read() as connection:
+            contact = await records.get(connection, ctx.actor, RECORD_TYPES["contacts"], ctx.actor.contact)
+        ctx.saw("contacts", ctx.actor.contact)
     return render(request, "me.html", {"contact": contact})
 
 
 @router.get("/outbox")
-async def outbox(request: Request, desk: AtDesk) -> Response:  # noqa: ARG001 - `desk` requires a signed-in user
+async def outbox(request: Request, ctx: CurrentContext) -> Response:  # noqa: ARG001 - `ctx` requires a signed-in user
     return render(request, "outbox.html")

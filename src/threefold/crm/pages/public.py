@@ -15,7 +15,7 @@ from fastapi import APIRouter, Response
 from fastapi.responses import FileResponse, RedirectResponse
 
 from threefold.crm.pages.rendering import ENVIRONMENT, STATIC, static
-from threefold.crm.pages.site import Site
+from threefold.crm.pages.site import ServingSite
 
 router = APIRouter()
 
@@ -81,5 +81,5 @@ async def offline() -> Response:
 
 @cache
 def _page(template: str) -> Response:
-    body = ENVIRONMENT.get_template(template).render(site=Site())
+    body = ENVIRONMENT.get_template(template).render(site=ServingSite())
     return Response(body, media_type="text/html; charset=utf-8", headers={"Cache-Control": _REVALIDATE})

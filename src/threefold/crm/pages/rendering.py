@@ -31,7 +31,7 @@ from threefold.crm.model.actor import Actor, Role
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.pages.formatting import FILTERS
 from threefold.crm.pages.navigation import menu_groups
-from threefold.crm.pages.site import Site
+from threefold.crm.pages.site import ServingSite
 from threefold.crm.request_context import Reply, RequestContext
 
 _FOLDER: Final = Path(__file__).parent
@@ -97,10 +97,10 @@ def _environment() -> Environment:
 ENVIRONMENT: Final = _environment()
 
 
-def site_of(request: Request) -> Site:
+def site_of(request: Request) -> ServingSite:
     get_site = getattr(request.app.state, "site", None)
     site = get_site() if get_site is not None else None
-    return site if isinstance(site, Site) else Site()
+    return site if isinstance(site, ServingSite) else ServingSite()
 
 
 def render(
@@ -121,8 +121,8 @@ def render(
 def text_of(request: Request, template: str, context: Mapping[str, Any] | None = None, *, block: str = "") -> str:
     """The HTML that `render` sends. `page_reply` uses it for a reply inside `RequestContext.write`."""
     source = ENVIRONMENT.get_template(template)
-    desk: RequestContext | None = getattr(request.state, "desk", None)
-    actor = desk.actor if desk is not None else _ANONYMOUS
+    ctx: RequestContext | None = getattr(request.state, "ctx", None)
+    actor = ctx.actor if ctx is not None else _ANONYMOUS
     groups = menu_groups(actor, request.url.path)
     variables = {
         "request": request,

@@ -1,7 +1,7 @@
 """The site that serves a page: its name, its epoch, the age of its data, and whether it accepts changes.
 
-The server sets a function on ``app.state.site`` that returns the current `Site`. Without one, the default is a live
-site named "this machine".
+The server sets a function on ``app.state.site`` that returns the current `ServingSite`. Without one, the default is a
+live site named "this machine".
 
 This module does no input or output.
 """
@@ -13,7 +13,7 @@ from typing import Any
 
 
 @dataclass(frozen=True, slots=True)
-class Site:
+class ServingSite:
     """The state of the serving site.
 
     ``age_seconds``: the replication delay if a standby serves the page; 0 for the primary.

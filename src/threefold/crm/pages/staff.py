@@ -7,22 +7,22 @@ repeated request shows the current state.
 from __future__ import annotations
 
 from dataclasses import dataclass, field
-from typing import Annotated, Any, Final
+from typing import Any, Final
 from urllib.parse import quote
 from uuid import UUID
 
-from fastapi import Depends, Request, Response
+from fastapi import Request, Response
 from starlette.datastructures import FormData, UploadFile
 
 from threefold.crm.model.actor import Actor
 from threefold.crm.model.errors import Forbidden, Invalid
 from threefold.crm.model.record_types import CASES, RECORD_TYPES, RecordType
+from threefold.crm.pages.formatting import sentence
 from threefold.crm.pages.query_parameters import id_or_none
 from threefold.crm.records import related
-from threefold.crm.request_context import Connection, RequestContext, request_context
+from threefold.crm.request_context import Connection
 from threefold.kernel.errors import NotFound
 
-CurrentContext = Annotated[RequestContext, Depends(request_context)]
 _SHORT_LISTS: Final = ("teams", "tags")  # few enough for a plain select field
 
 
@@ -107,8 +107,3 @@ def with_message(response: Response, text: str, undo: str = "") -> Response:
 def error_alert(error: Exception) -> dict[str, Any]:
     """The error and its hint, for the alert above a form."""
     return {"text": sentence(str(error)), "hint": sentence(getattr(error, "hint", ""))}
-
-
-def sentence(text: str) -> str:
-    """Turn an error message into a sentence: messages are lower case and have no full stop."""
-    return text[:1].upper() + text[1:] + "." if text and text[-1] not in ".!?" else text[:1].upper() + text[1:]

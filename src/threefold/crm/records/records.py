@@ -78,27 +78,27 @@ async def get(connection: Connection, actor: Actor, kind: RecordType, id_: UUID,
     return await repository.one(connection, actor, kind, id_, deleted=deleted and not actor.is_customer)
 
 
-async def page(connection: Connection, actor: Actor, kind: RecordType, asked: ListQuery) -> RecordPage:
-    built = repository.page(actor, kind, asked, repository.selected(kind))
-    return _page_of(kind, asked, await (await connection.execute(built.text, built.params)).fetchall())
+async def page(connection: Connection, actor: Actor, kind: RecordType, query: ListQuery) -> RecordPage:
+    built = repository.page(actor, kind, query, repository.selected(kind))
+    return _page_of(kind, query, await (await connection.execute(built.text, built.params)).fetchall())
 
 
 async def pages(
     connection: Connection, actor: Actor, several: Sequence[tuple[RecordType, ListQuery]]
 ) -> list[RecordPage]:
     """Several lists in one round trip, because separate round trips would take longer than the queries themselves."""
-    built = [repository.page(actor, kind, asked, repository.selected(kind)) for kind, asked in several]
+    built = [repository.page(actor, kind, query, repository.selected(kind)) for kind, query in several]
     async with connection.pipeline():
         cursors = [await connection.execute(each.text, each.params) for each in built]
     return [
-        _page_of(kind, asked, await cursor.fetchall()) for (kind, asked), cursor in zip(several, cursors, strict=True)
+        _page_of(kind, query, await cursor.fetchall()) for (kind, query), cursor in zip(several, cursors, strict=True)
     ]
 
 
-def _page_of(kind: RecordType, asked: ListQuery, rows: list[Row]) -> RecordPage:
-    sort = asked.sort or kind.sort
+def _page_of(kind: RecordType, query: ListQuery, rows: list[Row]) -> RecordPage:
+    sort = query.sort or kind.sort
     rows, before, following = cut(
-        rows, asked.limit, asked.turn(kind.sort), lambda row: PagePosition(sort, row["_value"], row["_id"])
+        rows, query.limit, query.page_request(kind.sort), lambda row: PagePosition(sort, row["_value"], row["_id"])
     )
     for row in rows:
         del row["_value"], row["_id"]
@@ -106,15 +106,15 @@ def _page_of(kind: RecordType, asked: ListQuery, rows: list[Row]) -> RecordPage:
 
 
 async def page_json(
-    connection: Connection, actor: Actor, kind: RecordType, asked: ListQuery
+    connection: Connection, actor: Actor, kind: RecordType, query: ListQuery
 ) -> tuple[bytes, str | None, str | None]:
     """One page as a JSON array, with the cursors `prev` and `next`.
 
     PostgreSQL generates the JSON, which avoids a Python object for each value.
     """
-    built = repository.page(actor, kind, asked, repository.as_json(kind))
+    built = repository.page(actor, kind, query, repository.as_json(kind))
     names = repository.selected(kind)
-    turned, sort, limit = asked.turn(kind.sort), asked.sort or kind.sort, asked.limit
+    paging_request, sort, limit = query.page_request(kind.sort), query.sort or kind.sort, query.limit
     statement = sql.SQL(
         "WITH found AS MATERIALIZED (SELECT *, row_number() OVER () AS _number FROM ({}) page)"
         " SELECT convert_to(coalesce(json_agg((SELECT shown FROM (SELECT {}) shown) ORDER BY _number{})"
@@ -122,14 +122,14 @@ async def page_json(
         " max(_value) FILTER (WHERE _number = 1) AS near, (array_agg(_id) FILTER (WHERE _number = 1))[1] AS near_id,"
         " max(_value) FILTER (WHERE _number = last) AS far, (array_agg(_id) FILTER (WHERE _number = last))[1] AS far_id"
         " FROM found, (SELECT least(count(*), %s) AS last FROM found) l"
-    ).format(built.text, names, sql.SQL(" DESC" if turned.back else ""))
+    ).format(built.text, names, sql.SQL(" DESC" if paging_request.back else ""))
     cursor = await connection.execute(statement, [*built.params, limit, limit], binary=True)
     row = (await cursor.fetchall())[0]
     near, far = (
         PagePosition(sort, row[end], row[f"{end}_id"]) if row["many"] else None
-        for end in (("far", "near") if turned.back else ("near", "far"))
+        for end in (("far", "near") if paging_request.back else ("near", "far"))
     )
-    return (bytes(row["rows"]), *ends(turned, near, far, more=row["many"] > limit))
+    return (bytes(row["rows"]), *ends(paging_request, near, far, more=row["many"] > limit))
 
 
 async def update(tx: Tx, kind: RecordType, id_: UUID, changes: Mapping[str, Any], version: int | None) -> Row:

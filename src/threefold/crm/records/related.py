@@ -130,7 +130,7 @@ def _title_list_statement(kind: RecordType) -> sql.SQL:
 
 
 async def related_records(
-    connection: Connection, actor: Actor, kind: RecordType, id_: UUID, most: int = 6
+    connection: Connection, actor: Actor, kind: RecordType, id_: UUID, limit: int = 6
 ) -> list[RelatedRecords]:
     """The related records of a record, the newest ones of each type."""
     wanted = list(RELATED_TYPES.get(kind.name, ()))
@@ -140,8 +140,8 @@ async def related_records(
         wanted.append(("tasks", "record_id"))
     several = []
     for name, column in wanted:
-        asked = ListQuery((Filter(column, "eq", id_),), RECORD_TYPES[name].sort, None, most)
-        several.append((RECORD_TYPES[name], asked))
+        query = ListQuery((Filter(column, "eq", id_),), RECORD_TYPES[name].sort, None, limit)
+        several.append((RECORD_TYPES[name], query))
     found = await records.pages(connection, actor, several)
     return [
         RelatedRecords(RECORD_TYPES[name], column, each.rows, each.next is not None)
@@ -154,7 +154,7 @@ def other_end(kind: RecordType) -> str:
     return _AFFILIATION_COLUMNS.get(kind.name, ("", ""))[1]
 
 
-async def conversation(connection: Connection, kind: RecordType, id_: UUID, most: int = 200) -> list[Row]:
+async def conversation(connection: Connection, kind: RecordType, id_: UUID, limit: int = 200) -> list[Row]:
     """The latest interactions of a case or contact, in chronological order, with the names of their authors."""
     column = {"queries": "query_id", "requests": "request_id", "contacts": "contact_id"}[kind.name]
     statement = sql.SQL(
@@ -164,7 +164,7 @@ async def conversation(connection: Connection, kind: RecordType, id_: UUID, most
         " WHERE i.{} = %s AND i.deleted_at IS NULL ORDER BY i.created_at DESC, i.id DESC LIMIT %s) AS last"
         " ORDER BY created_at, id"
     ).format(sql.Identifier(column))
-    return await (await connection.execute(statement, [id_, most])).fetchall()
+    return await (await connection.execute(statement, [id_, limit])).fetchall()
 
 
 async def tags_of(connection: Connection, id_: UUID) -> tuple[list[Row], list[tuple[UUID, str]]]:
@@ -194,14 +194,14 @@ async def last_merge(connection: Connection, kept: UUID, dropped: UUID) -> UUID 
 
 
 async def board_column(
-    connection: Connection, actor: Actor, kind: RecordType, value: str, *, mine: bool, most: int = 30
+    connection: Connection, actor: Actor, kind: RecordType, value: str, *, mine: bool, limit: int = 30
 ) -> BoardColumn:
     """One column of a board: its newest records and their total number."""
     column = "stage" if kind.name == "deals" else "status"
     filters = [Filter(column, "eq", value)]
     if mine and actor.user is not None:
         filters.append(Filter("owner_id" if kind.name == "deals" else "assignee_id", "eq", actor.user))
-    found = await records.page(connection, actor, kind, ListQuery(tuple(filters), "-updated_at", None, most))
+    found = await records.page(connection, actor, kind, ListQuery(tuple(filters), "-updated_at", None, limit))
     if found.next is None:
         return BoardColumn(value, len(found.rows), found.rows)
     assigned = sql.SQL(" AND {} = %s").format(sql.Identifier(filters[1].field)) if len(filters) > 1 else sql.SQL("")
@@ -227,10 +227,10 @@ async def users(connection: Connection) -> list[Row]:
     return await (await connection.execute(query)).fetchall()
 
 
-async def erasures(connection: Connection, most: int = 200) -> list[Row]:
+async def erasures(connection: Connection, limit: int = 200) -> list[Row]:
     """The erasures of persons: contact id, time, reason, number of records and the user who did it."""
     query = (
         "SELECT e.contact_id, e.at, e.reason, e.records, u.full_name AS who FROM crm.erasures e"
         " LEFT JOIN crm.users u ON u.id = e.by ORDER BY e.at DESC, e.contact_id LIMIT %s"
     )
-    return await (await connection.execute(query, [most])).fetchall()
+    return await (await connection.execute(query, [limit])).fetchall()

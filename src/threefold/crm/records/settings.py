@@ -20,7 +20,7 @@ _COLUMNS: Final = "files_per_customer, mib_per_customer, audit_days, version"
 
 
 @dataclass(frozen=True, slots=True)
-class Settings:
+class CompanySettings:
     """``audit_days``: the retention of the audit log; None keeps it forever. The data log is always kept."""
 
     files_per_customer: int
@@ -29,12 +29,12 @@ class Settings:
     version: int
 
 
-async def read(connection: Connection) -> Settings:
+async def read(connection: Connection) -> CompanySettings:
     cursor = await connection.execute(f"SELECT {_COLUMNS} FROM crm.settings")  # noqa: S608 - constants
-    return Settings(**(await cursor.fetchall())[0])
+    return CompanySettings(**(await cursor.fetchall())[0])
 
 
-async def change(tx: Tx, values: Mapping[str, Any], version: int) -> Settings:
+async def change(tx: Tx, values: Mapping[str, Any], version: int) -> CompanySettings:
     """Replace all settings. Raises Stale if their current version is not ``version``."""
     if not tx.actor.is_administrator:
         raise Forbidden("only administrators can change the settings", hint="ask an administrator to do it")
@@ -50,7 +50,7 @@ async def change(tx: Tx, values: Mapping[str, Any], version: int) -> Settings:
             f"the settings have changed: your change is based on version {version}, which is not the current one",
             hint="read them again and check whether your change still applies",
         )
-    return Settings(**row)
+    return CompanySettings(**row)
 
 
 def _check(values: Mapping[str, Any]) -> None:

@@ -87,9 +87,9 @@ class _TeamData:
             made = [case | self._clock(case, _TEAM_OF[table.name]) for case in made]
             self._cases |= {case["id"]: (case["created_at"], case["updated_at"]) for case in made}
         elif table.name == "interactions":
-            for said in made:
-                began, until = self._cases[said["query_id"] or said["request_id"]]
-                said["created_at"] = said["updated_at"] = began + (until - began) * self._chance.random()
+            for message in made:
+                began, until = self._cases[message["query_id"] or message["request_id"]]
+                message["created_at"] = message["updated_at"] = began + (until - began) * self._chance.random()
         columns = (*table.columns, *(name for name in _CLOCK if table.name in _TEAM_OF))
         return SampleTable(table.name, columns, [tuple(row[name] for name in columns) for row in made])
 

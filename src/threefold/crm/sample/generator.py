@@ -109,7 +109,7 @@ def load(
 
 def generate(seed: int, sizes: Sizes, present: datetime = PRESENT) -> Iterator[SampleTable]:
     """Generate the tables, ordered so that referenced rows come first."""
-    make = _Maker(seed, present)
+    make = _RowGenerator(seed, present)
     accounts = [make.account() for _ in range(sizes.accounts)]
     yield SampleTable("accounts", ("id", "name", "industry", "country", "city", "employees", *_TIMES), accounts)
 
@@ -138,7 +138,7 @@ def generate(seed: int, sizes: Sizes, present: datetime = PRESENT) -> Iterator[S
 _TIMES: tuple[LiteralString, LiteralString] = ("created_at", "updated_at")
 
 
-class _Maker:
+class _RowGenerator:
     """Generates single rows. All random numbers come from one seed."""
 
     def __init__(self, seed: int, present: datetime) -> None:
@@ -199,8 +199,8 @@ class _Maker:
     def interaction(self, case: tuple[UUID | None, UUID, UUID, UUID | None]) -> Row:
         query, account, contact, request = case
         created, _ = self._times(recent=1.2)
-        said = (self._one(_CHANNELS), self._one(("in", "out")), self._one(_REPLIES))
-        return (self._key(created), account, contact, query, request, *said, created, created)
+        message = (self._one(_CHANNELS), self._one(("in", "out")), self._one(_REPLIES))
+        return (self._key(created), account, contact, query, request, *message, created, created)
 
     def _one(self, choices: Sequence[T]) -> T:
         return self._chance.choice(choices)

@@ -76,12 +76,12 @@ class Database:
         *,
         size: int = 10,
         writable: bool = True,
-        patience: float = _COMMIT_TIMEOUT_S,
+        commit_timeout_s: float = _COMMIT_TIMEOUT_S,
         wait: float = _POOL_TIMEOUT_S,
     ) -> None:
         """``writable=False`` accepts a standby: any host of the connection string can be used.
 
-        ``patience``: timeout of a commit in seconds. ``wait``: timeout for a free connection in seconds.
+        ``commit_timeout_s``: timeout of a commit in seconds. ``wait``: timeout for a free connection in seconds.
         """
         self.after_commit: list[Callable[[frozenset[Change]], None]] = []
         self.watch = ServerMonitor(conninfo_of(conninfo, writable=False), clock)
@@ -90,7 +90,7 @@ class Database:
         self._configured_conninfo = conninfo_of(conninfo, writable=writable)
         self._clock = clock
         self._size = size
-        self._commit_timeout_s = patience
+        self._commit_timeout_s = commit_timeout_s
         self._pool_timeout_s = wait
         self._commits: set[asyncio.Task[None]] = set()
         self._checked_out: dict[Connection, _Pool] = {}  # the pool of each connection in use
@@ -205,11 +205,11 @@ class Database:
             with contextlib.suppress(Unavailable, TimeoutError):
                 async with asyncio.timeout(_READ_POOL_TIMEOUT_S):
                     return await self._take(self._readers)
-            found = await self.watch.look()
+            found = await self.watch.check()
         deadline = self._clock.monotonic() + self._pool_timeout_s
         while found.reader is None and self._clock.monotonic() < deadline:
             await self._clock.sleep(_RETRY_INTERVAL_S)
-            found = await self.watch.look()
+            found = await self.watch.check()
         if found.writer is not None:
             return await self._take(self._readers)
         if found.reader is None:
@@ -239,7 +239,7 @@ class Database:
                     "the database does not accept changes at the moment", hint="wait a moment and try again"
                 )
             await self._clock.sleep(_RETRY_INTERVAL_S)
-            await self.watch.look()
+            await self.watch.check()
 
     @asynccontextmanager
     async def write(self, actor: Actor, reason: str = "") -> AsyncIterator[Tx]:

@@ -128,14 +128,14 @@ def scope(actor: Actor, kind: RecordType) -> Condition:
     return Condition(sql.SQL("{} = %s{}").format(sql.Identifier(kind.owner), not_internal), [actor.contact])
 
 
-def where(actor: Actor, kind: RecordType, asked: ListQuery) -> Condition:
-    if asked.deleted and actor.is_customer:
+def where(actor: Actor, kind: RecordType, query: ListQuery) -> Condition:
+    if query.deleted and actor.is_customer:
         raise NotFound("not found")
     conditions = [scope(actor, kind)]
-    conditions.append(Condition(sql.SQL("deleted_at IS NOT NULL" if asked.deleted else "deleted_at IS NULL"), []))
-    conditions += [_filter(kind, one) for one in asked.filters]
-    if asked.text:
-        conditions.append(Condition(sql.SQL("{} @@ crm.asked_words(%s)").format(words(kind)), [asked.text]))
+    conditions.append(Condition(sql.SQL("deleted_at IS NOT NULL" if query.deleted else "deleted_at IS NULL"), []))
+    conditions += [_filter(kind, one) for one in query.filters]
+    if query.text:
+        conditions.append(Condition(sql.SQL("{} @@ crm.asked_words(%s)").format(words(kind)), [query.text]))
     return joined(conditions)
 
 
@@ -176,21 +176,21 @@ def _filter(kind: RecordType, one: Filter) -> Condition:
     return Condition(sql.SQL("{} {} %s").format(name, sql.SQL(_SQL_OPERATORS[one.op])), [one.value])
 
 
-def page(actor: Actor, kind: RecordType, asked: ListQuery, shown: sql.Composable) -> Condition:
+def page(actor: Actor, kind: RecordType, query: ListQuery, shown: sql.Composable) -> Condition:
     """A SELECT of one page, in scan order, with one extra row if there are more records.
 
     The columns ``_value`` and ``_id`` give each row's place in the list. Records with a null sort value come last, so
     the statement has two parts, in reverse order when paging backwards. Each part scans one index, and PostgreSQL does
     not start the second part if the first one fills the page.
     """
-    order = asked.sort or kind.sort
+    order = query.sort or kind.sort
     name = order.removeprefix("-")
     field = _field(kind, name)
-    turned = asked.turn(kind.sort)
-    start = turned.place
+    paging_request = query.page_request(kind.sort)
+    start = paging_request.place
     column = sql.Identifier(name)
-    basis = where(actor, kind, asked)
-    direction_sql, operator_sql = turned.walk(order)
+    basis = where(actor, kind, query)
+    direction_sql, operator_sql = paging_request.walk(order)
     direction, operator = sql.SQL(" " + direction_sql), sql.SQL(operator_sql)
 
     def part(ordered: sql.Composable, *conditions: Condition) -> Condition:
@@ -199,7 +199,7 @@ def page(actor: Actor, kind: RecordType, asked: ListQuery, shown: sql.Composable
             sql.SQL("(SELECT {}, r.{}::text AS _value, id AS _id FROM {} r WHERE {} ORDER BY {} LIMIT %s)").format(
                 shown, column, table(kind.name), all_of.text, ordered
             ),
-            [*all_of.params, asked.limit + 1],
+            [*all_of.params, query.limit + 1],
         )
 
     # ORDER BY uses the table's columns (r.name). A bare name would mean the output column, which can be text.
@@ -209,22 +209,22 @@ def page(actor: Actor, kind: RecordType, asked: ListQuery, shown: sql.Composable
         return part(by_id, *beyond)
     by_value = sql.SQL("r.{0}{1}, r.id{1}").format(column, direction)
     parts = []
-    if start is None or start.value is not None or turned.back:
+    if start is None or start.value is not None or paging_request.back:
         beyond = [] if start is None or start.value is None else [_after_place(column, operator, field, start)]
         has_value = [Condition(sql.SQL("{} IS NOT NULL").format(column), [])] if nullable(field) else []
         parts.append(part(by_value, *has_value, *beyond))
-    if nullable(field) and not (turned.back and start is not None and start.value is not None):
+    if nullable(field) and not (paging_request.back and start is not None and start.value is not None):
         no_value = Condition(sql.SQL("{} IS NULL").format(column), [])
         beyond = [] if start is None or start.value is not None else [Condition(_id(operator), [start.id])]
         parts.append(part(by_id, no_value, *beyond))
     if not parts or (start is not None and start.value is None and not nullable(field)):
         raise NotFound("the cursor is not a position in this list")  # the API never returns such a cursor
-    if turned.back:
+    if paging_request.back:
         parts.reverse()
     if len(parts) == 1:
         return parts[0]
     text = sql.SQL(" UNION ALL ").join(each.text for each in parts) + sql.SQL(" LIMIT %s")
-    return Condition(text, [*(param for each in parts for param in each.params), asked.limit + 1])
+    return Condition(text, [*(param for each in parts for param in each.params), query.limit + 1])
 
 
 def _id(operator: sql.SQL) -> sql.Composed:

@@ -117,7 +117,7 @@ class ServerMonitor:
         self.turned: list[Callable[[ChosenServers], None]] = []
         # Called with the address of a server at each failed check, once it has been silent for `_MAX_SILENCE_S`.
         self.silent: list[Callable[[str], None]] = []
-        self.ask_also = also
+        self.extra_query = also
         self._clock = clock
         self._connections: dict[str, Connection] = {}
         self._last: dict[str, tuple[ServerStatus, Row | None]] = {}  # the last response of each server
@@ -145,12 +145,12 @@ class ServerMonitor:
     async def run(self) -> None:
         try:
             while True:
-                found = await self.look()
+                found = await self.check()
                 await self._clock.sleep(_CHECK_INTERVAL_S if found.writer else _CHECK_INTERVAL_WITHOUT_PRIMARY_S)
         finally:
             await self.close()
 
-    async def look(self) -> ChosenServers:
+    async def check(self) -> ChosenServers:
         """Check all servers now. Concurrent callers share one check."""
         if self._current_check is None or self._current_check.done():
             self._current_check = asyncio.create_task(self._check_all())
@@ -229,10 +229,10 @@ class ServerMonitor:
                 callback(address)
 
     async def _additional_row(self, connection: Connection) -> Row | None:
-        if not self.ask_also:
+        if not self.extra_query:
             return None
         try:
-            return await (await connection.execute(self.ask_also)).fetchone()
+            return await (await connection.execute(self.extra_query)).fetchone()
         except (psycopg.errors.UndefinedTable, psycopg.errors.InvalidSchemaName):
             return None
 

@@ -61,8 +61,8 @@ class _Leader:
 class SiteDetector:
     """Diagnoses the PostgreSQL of the site ``watched``. ``own``: the name of the local monitor."""
 
-    def __init__(self, patience: FailoverTimeouts, *, watched: str, own: str, stores: Iterable[str]) -> None:
-        self._patience = patience
+    def __init__(self, timeouts: FailoverTimeouts, *, watched: str, own: str, stores: Iterable[str]) -> None:
+        self._timeouts = timeouts
         self._watched = watched
         self._own = own
         self._awake_clock = AwakeClock()
@@ -116,7 +116,7 @@ class SiteDetector:
     def verdict(self, now: float) -> Diagnosis:
         """The diagnosis at ``now``. Call it several times a second: time without calls does not count as silence."""
         at = self._advance(now)
-        judgement = diagnose(self._scene(at), self._patience)
+        judgement = diagnose(self._observation(at), self._timeouts)
         what = (judgement.kind, judgement.theme)
         if self._diagnosed_since[0] != what:
             self._diagnosed_since = (what, self._awake)
@@ -157,7 +157,7 @@ class SiteDetector:
             stream.position = seen.received
         self._leader.seen = seen
 
-    def _scene(self, at: float) -> Observation:
+    def _observation(self, at: float) -> Observation:
         own = self._monitors.get(self._own)
         others = {name: each for name, each in self._monitors.items() if name != self._own}
         fresh = {

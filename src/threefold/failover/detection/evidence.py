@@ -17,24 +17,28 @@ _CONDITIONS = {
 _MIN_SUSPENDED_S = 1.0
 
 
-def evidence_of(scene: Observation) -> tuple[str, ...]:
+def evidence_of(observation: Observation) -> tuple[str, ...]:
     """The lines of evidence; at least one."""
-    lines = [_own(scene.own)]
-    lines += [_other(view) for view in scene.others]
-    lines += [f"{name} has not been heard for {seconds(age)}" for name, age in scene.unheard.items()]
+    lines = [_own(observation.own)]
+    lines += [_other(view) for view in observation.others]
+    lines += [f"{name} has not been heard for {seconds(age)}" for name, age in observation.unheard.items()]
     lines += [
-        f"WAL reached {source} {seconds(age)} ago" for source, age in scene.streams.items() if age <= 10 * STREAMED_S
+        f"WAL reached {source} {seconds(age)} ago"
+        for source, age in observation.streams.items()
+        if age <= 10 * STREAMED_S
     ]
-    lines += [_draas(scene)] if scene.draas.epoch else []
-    lines.append(_stores(scene))
-    if not scene.others:
+    lines += [_draas(observation)] if observation.draas.epoch else []
+    lines.append(_stores(observation))
+    if not observation.others:
         lines.append(
             "no other monitor (`threefold sentinel`) reports: from here a network and a site failure look the same"
         )
-    if not scene.ever:
+    if not observation.ever:
         lines.append("no monitor has reached this primary since this agent started: the address may be wrong")
-    if scene.missed_s >= _MIN_SUSPENDED_S:
-        lines.append(f"this agent was suspended for {seconds(scene.missed_s)} so far, which does not count as silence")
+    if observation.missed_s >= _MIN_SUSPENDED_S:
+        lines.append(
+            f"this agent was suspended for {seconds(observation.missed_s)} so far, which does not count as silence"
+        )
     return tuple(lines)
 
 
@@ -109,19 +113,19 @@ def _write(seen: PostgresObservation) -> str:
     return {ProbeResult.OK: "commits", ProbeResult.SILENT: waits[seen.waits]}.get(seen.write, seen.write.value)
 
 
-def _draas(scene: Observation) -> str:
-    changed = f", its beacon changed {seconds(scene.draas_s)} ago" if scene.draas_s is not None else ""
+def _draas(observation: Observation) -> str:
+    changed = f", its beacon changed {seconds(observation.draas_s)} ago" if observation.draas_s is not None else ""
     states = {
-        ProbeResult.OK: f"is {scene.draas.state}",
+        ProbeResult.OK: f"is {observation.draas.state}",
         ProbeResult.SILENT: "is silent",
         ProbeResult.REFUSED: "was stopped",
     }
-    return f"the DRaaS server {states.get(scene.draas.seen, 'has an unknown state')}{changed}"
+    return f"the DRaaS server {states.get(observation.draas.seen, 'has an unknown state')}{changed}"
 
 
-def _stores(scene: Observation) -> str:
-    answering = [name for name, answers in scene.stores.items() if answers]
-    silent = scene.silent_stores
+def _stores(observation: Observation) -> str:
+    answering = [name for name, answers in observation.stores.items() if answers]
+    silent = observation.silent_stores
     if not silent:
         return f"{names(answering)} answer"
     return f"stores: {names(silent)} silent, {names(answering) if answering else 'none'} answering"

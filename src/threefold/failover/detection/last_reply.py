@@ -13,13 +13,13 @@ from threefold.failover.detection.monitor_report import ProbeResult
 class LastReply:
     """The replies for one aspect.
 
-    ``patience_s``: a successful reply is valid for this long; afterwards the aspect is silent. ``no_s``: the same for a
-    refusal or an error; the default is ``patience_s``.
+    ``timeout_s``: a successful reply is valid for this long; afterwards the aspect is silent. ``no_s``: the same for a
+    refusal or an error; the default is ``timeout_s``.
     """
 
-    def __init__(self, patience_s: float, no_s: float | None = None) -> None:
-        self._timeout = patience_s
-        self._failure_timeout = patience_s if no_s is None else no_s
+    def __init__(self, timeout_s: float, no_s: float | None = None) -> None:
+        self._timeout = timeout_s
+        self._failure_timeout = timeout_s if no_s is None else no_s
         self._first_request_at: float | None = None
         self._reply: ProbeResult | None = None
         self._started = 0.0

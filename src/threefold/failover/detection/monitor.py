@@ -190,13 +190,13 @@ class Monitor:
 class SiteDiagnoser:
     """Diagnoses the site ``watched`` from the reports of all monitors, for an agent.
 
-    ``async with Judge(watch, watched=.., patience=..) as judge``, then read `verdict` at any time. After a switch the
+    ``async with SiteDiagnoser(watch, watched=.., timeouts=..)``, then read `verdict` at any time. After a switch the
     new active site needs a new `SiteDiagnoser`.
     """
 
-    def __init__(self, watch: Monitor, *, watched: str, patience: FailoverTimeouts) -> None:
+    def __init__(self, watch: Monitor, *, watched: str, timeouts: FailoverTimeouts) -> None:
         self._watch = watch
-        self._detector = SiteDetector(patience, watched=watched, own=watch.vantage.name, stores=watch.stores)
+        self._detector = SiteDetector(timeouts, watched=watched, own=watch.vantage.name, stores=watch.stores)
         self._verdict = Diagnosis(
             DiagnosisKind.UNKNOWN, "no observation yet", ("this agent has no observation yet",), self._now()
         )

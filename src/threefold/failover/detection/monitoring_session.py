@@ -73,13 +73,13 @@ class MonitoringSession:
         self.system_identifier = system_identifier
 
     @classmethod
-    async def open(cls, dsn: str, door: PostgresProbe) -> MonitoringSession:
+    async def open(cls, dsn: str, probe: PostgresProbe) -> MonitoringSession:
         """Raises SessionFailed."""
         conninfo = checked_conninfo(dsn, application_name=APPLICATION_NAME, connect_timeout="60", **_KEEPALIVES)
         try:
             connection = await psycopg.AsyncConnection.connect(conninfo, autocommit=True, prepare_threshold=None)
         except (psycopg.Error, OSError) as error:
-            raise await _no_session(error, door) from None
+            raise await _no_session(error, probe) from None
         session = cls(connection, None)
         try:
             rows = await session._rows(_IDENTITY)
@@ -144,13 +144,13 @@ class MonitoringSession:
         return await cursor.fetchall()
 
 
-async def _no_session(error: Exception, door: PostgresProbe) -> SessionFailed:
+async def _no_session(error: Exception, probe: PostgresProbe) -> SessionFailed:
     text = str(error)
     # Only messages of the server begin with a severity. Those of libpq are network errors and contain the host.
     server_message = re.search(r"[A-Z]{4,}: {2}(.+)", text)
     if server_message is None and not re.search(r"FATAL|SCRAM|password|authentication|SSL", text):
         return SessionFailed(ServerCondition.UNKNOWN, "")
-    code = await door.why()
+    code = await probe.why()
     if code == STARTING:
         return SessionFailed(ServerCondition.STARTING, "starting up, shutting down or recovering")
     if code == FULL or re.search(r"connection slots|too many (clients|connections)", text):

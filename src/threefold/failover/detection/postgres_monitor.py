@@ -152,13 +152,13 @@ class PostgresMonitor:
         def opened() -> None:
             self._host.answer(ProbeResult.OK, started=started, at=self._at())
 
-        task = asyncio.create_task(self._server.knock(opened))
+        task = asyncio.create_task(self._server.send(opened))
         if not await self._within(task, _CONNECTION_TIMEOUT_S, started, end=task.cancel):
             return
-        knock, at = task.result(), self._at()
-        self._host.answer(knock.host, started=started, at=at)
-        self._process.answer(knock.process, started=started, at=at)
-        self._details["process"] = knock.detail
+        reply, at = task.result(), self._at()
+        self._host.answer(reply.host, started=started, at=at)
+        self._process.answer(reply.process, started=started, at=at)
+        self._details["process"] = reply.detail
 
     def _is_healthy(self) -> bool:
         at = self._at()
@@ -200,17 +200,17 @@ class PostgresMonitor:
                 return
             self._session = opening.result()
         session = self._session
-        asking = asyncio.create_task(session.state())
+        query = asyncio.create_task(session.state())
 
         def leave() -> None:
             age = session.acknowledged_s()
             if age is not None and age <= _MAX_ACK_AGE_S and self._replaced is None:
-                self._replaced, self._session = (session, asking), None
+                self._replaced, self._session = (session, query), None
             else:
                 session.cut()
 
-        if await self._within(asking, _CONNECTION_TIMEOUT_S, started, end=leave):
-            self._answered(session, asking.result(), started, began)
+        if await self._within(query, _CONNECTION_TIMEOUT_S, started, end=leave):
+            self._answered(session, query.result(), started, began)
         elif self._session is session:
             await self._close_session()
 
@@ -223,18 +223,18 @@ class PostgresMonitor:
         """Close the replaced session when it no longer proves that the host runs; use it again if it was answered."""
         if self._replaced is None:
             return
-        session, asking = self._replaced
+        session, query = self._replaced
         age = session.acknowledged_s()
         lives = age is not None and age <= 2 * _MAX_ACK_AGE_S
-        if lives and not asking.done() and self._session is None and not anyway:
+        if lives and not query.done() and self._session is None and not anyway:
             return
         self._replaced = None
-        if asking.done() and not asking.cancelled() and asking.exception() is None and self._session is None:
+        if query.done() and not query.cancelled() and query.exception() is None and self._session is None:
             self._session = session
             return
         session.cut()
-        await asyncio.wait({asking}, timeout=_TICK_S)
-        _ignore_exception(asking)
+        await asyncio.wait({query}, timeout=_TICK_S)
+        _ignore_exception(query)
         await session.close()
 
     def _check_acknowledged(self) -> None:
@@ -330,9 +330,9 @@ class PostgresMonitor:
             if not await self._within(opening, _CONNECTION_TIMEOUT_S, self._at(), end=opening.cancel):
                 return self._waits
             session = opening.result()
-            asking = asyncio.create_task(session.wait_of(pid))
-            answered = await self._within(asking, _CONNECTION_TIMEOUT_S, self._at(), end=session.cut)
-            found = asking.result() if answered else ("", "")
+            query = asyncio.create_task(session.wait_of(pid))
+            answered = await self._within(query, _CONNECTION_TIMEOUT_S, self._at(), end=session.cut)
+            found = query.result() if answered else ("", "")
             await session.close()
         except SessionFailed:
             return self._waits

@@ -50,7 +50,7 @@ class PostgresProbe:
         self._dbname = params.get("dbname", self._user)
         self._address = ""
 
-    async def knock(self, opened: Callable[[], None]) -> ProbeReply:
+    async def send(self, opened: Callable[[], None]) -> ProbeReply:
         """Send one SSLRequest and wait for the reply. Network errors are results, not exceptions.
 
         There is no timeout: the caller sets one. ``opened`` is called when the host's kernel has accepted the

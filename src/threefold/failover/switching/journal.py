@@ -28,7 +28,7 @@ TIMEOUT_S: Final = 10.0
 T = TypeVar("T")
 
 
-class Journal:
+class SwitchJournal:
     """The journal of one system. Decided steps are cached, so reading again fetches only the keys after them."""
 
     def __init__(
@@ -39,21 +39,21 @@ class Journal:
         *,
         primary_site: str,
         by: str = "",
-        patience: float = TIMEOUT_S,
+        timeout_s: float = TIMEOUT_S,
         membership: Membership = INITIAL_MEMBERSHIP,
     ) -> None:
         """``primary_site``: the site that is active before the first switch. ``by``: the author of proposed steps.
 
-        ``patience``: the time limit of one operation in seconds. ``membership``: the membership of ``stores``.
+        ``timeout_s``: the time limit of one operation in seconds. ``membership``: the membership of ``stores``.
         """
-        self._desk = DecisionStores(tuple(stores), keyring, membership.generation)
+        self._deciders = DecisionStores(tuple(stores), keyring, membership.generation)
         self._membership = membership
         self._driver = Driver(stores, clock)
         self._keyring = keyring
         self._clock = clock
         self.primary_site = primary_site
         self._by = by
-        self._patience = patience
+        self._timeout_s = timeout_s
         self._known = Switches()
 
     async def read(self) -> Switches:
@@ -61,7 +61,7 @@ class Journal:
 
         Raises StoreReplacedError if the membership of the stores has changed.
         """
-        found = await self._run(read_switches(self._desk, self._known))
+        found = await self._run(read_switches(self._deciders, self._known))
         self._known = found
         return found
 
@@ -149,7 +149,7 @@ class Journal:
         """Whether ``step`` was decided under that key, and not a competing one; None: the key is void."""
         key = key_of(number, k)
         body = encode(step, key, self._keyring, nonce_from(self._clock.new_id()))
-        match await self._run(decide(self._desk, key, body)):
+        match await self._run(decide(self._deciders, key, body)):
             case Decided(decided):
                 return decided == body
             case Void():
@@ -157,7 +157,7 @@ class Journal:
 
     async def _run(self, procedure: Procedure[T]) -> T:
         try:
-            return await self._driver.run(procedure, patience=self._patience)
+            return await self._driver.run(procedure, timeout_s=self._timeout_s)
         except Unavailable as error:
             if not self._membership.is_joint:
                 raise

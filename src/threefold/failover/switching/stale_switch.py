@@ -17,7 +17,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Final
 
 from threefold.failover.agent_beacon import BeaconWatch, read_agent
-from threefold.failover.switching.journal import Journal
+from threefold.failover.switching.journal import SwitchJournal
 from threefold.failover.switching.steps import StepKind, Switch
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
@@ -39,20 +39,20 @@ def is_automatic(switch: Switch) -> bool:
 
 
 class StaleSwitchMonitor:
-    """Tracks the switch in progress; call `look` with it repeatedly."""
+    """Tracks the switch in progress; call `check` with it repeatedly."""
 
     def __init__(
         self,
-        journal: Journal,
+        journal: SwitchJournal,
         stores: Mapping[str, ObjectStore],
         keyring: Keyring,
         clock: Clock,
         report: Report,
         *,
-        patience: float,
+        timeout_s: float,
         serves: Callable[[Switch], Awaitable[bool]],
     ) -> None:
-        """``patience``: the seconds without a new step or beacon after which a switch is abandoned.
+        """``timeout_s``: the seconds without a new step or beacon after which a switch is abandoned.
 
         ``serves``: returns whether the source of the switch takes writes.
         """
@@ -61,14 +61,14 @@ class StaleSwitchMonitor:
         self._keyring = keyring
         self._clock = clock
         self._report = report
-        self._timeout = patience
+        self._timeout = timeout_s
         self._serves = serves
         self._last_step: tuple[int, StepKind] | None = None
         self._last_progress = 0.0
         self._checked_at = 0.0
         self._pulse = BeaconWatch(clock)
 
-    async def look(self, switch: Switch | None) -> bool:
+    async def check(self, switch: Switch | None) -> bool:
         """Abandon the switch if it is overdue; returns whether it was. An unreachable store or source is no error."""
         now = self._clock.monotonic()
         if switch is None or not switch.under_way or not is_automatic(switch):
@@ -85,7 +85,7 @@ class StaleSwitchMonitor:
         self._checked_at = now
         agent = await read_agent(self._stores, switch.target, self._keyring)
         if agent is not None:
-            self._pulse.look(agent.run, agent.beat)
+            self._pulse.observe(agent.run, agent.beat)
         if self._pulse.alive:
             self._last_progress = now
         if now - self._last_progress < self._timeout or not await self._serves(switch):

@@ -42,9 +42,9 @@ from threefold.quorum.announcements import find_announcement
 from threefold.quorum.majority import QUORUM, STORES
 from threefold.quorum.membership import StoreReplacedError
 from threefold.quorum.object_keys import FORMAT, announcement_key, epoch_key
-from threefold.quorum.requests import Answer, Answers, Ask, Create, Pause, Procedure, Read
+from threefold.quorum.requests import Answer, Answers, Create, FanOut, Pause, Procedure, Read
 from threefold.quorum.store_status import classify_stores
-from threefold.stores.store import ABSENT, Made
+from threefold.stores.store import ABSENT, CreateResult
 
 _RETRY_S: Final = 0.1
 # How much longer the third store may take if the answers of the other two do not decide.
@@ -104,74 +104,76 @@ def count_votes(votes: Votes) -> KeyState:
     return Unclear(begun)
 
 
-def read_key(desk: DecisionStores, key: str) -> Procedure[KeyState]:
+def read_key(deciders: DecisionStores, key: str) -> Procedure[KeyState]:
     """Read one key. If two stores do not decide it, wait for the third, at most `_EXTRA_WAIT_S` longer."""
 
     def quorum_voted(answers: Answers) -> bool:
-        return len(_votes(desk, key, answers)) >= QUORUM
+        return len(_votes(deciders, key, answers)) >= QUORUM
 
-    answers: Answers = yield Ask(tuple(Read(store, key) for store in desk.stores), quorum_voted)
-    votes = _votes(desk, key, answers)
-    verdict = yield from _judge_members(desk, votes)
-    missing = [store for store in desk.stores if store not in votes]
+    answers: Answers = yield FanOut(tuple(Read(store, key) for store in deciders.stores), quorum_voted)
+    votes = _votes(deciders, key, answers)
+    verdict = yield from _judge_members(deciders, votes)
+    missing = [store for store in deciders.stores if store not in votes]
     if isinstance(verdict, Unclear) and missing:
-        late: Answers = yield Ask(tuple(Read(store, key) for store in missing), lambda _: True, _EXTRA_WAIT_S)
-        more = _votes(replace(desk, stores=tuple(missing)), key, late)
-        verdict = yield from _judge_members(desk, {**votes, **more})
+        late: Answers = yield FanOut(tuple(Read(store, key) for store in missing), lambda _: True, _EXTRA_WAIT_S)
+        more = _votes(replace(deciders, stores=tuple(missing)), key, late)
+        verdict = yield from _judge_members(deciders, {**votes, **more})
     return verdict
 
 
-def _judge_members(desk: DecisionStores, votes: Votes) -> Procedure[KeyState]:
+def _judge_members(deciders: DecisionStores, votes: Votes) -> Procedure[KeyState]:
     """Count the votes of the stores that are members. Raises StoreReplacedError if one announces a newer membership."""
-    voters, newer = tuple(votes), announcement_key(desk.generation + 1)
+    voters, newer = tuple(votes), announcement_key(deciders.generation + 1)
     requests = tuple(Read(store, key) for key in (FORMAT, newer) for store in voters)
-    answers: Answers = yield Ask(requests)
-    notice = find_announcement((answers.get(len(voters) + index) for index in range(len(voters))), newer, desk.keyring)
+    answers: Answers = yield FanOut(requests)
+    notice = find_announcement(
+        (answers.get(len(voters) + index) for index in range(len(voters))), newer, deciders.keyring
+    )
     if notice is not None:
         raise StoreReplacedError(notice)
     seen = classify_stores({store: answers.get(index) for index, store in enumerate(voters)})
-    if len(seen.members) < QUORUM <= len(seen.strangers) and (yield from _no_log_yet(desk)):
+    if len(seen.members) < QUORUM <= len(seen.uninitialised) and (yield from _no_log_yet(deciders)):
         return Undecided()
     unmoved = {store for index, store in enumerate(voters) if answers.get(len(voters) + index) is ABSENT}
     return count_votes({store: votes[store] for store in seen.members if store in unmoved})
 
 
-def _no_log_yet(desk: DecisionStores) -> Procedure[bool]:
+def _no_log_yet(deciders: DecisionStores) -> Procedure[bool]:
     """Whether all three stores report that no epoch was ever claimed: without a log there was no switch."""
-    answers: Answers = yield Ask(tuple(Read(store, epoch_key(1)) for store in desk.stores))
+    answers: Answers = yield FanOut(tuple(Read(store, epoch_key(1)) for store in deciders.stores))
     return sum(answer is ABSENT for answer in answers.values()) == STORES
 
 
-def read_settled(desk: DecisionStores, key: str) -> Procedure[Decided | Void | Undecided]:
+def read_settled(deciders: DecisionStores, key: str) -> Procedure[Decided | Void | Undecided]:
     """Read a key until its state is definite; an unclear proposal is completed.
 
     The caller sets the time limit. If it expires, the state is unknown and the caller must not act.
     """
     while True:
-        verdict = yield from read_key(desk, key)
+        verdict = yield from read_key(deciders, key)
         if not isinstance(verdict, Unclear):
             return verdict
         if verdict.begun:
-            yield from _create(desk, key, verdict.begun[0])
-            again = yield from read_key(desk, key)
+            yield from _create(deciders, key, verdict.begun[0])
+            again = yield from read_key(deciders, key)
             if not isinstance(again, Unclear):
                 return again
         yield Pause(_RETRY_S)
 
 
-def decide(desk: DecisionStores, key: str, body: bytes) -> Procedure[Decided | Void]:
+def decide(deciders: DecisionStores, key: str, body: bytes) -> Procedure[Decided | Void]:
     """Propose ``body`` until this or another body is decided, or the key is void."""
-    first = desk.stores[0]
-    answers: Answers = yield Ask((Create(first, key, body),), lambda _: True, _EXTRA_WAIT_S)
+    first = deciders.stores[0]
+    answers: Answers = yield FanOut((Create(first, key, body),), lambda _: True, _EXTRA_WAIT_S)
     wanted = body
-    if answers.get(0) is not Made.CREATED:
-        verdict = yield from read_key(desk, key)
+    if answers.get(0) is not CreateResult.CREATED:
+        verdict = yield from read_key(deciders, key)
         if isinstance(verdict, Decided | Void):
             return verdict
         wanted = _preferred(verdict.begun, body)
     while True:
-        yield from _create(desk, key, wanted)
-        verdict = yield from read_key(desk, key)
+        yield from _create(deciders, key, wanted)
+        verdict = yield from read_key(deciders, key)
         if isinstance(verdict, Decided | Void):
             return verdict
         wanted = _preferred(verdict.begun, body)
@@ -183,7 +185,7 @@ def _preferred(begun: tuple[bytes, ...], ours: bytes) -> bytes:
     return ours if ours in begun or not begun else begun[0]
 
 
-def read_switches(desk: DecisionStores, known: Switches) -> Procedure[Switches]:
+def read_switches(deciders: DecisionStores, known: Switches) -> Procedure[Switches]:
     """Read all switches. ``known``: the result of the last read.
 
     Decided steps never change, so only the keys after them are read. Switch numbers have no gaps, so the first number
@@ -192,43 +194,43 @@ def read_switches(desk: DecisionStores, known: Switches) -> Procedure[Switches]:
     found = list(known.all)
     for index in reversed(range(len(found))):
         if not found[index].concluded:
-            found[index] = yield from _read_next_steps(desk, found[index])
+            found[index] = yield from _read_next_steps(deciders, found[index])
         if found[index].took_over:
             break  # earlier switches are superseded
     # A switch is ordered only after the previous one can no longer be abandoned or has been.
     while not found or not found[-1].under_way:
-        following = yield from _read_new_switch(desk, len(found) + 1)
+        following = yield from _read_new_switch(deciders, len(found) + 1)
         if following is None:
             break
         found.append(following)
     return Switches(tuple(found))
 
 
-def _read_new_switch(desk: DecisionStores, number: int) -> Procedure[Switch | None]:
+def _read_new_switch(deciders: DecisionStores, number: int) -> Procedure[Switch | None]:
     k = 0
     while True:
-        verdict = yield from read_settled(desk, key_of(number, k))
+        verdict = yield from read_settled(deciders, key_of(number, k))
         match verdict:
             case Void():
                 k += 1
             case Decided(body):
-                step = decode(body, key_of(number, k), desk.keyring)
+                step = decode(body, key_of(number, k), deciders.keyring)
                 check_order([step])
-                return (yield from _read_next_steps(desk, Switch(number, (step,), k + 1)))
+                return (yield from _read_next_steps(deciders, Switch(number, (step,), k + 1)))
             case _:
                 return None
 
 
-def _read_next_steps(desk: DecisionStores, switch: Switch) -> Procedure[Switch]:
+def _read_next_steps(deciders: DecisionStores, switch: Switch) -> Procedure[Switch]:
     steps: list[Step] = list(switch.steps)
     k = switch.next_k
     while not Switch(switch.number, tuple(steps), k).concluded:
-        verdict = yield from read_settled(desk, key_of(switch.number, k))
+        verdict = yield from read_settled(deciders, key_of(switch.number, k))
         match verdict:
             case Void():
                 k += 1
             case Decided(body):
-                steps.append(decode(body, key_of(switch.number, k), desk.keyring))
+                steps.append(decode(body, key_of(switch.number, k), deciders.keyring))
                 check_order(steps)
                 k += 1
             case _:
@@ -236,23 +238,23 @@ def _read_next_steps(desk: DecisionStores, switch: Switch) -> Procedure[Switch]:
     return Switch(switch.number, tuple(steps), k)
 
 
-def _create(desk: DecisionStores, key: str, body: bytes) -> Procedure[None]:
+def _create(deciders: DecisionStores, key: str, body: bytes) -> Procedure[None]:
     def quorum_answered(answers: Answers) -> bool:
-        return sum(isinstance(answer, Made) for answer in answers.values()) >= QUORUM
+        return sum(isinstance(answer, CreateResult) for answer in answers.values()) >= QUORUM
 
-    yield Ask(tuple(Create(store, key, body) for store in desk.stores), quorum_answered)
+    yield FanOut(tuple(Create(store, key, body) for store in deciders.stores), quorum_answered)
 
 
-def _votes(desk: DecisionStores, key: str, answers: Answers) -> dict[str, bytes | None]:
+def _votes(deciders: DecisionStores, key: str, answers: Answers) -> dict[str, bytes | None]:
     votes: dict[str, bytes | None] = {}
     others: list[str] = []
-    for index, store in enumerate(desk.stores):
+    for index, store in enumerate(deciders.stores):
         answer: Answer = answers.get(index)
         if answer is ABSENT:
             votes[store] = None
         elif isinstance(answer, bytes):
             try:
-                decode(answer, key, desk.keyring)
+                decode(answer, key, deciders.keyring)
             except UnknownMasterKey as other:
                 others.append(other.key_id)
                 continue
@@ -260,5 +262,5 @@ def _votes(desk: DecisionStores, key: str, answers: Answers) -> dict[str, bytes 
                 continue  # a damaged copy is neither present nor absent
             votes[store] = answer
     if len(others) >= QUORUM:  # one store may be wrong; two show that the local key file is outdated
-        raise outdated_key_file(others[0], desk.keyring)
+        raise outdated_key_file(others[0], deciders.keyring)
     return votes

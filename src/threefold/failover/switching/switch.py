@@ -23,7 +23,7 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final, Protocol
 
-from threefold.failover.switching.journal import Journal
+from threefold.failover.switching.journal import SwitchJournal
 from threefold.failover.switching.steps import StepKind, Switch
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Fenced, NotFound, ThreefoldError, Unavailable
@@ -68,7 +68,7 @@ class SwitchDeps:
     keyring: Keyring
     clock: Clock
     report: Report
-    journal: Journal
+    journal: SwitchJournal
     site: str  # the target of the switch, this agent's site
     dsn: str  # by which other sites reach this site's PostgreSQL, without the password
     strict: bool
@@ -77,7 +77,7 @@ class SwitchDeps:
     promoted: Callable[[], Awaitable[StandbyCopy]]  # returns the standby once ``promoting`` is decided
     secure: Callable[[], Awaitable[None]]  # if not strict: makes commits wait for protection from now on
     snapshot: Callable[[], Awaitable[str]]  # takes a snapshot of this site's PostgreSQL and returns its id
-    heard: Callable[[Switch], None] = field(default=lambda _: None)  # after each step
+    on_step: Callable[[Switch], None] = field(default=lambda _: None)  # after each step
 
 
 class AbandonedError(Exception):
@@ -88,118 +88,118 @@ class AbandonedError(Exception):
         self.switch = switch
 
 
-async def run(hands: SwitchDeps, switch: Switch) -> Switch:
+async def run(deps: SwitchDeps, switch: Switch) -> Switch:
     """Carry the switch out to ``protected``. Raises AbandonedError, and Refused if a later switch has taken over.
 
     While the stores or PostgreSQL do not answer, it waits and retries.
     """
-    switch = await to_serving(hands, switch)
-    return await to_protected(hands, switch)
+    switch = await to_serving(deps, switch)
+    return await to_protected(deps, switch)
 
 
-async def to_serving(hands: SwitchDeps, switch: Switch) -> Switch:
+async def to_serving(deps: SwitchDeps, switch: Switch) -> Switch:
     """From the order to a PostgreSQL that takes writes."""
     if not switch.took_over:
-        preparing = asyncio.create_task(_prepare(hands))
+        preparing = asyncio.create_task(_prepare(deps))
         try:
-            switch = await _stopped(hands, switch)
-            switch = await _fenced(hands, switch)
+            switch = await _stopped(deps, switch)
+            switch = await _fenced(deps, switch)
             copy = await preparing
         finally:
             preparing.cancel()
             await asyncio.gather(preparing, return_exceptions=True)
-        await _completed(hands, switch, copy)
-        switch = await _step(hands, switch, StepKind.PROMOTING, dsn=hands.dsn)
+        await _completed(deps, switch, copy)
+        switch = await _step(deps, switch, StepKind.PROMOTING, dsn=deps.dsn)
     if switch.step(StepKind.SERVING) is None:
-        switch = await _serving(hands, switch)
+        switch = await _serving(deps, switch)
     return switch
 
 
-async def to_protected(hands: SwitchDeps, switch: Switch) -> Switch:
+async def to_protected(deps: SwitchDeps, switch: Switch) -> Switch:
     """Wait until the new timeline is protected by an epoch, and take its first snapshot."""
     if switch.last.kind is not StepKind.SERVING:
         return switch
-    epoch = await _streaming(hands, switch)
-    if not hands.strict:
-        await hands.secure()
+    epoch = await _streaming(deps, switch)
+    if not deps.strict:
+        await deps.secure()
     while True:
         try:
-            snapshot = await hands.snapshot()
+            snapshot = await deps.snapshot()
             break
         except ThreefoldError as error:
-            hands.report("cannot take a snapshot yet", level="warning", reason=error.message, hint=error.hint)
-            await hands.clock.sleep(_RETRY_S)
-            await hands.journal.propose(switch, StepKind.SERVING)  # raises Refused if a later switch has taken over
-    return await _step(hands, switch, StepKind.PROTECTED, epoch=epoch, snapshot=snapshot)
+            deps.report("cannot take a snapshot yet", level="warning", reason=error.message, hint=error.hint)
+            await deps.clock.sleep(_RETRY_S)
+            await deps.journal.propose(switch, StepKind.SERVING)  # raises Refused if a later switch has taken over
+    return await _step(deps, switch, StepKind.PROTECTED, epoch=epoch, snapshot=snapshot)
 
 
 # --- one step each ---
 
 
-async def _prepare(hands: SwitchDeps) -> StandbyCopy:
+async def _prepare(deps: SwitchDeps) -> StandbyCopy:
     """Get the standby ready while the log is being fenced. A cold site is restored here, which may take long."""
     while True:
         try:
-            return await hands.ready()
+            return await deps.ready()
         except Unavailable as error:
-            hands.report("the standby is not ready yet", level="warning", reason=error.message)
-            await hands.clock.sleep(_RETRY_S)
+            deps.report("the standby is not ready yet", level="warning", reason=error.message)
+            await deps.clock.sleep(_RETRY_S)
 
 
-async def _stopped(hands: SwitchDeps, switch: Switch) -> Switch:
+async def _stopped(deps: SwitchDeps, switch: Switch) -> Switch:
     """For a planned switch, wait until the agent at the source has shut PostgreSQL down cleanly.
 
     Then not even a commit in progress is lost. Without an agent at the source this step is skipped.
     """
     if not switch.planned or not switch.order.facts.get("agent") or switch.step(StepKind.FENCED):
         return switch
-    until = hands.clock.monotonic() + STOP_TIMEOUT_S
+    until = deps.clock.monotonic() + STOP_TIMEOUT_S
     while switch.step(StepKind.STOPPED) is None:
-        if hands.clock.monotonic() > until:
+        if deps.clock.monotonic() > until:
             why = f"{switch.source} has not stopped within {STOP_TIMEOUT_S:g} s"
-            switch = await hands.journal.propose(switch, StepKind.ABANDONED, why=why)
+            switch = await deps.journal.propose(switch, StepKind.ABANDONED, why=why)
         else:
-            await hands.clock.sleep(_POLL_S)
-            switch = await _refresh(hands, switch)
+            await deps.clock.sleep(_POLL_S)
+            switch = await _refresh(deps, switch)
         _raise_if_abandoned(switch)
-    hands.heard(switch)
+    deps.on_step(switch)
     return switch
 
 
-async def _fenced(hands: SwitchDeps, switch: Switch) -> Switch:
+async def _fenced(deps: SwitchDeps, switch: Switch) -> Switch:
     """Fix the end of the log. Repeated until it is decided; each attempt finds the same end."""
     while switch.step(StepKind.FENCED) is None:
         try:
-            surplus = partial(_surplus, hands, switch)
-            epoch, end, timeline = await set_fence(hands.stores, hands.keyring, hands.clock, surplus)
+            surplus = partial(_surplus, deps, switch)
+            epoch, end, timeline = await set_fence(deps.stores, deps.keyring, deps.clock, surplus)
         except (Unavailable, Fenced) as error:
-            hands.report("the log is not fenced yet", level="warning", reason=error.message)
-            await hands.clock.sleep(_POLL_S)
-            switch = await _refresh(hands, switch)
+            deps.report("the log is not fenced yet", level="warning", reason=error.message)
+            await deps.clock.sleep(_POLL_S)
+            switch = await _refresh(deps, switch)
             _raise_if_abandoned(switch)
             continue
-        switch = await _step(hands, switch, StepKind.FENCED, epoch=epoch, end=end, timeline=timeline)
+        switch = await _step(deps, switch, StepKind.FENCED, epoch=epoch, end=end, timeline=timeline)
     return switch
 
 
-async def _surplus(hands: SwitchDeps, switch: Switch, end: Lsn, timeline: int) -> bytes:
+async def _surplus(deps: SwitchDeps, switch: Switch, end: Lsn, timeline: int) -> bytes:
     """The standby's WAL beyond the log's end, read after the take-over and before slot 0.
 
     It is empty once a fence is decided, because another process may promote at the end of that fence. It is also empty
     on a timeline that a switch has left, because the log must not extend that timeline beyond the fork
     (tests/simulation/switching.py shows both cases).
     """
-    switches = await hands.journal.read()
+    switches = await deps.journal.read()
     now = next(each for each in switches.all if each.number == switch.number)
     won = next((each for each in reversed(switches.all) if each.took_over), None)
     serving = won.step(StepKind.SERVING) if won else None
     left = won is not None and (serving is None or int(serving.facts["timeline"]) != timeline)
     if left or now.step(StepKind.FENCED) is not None:
         return b""
-    return await hands.surplus(end, timeline)
+    return await deps.surplus(end, timeline)
 
 
-async def _promotion_point(hands: SwitchDeps, switch: Switch) -> tuple[Lsn, int]:
+async def _promotion_point(deps: SwitchDeps, switch: Switch) -> tuple[Lsn, int]:
     """Where to promote: the end and the timeline of the decided fence, unless a higher epoch was claimed.
 
     A process that claimed a higher epoch before the fence was decided may still write its surplus into slot 0 of that
@@ -207,11 +207,11 @@ async def _promotion_point(hands: SwitchDeps, switch: Switch) -> tuple[Lsn, int]
     a fence is decided and adds no surplus. Raises Unavailable, Fenced.
     """
     fenced = _require_step(switch, StepKind.FENCED)
-    driver = Driver(hands.stores, hands.clock)
-    scope = Scope(tuple(hands.stores), Codec(hands.keyring, 0), hands.clock.new_id())
-    if await driver.run(highest_claim(scope, decisive=1), patience=READ_TIMEOUT_S) == int(fenced.facts["epoch"]):
+    driver = Driver(deps.stores, deps.clock)
+    scope = Scope(tuple(deps.stores), Codec(deps.keyring, 0), deps.clock.new_id())
+    if await driver.run(highest_claim(scope, decisive=1), timeout_s=READ_TIMEOUT_S) == int(fenced.facts["epoch"]):
         return fenced.lsn("end"), int(fenced.facts["timeline"])
-    _, end, timeline = await set_fence(hands.stores, hands.keyring, hands.clock, partial(_surplus, hands, switch))
+    _, end, timeline = await set_fence(deps.stores, deps.keyring, deps.clock, partial(_surplus, deps, switch))
     return end, timeline
 
 
@@ -233,9 +233,9 @@ async def set_fence(
     Raises Unavailable, NotFound, and Fenced if another process claimed a higher epoch: read the journal then.
     """
     driver = Driver(stores, clock)
-    membership = await driver.run(newest_announcement(tuple(stores), keyring), patience=READ_TIMEOUT_S)
+    membership = await driver.run(newest_announcement(tuple(stores), keyring), timeout_s=READ_TIMEOUT_S)
     voters = ConfiguredStores(tuple(stores)).known(membership) if membership.generation else tuple(stores)
-    before = await driver.run(read_store_statuses(voters), patience=READ_TIMEOUT_S)
+    before = await driver.run(read_store_statuses(voters), timeout_s=READ_TIMEOUT_S)
     log = agreed_format(before, keyring, QUORUM)
     scope = Scope(
         tuple(before.members),
@@ -246,92 +246,92 @@ async def set_fence(
         membership=membership,
     )
     try:
-        epoch, found = await driver.run(fence(scope), patience=READ_TIMEOUT_S)
+        epoch, found = await driver.run(fence(scope), timeout_s=READ_TIMEOUT_S)
     except MembershipChangedError as moved:
         raise StoreReplacedError(moved.membership) from None
     if found is None:
         raise NotFound("the log is empty: no database was protected yet", hint="start `threefold protect`")
     begin = opening(found, found.timeline, found.end)
     begin = replace(begin, wal=begin.wal + await surplus(found.end, timeline_of(found.timeline)))
-    await driver.run(start(scope, epoch, begin), patience=READ_TIMEOUT_S)
-    after = await driver.run(read_store_statuses(scope.stores), patience=READ_TIMEOUT_S)
+    await driver.run(start(scope, epoch, begin), timeout_s=READ_TIMEOUT_S)
+    after = await driver.run(read_store_statuses(scope.stores), timeout_s=READ_TIMEOUT_S)
     for name, known in before.members.items():
         now = after.members.get(name)
-        if name in after.strangers or (now is not None and now.incarnation != known.incarnation):
+        if name in after.uninitialised or (now is not None and now.incarnation != known.incarnation):
             # Its answers during the take-over are valid only if it held its data then and still does.
             raise Unavailable(f"{name} lost its data while the log was being fenced", hint="the agent tries again")
     return epoch, begin.end, timeline_of(found.timeline)
 
 
-async def _completed(hands: SwitchDeps, switch: Switch, copy: StandbyCopy) -> None:
-    until = hands.clock.monotonic() + STOP_TIMEOUT_S
+async def _completed(deps: SwitchDeps, switch: Switch, copy: StandbyCopy) -> None:
+    until = deps.clock.monotonic() + STOP_TIMEOUT_S
     while True:
         try:
-            end, timeline = await _promotion_point(hands, switch)
+            end, timeline = await _promotion_point(deps, switch)
             await copy.complete(end, timeline)
         except (Unavailable, Fenced) as error:
-            hands.report("the standby is not complete yet", level="warning", reason=error.message)
-            if switch.planned and hands.clock.monotonic() > until:
+            deps.report("the standby is not complete yet", level="warning", reason=error.message)
+            if switch.planned and deps.clock.monotonic() > until:
                 # Only the source can serve now: let it continue.
                 why = f"the standby cannot reach the log's end: {error.message}"
-                switch = await hands.journal.propose(switch, StepKind.ABANDONED, why=why)
+                switch = await deps.journal.propose(switch, StepKind.ABANDONED, why=why)
                 _raise_if_abandoned(switch)
-            await hands.clock.sleep(_POLL_S)
-            switch = await _refresh(hands, switch)
+            await deps.clock.sleep(_POLL_S)
+            switch = await _refresh(deps, switch)
             _raise_if_abandoned(switch)
         else:
-            hands.report("copy complete", switch=switch.number, end=str(end))
+            deps.report("copy complete", switch=switch.number, end=str(end))
             return
 
 
-async def _serving(hands: SwitchDeps, switch: Switch) -> Switch:
+async def _serving(deps: SwitchDeps, switch: Switch) -> Switch:
     """Promote the standby. In strict mode its commits wait for a DRaaS server from the start."""
-    copy = await hands.promoted()
-    settings = {"synchronous_standby_names": SYNCHRONOUS if hands.strict else ""}
+    copy = await deps.promoted()
+    settings = {"synchronous_standby_names": SYNCHRONOUS if deps.strict else ""}
     promoted = await copy.promote(settings=settings)
     return await _step(
-        hands, switch, StepKind.SERVING, timeline=promoted.timeline, at=promoted.at, dsn=hands.dsn, site=hands.site
+        deps, switch, StepKind.SERVING, timeline=promoted.timeline, at=promoted.at, dsn=deps.dsn, site=deps.site
     )
 
 
-async def _streaming(hands: SwitchDeps, switch: Switch) -> int:
+async def _streaming(deps: SwitchDeps, switch: Switch) -> int:
     """Wait until a DRaaS server leads for the new timeline, and return its epoch."""
     timeline, logged = int(_require_step(switch, StepKind.SERVING).facts["timeline"]), False
-    began = hands.clock.monotonic()
+    began = deps.clock.monotonic()
     while True:
-        leader = await read_leader(hands.stores, hands.keyring)
+        leader = await read_leader(deps.stores, deps.keyring)
         if leader is not None and leader.timeline == timeline and leader.state == "streaming":
             return leader.epoch
-        if not logged and hands.clock.monotonic() - began > READ_TIMEOUT_S:
+        if not logged and deps.clock.monotonic() - began > READ_TIMEOUT_S:
             logged = True
-            hands.report("no DRaaS server protects this site yet: start `threefold protect`", level="error")
-        await hands.clock.sleep(_POLL_S)
+            deps.report("no DRaaS server protects this site yet: start `threefold protect`", level="error")
+        await deps.clock.sleep(_POLL_S)
         with suppress(Unavailable):
-            await hands.journal.propose(switch, StepKind.SERVING)  # raises Refused if a later switch has taken over
+            await deps.journal.propose(switch, StepKind.SERVING)  # raises Refused if a later switch has taken over
 
 
 # --- the journal ---
 
 
-async def _step(hands: SwitchDeps, switch: Switch, kind: StepKind, **facts: Any) -> Switch:
+async def _step(deps: SwitchDeps, switch: Switch, kind: StepKind, **facts: Any) -> Switch:
     """Decide a step in the journal, retrying while the stores do not answer. Raises AbandonedError."""
     while True:
         try:
-            switch = await hands.journal.propose(switch, kind, **facts)
+            switch = await deps.journal.propose(switch, kind, **facts)
             break
         except Unavailable as error:
-            hands.report(f"{kind.value} is not decided yet", level="warning", reason=error.message)
-            await hands.clock.sleep(_POLL_S)
+            deps.report(f"{kind.value} is not decided yet", level="warning", reason=error.message)
+            await deps.clock.sleep(_POLL_S)
     _raise_if_abandoned(switch)
     last = switch.last
-    hands.report(f"switch: {kind.value}", switch=switch.number, seconds=last.seconds, **dict(last.facts))
-    hands.heard(switch)
+    deps.report(f"switch: {kind.value}", switch=switch.number, seconds=last.seconds, **dict(last.facts))
+    deps.on_step(switch)
     return switch
 
 
-async def _refresh(hands: SwitchDeps, switch: Switch) -> Switch:
+async def _refresh(deps: SwitchDeps, switch: Switch) -> Switch:
     try:
-        switches = await hands.journal.read()
+        switches = await deps.journal.read()
     except Unavailable:
         return switch
     return next(each for each in switches.all if each.number == switch.number)

@@ -43,7 +43,7 @@ class SwitchRequest:
     here: bool  # the target's data folder is on this machine
 
     @property
-    def looks_well(self) -> bool:
+    def seems_healthy(self) -> bool:
         """Whether the active site looks healthy to the target's agent, or else to the DRaaS server."""
         verdict = self.target.verdict if self.target is not None else ""
         if verdict:
@@ -70,7 +70,7 @@ def check_request(request: SwitchRequest, *, forced: bool) -> None:
         )
     if active.under_way:
         return  # the command continues this switch
-    if not request.planned and not forced and request.looks_well:
+    if not request.planned and not forced and request.seems_healthy:
         raise Refused(
             f"{active.site} looks healthy: {why_well(request)}",
             hint="for a clean shutdown and switch: --planned; to switch anyway: --yes",

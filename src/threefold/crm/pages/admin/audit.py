@@ -21,9 +21,9 @@ from threefold.crm.model.record_types import COMMON_FIELDS, RECORD_TYPES
 from threefold.crm.pages import listing
 from threefold.crm.pages.query_parameters import OptionalDay, OptionalId, id_or_none, one_of
 from threefold.crm.pages.rendering import render
-from threefold.crm.pages.staff import CurrentContext, only_administrators
+from threefold.crm.pages.staff import only_administrators
 from threefold.crm.records import related, settings
-from threefold.crm.request_context import Connection, Row
+from threefold.crm.request_context import Connection, CurrentContext, Row
 
 router = APIRouter(include_in_schema=False)
 _ACCESS_LABELS: Final = {
@@ -62,7 +62,7 @@ _MAX_NAMES: Final = 200
 @router.get("/admin/audit")
 async def audit(
     request: Request,
-    desk: CurrentContext,
+    ctx: CurrentContext,
     user: OptionalId = None,
     what: Annotated[str, one_of(_ACCESS_LABELS)] = "",
     record: str = "",
@@ -70,8 +70,8 @@ async def audit(
     until: OptionalDay = None,
 ) -> Response:
     """The access log. Its filters are in the URL, so that other pages can link to the entries of a user or a record."""
-    only_administrators(desk.actor)
-    async with desk.read() as connection:
+    only_administrators(ctx.actor)
+    async with ctx.read() as connection:
         people = await _people(connection, user)
         days = (await settings.read(connection)).audit_days
     context = {
@@ -91,15 +91,15 @@ async def audit(
 
 
 @router.get("/admin/audit/names")
-async def names(desk: CurrentContext, ids: Annotated[list[str], Query(alias="id", default_factory=list)]) -> Response:
+async def names(ctx: CurrentContext, ids: Annotated[list[str], Query(alias="id", default_factory=list)]) -> Response:
     """The titles of records in the audit log. The query repeats ``id=<record type>:<uuid>``."""
-    only_administrators(desk.actor)
+    only_administrators(ctx.actor)
     wanted: dict[str, set[UUID]] = {}
     for text in ids[:_MAX_NAMES]:
         kind, _, id_ = text.partition(":")
         if kind in RECORD_TYPES and (found := id_or_none(id_)) is not None:
             wanted.setdefault(kind, set()).add(found)
-    async with desk.read() as connection:
+    async with ctx.read() as connection:
         titles = await related.titles(connection, wanted)
     body = json.dumps({str(id_): title for id_, title in titles.items()})
     return Response(body, media_type="application/json", headers={"Cache-Control": "no-store"})
@@ -108,7 +108,7 @@ async def names(desk: CurrentContext, ids: Annotated[list[str], Query(alias="id"
 @router.get("/admin/audit/changes")
 async def changes(
     request: Request,
-    desk: CurrentContext,
+    ctx: CurrentContext,
     user: OptionalId = None,
     kind: Annotated[str, one_of(_LOGGED_KINDS)] = "",
     did: Annotated[str, one_of(_CHANGE_LABELS)] = "",
@@ -117,8 +117,8 @@ async def changes(
     before: str | None = None,
 ) -> Response:
     """Changes to all records. ``since`` and ``until`` are days in the office's time zone; ``until`` is included."""
-    only_administrators(desk.actor)
-    async with desk.read() as connection:
+    only_administrators(ctx.actor)
+    async with ctx.read() as connection:
         people = await _people(connection, user)
         zone = (await policies.office_of(connection)).zone
         rows, following = await admin_queries.changes(
@@ -180,10 +180,10 @@ def _row_for_page(row: Row, files: Mapping[UUID, Row]) -> Row:
 
 @router.get("/admin/audit/erasures")
 async def erasures(
-    request: Request, desk: CurrentContext, after: str | None = None, before: str | None = None
+    request: Request, ctx: CurrentContext, after: str | None = None, before: str | None = None
 ) -> Response:
-    only_administrators(desk.actor)
-    async with desk.read() as connection:
+    only_administrators(ctx.actor)
+    async with ctx.read() as connection:
         found = await admin_queries.erasures(connection, after, before=before)
     context = {"rows": found.rows, **listing.pager("/admin/audit/erasures", [], found.prev, found.next)}
     return render(request, "admin/erasures.html", context)

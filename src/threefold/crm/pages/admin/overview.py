@@ -8,16 +8,17 @@ from threefold.crm.cases import admin_queries
 from threefold.crm.clocks import policies
 from threefold.crm.model.record_types import CASES, PRIORITIES
 from threefold.crm.pages.rendering import render
-from threefold.crm.pages.staff import CurrentContext, only_administrators
+from threefold.crm.pages.staff import only_administrators
 from threefold.crm.records import settings
+from threefold.crm.request_context import CurrentContext
 
 router = APIRouter(include_in_schema=False)
 
 
 @router.get("/admin")
-async def overview(request: Request, desk: CurrentContext) -> Response:
-    only_administrators(desk.actor)
-    async with desk.read() as connection:
+async def overview(request: Request, ctx: CurrentContext) -> Response:
+    only_administrators(ctx.actor)
+    async with ctx.read() as connection:
         context = {
             "figures": await admin_queries.figures(connection),
             "office": await policies.office_of(connection),

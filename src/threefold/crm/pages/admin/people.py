@@ -11,29 +11,28 @@ from threefold.crm.cases import admin_queries
 from threefold.crm.model.errors import Conflict, Invalid, Stale
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.pages import listing
+from threefold.crm.pages.formatting import sentence
 from threefold.crm.pages.rendering import render, to_response
 from threefold.crm.pages.staff import (
-    CurrentContext,
     error_alert,
     form_of,
     id_of,
     only_administrators,
-    sentence,
     texts_in,
     version_of,
     with_message,
 )
 from threefold.crm.records import records, related
-from threefold.crm.request_context import Reply, RequestContext, Tx
+from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx
 
 router = APIRouter(include_in_schema=False)
 _USERS = RECORD_TYPES["users"]
 
 
 @router.get("/admin/people")
-async def people(request: Request, desk: CurrentContext) -> Response:
-    only_administrators(desk.actor)
-    async with desk.read() as connection:
+async def people(request: Request, ctx: CurrentContext) -> Response:
+    only_administrators(ctx.actor)
+    async with ctx.read() as connection:
         context = {
             "people": await related.users(connection),
             "teams": await related.small(connection, RECORD_TYPES["teams"]),
@@ -43,11 +42,11 @@ async def people(request: Request, desk: CurrentContext) -> Response:
 
 @router.get("/admin/customers")
 async def customers(
-    request: Request, desk: CurrentContext, q: str = "", after: str | None = None, before: str | None = None
+    request: Request, ctx: CurrentContext, q: str = "", after: str | None = None, before: str | None = None
 ) -> Response:
-    only_administrators(desk.actor)
+    only_administrators(ctx.actor)
     text = q.strip()[:200]
-    async with desk.read() as connection:
+    async with ctx.read() as connection:
         found = await admin_queries.customers(connection, text, after, before=before)
     pairs = [("q", text)] if text else []
     context = {
@@ -59,24 +58,24 @@ async def customers(
 
 
 @router.get("/admin/people/{record}")
-async def person(request: Request, desk: CurrentContext, record: str) -> Response:
-    only_administrators(desk.actor)
+async def person(request: Request, ctx: CurrentContext, record: str) -> Response:
+    only_administrators(ctx.actor)
     id_ = id_of(record)
-    desk.saw("users", id_)
-    return await _person(request, desk, id_)
+    ctx.saw("users", id_)
+    return await _person(request, ctx, id_)
 
 
 async def _person(
     request: Request,
-    desk: RequestContext,
+    ctx: RequestContext,
     id_: UUID,
     *,
     error: Exception | None = None,
     texts: dict[str, str] | None = None,
 ) -> Response:
     """The page of a user. After a rejected change it keeps the typed texts and uses the record's current version."""
-    async with desk.read() as connection:
-        row = await records.get(connection, desk.actor, _USERS, id_, deleted=True)
+    async with ctx.read() as connection:
+        row = await records.get(connection, ctx.actor, _USERS, id_, deleted=True)
         titles = await related.titles_in(connection, _USERS, [row])
         teams = await related.small(connection, RECORD_TYPES["teams"])
     fields = error.fields if isinstance(error, Invalid) else {}
@@ -88,36 +87,36 @@ async def _person(
         "may_sign_in": texts.get("active") == "true" if texts is not None else row["active"],
         "errors": {name: sentence(what) for name, what in fields.items()},
         "wrong": error_alert(error) if error is not None and not fields else None,
-        "myself": row["id"] == desk.actor.user,
+        "myself": row["id"] == ctx.actor.user,
     }
     block = "person_form" if request.method == "POST" else ""
     return render(request, "admin/person.html", context, status=422 if error else 200, block=block)
 
 
 @router.post("/admin/people/{record}")
-async def change(request: Request, desk: CurrentContext, record: str) -> Response:
+async def change(request: Request, ctx: CurrentContext, record: str) -> Response:
     """Change a user. Administrators cannot remove their own role or access, so one administrator always remains."""
-    only_administrators(desk.actor)
+    only_administrators(ctx.actor)
     id_ = id_of(record)
     texts = texts_in(await form_of(request))
     try:
-        async with desk.read() as connection:
-            row = await records.get(connection, desk.actor, _USERS, id_)
+        async with ctx.read() as connection:
+            row = await records.get(connection, ctx.actor, _USERS, id_)
         changes: dict[str, Any] = {name: texts.get(name, "").strip() for name in ("full_name", "email")}
         changes["active"] = texts.get("active") == "true"
         if row["role"] != "customer":
             team = texts.get("team_id")
             changes |= {"role": texts.get("role", row["role"]), "team_id": id_of(team) if team else None}
-        if id_ == desk.actor.user and (changes.get("role") != "administrator" or not changes["active"]):
+        if id_ == ctx.actor.user and (changes.get("role") != "administrator" or not changes["active"]):
             raise Conflict("you cannot remove your own administrator rights", hint="ask another administrator")
 
         async def work(tx: Tx) -> Reply:
             await records.update(tx, _USERS, id_, changes, version_of(texts.get("version", "")))
             return Reply(204)
 
-        reply = await desk.write(work)
+        reply = await ctx.write(work)
     except (Invalid, Conflict, Stale) as error:
-        return await _person(request, desk, id_, error=error, texts=texts)
+        return await _person(request, ctx, id_, error=error, texts=texts)
     if reply.status >= 400:
         return to_response(reply)
-    return with_message(await _person(request, desk, id_), "Saved.")
+    return with_message(await _person(request, ctx, id_), "Saved.")

@@ -17,20 +17,19 @@ from threefold.crm.model.errors import Conflict, Invalid, Stale
 from threefold.crm.model.list_query import ListQuery
 from threefold.crm.model.record_types import CASES, PRIORITIES, RECORD_TYPES
 from threefold.crm.pages.durations import minutes_of, span
+from threefold.crm.pages.formatting import sentence
 from threefold.crm.pages.rendering import render, to_response
 from threefold.crm.pages.staff import (
-    CurrentContext,
     error_alert,
     form_of,
     id_of,
     only_administrators,
-    sentence,
     texts_in,
     version_of,
     with_message,
 )
 from threefold.crm.records import records, related
-from threefold.crm.request_context import Connection, Reply, RequestContext, Row, Tx
+from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.time_text import read_clock
 
@@ -41,17 +40,17 @@ _TIMES: Final = ("first_response_minutes", "resolution_minutes")
 
 
 @router.get("/admin/policies")
-async def service_levels(request: Request, desk: CurrentContext) -> Response:
-    only_administrators(desk.actor)
-    return await _page(request, desk)
+async def service_levels(request: Request, ctx: CurrentContext) -> Response:
+    only_administrators(ctx.actor)
+    return await _page(request, ctx)
 
 
 async def _page(
-    request: Request, desk: RequestContext, error: Exception | None = None, typed: dict[str, Any] | None = None
+    request: Request, ctx: RequestContext, error: Exception | None = None, typed: dict[str, Any] | None = None
 ) -> Response:
     """The page. After a rejected change of the office hours it keeps the typed values and uses the current version."""
-    async with desk.read() as connection:
-        made = await _policies(connection, desk)
+    async with ctx.read() as connection:
+        made = await _policies(connection, ctx)
         hours = await policies.office_hours(connection)
         teams = await related.small(connection, RECORD_TYPES["teams"])
     office = hours.office
@@ -77,8 +76,8 @@ async def _page(
     return render(request, "admin/policies.html", context, status=422 if error else 200, block=block)
 
 
-async def _policies(connection: Connection, desk: RequestContext) -> dict[tuple[str, int], Row]:
-    found = await records.page(connection, desk.actor, _POLICIES, ListQuery(sort="name", limit=200))
+async def _policies(connection: Connection, ctx: RequestContext) -> dict[tuple[str, int], Row]:
+    found = await records.page(connection, ctx.actor, _POLICIES, ListQuery(sort="name", limit=200))
     return {(row["record_kind"], row["priority"]): row for row in found.rows}
 
 
@@ -98,15 +97,15 @@ def _line(kind: str, number: int, made: Mapping[tuple[str, int], Row]) -> dict[s
 
 
 @router.get("/admin/policies/{kind}/{number}")
-async def line(request: Request, desk: CurrentContext, kind: str, number: str, edit: str = "") -> Response:
+async def line(request: Request, ctx: CurrentContext, kind: str, number: str, edit: str = "") -> Response:
     """One row of the table, for reading or with its edit form."""
-    only_administrators(desk.actor)
-    return await _one(request, desk, *_which(kind, number), editing=bool(edit))
+    only_administrators(ctx.actor)
+    return await _one(request, ctx, *_which(kind, number), editing=bool(edit))
 
 
 async def _one(
     request: Request,
-    desk: RequestContext,
+    ctx: RequestContext,
     kind: str,
     number: int,
     *,
@@ -114,8 +113,8 @@ async def _one(
     error: Exception | None = None,
     typed: Mapping[str, Any] | None = None,
 ) -> Response:
-    async with desk.read() as connection:
-        line = _line(kind, number, await _policies(connection, desk)) | dict(typed or {})
+    async with ctx.read() as connection:
+        line = _line(kind, number, await _policies(connection, ctx)) | dict(typed or {})
         teams = await related.small(connection, RECORD_TYPES["teams"])
     fields = error.fields if isinstance(error, Invalid) else {}
     context = {
@@ -130,8 +129,8 @@ async def _one(
 
 
 @router.post("/admin/policies/{kind}/{number}")
-async def change(request: Request, desk: CurrentContext, kind: str, number: str) -> Response:
-    only_administrators(desk.actor)
+async def change(request: Request, ctx: CurrentContext, kind: str, number: str) -> Response:
+    only_administrators(ctx.actor)
     kind, priority = _which(kind, number)
     texts = texts_in(await form_of(request))
     typed = {
@@ -152,17 +151,17 @@ async def change(request: Request, desk: CurrentContext, kind: str, number: str)
                 await records.create(tx, _POLICIES, own | values)
             return Reply(204)
 
-        reply = await desk.write(work)
+        reply = await ctx.write(work)
     except (Invalid, Conflict, Stale, NotFound) as error:
-        return await _one(request, desk, kind, priority, editing=True, error=error, typed=typed)
+        return await _one(request, ctx, kind, priority, editing=True, error=error, typed=typed)
     if reply.status >= 400:
         return to_response(reply)
-    return with_message(await _one(request, desk, kind, priority), "Saved. It applies to new cases.")
+    return with_message(await _one(request, ctx, kind, priority), "Saved. It applies to new cases.")
 
 
 @router.post("/admin/policies/{kind}/{number}/default")
-async def back_to_default(request: Request, desk: CurrentContext, kind: str, number: str) -> Response:
-    only_administrators(desk.actor)
+async def back_to_default(request: Request, ctx: CurrentContext, kind: str, number: str) -> Response:
+    only_administrators(ctx.actor)
     kind, priority = _which(kind, number)
     policy = id_of(texts_in(await form_of(request)).get("policy", ""))
 
@@ -170,10 +169,10 @@ async def back_to_default(request: Request, desk: CurrentContext, kind: str, num
         await records.delete(tx, _POLICIES, policy, None)
         return Reply(204)
 
-    reply = await desk.write(work)
+    reply = await ctx.write(work)
     if reply.status >= 400:
         return to_response(reply)
-    return with_message(await _one(request, desk, kind, priority), "Reset to the default.")
+    return with_message(await _one(request, ctx, kind, priority), "Reset to the default.")
 
 
 def _values(typed: Mapping[str, Any]) -> dict[str, Any]:
@@ -196,8 +195,8 @@ def _which(kind: str, number: str) -> tuple[str, int]:
 
 
 @router.post("/admin/office")
-async def office(request: Request, desk: CurrentContext) -> Response:
-    only_administrators(desk.actor)
+async def office(request: Request, ctx: CurrentContext) -> Response:
+    only_administrators(ctx.actor)
     form = await form_of(request)
     days = sorted({int(str(text)) for text in form.getlist("day") if str(text) in set("0123456")})
     typed = {name: str(form.get(name, "")) for name in ("zone", "opens", "closes")} | {"days": days}
@@ -208,12 +207,10 @@ async def office(request: Request, desk: CurrentContext) -> Response:
             await policies.set_office(tx, hours, version_of(str(form.get("version", ""))))
             return Reply(204)
 
-        reply = await desk.write(work)
+        reply = await ctx.write(work)
     except (Invalid, Stale) as error:
-        return await _page(request, desk, error, typed)
-    return (
-        to_response(reply) if reply.status >= 400 else with_message(await _page(request, desk), "Office hours saved.")
-    )
+        return await _page(request, ctx, error, typed)
+    return to_response(reply) if reply.status >= 400 else with_message(await _page(request, ctx), "Office hours saved.")
 
 
 def _time(typed: dict[str, Any], name: str) -> time:

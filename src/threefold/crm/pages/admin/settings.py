@@ -8,42 +8,34 @@ from typing import Any, Final
 from fastapi import APIRouter, Request, Response
 
 from threefold.crm.model.errors import Invalid, Stale
+from threefold.crm.pages.formatting import sentence
 from threefold.crm.pages.rendering import render, to_response
-from threefold.crm.pages.staff import (
-    CurrentContext,
-    error_alert,
-    form_of,
-    only_administrators,
-    sentence,
-    texts_in,
-    version_of,
-    with_message,
-)
+from threefold.crm.pages.staff import error_alert, form_of, only_administrators, texts_in, version_of, with_message
 from threefold.crm.records import settings
-from threefold.crm.request_context import Reply, RequestContext, Tx
+from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx
 
 router = APIRouter(include_in_schema=False)
 _NUMBERS: Final = ("files_per_customer", "mib_per_customer")
 
 
 @router.get("/admin/settings")
-async def overview(request: Request, desk: CurrentContext) -> Response:
-    only_administrators(desk.actor)
-    return await _page(request, desk)
+async def overview(request: Request, ctx: CurrentContext) -> Response:
+    only_administrators(ctx.actor)
+    return await _page(request, ctx)
 
 
 async def _page(
-    request: Request, desk: RequestContext, error: Exception | None = None, texts: Mapping[str, str] | None = None
+    request: Request, ctx: RequestContext, error: Exception | None = None, texts: Mapping[str, str] | None = None
 ) -> Response:
     """The settings page. After a rejected change it keeps the typed texts and uses the current version."""
-    async with desk.read() as connection:
+    async with ctx.read() as connection:
         found = await settings.read(connection)
     fields = error.fields if isinstance(error, Invalid) else {}
     shown = {name: str(getattr(found, name)) for name in _NUMBERS} | {"audit_days": str(found.audit_days or "")}
     context: dict[str, Any] = {
         "texts": texts if texts is not None else shown,
         "version": found.version,
-        "least": settings.MIN_AUDIT_DAYS,
+        "min_audit_days": settings.MIN_AUDIT_DAYS,
         "errors": {name: sentence(what) for name, what in fields.items()},
         "wrong": error_alert(error) if error is not None and not fields else None,
     }
@@ -52,8 +44,8 @@ async def _page(
 
 
 @router.post("/admin/settings")
-async def change(request: Request, desk: CurrentContext) -> Response:
-    only_administrators(desk.actor)
+async def change(request: Request, ctx: CurrentContext) -> Response:
+    only_administrators(ctx.actor)
     texts = texts_in(await form_of(request))
     try:
         values = _values(texts)
@@ -62,10 +54,10 @@ async def change(request: Request, desk: CurrentContext) -> Response:
             await settings.change(tx, values, version_of(texts.get("version", "")))
             return Reply(204)
 
-        reply = await desk.write(work)
+        reply = await ctx.write(work)
     except (Invalid, Stale) as error:
-        return await _page(request, desk, error, texts)
-    return to_response(reply) if reply.status >= 400 else with_message(await _page(request, desk), "Saved.")
+        return await _page(request, ctx, error, texts)
+    return to_response(reply) if reply.status >= 400 else with_message(await _page(request, ctx), "Saved.")
 
 
 def _values(texts: Mapping[str, str]) -> dict[str, int | None]:

@@ -7,17 +7,18 @@ from fastapi import APIRouter, Request, Response
 from threefold.crm.model.list_query import ListQuery
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.pages.rendering import render
-from threefold.crm.pages.staff import CurrentContext, only_administrators
+from threefold.crm.pages.staff import only_administrators
 from threefold.crm.records import records, related
+from threefold.crm.request_context import CurrentContext
 
 router = APIRouter(include_in_schema=False)
 
 
 @router.get("/admin/teams")
-async def teams(request: Request, desk: CurrentContext) -> Response:
-    only_administrators(desk.actor)
-    async with desk.read() as connection:
-        found = await records.page(connection, desk.actor, RECORD_TYPES["teams"], ListQuery(sort="name", limit=200))
+async def teams(request: Request, ctx: CurrentContext) -> Response:
+    only_administrators(ctx.actor)
+    async with ctx.read() as connection:
+        found = await records.page(connection, ctx.actor, RECORD_TYPES["teams"], ListQuery(sort="name", limit=200))
         staff = await related.staff(connection)
     members = {row["id"]: [one for one in staff if one["team_id"] == row["id"]] for row in found.rows}
     without_team = [one for one in staff if one["team_id"] not in members]

@@ -15,21 +15,12 @@ from threefold.crm.exchange.webhook_rules import ATTEMPTS, SIGNINGS
 from threefold.crm.model.errors import Conflict, Invalid
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.pages import listing
-from threefold.crm.pages.formatting import plural
+from threefold.crm.pages.formatting import plural, sentence
 from threefold.crm.pages.query_parameters import one_of
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
-from threefold.crm.pages.staff import (
-    CurrentContext,
-    error_alert,
-    form_of,
-    id_of,
-    only_administrators,
-    sentence,
-    texts_in,
-    with_message,
-)
+from threefold.crm.pages.staff import error_alert, form_of, id_of, only_administrators, texts_in, with_message
 from threefold.crm.records import related
-from threefold.crm.request_context import Reply, RequestContext, Tx
+from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx
 
 router = APIRouter(include_in_schema=False)
 _KIND_NAMES: Final = tuple(name for name in RECORD_TYPES if name != "taggings")
@@ -76,15 +67,15 @@ def _errors(error: Invalid | Conflict | None) -> dict[str, Any]:
 
 
 @router.get("/admin/webhooks")
-async def overview(request: Request, desk: CurrentContext) -> Response:
-    only_administrators(desk.actor)
-    return await _overview(request, desk)
+async def overview(request: Request, ctx: CurrentContext) -> Response:
+    only_administrators(ctx.actor)
+    return await _overview(request, ctx)
 
 
 async def _overview(
-    request: Request, desk: RequestContext, error: Invalid | Conflict | None = None, **more: Any
+    request: Request, ctx: RequestContext, error: Invalid | Conflict | None = None, **more: Any
 ) -> Response:
-    async with desk.read() as connection:
+    async with ctx.read() as connection:
         rows = await webhooks.subscriptions(connection)
         waiting = await admin_queries.waiting(connection)
     context = {
@@ -104,9 +95,9 @@ async def _overview(
 
 
 @router.post("/admin/webhooks")
-async def subscribe(request: Request, desk: CurrentContext) -> Response:
+async def subscribe(request: Request, ctx: CurrentContext) -> Response:
     """Create a webhook. Only this response contains its secret."""
-    only_administrators(desk.actor)
+    only_administrators(ctx.actor)
     form = await form_of(request)
     texts = texts_in(form)
     kinds = [str(name) for name in form.getlist("kinds")]
@@ -119,22 +110,22 @@ async def subscribe(request: Request, desk: CurrentContext) -> Response:
             made = {"id": str(row["id"]), "url": row["url"], "secret": row["secret"]}
             return Reply(200, json.dumps(made).encode())
 
-        reply = await desk.write(work)
+        reply = await ctx.write(work)
     except (Invalid, Conflict) as error:
-        return await _overview(request, desk, error, texts=texts, picked=kinds)
+        return await _overview(request, ctx, error, texts=texts, picked=kinds)
     if reply.status >= 400:
         return to_response(reply)
-    return await _overview(request, desk, made=json.loads(reply.body))
+    return await _overview(request, ctx, made=json.loads(reply.body))
 
 
 @router.get("/admin/webhooks/{record}")
-async def one(request: Request, desk: CurrentContext, record: str, listed: _Listed) -> Response:
-    only_administrators(desk.actor)
-    return await _one(request, desk, id_of(record), listed)
+async def one(request: Request, ctx: CurrentContext, record: str, listed: _Listed) -> Response:
+    only_administrators(ctx.actor)
+    return await _one(request, ctx, id_of(record), listed)
 
 
-async def _one(request: Request, desk: RequestContext, id_: UUID, listed: _Deliveries, secret: str = "") -> Response:
-    async with desk.read() as connection:
+async def _one(request: Request, ctx: RequestContext, id_: UUID, listed: _Deliveries, secret: str = "") -> Response:
+    async with ctx.read() as connection:
         row = await webhooks.subscription(connection, id_)
         rows, before, following = await webhooks.deliveries(
             connection, id_, status=listed.status or None, after=listed.after, before=listed.before
@@ -169,8 +160,8 @@ async def _one(request: Request, desk: RequestContext, id_: UUID, listed: _Deliv
 
 
 @router.post("/admin/webhooks/{record}")
-async def change(request: Request, desk: CurrentContext, record: str) -> Response:
-    only_administrators(desk.actor)
+async def change(request: Request, ctx: CurrentContext, record: str) -> Response:
+    only_administrators(ctx.actor)
     id_ = id_of(record)
     form = await form_of(request)
     texts = {name: text.strip() for name, text in texts_in(form).items()}
@@ -184,7 +175,7 @@ async def change(request: Request, desk: CurrentContext, record: str) -> Respons
             await webhooks.change(tx, id_, changes, private=_private(request))
             return redirect_reply(f"/admin/webhooks/{id_}", "Saved.")
 
-        return to_response(await desk.write(work))
+        return to_response(await ctx.write(work))
     except (Invalid, Conflict) as error:
         context = {"texts": texts, "picked": kinds, "kinds": _KIND_NAMES, "private": _private(request)}
         context |= {"webhook_path": f"/admin/webhooks/{id_}"} | _errors(error)
@@ -192,8 +183,8 @@ async def change(request: Request, desk: CurrentContext, record: str) -> Respons
 
 
 @router.post("/admin/webhooks/{record}/active")
-async def switch(request: Request, desk: CurrentContext, record: str, listed: _Listed) -> Response:
-    only_administrators(desk.actor)
+async def switch(request: Request, ctx: CurrentContext, record: str, listed: _Listed) -> Response:
+    only_administrators(ctx.actor)
     id_ = id_of(record)
     active = texts_in(await form_of(request)).get("active") == "true"
 
@@ -201,16 +192,16 @@ async def switch(request: Request, desk: CurrentContext, record: str, listed: _L
         await webhooks.change(tx, id_, {"active": active}, private=_private(request))
         return Reply(204)
 
-    reply = await desk.write(work)
+    reply = await ctx.write(work)
     if reply.status >= 400:
         return to_response(reply)
     message = "Resumed: new changes are sent again." if active else "Paused: waiting deliveries are kept."
-    return with_message(await _one(request, desk, id_, listed), message)
+    return with_message(await _one(request, ctx, id_, listed), message)
 
 
 @router.post("/admin/webhooks/{record}/secret")
-async def new_secret(request: Request, desk: CurrentContext, record: str, listed: _Listed) -> Response:
-    only_administrators(desk.actor)
+async def new_secret(request: Request, ctx: CurrentContext, record: str, listed: _Listed) -> Response:
+    only_administrators(ctx.actor)
     id_ = id_of(record)
     await form_of(request)
 
@@ -218,15 +209,15 @@ async def new_secret(request: Request, desk: CurrentContext, record: str, listed
         row = await webhooks.new_secret(tx, id_)
         return Reply(200, row["secret"].encode(), "text/plain")
 
-    reply = await desk.write(work)
+    reply = await ctx.write(work)
     if reply.status >= 400:
         return to_response(reply)
-    return await _one(request, desk, id_, listed, secret=reply.body.decode())
+    return await _one(request, ctx, id_, listed, secret=reply.body.decode())
 
 
 @router.post("/admin/webhooks/{record}/remove")
-async def remove(request: Request, desk: CurrentContext, record: str) -> Response:
-    only_administrators(desk.actor)
+async def remove(request: Request, ctx: CurrentContext, record: str) -> Response:
+    only_administrators(ctx.actor)
     id_ = id_of(record)
     await form_of(request)
 
@@ -234,13 +225,13 @@ async def remove(request: Request, desk: CurrentContext, record: str) -> Respons
         await webhooks.unsubscribe(tx, id_)
         return redirect_reply("/admin/webhooks", "Webhook removed.")
 
-    return to_response(await desk.write(work))
+    return to_response(await ctx.write(work))
 
 
 @router.post("/admin/webhooks/{record}/resend")
-async def resend(request: Request, desk: CurrentContext, record: str, listed: _Listed) -> Response:
+async def resend(request: Request, ctx: CurrentContext, record: str, listed: _Listed) -> Response:
     """Send one delivery again, or all dead letters of this webhook if the form has no ``delivery``."""
-    only_administrators(desk.actor)
+    only_administrators(ctx.actor)
     id_ = id_of(record)
     delivery = texts_in(await form_of(request)).get("delivery", "")
 
@@ -250,9 +241,9 @@ async def resend(request: Request, desk: CurrentContext, record: str, listed: _L
             return Reply(200, b"1", "text/plain")
         return Reply(200, str(await webhooks.resend_dead(tx, id_)).encode(), "text/plain")
 
-    reply = await desk.write(work)
+    reply = await ctx.write(work)
     if reply.status >= 400:
         return to_response(reply)
     return with_message(
-        await _one(request, desk, id_, listed), f"{plural(int(reply.body), 'delivery', 'deliveries')} sent again."
+        await _one(request, ctx, id_, listed), f"{plural(int(reply.body), 'delivery', 'deliveries')} sent again."
     )

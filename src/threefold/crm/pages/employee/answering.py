@@ -16,18 +16,9 @@ from threefold.crm.model import permissions
 from threefold.crm.model.record_types import CASES, RECORD_TYPES, RecordType
 from threefold.crm.pages.employee.record import record_response
 from threefold.crm.pages.rendering import redirect_reply, to_response
-from threefold.crm.pages.staff import (
-    CurrentContext,
-    case_of,
-    form_of,
-    id_of,
-    kind_of,
-    only_staff,
-    texts_in,
-    with_message,
-)
+from threefold.crm.pages.staff import case_of, form_of, id_of, kind_of, only_staff, texts_in, with_message
 from threefold.crm.records import records, related
-from threefold.crm.request_context import Reply, RequestContext, Row, Tx
+from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Row, Tx
 from threefold.kernel.errors import NotFound
 
 router = APIRouter(include_in_schema=False)
@@ -36,7 +27,7 @@ _Change = Callable[[Tx], Awaitable[Row]]
 
 async def run_change(
     request: Request,
-    desk: RequestContext,
+    ctx: RequestContext,
     kind: RecordType,
     id_: UUID,
     change: _Change,
@@ -51,32 +42,32 @@ async def run_change(
         await change(tx)
         return Reply(204)
 
-    reply = await desk.write(work)
+    reply = await ctx.write(work)
     if reply.status >= 400:
         return to_response(reply)
-    response = with_message(await record_response(request, desk, kind, id_, part=part, answered=focus), message)
+    response = with_message(await record_response(request, ctx, kind, id_, part=part, answered=focus), message)
     response.headers["HX-Trigger-After-Settle"] = "threefold:changed"
     return response
 
 
 @router.post("/records/{kind}/{record}/answer")
-async def answer_it(request: Request, desk: CurrentContext, kind: str, record: str) -> Response:
+async def answer_it(request: Request, ctx: CurrentContext, kind: str, record: str) -> Response:
     """Answer a case, or log a conversation with a contact.
 
     The outbox sends this form and keeps it on the device while the CRM is not reachable. Errors are problem+json.
     """
     of, id_ = kind_of(kind), id_of(record)
-    only_staff(desk.actor)  # customers answer on their own page (customer.py)
+    only_staff(ctx.actor)  # customers answer on their own page (customer.py)
     texts = texts_in(await form_of(request))
     body = texts.get("body", "").replace("\r\n", "\n")
     if of.name in CASES:
-        permissions.check(desk.actor, permissions.Permission.WORK, of.name)
-        return await _answer(desk, of, id_, body, texts)
-    permissions.check(desk.actor, permissions.Permission.CREATE, "interactions")
-    return await _log_conversation(desk, of, id_, body, texts)
+        permissions.check(ctx.actor, permissions.Permission.WORK, of.name)
+        return await _answer(ctx, of, id_, body, texts)
+    permissions.check(ctx.actor, permissions.Permission.CREATE, "interactions")
+    return await _log_conversation(ctx, of, id_, body, texts)
 
 
-async def _answer(desk: RequestContext, kind: RecordType, id_: UUID, body: str, texts: dict[str, str]) -> Response:
+async def _answer(ctx: RequestContext, kind: RecordType, id_: UUID, body: str, texts: dict[str, str]) -> Response:
     internal, status = texts.get("internal") == "true", texts.get("status") or None
 
     async def work(tx: Tx) -> Reply:
@@ -84,11 +75,11 @@ async def _answer(desk: RequestContext, kind: RecordType, id_: UUID, body: str, 
         await cases.answer(tx, kind, id_, body, channel=channel, internal=internal, status=status)
         return redirect_reply("", "Internal note saved." if internal else "Sent to the customer.")
 
-    return to_response(await desk.write(work))
+    return to_response(await ctx.write(work))
 
 
 async def _log_conversation(
-    desk: RequestContext, kind: RecordType, id_: UUID, body: str, texts: dict[str, str]
+    ctx: RequestContext, kind: RecordType, id_: UUID, body: str, texts: dict[str, str]
 ) -> Response:
     if kind.name != "contacts":
         raise NotFound("this record has no conversation", hint="log it on the contact, or answer the case")
@@ -98,22 +89,22 @@ async def _log_conversation(
         await records.create(tx, RECORD_TYPES["interactions"], {"body": body, "contact_id": id_, **details})
         return redirect_reply("", "Saved.")
 
-    return to_response(await desk.write(work))
+    return to_response(await ctx.write(work))
 
 
 @router.post("/records/{kind}/{record}/status")
-async def status(request: Request, desk: CurrentContext, kind: str, record: str) -> Response:
+async def status(request: Request, ctx: CurrentContext, kind: str, record: str) -> Response:
     case, id_ = case_of(kind), id_of(record)
     wanted = texts_in(await form_of(request)).get("status", "")
 
     async def change(tx: Tx) -> Row:
         return await cases.set_status(tx, case, id_, wanted)
 
-    return await run_change(request, desk, case, id_, change, "record-work", f"Status changed to {wanted}.")
+    return await run_change(request, ctx, case, id_, change, "record-work", f"Status changed to {wanted}.")
 
 
 @router.post("/records/{kind}/{record}/assign")
-async def assign(request: Request, desk: CurrentContext, kind: str, record: str) -> Response:
+async def assign(request: Request, ctx: CurrentContext, kind: str, record: str) -> Response:
     case, id_ = case_of(kind), id_of(record)
     texts = texts_in(await form_of(request))
     given: dict[str, Any] = {
@@ -124,12 +115,12 @@ async def assign(request: Request, desk: CurrentContext, kind: str, record: str)
         return await cases.assign(tx, case, id_, **given)
 
     return await run_change(
-        request, desk, case, id_, change, "record-work", "Assigned." if any(given.values()) else "Assignment removed."
+        request, ctx, case, id_, change, "record-work", "Assigned." if any(given.values()) else "Assignment removed."
     )
 
 
 @router.post("/records/{kind}/{record}/watch")
-async def watch(request: Request, desk: CurrentContext, kind: str, record: str) -> Response:
+async def watch(request: Request, ctx: CurrentContext, kind: str, record: str) -> Response:
     case, id_ = case_of(kind), id_of(record)
     watching = texts_in(await form_of(request)).get("watching") == "true"
 
@@ -137,14 +128,14 @@ async def watch(request: Request, desk: CurrentContext, kind: str, record: str) 
         return await cases.watch(tx, case, id_, watching=watching)
 
     message = "You are watching this case." if watching else "You stopped watching this case."
-    return await run_change(request, desk, case, id_, change, "record-work", message)
+    return await run_change(request, ctx, case, id_, change, "record-work", message)
 
 
 @router.post("/records/{kind}/{record}/absorb")
-async def absorb(request: Request, desk: CurrentContext, kind: str, record: str) -> Response:
+async def absorb(request: Request, ctx: CurrentContext, kind: str, record: str) -> Response:
     """Merge another case into this one."""
     case, id_ = case_of(kind), id_of(record)
-    permissions.check(desk.actor, permissions.Permission.WORK, case.name)
+    permissions.check(ctx.actor, permissions.Permission.WORK, case.name)
     other = id_of(texts_in(await form_of(request)).get("other", ""))
 
     async def work(tx: Tx) -> Reply:
@@ -155,4 +146,4 @@ async def absorb(request: Request, desk: CurrentContext, kind: str, record: str)
             f"/records/{case.name}/{id_}", f"The other {case.one} was merged into this one.", undo=undo
         )
 
-    return to_response(await desk.write(work))
+    return to_response(await ctx.write(work))

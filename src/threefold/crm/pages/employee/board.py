@@ -14,9 +14,9 @@ from threefold.crm.model.record_types import CASES, QUERY_STATES, RECORD_TYPES, 
 from threefold.crm.pages.clocks import database_now, next_clock
 from threefold.crm.pages.query_parameters import Flag
 from threefold.crm.pages.rendering import render, to_response
-from threefold.crm.pages.staff import CurrentContext, form_of, id_of, only_staff, texts_in, version_of, with_message
+from threefold.crm.pages.staff import form_of, id_of, only_staff, texts_in, version_of, with_message
 from threefold.crm.records import records, related
-from threefold.crm.request_context import Connection, Reply, RequestContext, Tx
+from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Tx
 from threefold.kernel.errors import NotFound
 
 router = APIRouter(include_in_schema=False)
@@ -24,15 +24,15 @@ LANES: Final = {"deals": STAGES, "queries": QUERY_STATES, "requests": REQUEST_ST
 
 
 @router.get("/board")
-async def board(request: Request, desk: CurrentContext, kind: str = "deals", mine: Flag = False) -> Response:
-    return await _page(request, desk, _of(kind), mine=mine)
+async def board(request: Request, ctx: CurrentContext, kind: str = "deals", mine: Flag = False) -> Response:
+    return await _page(request, ctx, _of(kind), mine=mine)
 
 
 @router.post("/board/{kind}/{record}/move")
-async def move(request: Request, desk: CurrentContext, kind: str, record: str, mine: Flag = False) -> Response:
+async def move(request: Request, ctx: CurrentContext, kind: str, record: str, mine: Flag = False) -> Response:
     """Move a card. ``to``: the column. ``version``: the card's version, so that a deal changed by others stays."""
     of, id_ = _of(kind), id_of(record)
-    only_staff(desk.actor)
+    only_staff(ctx.actor)
     texts = texts_in(await form_of(request))
     to = texts.get("to", "")
 
@@ -43,12 +43,10 @@ async def move(request: Request, desk: CurrentContext, kind: str, record: str, m
             row = await records.update(tx, of, id_, {"stage": to}, version_of(texts.get("version", "")))
         return Reply(200, json.dumps({"title": row[of.title]}).encode())
 
-    reply = await desk.write(work)
+    reply = await ctx.write(work)
     if reply.status >= 400:
         return to_response(reply)
-    return with_message(
-        await _page(request, desk, of, mine=mine), f"“{json.loads(reply.body)['title']}” moved to {to}."
-    )
+    return with_message(await _page(request, ctx, of, mine=mine), f"“{json.loads(reply.body)['title']}” moved to {to}.")
 
 
 def _of(name: str) -> RecordType:
@@ -57,17 +55,17 @@ def _of(name: str) -> RecordType:
     return RECORD_TYPES[name]
 
 
-async def _page(request: Request, desk: RequestContext, kind: RecordType, *, mine: bool) -> Response:
-    only_staff(desk.actor)
-    permissions.check(desk.actor, permissions.Permission.READ, kind.name)
-    async with desk.read() as connection:
-        context = await _context(connection, desk, kind, mine=mine)
+async def _page(request: Request, ctx: RequestContext, kind: RecordType, *, mine: bool) -> Response:
+    only_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.READ, kind.name)
+    async with ctx.read() as connection:
+        context = await _context(connection, ctx, kind, mine=mine)
     return render(request, "employee/board.html", context)
 
 
-async def _context(connection: Connection, desk: RequestContext, kind: RecordType, *, mine: bool) -> dict[str, Any]:
-    lanes = [await related.board_column(connection, desk.actor, kind, value, mine=mine) for value in LANES[kind.name]]
-    rows = [row for lane in lanes for row in lane.rows]
+async def _context(connection: Connection, ctx: RequestContext, kind: RecordType, *, mine: bool) -> dict[str, Any]:
+    lanes = [await related.board_column(connection, ctx.actor, kind, value, mine=mine) for value in LANES[kind.name]]
+    rows = [row for column in lanes for row in column.rows]
     now, offices = await database_now(connection), await policies.offices(connection)
     return {
         "kind": kind,

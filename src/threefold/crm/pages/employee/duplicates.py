@@ -11,9 +11,9 @@ from threefold.crm.model import permissions
 from threefold.crm.model.errors import Invalid
 from threefold.crm.model.record_types import MERGEABLE, RECORD_TYPES, RecordType
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
-from threefold.crm.pages.staff import CurrentContext, form_of, id_of, kind_of, only_staff, texts_in
+from threefold.crm.pages.staff import form_of, id_of, kind_of, only_staff, texts_in
 from threefold.crm.records import merge, records, related
-from threefold.crm.request_context import Reply, Tx
+from threefold.crm.request_context import CurrentContext, Reply, Tx
 from threefold.kernel.errors import NotFound
 
 router = APIRouter(include_in_schema=False)
@@ -21,11 +21,11 @@ _MAX_GROUPS: Final = 50
 
 
 @router.get("/duplicates")
-async def duplicates(request: Request, desk: CurrentContext, kind: str = "contacts") -> Response:
+async def duplicates(request: Request, ctx: CurrentContext, kind: str = "contacts") -> Response:
     of = _of(kind)
-    only_staff(desk.actor)
-    permissions.check(desk.actor, permissions.Permission.MERGE, of.name)
-    async with desk.read() as connection:
+    only_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.MERGE, of.name)
+    async with ctx.read() as connection:
         groups = await merge.duplicates(connection, of, _MAX_GROUPS)
         done = await merge.merges(connection, of, 20)
         titles = await related.titles_in(connection, of, [row for group in groups for row in group.rows])
@@ -41,21 +41,21 @@ async def duplicates(request: Request, desk: CurrentContext, kind: str = "contac
 
 
 @router.get("/duplicates/{kind}/compare")
-async def compare(request: Request, desk: CurrentContext, kind: str, a: str = "", b: str = "") -> Response:
+async def compare(request: Request, ctx: CurrentContext, kind: str, a: str = "", b: str = "") -> Response:
     of = _of(kind)
-    only_staff(desk.actor)
-    permissions.check(desk.actor, permissions.Permission.MERGE, of.name)
+    only_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.MERGE, of.name)
     if not a or not b or a == b:
         raise Invalid(
             f"choose two different {of.name}",
             {"b": f"choose another {of.one}"},
             hint="choose another record to compare",
         )
-    async with desk.read() as connection:
-        rows = [await records.get(connection, desk.actor, of, id_of(text)) for text in (a, b)]
+    async with ctx.read() as connection:
+        rows = [await records.get(connection, ctx.actor, of, id_of(text)) for text in (a, b)]
         titles = await related.titles_in(connection, of, rows)
     for row in rows:
-        desk.saw(of.name, row["id"])
+        ctx.saw(of.name, row["id"])
     fields = [field for field in of.fields if not field.kept]
     context = {
         "kind": of,
@@ -68,11 +68,11 @@ async def compare(request: Request, desk: CurrentContext, kind: str, a: str = ""
 
 
 @router.post("/duplicates/{kind}/merge")
-async def merge_two(request: Request, desk: CurrentContext, kind: str) -> Response:
+async def merge_two(request: Request, ctx: CurrentContext, kind: str) -> Response:
     """Merge the records ``a`` and ``b``. ``keep``: the one that stays. ``use.<field>``: the one whose value is used."""
     of = _of(kind)
-    only_staff(desk.actor)
-    permissions.check(desk.actor, permissions.Permission.MERGE, of.name)
+    only_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.MERGE, of.name)
     texts = texts_in(await form_of(request))
     kept = "b" if texts.get("keep") == "b" else "a"
     keep, drop = id_of(texts.get(kept, "")), id_of(texts.get("a" if kept == "b" else "b", ""))
@@ -88,13 +88,13 @@ async def merge_two(request: Request, desk: CurrentContext, kind: str) -> Respon
             f"/records/{of.name}/{keep}", f"The {of.name} were merged.", undo=f"/merges/{merge_id}/undo"
         )
 
-    return to_response(await desk.write(work))
+    return to_response(await ctx.write(work))
 
 
 @router.post("/merges/{merge_id}/undo")
-async def undo(request: Request, desk: CurrentContext, merge_id: str, goto: str = "") -> Response:
-    only_staff(desk.actor)
-    permissions.check(desk.actor, permissions.Permission.WORK, "queries")
+async def undo(request: Request, ctx: CurrentContext, merge_id: str, goto: str = "") -> Response:
+    only_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.WORK, "queries")
     id_ = id_of(merge_id)
     await request.body()
 
@@ -105,7 +105,7 @@ async def undo(request: Request, desk: CurrentContext, merge_id: str, goto: str 
             return redirect_reply(f"/duplicates?kind={row['kind']}", message)
         return Reply(200, json.dumps({"message": message}).encode())
 
-    return to_response(await desk.write(work))
+    return to_response(await ctx.write(work))
 
 
 def _of(name: str) -> RecordType:

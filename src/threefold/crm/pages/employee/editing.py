@@ -17,43 +17,33 @@ from threefold.crm.model.errors import Conflict, Invalid, Stale
 from threefold.crm.model.record_types import RECORD_TYPES, RecordType
 from threefold.crm.pages import record_forms
 from threefold.crm.pages.employee.record import record_response
+from threefold.crm.pages.formatting import sentence
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
-from threefold.crm.pages.staff import (
-    CurrentContext,
-    choices,
-    form_of,
-    id_of,
-    kind_of,
-    only_staff,
-    sentence,
-    texts_in,
-    version_of,
-    with_message,
-)
+from threefold.crm.pages.staff import choices, form_of, id_of, kind_of, only_staff, texts_in, version_of, with_message
 from threefold.crm.records import records, related
-from threefold.crm.request_context import Connection, Reply, RequestContext, Row, Tx
+from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
 
 router = APIRouter(include_in_schema=False)
 
 
 @router.get("/records/{kind}/new")
-async def new(request: Request, desk: CurrentContext, kind: str) -> Response:
+async def new(request: Request, ctx: CurrentContext, kind: str) -> Response:
     """The form for a new record. The query string fills in fields, for example ``?account_id=...``."""
     of = kind_of(kind)
-    only_staff(desk.actor)
-    permissions.check(desk.actor, permissions.Permission.CREATE, of.name)
+    only_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.CREATE, of.name)
     fields = record_forms.editable(of, new=True)
     given = {name: text for name, text in request.query_params.items() if of.field(name) is not None}
     texts = record_forms.texts_of(fields, {each.name: each.default for each in fields}) | given
-    return await _new_form(request, desk, of, texts)
+    return await _new_form(request, ctx, of, texts)
 
 
 @router.post("/records/{kind}")
-async def create(request: Request, desk: CurrentContext, kind: str) -> Response:
+async def create(request: Request, ctx: CurrentContext, kind: str) -> Response:
     """Create a record. The outbox sends this form with an id that the device generated. Errors are problem+json."""
     of = kind_of(kind)
-    only_staff(desk.actor)
-    permissions.check(desk.actor, permissions.Permission.CREATE, of.name)
+    only_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.CREATE, of.name)
     texts = texts_in(await form_of(request))
     values = record_forms.values_of(record_forms.editable(of, new=True), texts, given=True)
     if texts.get("id"):
@@ -63,7 +53,7 @@ async def create(request: Request, desk: CurrentContext, kind: str) -> Response:
         row = await records.create(tx, of, values)
         return redirect_reply(_page_after_create(of, row), f"{of.one.capitalize()} saved.")
 
-    return to_response(await desk.write(work))
+    return to_response(await ctx.write(work))
 
 
 def _page_after_create(kind: RecordType, row: Row) -> str:
@@ -77,9 +67,9 @@ def _page_after_create(kind: RecordType, row: Row) -> str:
     return f"/records/{kind.name}/{row['id']}"
 
 
-async def _new_form(request: Request, desk: RequestContext, kind: RecordType, texts: dict[str, str]) -> Response:
+async def _new_form(request: Request, ctx: RequestContext, kind: RecordType, texts: dict[str, str]) -> Response:
     fields = record_forms.editable(kind, new=True)
-    async with desk.read() as connection:
+    async with ctx.read() as connection:
         titles = await _titles_of(connection, kind, texts)
         chosen = await choices(connection, kind, {})
         about = await _about(connection, texts)
@@ -105,30 +95,30 @@ async def _about(connection: Connection, texts: Mapping[str, str]) -> str:
 
 
 @router.get("/records/{kind}/{record}/edit")
-async def edit(request: Request, desk: CurrentContext, kind: str, record: str) -> Response:
+async def edit(request: Request, ctx: CurrentContext, kind: str, record: str) -> Response:
     of, id_ = kind_of(kind), id_of(record)
-    only_staff(desk.actor)
-    permissions.check(desk.actor, permissions.Permission.CHANGE, of.name)
-    async with desk.read() as connection:
-        row = await records.get(connection, desk.actor, of, id_)
+    only_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.CHANGE, of.name)
+    async with ctx.read() as connection:
+        row = await records.get(connection, ctx.actor, of, id_)
     was = record_forms.texts_of(record_forms.editable(of), row)
-    return await _edit_form(request, desk, of, row, was, was)
+    return await _edit_form(request, ctx, of, row, was, was)
 
 
 @router.get("/records/{kind}/{record}/facts")
-async def facts(request: Request, desk: CurrentContext, kind: str, record: str) -> Response:
+async def facts(request: Request, ctx: CurrentContext, kind: str, record: str) -> Response:
     """The details without the edit form, after Cancel."""
     of, id_ = kind_of(kind), id_of(record)
-    only_staff(desk.actor)
-    permissions.check(desk.actor, permissions.Permission.READ, of.name)
-    return await record_response(request, desk, of, id_, part="record-facts", answered=True)
+    only_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.READ, of.name)
+    return await record_response(request, ctx, of, id_, part="record-facts", answered=True)
 
 
 @router.post("/records/{kind}/{record}")
-async def change(request: Request, desk: CurrentContext, kind: str, record: str) -> Response:
+async def change(request: Request, ctx: CurrentContext, kind: str, record: str) -> Response:
     of, id_ = kind_of(kind), id_of(record)
-    only_staff(desk.actor)
-    permissions.check(desk.actor, permissions.Permission.CHANGE, of.name)
+    only_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.CHANGE, of.name)
     form = texts_in(await form_of(request))
     fields = record_forms.editable(of)
     was = record_forms.unpacked(form.get("was", ""))
@@ -145,28 +135,28 @@ async def change(request: Request, desk: CurrentContext, kind: str, record: str)
             row = await records.update(tx, of, id_, values, version)
             return Reply(200, str(row["version"]).encode(), "text/plain")
 
-        reply = await desk.write(work)
+        reply = await ctx.write(work)
     except Stale:
-        return await _show_conflict(request, desk, of, id_, typed, was)
+        return await _show_conflict(request, ctx, of, id_, typed, was)
     except (Invalid, Conflict) as error:
-        async with desk.read() as connection:
-            row = await records.get(connection, desk.actor, of, id_)
-        return await _edit_form(request, desk, of, {**row, "version": version}, typed, was, error=error, status=422)
+        async with ctx.read() as connection:
+            row = await records.get(connection, ctx.actor, of, id_)
+        return await _edit_form(request, ctx, of, {**row, "version": version}, typed, was, error=error, status=422)
     if reply.status >= 400:
         return to_response(reply)
     message = "Saved." if mine else "No changes."
-    response = with_message(await record_response(request, desk, of, id_, part="record-facts", answered=True), message)
+    response = with_message(await record_response(request, ctx, of, id_, part="record-facts", answered=True), message)
     response.headers["HX-Trigger-After-Settle"] = "threefold:changed"
     return response
 
 
 async def _show_conflict(
-    request: Request, desk: RequestContext, kind: RecordType, id_: UUID, typed: dict[str, str], was: dict[str, str]
+    request: Request, ctx: RequestContext, kind: RecordType, id_: UUID, typed: dict[str, str], was: dict[str, str]
 ) -> Response:
     """The form again, with the record's current version and both values of each field that both users changed."""
     fields = record_forms.editable(kind)
-    async with desk.read() as connection:
-        row = await records.get(connection, desk.actor, kind, id_)
+    async with ctx.read() as connection:
+        row = await records.get(connection, ctx.actor, kind, id_)
         titles = await related.titles_in(connection, kind, [row])
     now = record_forms.texts_of(fields, row)
     mine = {each.name for each in record_forms.changed(fields, typed, was)}
@@ -180,12 +170,12 @@ async def _show_conflict(
         "now": now,
         "was": was,
     }
-    return await _edit_form(request, desk, kind, row, texts, now, conflict=conflict, status=422)
+    return await _edit_form(request, ctx, kind, row, texts, now, conflict=conflict, status=422)
 
 
 async def _edit_form(
     request: Request,
-    desk: RequestContext,
+    ctx: RequestContext,
     kind: RecordType,
     row: Row,
     texts: dict[str, str],
@@ -195,7 +185,7 @@ async def _edit_form(
     conflict: Mapping[str, Any] | None = None,
     status: int = 200,
 ) -> Response:
-    async with desk.read() as connection:
+    async with ctx.read() as connection:
         named = await related.titles_in(connection, kind, [row])
         titles = {str(id_): title for id_, title in named.items()} | await _titles_of(connection, kind, texts)
         chosen = await choices(connection, kind, {})
@@ -236,10 +226,10 @@ def _errors(error: Invalid | Conflict | None) -> dict[str, str]:
 
 
 @router.post("/records/{kind}/{record}/delete")
-async def delete(request: Request, desk: CurrentContext, kind: str, record: str) -> Response:
+async def delete(request: Request, ctx: CurrentContext, kind: str, record: str) -> Response:
     of, id_ = kind_of(kind), id_of(record)
-    only_staff(desk.actor)
-    permissions.check(desk.actor, permissions.Permission.DELETE, of.name)
+    only_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.DELETE, of.name)
     version = version_of(texts_in(await form_of(request)).get("version", ""))
 
     async def work(tx: Tx) -> Reply:
@@ -247,17 +237,17 @@ async def delete(request: Request, desk: CurrentContext, kind: str, record: str)
         undo = f"/bin/{of.name}/{id_}/restore"
         return redirect_reply(f"/records/{of.name}", f"{of.one.capitalize()} moved to the recycle bin.", undo=undo)
 
-    return to_response(await desk.write(work))
+    return to_response(await ctx.write(work))
 
 
 @router.post("/records/contacts/{record}/erase")
-async def erase(request: Request, desk: CurrentContext, record: str) -> Response:
+async def erase(request: Request, ctx: CurrentContext, record: str) -> Response:
     id_ = id_of(record)
-    permissions.check(desk.actor, permissions.Permission.ERASE)
+    permissions.check(ctx.actor, permissions.Permission.ERASE)
     texts = texts_in(await form_of(request))
     kind = RECORD_TYPES["contacts"]
-    async with desk.read() as connection:
-        row = await records.get(connection, desk.actor, kind, id_, deleted=True)
+    async with ctx.read() as connection:
+        row = await records.get(connection, ctx.actor, kind, id_, deleted=True)
     if texts.get("name", "").strip() != row["full_name"]:
         raise Invalid(
             "the name does not match",
@@ -269,7 +259,7 @@ async def erase(request: Request, desk: CurrentContext, record: str) -> Response
         await request.app.state.erase(tx, id_, texts.get("reason", "").strip()[:200])
         return redirect_reply("/records/contacts", "All personal data was erased.")
 
-    reply = await desk.write(work)
+    reply = await ctx.write(work)
     if reply.status < 400:
-        desk.did("erased", "contacts", id_)
+        ctx.did("erased", "contacts", id_)
     return to_response(reply)

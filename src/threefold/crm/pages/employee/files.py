@@ -11,19 +11,20 @@ from threefold.crm.model import permissions
 from threefold.crm.model.errors import Invalid
 from threefold.crm.pages.employee.answering import run_change
 from threefold.crm.pages.employee.record import record_response
+from threefold.crm.pages.formatting import sentence
 from threefold.crm.pages.rendering import redirect_reply, to_response
-from threefold.crm.pages.staff import CurrentContext, form_of, id_of, kind_of, only_staff, sentence, texts_in
+from threefold.crm.pages.staff import form_of, id_of, kind_of, only_staff, texts_in
 from threefold.crm.records import attachments
-from threefold.crm.request_context import Reply, Row, Tx
+from threefold.crm.request_context import CurrentContext, Reply, Row, Tx
 
 router = APIRouter(include_in_schema=False)
 
 
 @router.post("/records/{kind}/{record}/files")
-async def put(request: Request, desk: CurrentContext, kind: str, record: str) -> Response:
+async def put(request: Request, ctx: CurrentContext, kind: str, record: str) -> Response:
     of, id_ = kind_of(kind), id_of(record)
-    only_staff(desk.actor)
-    permissions.check(desk.actor, permissions.Permission.ATTACH, of.name)
+    only_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.ATTACH, of.name)
     file = (await form_of(request)).get("file")
     if not isinstance(file, UploadFile):
         raise Invalid("no file selected", {"file": "please choose a file"}, hint="choose a file first")
@@ -33,19 +34,19 @@ async def put(request: Request, desk: CurrentContext, kind: str, record: str) ->
         return await attachments.put(tx, of, id_, file.filename or "file", file.content_type or "", data)
 
     try:
-        return await run_change(request, desk, of, id_, change, "record-files", "File uploaded.")
+        return await run_change(request, ctx, of, id_, change, "record-files", "File uploaded.")
     except Invalid as error:
         errors = {"file": sentence(error.fields.get("file", "") or str(error))}
-        return await record_response(request, desk, of, id_, part="record-files", status=422, errors=errors)
+        return await record_response(request, ctx, of, id_, part="record-files", status=422, errors=errors)
 
 
 @router.get("/files/{attachment}")
-async def fetch(desk: CurrentContext, attachment: str) -> Response:
+async def fetch(ctx: CurrentContext, attachment: str) -> Response:
     """Download a file. It is never shown in the page, because a customer's file may contain scripts."""
     id_ = id_of(attachment)
-    async with desk.read() as connection:
-        row, data = await attachments.get(connection, desk.actor, id_)
-    desk.saw(row["record_kind"], row["record_id"])
+    async with ctx.read() as connection:
+        row, data = await attachments.get(connection, ctx.actor, id_)
+    ctx.saw(row["record_kind"], row["record_id"])
     headers = {
         "Content-Disposition": f"attachment; filename*=UTF-8''{quote(row['name'], safe='')}",
         "X-Content-Type-Options": "nosniff",
@@ -55,24 +56,24 @@ async def fetch(desk: CurrentContext, attachment: str) -> Response:
 
 
 @router.post("/files/{attachment}/remove")
-async def remove(request: Request, desk: CurrentContext, attachment: str) -> Response:
-    only_staff(desk.actor)
+async def remove(request: Request, ctx: CurrentContext, attachment: str) -> Response:
+    only_staff(ctx.actor)
     texts = texts_in(await form_of(request))
     of, id_ = kind_of(texts.get("kind", "")), id_of(texts.get("record", ""))
-    permissions.check(desk.actor, permissions.Permission.ATTACH, of.name)
+    permissions.check(ctx.actor, permissions.Permission.ATTACH, of.name)
     file = id_of(attachment)
 
     async def change(tx: Tx) -> Row:
         await attachments.delete(tx, file)
         return {}
 
-    return await run_change(request, desk, of, id_, change, "record-files", "File moved to the recycle bin.")
+    return await run_change(request, ctx, of, id_, change, "record-files", "File moved to the recycle bin.")
 
 
 @router.post("/files/{attachment}/restore")
-async def restore(request: Request, desk: CurrentContext, attachment: str) -> Response:
+async def restore(request: Request, ctx: CurrentContext, attachment: str) -> Response:
     """Restore a file from its record's page, or from the recycle bin (`goto=bin`). The response shows the same page."""
-    only_staff(desk.actor)
+    only_staff(ctx.actor)
     texts = texts_in(await form_of(request))
     file = id_of(attachment)
 
@@ -86,6 +87,6 @@ async def restore(request: Request, desk: CurrentContext, attachment: str) -> Re
             await change(tx)
             return redirect_reply("/bin/files", "File restored to its record.")
 
-        return to_response(await desk.write(work))
+        return to_response(await ctx.write(work))
     of, id_ = kind_of(texts.get("kind", "")), id_of(texts.get("record", ""))
-    return await run_change(request, desk, of, id_, change, "record-files", "File restored.")
+    return await run_change(request, ctx, of, id_, change, "record-files", "File restored.")

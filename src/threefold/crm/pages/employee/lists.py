@@ -14,63 +14,61 @@ from threefold.crm.model.errors import Conflict, Invalid, Stale
 from threefold.crm.model.record_types import COMMON_FIELDS, LINKABLE, RECORD_TYPES, RecordType
 from threefold.crm.pages import listing, record_forms
 from threefold.crm.pages.employee.marking import tag_named
-from threefold.crm.pages.formatting import plural
+from threefold.crm.pages.formatting import plural, sentence
 from threefold.crm.pages.rendering import render, to_response
 from threefold.crm.pages.staff import (
-    CurrentContext,
     choices,
     error_alert,
     form_of,
     id_of,
     kind_of,
     only_staff,
-    sentence,
     texts_in,
     version_of,
     with_message,
 )
 from threefold.crm.records import batches, records, related, views
-from threefold.crm.request_context import Connection, Reply, RequestContext, Row, Tx
+from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
 from threefold.kernel.errors import BadInput
 
 router = APIRouter(include_in_schema=False)
 
 
 @router.get("/records/{kind}")
-async def list_page(request: Request, desk: CurrentContext, kind: str) -> Response:
+async def list_page(request: Request, ctx: CurrentContext, kind: str) -> Response:
     of = kind_of(kind)
-    only_staff(desk.actor)
-    permissions.check(desk.actor, permissions.Permission.READ, of.name)
-    return await _page(request, desk, of)
+    only_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.READ, of.name)
+    return await _page(request, ctx, of)
 
 
-async def _page(request: Request, desk: RequestContext, kind: RecordType, wrong: Exception | None = None) -> Response:
-    async with desk.read() as connection:
-        context = await _context(connection, desk, kind, request)
+async def _page(request: Request, ctx: RequestContext, kind: RecordType, wrong: Exception | None = None) -> Response:
+    async with ctx.read() as connection:
+        context = await _context(connection, ctx, kind, request)
     if wrong is not None:
         context["wrong"] = error_alert(wrong)
     return render(request, "employee/list.html", context)
 
 
-async def _context(connection: Connection, desk: RequestContext, kind: RecordType, request: Request) -> dict[str, Any]:
+async def _context(connection: Connection, ctx: RequestContext, kind: RecordType, request: Request) -> dict[str, Any]:
     given = request.query_params.multi_items()
     texts, path = dict(given), f"/records/{kind.name}"
     pairs = listing.pairs_of(given)
-    saved = await views.views(connection, desk.actor, kind)
+    saved = await views.views(connection, ctx.actor, kind)
     view = next((row for row in saved if str(row["id"]) == texts.get("view")), None)
     wrong = None
     turned = [(name, texts[name]) for name in ("after", "before") if texts.get(name)]
     try:
-        asked = list_query.parse(kind, [*pairs, *turned])
-        found = await records.page(connection, desk.actor, kind, asked)
+        query = list_query.parse(kind, [*pairs, *turned])
+        found = await records.page(connection, ctx.actor, kind, query)
     except BadInput as error:
         wrong = _filter_error(error)
-        asked = list_query.parse(kind, [])
-        found = await records.page(connection, desk.actor, kind, asked)
+        query = list_query.parse(kind, [])
+        found = await records.page(connection, ctx.actor, kind, query)
     columns = _columns(kind, texts.get("columns", ""), view)
     kept = [*pairs, *([("view", str(view["id"]))] if view is not None else []), *_own_columns(texts)]
     wanted = related.referred(kind, found.rows)
-    for one in asked.filters:
+    for one in query.filters:
         field = kind.field(one.field)
         if field is not None and field.refers in RECORD_TYPES and one.op in ("eq", "in"):
             values = one.value if isinstance(one.value, tuple) else (one.value,)
@@ -84,8 +82,8 @@ async def _context(connection: Connection, desk: RequestContext, kind: RecordTyp
         "titles": titles,
         "choices": await choices(connection, kind, titles),
         "all_tags": await related.small(connection, RECORD_TYPES["tags"]) if kind.name in LINKABLE else [],
-        "asked_text": asked.text,
-        "sort": asked.sort or kind.sort,
+        "asked_text": query.text,
+        "sort": query.sort or kind.sort,
         "chips": listing.chips(kind, path, kept, titles),
         "pairs": pairs,
         "picked": dict(pairs),
@@ -101,7 +99,7 @@ async def _context(connection: Connection, desk: RequestContext, kind: RecordTyp
         "view": view,
         "presets": [
             (name, listing.address(path, wanted_pairs), sorted(wanted_pairs) == sorted(pairs) and view is None)
-            for name, wanted_pairs in listing.presets(kind, desk.actor.user)
+            for name, wanted_pairs in listing.presets(kind, ctx.actor.user)
         ],
         "address": listing.address(path, kept),
         "bulk_address": listing.address(f"{path}/bulk", [*kept, *turned]),
@@ -112,9 +110,9 @@ async def _context(connection: Connection, desk: RequestContext, kind: RecordTyp
         "sort_link": lambda by: listing.address(path, [pair for pair in kept if pair[0] != "sort"], sort=by),
         **listing.pager(path, kept, found.prev, found.next),
         "live_address": listing.address(path, [*kept, *turned]),
-        "can_create": permissions.allows(desk.actor, permissions.Permission.CREATE, kind.name),
-        "can_bulk": permissions.allows(desk.actor, permissions.Permission.BULK, kind.name),
-        "can_export": permissions.allows(desk.actor, permissions.Permission.EXPORT, kind.name),
+        "can_create": permissions.allows(ctx.actor, permissions.Permission.CREATE, kind.name),
+        "can_bulk": permissions.allows(ctx.actor, permissions.Permission.BULK, kind.name),
+        "can_export": permissions.allows(ctx.actor, permissions.Permission.EXPORT, kind.name),
         "wrong": wrong,
     }
 
@@ -140,19 +138,19 @@ def _saved_query(row: Row) -> listing.Pairs:
 
 
 @router.post("/records/{kind}/bulk")
-async def bulk(request: Request, desk: CurrentContext, kind: str) -> Response:
+async def bulk(request: Request, ctx: CurrentContext, kind: str) -> Response:
     """Change the selected records. ``do``: set:<field>, tag, untag or delete. ``item``: id:version for each record."""
     of = kind_of(kind)
-    only_staff(desk.actor)
-    permissions.check(desk.actor, permissions.Permission.BULK, of.name)
+    only_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.BULK, of.name)
     form = await form_of(request)
     texts = texts_in(form)
     items = [_item(str(text)) for text in form.getlist("item")]
     action = texts.get("do", "")
     try:
-        reply = await desk.write(_batch(of, action, items, texts))
+        reply = await ctx.write(_batch(of, action, items, texts))
     except (Invalid, Conflict, Stale) as error:
-        return await _page(request, desk, of, error)
+        return await _page(request, ctx, of, error)
     if reply.status >= 400:
         return to_response(reply)
     batch = json.loads(reply.body)
@@ -163,7 +161,7 @@ async def bulk(request: Request, desk: CurrentContext, kind: str) -> Response:
         "untag": f"Tag removed from {many}.",
     }
     return with_message(
-        await _page(request, desk, of), message.get(action, f"{many} changed."), f"/batches/{batch['id']}/undo"
+        await _page(request, ctx, of), message.get(action, f"{many} changed."), f"/batches/{batch['id']}/undo"
     )
 
 
@@ -194,9 +192,9 @@ def _item(text: str) -> tuple[UUID, int]:
 
 
 @router.post("/batches/{batch}/undo")
-async def undo(request: Request, desk: CurrentContext, batch: str) -> Response:
-    only_staff(desk.actor)
-    permissions.check(desk.actor, permissions.Permission.BULK)
+async def undo(request: Request, ctx: CurrentContext, batch: str) -> Response:
+    only_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.BULK)
     id_ = id_of(batch)
     await request.body()
 
@@ -206,4 +204,4 @@ async def undo(request: Request, desk: CurrentContext, batch: str) -> Response:
         message = f"Undone, except for {plural(left, 'record')} that changed since." if left else "Undone."
         return Reply(200, json.dumps({"message": message}).encode())
 
-    return to_response(await desk.write(work))
+    return to_response(await ctx.write(work))

@@ -12,9 +12,10 @@ from threefold.crm.model.list_query import Filter, ListQuery
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.pages.employee.answering import run_change
 from threefold.crm.pages.employee.record import record_response
-from threefold.crm.pages.staff import CurrentContext, form_of, id_of, kind_of, only_staff, sentence, texts_in
+from threefold.crm.pages.formatting import sentence
+from threefold.crm.pages.staff import form_of, id_of, kind_of, only_staff, texts_in
 from threefold.crm.records import records, related
-from threefold.crm.request_context import Row, Tx
+from threefold.crm.request_context import CurrentContext, Row, Tx
 
 router = APIRouter(include_in_schema=False)
 
@@ -33,10 +34,10 @@ async def tag_named(tx: Tx, name: str) -> UUID:
 
 
 @router.post("/records/{kind}/{record}/tag")
-async def tag(request: Request, desk: CurrentContext, kind: str, record: str) -> Response:
+async def tag(request: Request, ctx: CurrentContext, kind: str, record: str) -> Response:
     of, id_ = kind_of(kind), id_of(record)
-    only_staff(desk.actor)
-    permissions.check(desk.actor, permissions.Permission.CHANGE, of.name)
+    only_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.CHANGE, of.name)
     name = texts_in(await form_of(request)).get("name", "")
 
     async def change(tx: Tx) -> Row:
@@ -46,18 +47,18 @@ async def tag(request: Request, desk: CurrentContext, kind: str, record: str) ->
         )
 
     try:
-        return await run_change(request, desk, of, id_, change, "record-tags", "Tagged.")
+        return await run_change(request, ctx, of, id_, change, "record-tags", "Tagged.")
     except (Invalid, Conflict) as error:
         fields = error.fields if isinstance(error, Invalid) else {}
         errors = {"name": sentence(fields.get("name", "") or str(error))}
-        return await record_response(request, desk, of, id_, part="record-tags", status=422, errors=errors)
+        return await record_response(request, ctx, of, id_, part="record-tags", status=422, errors=errors)
 
 
 @router.post("/records/{kind}/{record}/untag")
-async def untag(request: Request, desk: CurrentContext, kind: str, record: str) -> Response:
+async def untag(request: Request, ctx: CurrentContext, kind: str, record: str) -> Response:
     of, id_ = kind_of(kind), id_of(record)
-    only_staff(desk.actor)
-    permissions.check(desk.actor, permissions.Permission.CHANGE, of.name)
+    only_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.CHANGE, of.name)
     tagging = id_of(texts_in(await form_of(request)).get("tagging", ""))
 
     async def change(tx: Tx) -> Row:
@@ -67,19 +68,19 @@ async def untag(request: Request, desk: CurrentContext, kind: str, record: str) 
             await records.delete(tx, RECORD_TYPES["taggings"], tagging, None)
         return {}
 
-    return await run_change(request, desk, of, id_, change, "record-tags", "Tag removed.")
+    return await run_change(request, ctx, of, id_, change, "record-tags", "Tag removed.")
 
 
 @router.post("/records/tasks/{record}/done")
-async def task_done(request: Request, desk: CurrentContext, record: str) -> Response:
+async def task_done(request: Request, ctx: CurrentContext, record: str) -> Response:
     tasks, id_ = RECORD_TYPES["tasks"], id_of(record)
-    only_staff(desk.actor)
-    permissions.check(desk.actor, permissions.Permission.CHANGE, tasks.name)
+    only_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.CHANGE, tasks.name)
     is_done = texts_in(await form_of(request)).get("done") == "true"
 
     async def change(tx: Tx) -> Row:
         return await records.update(tx, tasks, id_, {"done_at": tx.now if is_done else None}, None)
 
     return await run_change(
-        request, desk, tasks, id_, change, "record-facts", "Task done." if is_done else "Task reopened."
+        request, ctx, tasks, id_, change, "record-facts", "Task done." if is_done else "Task reopened."
     )

@@ -11,8 +11,9 @@ from threefold.crm.model import permissions
 from threefold.crm.model.list_query import ListQuery
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.pages.rendering import render
-from threefold.crm.pages.staff import CurrentContext, kind_of, only_staff
+from threefold.crm.pages.staff import kind_of, only_staff
 from threefold.crm.records import records, related
+from threefold.crm.request_context import CurrentContext
 
 router = APIRouter(include_in_schema=False)
 _MAX_SUGGESTIONS: Final = 8
@@ -21,14 +22,14 @@ _MAX_TEXT: Final = 200
 
 
 @router.get("/search")
-async def search(request: Request, desk: CurrentContext, q: str = "") -> Response:
-    only_staff(desk.actor)
+async def search(request: Request, ctx: CurrentContext, q: str = "") -> Response:
+    only_staff(ctx.actor)
     text = q.strip()[:_MAX_TEXT]
     suggests = request.headers.get("hx-target") == "search-found"
     hits = []
     if text:
-        async with desk.read() as connection:
-            hits = await records.search(connection, desk.actor, text, _MAX_SUGGESTIONS if suggests else _MAX_RESULTS)
+        async with ctx.read() as connection:
+            hits = await records.search(connection, ctx.actor, text, _MAX_SUGGESTIONS if suggests else _MAX_RESULTS)
     order = list(RECORD_TYPES)
     hits_by_kind = sorted(hits, key=lambda hit: order.index(hit.kind))
     groups = [(RECORD_TYPES[name], list(found)) for name, found in groupby(hits_by_kind, key=lambda hit: hit.kind)]
@@ -37,13 +38,13 @@ async def search(request: Request, desk: CurrentContext, q: str = "") -> Respons
 
 
 @router.get("/pick/{kind}")
-async def pick(request: Request, desk: CurrentContext, kind: str, q: str = "") -> Response:
+async def pick(request: Request, ctx: CurrentContext, kind: str, q: str = "") -> Response:
     """The options of a record picker: matching records, or the last changed ones if no text is typed."""
     of = kind_of(kind)
-    only_staff(desk.actor)
-    permissions.check(desk.actor, permissions.Permission.READ, of.name)
+    only_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.READ, of.name)
     text = q.strip()[:_MAX_TEXT] if of.searched else ""
-    async with desk.read() as connection:
-        found = await records.page(connection, desk.actor, of, ListQuery(limit=_MAX_SUGGESTIONS, text=text))
+    async with ctx.read() as connection:
+        found = await records.page(connection, ctx.actor, of, ListQuery(limit=_MAX_SUGGESTIONS, text=text))
         titles = await related.titles_in(connection, of, found.rows)
     return render(request, "employee/pick.html", {"kind": of, "rows": found.rows, "titles": titles, "text": text})

@@ -15,9 +15,9 @@ from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.pages.clocks import database_now, next_clock
 from threefold.crm.pages.query_parameters import one_of
 from threefold.crm.pages.rendering import render, to_response
-from threefold.crm.pages.staff import CurrentContext, case_of, error_alert, form_of, id_of, with_message
+from threefold.crm.pages.staff import case_of, error_alert, form_of, id_of, with_message
 from threefold.crm.records import related
-from threefold.crm.request_context import Connection, Reply, RequestContext, Tx
+from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Tx
 
 router = APIRouter(include_in_schema=False)
 _SHOWS: Final = {"mine": "Mine", "team": "My team", "unassigned": "Unassigned", "all": "Everyone"}
@@ -26,15 +26,15 @@ _Show = Annotated[str, one_of(_SHOWS, "all")]
 
 
 @router.get("/queue")
-async def queue(request: Request, desk: CurrentContext, show: _Show = "all") -> Response:
-    return await _page(request, desk, show)
+async def queue(request: Request, ctx: CurrentContext, show: _Show = "all") -> Response:
+    return await _page(request, ctx, show)
 
 
 @router.post("/queue/{kind}/{record}/take")
-async def take(request: Request, desk: CurrentContext, kind: str, record: str, show: _Show = "all") -> Response:
+async def take(request: Request, ctx: CurrentContext, kind: str, record: str, show: _Show = "all") -> Response:
     """Assign a case to the current user. If a colleague has just taken it, the page shows that instead."""
     case, id_ = case_of(kind), id_of(record)
-    permissions.check(desk.actor, permissions.Permission.WORK, case.name)
+    permissions.check(ctx.actor, permissions.Permission.WORK, case.name)
     await form_of(request)
 
     async def work(tx: Tx) -> Reply:
@@ -42,28 +42,28 @@ async def take(request: Request, desk: CurrentContext, kind: str, record: str, s
         return Reply(200, row["subject"].encode(), "text/plain")
 
     try:
-        reply = await desk.write(work)
+        reply = await ctx.write(work)
     except Conflict as error:
-        return with_message(await _page(request, desk, show), " ".join(error_alert(error).values()))
+        return with_message(await _page(request, ctx, show), " ".join(error_alert(error).values()))
     if reply.status >= 400:
         return to_response(reply)
-    return with_message(await _page(request, desk, show), f"“{reply.body.decode()}” is assigned to you.")
+    return with_message(await _page(request, ctx, show), f"“{reply.body.decode()}” is assigned to you.")
 
 
-async def _page(request: Request, desk: RequestContext, show: str) -> Response:
-    permissions.check(desk.actor, permissions.Permission.WORK, "queries")
-    async with desk.read() as connection:
-        context = await _context(connection, desk, show)
+async def _page(request: Request, ctx: RequestContext, show: str) -> Response:
+    permissions.check(ctx.actor, permissions.Permission.WORK, "queries")
+    async with ctx.read() as connection:
+        context = await _context(connection, ctx, show)
     return render(request, "employee/queue.html", context)
 
 
-async def _context(connection: Connection, desk: RequestContext, show: str) -> dict[str, Any]:
-    team = await _team(connection, desk.actor.user)
+async def _context(connection: Connection, ctx: RequestContext, show: str) -> dict[str, Any]:
+    team = await _team(connection, ctx.actor.user)
     if show == "team" and team is None:
         show = "all"
     rows = await cases.queue(
         connection,
-        desk.actor,
+        ctx.actor,
         mine=show == "mine",
         team=team if show == "team" else None,
         unassigned=show == "unassigned",

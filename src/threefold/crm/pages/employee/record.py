@@ -21,10 +21,10 @@ from threefold.crm.model.record_types import CASES, CHANNELS, LINKABLE, MERGEABL
 from threefold.crm.pages.clocks import clock_view, database_now
 from threefold.crm.pages.query_parameters import OptionalNumber
 from threefold.crm.pages.rendering import render
-from threefold.crm.pages.staff import CurrentContext, id_of, kind_of, only_staff
+from threefold.crm.pages.staff import id_of, kind_of, only_staff
 from threefold.crm.pages.visibility import readable, shown_fields
 from threefold.crm.records import attachments, records, related
-from threefold.crm.request_context import Connection, RequestContext, Row
+from threefold.crm.request_context import Connection, CurrentContext, RequestContext, Row
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.time_text import read_moment
 
@@ -48,20 +48,20 @@ _ALL_DATA: Final = frozenset({"clocks", "talk", "people", "around", "tags", "fil
 
 @router.get("/records/{kind}/{record}")
 async def record_page(
-    request: Request, desk: CurrentContext, kind: str, record: str, at: str = "", before: OptionalNumber = None
+    request: Request, ctx: CurrentContext, kind: str, record: str, at: str = "", before: OptionalNumber = None
 ) -> Response:
     """The record now or at a past time (``at``). ``before``: the history starts below this version."""
     of, id_ = kind_of(kind), id_of(record)
-    only_staff(desk.actor)
-    permissions.check(desk.actor, permissions.Permission.READ, of.name)
+    only_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.READ, of.name)
     if at:
-        return await _past(request, desk, of, id_, _moment(at))
-    return await record_response(request, desk, of, id_, before=before)
+        return await _past(request, ctx, of, id_, _moment(at))
+    return await record_response(request, ctx, of, id_, before=before)
 
 
 async def record_response(
     request: Request,
-    desk: RequestContext,
+    ctx: RequestContext,
     kind: RecordType,
     id_: UUID,
     *,
@@ -72,30 +72,29 @@ async def record_response(
 ) -> Response:
     """The page, or the requested part of it. A change responds with the part that it affects."""
     part = part or (request.headers.get("hx-target", "") if request.headers.get("hx-request") == "true" else "")
-    async with desk.read() as connection:
-        row = await records.get(connection, desk.actor, kind, id_, deleted=True)
-        context = await context_of(connection, desk, kind, row, _PART_DATA.get(part, _ALL_DATA), before)
+    async with ctx.read() as connection:
+        row = await records.get(connection, ctx.actor, kind, id_, deleted=True)
+        context = await context_of(connection, ctx, kind, row, _PART_DATA.get(part, _ALL_DATA), before)
     if part not in _PART_DATA:
-        desk.saw(kind.name, id_)
+        ctx.saw(kind.name, id_)
     block = part.replace("-", "_") if part in _PART_DATA else ""
     return render(request, "employee/record.html", context | more, status=status, block=block)
 
 
 async def context_of(
-    connection: Connection, desk: RequestContext, kind: RecordType, row: Row, want: Iterable[str], before: int | None
+    connection: Connection, ctx: RequestContext, kind: RecordType, row: Row, want: Iterable[str], before: int | None
 ) -> dict[str, Any]:
     editable = not row["deleted_at"] and not row.get("merged_into_id")  # a merged record is read-only
     context: dict[str, Any] = {
         **_frame(kind, row),
         "past": None,
-        "can_change": permissions.allows(desk.actor, permissions.Permission.CHANGE, kind.name) and editable,
-        "can_delete": permissions.allows(desk.actor, permissions.Permission.DELETE, kind.name)
-        and not row["deleted_at"],
-        "can_erase": kind.name == "contacts" and permissions.allows(desk.actor, permissions.Permission.ERASE),
+        "can_change": permissions.allows(ctx.actor, permissions.Permission.CHANGE, kind.name) and editable,
+        "can_delete": permissions.allows(ctx.actor, permissions.Permission.DELETE, kind.name) and not row["deleted_at"],
+        "can_erase": kind.name == "contacts" and permissions.allows(ctx.actor, permissions.Permission.ERASE),
     }
     id_, wanted = row["id"], related.referred(kind, [row])
     if "around" in want:
-        groups = await related.related_records(connection, desk.actor, kind, id_)
+        groups = await related.related_records(connection, ctx.actor, kind, id_)
         for group in groups:
             for name, ids in related.referred(group.kind, group.rows).items():
                 wanted.setdefault(name, set()).update(ids)
@@ -120,11 +119,11 @@ async def context_of(
         context |= {"tags": tags, "all_tags": every}
     if "files" in want and kind.name in LINKABLE:
         context |= {
-            "files": await attachments.of(connection, desk.actor, kind, id_, deleted=True),
-            "deleted_files": await attachments.deleted_of(connection, desk.actor, kind, id_),
+            "files": await attachments.of(connection, ctx.actor, kind, id_, deleted=True),
+            "deleted_files": await attachments.deleted_of(connection, ctx.actor, kind, id_),
         }
     if "timeline" in want:
-        context |= await _timeline(connection, desk, kind, id_, before)
+        context |= await _timeline(connection, ctx, kind, id_, before)
     return context | {"titles": await related.titles(connection, wanted)}
 
 
@@ -157,10 +156,10 @@ async def _clocks(connection: Connection, kind: RecordType, row: Row) -> list[An
 
 
 async def _timeline(
-    connection: Connection, desk: RequestContext, kind: RecordType, id_: UUID, before: int | None
+    connection: Connection, ctx: RequestContext, kind: RecordType, id_: UUID, before: int | None
 ) -> dict[str, Any]:
     """One page of the record's history, with titles for ids and labels for fields."""
-    entries = await timeline.timeline(connection, desk.actor, kind, id_, after=before, limit=_HISTORY_PAGE)
+    entries = await timeline.timeline(connection, ctx.actor, kind, id_, after=before, limit=_HISTORY_PAGE)
     wanted: dict[str, set[UUID]] = {}
     for entry in entries:
         for position in (0, 1):
@@ -206,18 +205,18 @@ def _system_actor(entry: Row) -> str:
     return "The system" if entry["reason"] else "Direct database change"
 
 
-async def _past(request: Request, desk: RequestContext, kind: RecordType, id_: UUID, moment: datetime) -> Response:
+async def _past(request: Request, ctx: RequestContext, kind: RecordType, id_: UUID, moment: datetime) -> Response:
     """The record at a past time, without any controls to change it."""
-    permissions.check(desk.actor, permissions.Permission.HISTORY, kind.name)
-    async with desk.read() as connection:
-        now = await records.get(connection, desk.actor, kind, id_, deleted=True)
+    permissions.check(ctx.actor, permissions.Permission.HISTORY, kind.name)
+    async with ctx.read() as connection:
+        now = await records.get(connection, ctx.actor, kind, id_, deleted=True)
         missing = ""
         try:
-            row = await records.as_of(connection, desk.actor, kind, id_, moment)
+            row = await records.as_of(connection, ctx.actor, kind, id_, moment)
         except NotFound as error:
             row, missing = now, str(error)
         titles = await related.titles_in(connection, kind, [row])
-    desk.saw(kind.name, id_)
+    ctx.saw(kind.name, id_)
     differs = [field.name for field in kind.fields if row[field.name] != now[field.name]]
     context = {
         **_frame(kind, row),

@@ -13,9 +13,9 @@ from threefold.crm.model.list_query import ListQuery
 from threefold.crm.model.record_types import LINKABLE, RECORD_TYPES, RecordType
 from threefold.crm.pages import listing
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
-from threefold.crm.pages.staff import CurrentContext, id_of, kind_of, only_staff
+from threefold.crm.pages.staff import id_of, kind_of, only_staff
 from threefold.crm.records import attachments, records, related
-from threefold.crm.request_context import Reply, RequestContext, Tx
+from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx
 
 router = APIRouter(include_in_schema=False)
 _FOR_EMPLOYEES: Final = (
@@ -34,21 +34,21 @@ _FOR_ADMINISTRATORS: Final = ("users", "teams", "policies")
 
 @router.get("/bin")
 async def recycle_bin(
-    request: Request, desk: CurrentContext, kind: str = "contacts", after: str | None = None, before: str | None = None
+    request: Request, ctx: CurrentContext, kind: str = "contacts", after: str | None = None, before: str | None = None
 ) -> Response:
     of = kind_of(kind)
-    only_staff(desk.actor)
-    permissions.check(desk.actor, permissions.Permission.HISTORY, of.name)
-    async with desk.read() as connection:
-        asked = ListQuery(sort="-deleted_at", after=after, before=before, deleted=True)
-        found = await records.page(connection, desk.actor, of, asked)
+    only_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.HISTORY, of.name)
+    async with ctx.read() as connection:
+        query = ListQuery(sort="-deleted_at", after=after, before=before, deleted=True)
+        found = await records.page(connection, ctx.actor, of, query)
         titles = await related.titles_in(connection, of, found.rows)
     context = {
         "kind": of,
-        "kinds": _kinds(desk),
+        "kinds": _kinds(ctx),
         "rows": found.rows,
         "titles": titles,
-        "can_restore": permissions.allows(desk.actor, permissions.Permission.DELETE, of.name),
+        "can_restore": permissions.allows(ctx.actor, permissions.Permission.DELETE, of.name),
         **listing.pager("/bin", [("kind", of.name)], found.prev, found.next),
     }
     return render(request, "employee/bin.html", context)
@@ -56,38 +56,36 @@ async def recycle_bin(
 
 @router.get("/bin/files")
 async def deleted_files(
-    request: Request, desk: CurrentContext, after: str | None = None, before: str | None = None
+    request: Request, ctx: CurrentContext, after: str | None = None, before: str | None = None
 ) -> Response:
     """Deleted files, each with its record, which may be deleted as well."""
-    only_staff(desk.actor)
-    async with desk.read() as connection:
-        rows, prev, following = await attachments.deleted(connection, desk.actor, after, before)
+    only_staff(ctx.actor)
+    async with ctx.read() as connection:
+        rows, prev, following = await attachments.deleted(connection, ctx.actor, after, before)
         wanted: dict[str, set[UUID]] = {}
         for row in rows:
             wanted.setdefault(row["record_kind"], set()).add(row["record_id"])
         titles = await related.titles(connection, wanted)
     context = {
         "kind": None,
-        "kinds": _kinds(desk),
+        "kinds": _kinds(ctx),
         "rows": rows,
         "titles": titles,
-        "can_restore": {name: permissions.allows(desk.actor, permissions.Permission.ATTACH, name) for name in LINKABLE},
+        "can_restore": {name: permissions.allows(ctx.actor, permissions.Permission.ATTACH, name) for name in LINKABLE},
         **listing.pager("/bin/files", [], prev, following),
     }
     return render(request, "employee/bin_files.html", context)
 
 
-def _kinds(desk: RequestContext) -> list[RecordType]:
-    return [
-        RECORD_TYPES[name] for name in _FOR_EMPLOYEES + (_FOR_ADMINISTRATORS if desk.actor.is_administrator else ())
-    ]
+def _kinds(ctx: RequestContext) -> list[RecordType]:
+    return [RECORD_TYPES[name] for name in _FOR_EMPLOYEES + (_FOR_ADMINISTRATORS if ctx.actor.is_administrator else ())]
 
 
 @router.post("/bin/{kind}/{record}/restore")
-async def restore(request: Request, desk: CurrentContext, kind: str, record: str, goto: str = "") -> Response:
+async def restore(request: Request, ctx: CurrentContext, kind: str, record: str, goto: str = "") -> Response:
     of, id_ = kind_of(kind), id_of(record)
-    only_staff(desk.actor)
-    permissions.check(desk.actor, permissions.Permission.DELETE, of.name)
+    only_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.DELETE, of.name)
     await request.body()
     to = f"/records/{of.name}/{id_}"
 
@@ -100,7 +98,7 @@ async def restore(request: Request, desk: CurrentContext, kind: str, record: str
             else Reply(200, json.dumps({"message": message, "goto": to}).encode())
         )
 
-    reply = await desk.write(work)
+    reply = await ctx.write(work)
     if goto == "list" and reply.status < 400:
         return to_response(redirect_reply(f"/bin?kind={of.name}", json.loads(reply.body)["message"]))
     return to_response(reply)

@@ -9,19 +9,19 @@ from fastapi import APIRouter, Request, Response
 from threefold.crm.model import permissions
 from threefold.crm.pages import listing
 from threefold.crm.pages.rendering import redirect_reply, to_response
-from threefold.crm.pages.staff import CurrentContext, form_of, id_of, kind_of, only_staff, texts_in
+from threefold.crm.pages.staff import form_of, id_of, kind_of, only_staff, texts_in
 from threefold.crm.records import views
-from threefold.crm.request_context import Reply, Tx
+from threefold.crm.request_context import CurrentContext, Reply, Tx
 
 router = APIRouter(include_in_schema=False)
 
 
 @router.post("/views/{kind}")
-async def save(request: Request, desk: CurrentContext, kind: str) -> Response:
+async def save(request: Request, ctx: CurrentContext, kind: str) -> Response:
     """Save a view. ``asked``: the URL of the list, whose query string is saved."""
     of = kind_of(kind)
-    only_staff(desk.actor)
-    permissions.check(desk.actor, permissions.Permission.VIEW)
+    only_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.VIEW)
     form = await form_of(request)
     texts = texts_in(form)
     pairs = listing.pairs_of(parse_qsl(urlsplit(texts.get("asked", "")).query, keep_blank_values=True))
@@ -33,18 +33,18 @@ async def save(request: Request, desk: CurrentContext, kind: str) -> Response:
         to = listing.address(f"/records/{of.name}", [*pairs, ("view", str(row["id"]))])
         return redirect_reply(to, f"“{row['name']}” saved.")
 
-    return to_response(await desk.write(work))
+    return to_response(await ctx.write(work))
 
 
 @router.post("/views/{kind}/{view}/remove")
-async def remove(request: Request, desk: CurrentContext, kind: str, view: str) -> Response:
+async def remove(request: Request, ctx: CurrentContext, kind: str, view: str) -> Response:
     of, id_ = kind_of(kind), id_of(view)
-    only_staff(desk.actor)
-    permissions.check(desk.actor, permissions.Permission.VIEW)
+    only_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.VIEW)
     await request.body()
 
     async def work(tx: Tx) -> Reply:
         await views.remove(tx, id_)
         return redirect_reply(f"/records/{of.name}", "View removed.")
 
-    return to_response(await desk.write(work))
+    return to_response(await ctx.write(work))
