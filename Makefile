@@ -4,8 +4,12 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.made-from-lock
-# One worker more than the two cores of the smallest supported machine: tests with real servers wait half of the time.
-JOBS ?= 3
+# Workers for two cores: tests with real servers wait half of the time. Whole sites need more processor time each.
+test: JOBS ?= 4
+test-long nightly soak: JOBS ?= 3
+scenarios: JOBS ?= 2
+# One worker runs a whole file, whose tests share servers. Files run in their order, so that the short unit tests are last.
+BY_FILE := --dist loadfile --no-loadscope-reorder
 # Without compiled modules, each process of the tests and of the demo would compile the source anew.
 unexport PYTHONDONTWRITEBYTECODE
 
@@ -38,17 +42,16 @@ demo: $(STAMP)  ## protect a sample database, destroy it and recover it, in abou
 # Several workers that start at once would each compile all tests: the first run compiles them before.
 test: $(STAMP)  ## run the tests, in minutes; PYTEST="tests/unit -k lsn" selects some
 	@[ -d tests/__pycache__ ] || $(BIN)/python -m pytest --collect-only -qq >/dev/null || true
-	@$(BIN)/python -m pytest -n $(JOBS) --dist worksteal --durations 15 -m "not (long or nightly or scenarios)" $(PYTEST)
+	@$(BIN)/python -m pytest -n $(JOBS) $(BY_FILE) --durations 15 -m "not (long or nightly or scenarios)" $(PYTEST)
 
-# One worker runs a whole file: the tests of the CRM's pages share a server, and some build on earlier ones.
-test-long: $(STAMP)  ## test whole sites, pages in a browser, PostgreSQL 15 and random kills
-	@$(BIN)/python -m pytest -n $(JOBS) --dist loadfile --durations 15 -m "long and not (nightly or scenarios)" $(PYTEST)
+test-long: $(STAMP)  ## test whole sites, pages in a browser, PostgreSQL 15, stores of other vendors and random kills
+	@$(BIN)/python -m pytest -n $(JOBS) $(BY_FILE) --durations 15 -m "long and not (nightly or scenarios)" $(PYTEST)
 
-nightly: $(STAMP)  ## test stores of other vendors, more variants of the tests above, and all random histories
+nightly: $(STAMP)  ## run more variants of the tests above, and all random histories
 	@$(BIN)/python -m pytest -n $(JOBS) --dist worksteal --durations 15 -m nightly $(PYTEST)
 
 scenarios: $(STAMP)  ## test failures of whole sites in network namespaces, as root; PYTEST="-k partition" selects some
-	@$(BIN)/python -m pytest -n 0 -m scenarios --durations 0 tests/scenarios $(PYTEST)
+	@$(BIN)/python -m pytest -n $(JOBS) --dist loadgroup -m scenarios --durations 15 tests/scenarios $(PYTEST)
 
 lint: $(STAMP)  ## check format, style, types and import contracts
 	$(BIN)/ruff format --check .

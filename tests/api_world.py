@@ -23,7 +23,8 @@ import uvicorn
 
 from tests.edge_client import Answer, Client
 from tests.forked import Forked
-from tests.pg import Cluster, cluster, free_port
+from tests.pg import Cluster, cluster
+from tests.ports import free_port
 from threefold.connectivity import edge_erasure, invitations
 from threefold.connectivity.app import AppDeps, create_app, edge_migrations
 from threefold.connectivity.edge import Rates

@@ -1,16 +1,18 @@
 """Settings for all tests: files in memory, few and reproducible random examples, and cached key derivations."""
 
-import hashlib
+import atexit
+import gc
 import os
 import shutil
 import tempfile
-from typing import ClassVar
+from collections.abc import Iterator
+from pathlib import Path
 
 import psutil
-from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
+import pytest
 from hypothesis import HealthCheck, settings
 
-from threefold.kernel import wrapped_keys
+from tests import certificates, key_derivation
 
 _IN_MEMORY = "/dev/shm"
 _ROOM = 6 * 2**30
@@ -22,31 +24,15 @@ settings.register_profile("soak", _NO_DEADLINE, max_examples=1000)
 settings.load_profile("quick")
 
 
-class KeyDerivation:
-    """Scrypt with a cache, because each derivation takes 128 MiB and a third of a second.
-
-    ``quick``: new keys are derived by a fast function, so only this process can derive them again.
-    """
-
-    quick: ClassVar[bool] = False
-    _keys: ClassVar[dict[tuple[object, ...], bytes]] = {}
-
-    def __init__(self, *, salt: bytes, length: int, **costs: int) -> None:
-        self._salt, self._length, self._costs = salt, length, costs
-
-    def derive(self, secret: bytes) -> bytes:
-        known = (secret, self._salt, self._length, *self._costs.items())
-        if known not in self._keys:
-            self._keys[known] = self._derive(secret)
-        return self._keys[known]
-
-    def _derive(self, secret: bytes) -> bytes:
-        if self.quick:
-            return hashlib.pbkdf2_hmac("sha256", secret, self._salt, 1, self._length)
-        return Scrypt(salt=self._salt, length=self._length, **self._costs).derive(secret)
-
-
-wrapped_keys.Scrypt = KeyDerivation
+@pytest.hookimpl(wrapper=True)
+def pytest_collection() -> Iterator[None]:
+    """Modules and test items live until the end of the run, so the garbage collector need not visit them."""
+    gc.disable()
+    try:
+        return (yield)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def _has_room() -> bool:
@@ -58,3 +44,10 @@ def _has_room() -> bool:
 # The tests create and remove thousands of data folders, which is slow on a disk. Child processes inherit the setting.
 if "TMPDIR" not in os.environ and _has_room():
     os.environ["TMPDIR"] = tempfile.tempdir = _IN_MEMORY
+
+# The main process of pytest creates the folder, and its workers inherit the variables.
+if key_derivation.RUN_FOLDER not in os.environ:
+    _run_folder = os.environ[key_derivation.RUN_FOLDER] = tempfile.mkdtemp(prefix="tf-run-")
+    atexit.register(shutil.rmtree, _run_folder, ignore_errors=True)
+    certificates.trust_one_authority(Path(_run_folder))
+key_derivation.install()

@@ -29,7 +29,8 @@ from tests.edge_client import Answer, Client
 from tests.forked import Forked
 from tests.pair import Pair, pair
 from tests.pg import PASSWORD as PG_PASSWORD
-from tests.pg import folder, free_port
+from tests.pg import folder
+from tests.ports import free_port
 from tests.protect_process import Storage
 from threefold.connectivity import invitations
 from threefold.connectivity.app import edge_migrations

@@ -15,35 +15,37 @@ import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
-from typing import Annotated, Any
+from typing import Any
 from uuid import UUID
 
 import psycopg
 import uvicorn
-from fastapi import APIRouter, Depends, Request
+from fastapi import APIRouter, Request
 from fastapi.responses import StreamingResponse
 from starlette.responses import Response
 
 from tests.edge_client import Client
 from tests.forked import Forked
-from tests.pg import Cluster, cluster, free_port
-from threefold.connectivity import invitations
+from tests.key_derivation import REAL_PASSWORD_HASHER
+from tests.pg import Cluster, cluster
+from tests.ports import free_port
+from threefold import telemetry
+from threefold.connectivity import invitations, passwords
 from threefold.connectivity.app import AppDeps, Pages, create_app, edge_migrations
 from threefold.connectivity.edge import Rates
 from threefold.connectivity.limits import Rate
 from threefold.crm.model.errors import Forbidden
-from threefold.crm.request_context import Change, Reply, RequestContext, Tx, request_context
+from threefold.crm.request_context import Change, CurrentContext, Reply, Tx
 from threefold.crm.sql.database import Database
 from threefold.crm.sql.migrate import crm_set, migrate
 from threefold.kernel.clock import SystemClock
 
 PASSWORD = "correct horse battery"
-ADesk = Annotated[RequestContext, Depends(request_context)]
 router = APIRouter()
 
 
 @router.get("/t/me")
-async def me(ctx: ADesk) -> Response:
+async def me(ctx: CurrentContext) -> Response:
     async with ctx.read() as connection:
         row = await (await connection.execute("SELECT count(*) AS n FROM public.done")).fetchone()
     ctx.saw("contacts", ctx.actor.user or UUID(int=0))
@@ -51,7 +53,7 @@ async def me(ctx: ADesk) -> Response:
 
 
 @router.post("/t/do")
-async def do(request: Request, ctx: ADesk) -> Response:
+async def do(request: Request, ctx: CurrentContext) -> Response:
     """Inserts a row. ``fail``: the error that is raised or returned after the row was written."""
     sent = json.loads(await request.body() or b"{}")
 
@@ -75,20 +77,20 @@ async def do(request: Request, ctx: ADesk) -> Response:
 
 
 @router.get("/t/wait")
-async def wait(ctx: ADesk) -> Response:
+async def wait(ctx: CurrentContext) -> Response:
     await asyncio.sleep(20)
     return Response(b"told")
 
 
 @router.get("/t/slow")
-async def slow(ctx: ADesk) -> Response:
+async def slow(ctx: CurrentContext) -> Response:
     async with ctx.read() as connection:
         await connection.execute("SELECT pg_sleep(0.5)")
     return Response(b"{}")
 
 
 @router.get("/t/stream")
-async def stream(ctx: ADesk, kind: str = "text/event-stream") -> Response:
+async def stream(ctx: CurrentContext, kind: str = "text/event-stream") -> Response:
     async def lines() -> AsyncIterator[bytes]:
         yield b"data: first\n\n"
         await asyncio.sleep(60)
@@ -174,6 +176,9 @@ async def edge_crm(**settings: Any) -> AsyncIterator[Crm]:
 
 
 def serve(dsn: str, port: int, origin: str, settings: dict[str, Any]) -> None:
+    telemetry.configure(quiet=True)
+    if settings.get("real_password_hash"):
+        passwords._HASHER = REAL_PASSWORD_HASHER
     clock = SystemClock()
     rates = Rates(
         begin=Rate(settings.get("begin", 1e6), 1),

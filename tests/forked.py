@@ -15,32 +15,16 @@ import signal
 import subprocess
 import sys
 import time
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import chdir
+from multiprocessing import forkserver
+from multiprocessing.connection import Connection
 from pathlib import Path
 
-# The commands that tests start most often, with all their imports.
-_PRELOADED = [
-    "typer",
-    "uvicorn",
-    "threefold.cli.main",
-    "threefold.cli.protect",
-    "threefold.cli.standby",
-    "threefold.cli.snapshot",
-    "threefold.cli.recover",
-    "threefold.cli.verify",
-    "threefold.cli.status",
-    "threefold.cli.list_points",
-    "threefold.cli.check",
-    "threefold.cli.failover",
-    "threefold.cli.keys",
-    "threefold.cli.store",
-    "threefold.cli.crm",
-    "threefold.connectivity.app",
-    "threefold.storage_server.serve",
-]
+_ROOT = Path(__file__).parents[1]
 
 _context = multiprocessing.get_context("forkserver")
-_context.set_forkserver_preload(_PRELOADED)
+_context.set_forkserver_preload(["tests.forked_imports"])
 
 
 class Forked:
@@ -53,12 +37,22 @@ class Forked:
         stdout: Path | None = None,
         stderr: Path | None = None,
         environment: Mapping[str, str] | None = None,
+        prepare: Callable[[], None] | None = None,
     ) -> None:
-        """Output goes to files, or is discarded. ``environment``: in addition to that of the tests."""
+        """Output goes to files, or is discarded. ``environment``: in addition to that of the tests.
+
+        ``prepare`` has run in the new process when this returns, like ``preexec_fn``.
+        """
+        with chdir(_ROOT):  # the server finds `tests` in its working directory
+            forkserver.ensure_running()
         files = [str(path or os.devnull) for path in (stdout, stderr)]
         facts = (list(map(str, arguments)), files, {**os.environ, **(environment or {})}, str(Path.cwd()))
-        self._process = _context.Process(target=_run, args=facts, daemon=True)
-        self._process.start()
+        reading, writing = _context.Pipe(duplex=False)
+        with reading:
+            with writing:
+                self._process = _context.Process(target=_run, args=(*facts, prepare, writing), daemon=True)
+                self._process.start()
+            reading.recv()
         assert self._process.pid is not None
         self.pid: int = self._process.pid
 
@@ -84,7 +78,14 @@ class Forked:
         self.send_signal(signal.SIGKILL)
 
 
-def _run(arguments: list[str], files: list[str], environment: dict[str, str], cwd: str) -> None:
+def _run(
+    arguments: list[str],
+    files: list[str],
+    environment: dict[str, str],
+    cwd: str,
+    prepare: Callable[[], None] | None,
+    prepared: Connection,
+) -> None:
     """Runs in the new process and does what ``python ARGUMENTS`` would do."""
     os.setsid()
     for descriptor, path in enumerate(files, start=1):
@@ -95,6 +96,10 @@ def _run(arguments: list[str], files: list[str], environment: dict[str, str], cw
     os.environ.clear()
     os.environ.update(environment)
     time.tzset()
+    if prepare is not None:
+        prepare()
+    with prepared:
+        prepared.send(None)
     first, *rest = arguments
     try:
         if first == "-m":

@@ -16,7 +16,8 @@ from dataclasses import dataclass
 import psycopg
 from psycopg.conninfo import make_conninfo
 
-from tests.pg import PASSWORD, QUICK, SUPERUSER, Cluster, cluster, folder, free_port
+from tests.pg import PASSWORD, QUICK, SUPERUSER, Cluster, cluster, folder
+from tests.ports import free_port
 from threefold.kernel.errors import Unavailable
 from threefold.postgres.server import Server
 

@@ -5,6 +5,9 @@
 
 A cluster has its own folder in the temporary folder, because the user of PostgreSQL cannot access pytest's tmp_path.
 Copies of a template have the same system identifier. ``fresh=True`` creates a cluster with another one.
+
+Copies have only the database ``postgres``, so that copying, snapshots and recoveries handle a third of the files.
+``all_databases=True`` keeps ``template0`` and ``template1``, which CREATE DATABASE needs.
 """
 
 from __future__ import annotations
@@ -13,12 +16,12 @@ import asyncio
 import atexit
 import os
 import shutil
-import socket
 import subprocess
 import tempfile
 from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
+from functools import cache
 from pathlib import Path
 from typing import Any
 
@@ -26,6 +29,7 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
+from tests.ports import free_port
 from threefold.kernel.errors import NotFound, Unavailable
 from threefold.postgres.binaries import Binaries, find_binaries
 from threefold.postgres.server import Server
@@ -47,13 +51,7 @@ QUICK = {
 BOTH = [pytest.param(15, marks=[pytest.mark.postgres15, pytest.mark.long]), 18]
 BOTH_AT_NIGHT = [pytest.param(15, marks=[pytest.mark.postgres15, pytest.mark.nightly]), 18]
 
-_templates: dict[tuple[int, int], Path] = {}
-
-
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
+_templates: dict[tuple[int, int, bool], Path] = {}
 
 
 def folder(prefix: str = "tf-test-") -> Path:
@@ -63,6 +61,7 @@ def folder(prefix: str = "tf-test-") -> Path:
     return made
 
 
+@cache
 def binaries(major: int) -> Binaries:
     """Skips the test if this version is not installed."""
     try:
@@ -93,10 +92,13 @@ class Cluster:
         await self.sql("SELECT pg_reload_conf()")
         await asyncio.sleep(0.1)
 
-    def run(self, program: str, *args: str | Path, check: bool = True) -> subprocess.CompletedProcess[str]:
+    def run(
+        self, program: str, *args: str | Path, check: bool = True, stdin: str | None = None
+    ) -> subprocess.CompletedProcess[str]:
         """Runs one of PostgreSQL's programs as the server's user."""
         return subprocess.run(
             [self.server.binaries.program(program), *args],
+            input=stdin,
             capture_output=True,
             text=True,
             check=check,
@@ -112,6 +114,7 @@ async def cluster(
     wal_segment_size: int = 16 * 2**20,
     settings: Mapping[str, str] | None = None,
     fresh: bool = False,
+    all_databases: bool = False,
     start: bool = True,
 ) -> AsyncIterator[Cluster]:
     """A temporary primary with the role `SUPERUSER` and the password `PASSWORD`."""
@@ -123,7 +126,7 @@ async def cluster(
         if fresh:
             await _initdb(server, wal_segment_size)
         else:
-            template = await _template(major, wal_segment_size)
+            template = await _template(major, wal_segment_size, all_databases)
             await asyncio.to_thread(shutil.copytree, template, server.data_dir, symlinks=True)
         if start:
             await server.start()
@@ -141,18 +144,30 @@ async def _stop(server: Server) -> None:
         server.kill()
 
 
-async def _template(major: int, wal_segment_size: int) -> Path:
-    key = (major, wal_segment_size)
+async def _template(major: int, wal_segment_size: int, all_databases: bool) -> Path:
+    key = (major, wal_segment_size, all_databases)
     if key not in _templates:
         home = folder(f"tf-template{major}-")
         atexit.register(_remove, os.getpid(), home)
-        await _initdb(Server(binaries(major), home / "data", 1), wal_segment_size)
+        server = Server(binaries(major), home / "data", 1)
+        await _initdb(server, wal_segment_size)
+        if not all_databases:
+            _shrink(server)
         _templates[key] = home / "data"
     return _templates[key]
 
 
 async def _initdb(server: Server, wal_segment_size: int) -> None:
     await server.initdb(superuser=SUPERUSER, password=PASSWORD, wal_segment_size=wal_segment_size, sync=False)
+
+
+def _shrink(server: Server) -> None:
+    """Drops the template databases, and makes the password quick to check where PostgreSQL has a setting for it."""
+    statements = ["UPDATE pg_database SET datistemplate = false", "DROP DATABASE template0", "DROP DATABASE template1"]
+    if server.binaries.major >= 16:
+        statements += ["SET scram_iterations = 1", f"ALTER ROLE {SUPERUSER} PASSWORD '{PASSWORD}'"]
+    options = ["--single", "-F", "-D", server.data_dir, "-c", "exit_on_error=on", "postgres"]
+    Cluster(server, server.data_dir.parent).run("postgres", *options, stdin="\n".join(statements))
 
 
 def _remove(maker: int, home: Path) -> None:

@@ -19,7 +19,7 @@ from pathlib import Path
 import psutil
 
 from tests.forked import Forked
-from tests.pg import free_port
+from tests.ports import free_port
 from threefold.storage_server.credentials import ENV_KEY, ENV_SECRET
 
 HANG_S = 240.0  # a process that does not get there in this time counts as hung; two cores are shared by many
@@ -30,8 +30,8 @@ import sys
 from pathlib import Path
 from threefold.storage_server.engine import EngineOptions
 from threefold.storage_server.serve import ServeConfig, create_bucket, serve
-folder, port, least = Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])
-engine = EngineOptions(min_free_bytes=least)
+folder, port, min_free = Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])
+engine = EngineOptions(min_free_bytes=min_free)
 create_bucket(folder, "crm-dr", options=engine)
 serve(ServeConfig(data_dir=folder, port=port, engine=engine), on_ready=lambda *_: print("serving", flush=True))
 """
@@ -62,18 +62,24 @@ class Failed(AssertionError):
 class Process:
     """A Python process. ``output``: its output on stdout and stderr.
 
-    ``forked``: from a server with the imports done (forked.py), which runs in the network and with the libraries of the
-    tests. Otherwise a new interpreter starts in the caller's network namespace.
+    ``forked``: from a server with the imports done (forked.py), after which it calls ``prepare``. It ignores
+    LD_PRELOAD. Otherwise a new interpreter starts in the caller's network namespace.
     """
 
     def __init__(
-        self, arguments: Sequence[str | Path], log: Path, environment: Mapping[str, str], *, forked: bool = True
+        self,
+        arguments: Sequence[str | Path],
+        log: Path,
+        environment: Mapping[str, str],
+        *,
+        forked: bool = True,
+        prepare: Callable[[], None] | None = None,
     ) -> None:
         self._log = log
         with log.open("ab") as file:
             self._from = file.tell()
         self._process = (
-            Forked(arguments, stdout=log, stderr=log, environment=environment)
+            Forked(arguments, stdout=log, stderr=log, environment=environment, prepare=prepare)
             if forked
             else _interpreter(arguments, log, environment)
         )

@@ -12,7 +12,8 @@ from pathlib import Path
 
 import psycopg
 
-from tests.pg import SUPERUSER, Cluster, folder, free_port
+from tests.pg import SUPERUSER, Cluster, folder
+from tests.ports import free_port
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn

@@ -19,7 +19,8 @@ from typing import Any
 
 import psycopg
 
-from tests.pg import Cluster, folder, free_port
+from tests.pg import Cluster, folder
+from tests.ports import free_port
 from tests.protect_process import HANG_S, VERB, Failed, Process, Site, site, until
 from threefold.bootstrap.components import journal_of
 from threefold.failover.agent_beacon import AgentStatus, read_agent

@@ -13,7 +13,8 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from tests.pg import Cluster, folder, free_port
+from tests.pg import Cluster, folder
+from tests.ports import free_port
 from tests.protect_process import Site, until
 from tests.recovery import RecordedProgress
 from threefold.bootstrap.components import Components

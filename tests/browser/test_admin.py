@@ -111,7 +111,7 @@ async def test_an_administrator_invites_an_employee_and_revokes_the_device(
     await expect(dialog.get_by_text("Emil Employee is invited.")).to_be_visible()
     link = await dialog.get_by_label("Invitation link").input_value()
     await ada.check_accessibility()
-    await ada.screenshot("admin-invited")
+    await ada.check_layout("admin-invited")
     await page.keyboard.press("Escape")
     await expect(page.locator("[data-invited-link]")).to_have_value("")  # shown once
     await expect(page.locator("[data-invitations]")).to_contain_text("emil@example.com")
@@ -128,11 +128,11 @@ async def test_an_administrator_invites_an_employee_and_revokes_the_device(
         row = page.get_by_role("row").filter(has_text="Emil Employee")
         await expect(row.locator("[data-devices-of]")).to_have_text("1")
         await ada.check_accessibility()
-        await ada.screenshot("admin-people")
+        await ada.check_layout("admin-people")
         await page.get_by_role("link", name="Emil Employee").click()
         await expect(page.locator("[data-person-devices]")).to_contain_text("Browser on")
         await ada.check_accessibility()
-        await ada.screenshot("admin-person")
+        await ada.check_layout("admin-person")
         await page.get_by_label("Team").select_option(label="None")
         await page.get_by_role("button", name="Save").click()
         await expect(page.locator("#toasts")).to_contain_text("Saved.")
@@ -184,7 +184,7 @@ async def test_a_service_level_is_edited_in_its_row(crm: CrmServer, ada: Person)
     await form.get_by_role("button", name="Save").click()
     await expect(form.get_by_text("Must be a duration")).to_be_visible()
     await ada.check_accessibility()
-    await ada.screenshot("admin-level")
+    await ada.check_layout("admin-level")
     await form.get_by_label("First response").fill("30 min")
     await form.get_by_label("Resolution").fill("1 d 4h")
     await form.get_by_label("Escalates to").select_option(label="Field service")
@@ -204,7 +204,7 @@ async def test_a_service_level_is_edited_in_its_row(crm: CrmServer, ada: Person)
     await page.get_by_role("button", name="Save office hours").click()
     await expect(page.locator("#toasts")).to_contain_text("Office hours saved.")
     assert await crm.cluster.sql("SELECT zone FROM crm.office") == [("Europe/Berlin",)]
-    await ada.screenshot("admin-policies")
+    await ada.check_layout("admin-policies")
 
     await row.get_by_role("button").click()
     await form.get_by_role("button", name="Reset to default").click()
@@ -220,7 +220,7 @@ async def test_a_webhook_receives_changes_and_failed_deliveries_are_repeated(
     await page.get_by_label("URL").fill("nowhere")
     await page.get_by_role("button", name="Create webhook").click()
     await expect(page.get_by_text("Must begin with https://")).to_be_visible()
-    await ada.screenshot("admin-webhook-new")
+    await ada.check_layout("admin-webhook-new")
     await page.get_by_label("URL").fill(receiver.url)
     await page.get_by_label("Description").fill("The shop")
     await page.get_by_label("Products").check()
@@ -235,7 +235,7 @@ async def test_a_webhook_receives_changes_and_failed_deliveries_are_repeated(
     await expect(page.get_by_text("1 delivery failed")).to_be_visible(timeout=10_000)
     await expect(page.get_by_role("row").filter(has_text="Router K41")).to_contain_text("410")
     await ada.check_accessibility()
-    await ada.screenshot("admin-webhook")
+    await ada.check_layout("admin-webhook")
 
     receiver.status = 204
     await page.get_by_role("button", name="Send all failed deliveries again").click()
@@ -254,7 +254,7 @@ async def test_a_webhook_receives_changes_and_failed_deliveries_are_repeated(
     await page.goto("/admin/webhooks")
     await page.get_by_text("How to verify a delivery").click()
     await ada.check_accessibility()
-    await ada.screenshot("admin-webhooks")
+    await ada.check_layout("admin-webhooks")
     await page.get_by_role("link", name=receiver.url).click()
     await page.get_by_role("button", name="Remove").click()
     await page.get_by_role("button", name="Remove webhook").click()
@@ -291,7 +291,7 @@ async def test_the_audit_log_shows_who_viewed_and_changed_records(crm: CrmServer
     await page.get_by_label("Action").select_option(label="All actions")
     await expect(page.locator("[data-entries]")).to_contain_text("Invited a user")
     await ada.check_accessibility()
-    await ada.screenshot("admin-audit")
+    await ada.check_layout("admin-audit")
     await page.get_by_role("link", name="Changes", exact=True).click()
     await page.get_by_label("Records").select_option(label="Accounts")
     await page.get_by_role("button", name="Show").click()
@@ -299,7 +299,7 @@ async def test_the_audit_log_shows_who_viewed_and_changed_records(crm: CrmServer
     await expect(changed).to_contain_text("City")
     await expect(changed.get_by_role("link", name="Acme Lifts")).to_be_visible()
     await ada.check_accessibility()
-    await ada.screenshot("admin-changes")
+    await ada.check_layout("admin-changes")
 
 
 async def test_the_erasure_ledger_lists_erased_persons_without_their_names(crm: CrmServer, ada: Person) -> None:
@@ -312,14 +312,14 @@ async def test_the_erasure_ledger_lists_erased_persons_without_their_names(crm: 
     await expect(page.get_by_role("link", name="Demand of 3 May")).to_be_visible()
     assert await page.get_by_text("Gone Person").count() == 0
     await ada.check_accessibility()
-    await ada.screenshot("admin-erasures")
+    await ada.check_layout("admin-erasures")
     await page.goto("/admin/teams")
     await expect(page.get_by_role("link", name="Field service")).to_be_visible()
     await ada.check_accessibility()
-    await ada.screenshot("admin-teams")
+    await ada.check_layout("admin-teams")
     await page.goto("/admin")
     await expect(page.get_by_text("Kept forever")).to_be_visible()
-    await ada.screenshot("admin-overview")
+    await ada.check_layout("admin-overview")
     assert ada.console_errors() == []
 
 

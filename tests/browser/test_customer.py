@@ -33,11 +33,11 @@ async def test_a_customer_enrols_a_device_with_a_passkey(carla: Person) -> None:
     await expect(page.get_by_role("heading", name="Welcome, Carla")).to_be_visible()
     assert carla.token not in page.url, "the address still shows the token"
     await carla.check_accessibility()
-    await carla.screenshot("customer-join")
+    await carla.check_layout("customer-join")
     await page.get_by_role("button", name="Continue with a passkey").click()
     await expect(page.get_by_role("heading", name="No issues yet")).to_be_visible(timeout=20_000)
     await carla.check_accessibility()
-    await carla.screenshot("customer-nothing-yet")
+    await carla.check_layout("customer-nothing-yet")
     kept = await page.evaluate(
         "threefold.device.key().then(({privateKey}) => crypto.subtle.exportKey('pkcs8', privateKey))"
         ".then(() => 'readable', (error) => error.name)"
@@ -53,7 +53,7 @@ async def test_an_invitation_works_only_once(crm: CrmServer, browser: Browser, c
         await other.page.goto("/")
         await expect(other.page.get_by_role("heading", name="This device is not registered")).to_be_visible()
         await other.check_accessibility()
-        await other.screenshot("customer-not-enrolled")
+        await other.check_layout("customer-not-enrolled")
 
 
 async def test_a_reply_appears_on_the_open_page_of_an_issue(crm: CrmServer, carla: Person) -> None:
@@ -67,7 +67,7 @@ async def test_a_reply_appears_on_the_open_page_of_an_issue(crm: CrmServer, carl
     await carla.check_accessibility()
     await page.get_by_label("Subject").fill("It blinks <b>red</b>")
     await page.get_by_label("Description").fill("Since this morning.\nWe restarted it twice.")
-    await carla.screenshot("customer-report")
+    await carla.check_layout("customer-report")
     await page.get_by_role("button", name="Send", exact=True).click()
     await expect(page.get_by_role("heading", name="It blinks <b>red</b>")).to_be_visible()
     assert carla.console_errors() == []
@@ -86,7 +86,7 @@ async def test_a_reply_appears_on_the_open_page_of_an_issue(crm: CrmServer, carl
     await page.locator("label[for=stars-4]").click()
     await expect(page.get_by_text("Thank you. You can change your rating:")).to_be_visible()
     await carla.check_accessibility()
-    await carla.screenshot("customer-case")
+    await carla.check_layout("customer-case")
     (row,) = await crm.cluster.sql("SELECT satisfaction FROM crm.requests")
     assert row == (4,)
 
@@ -100,7 +100,7 @@ async def test_issues_that_are_written_offline_are_sent_once(crm: CrmServer, car
     await page.get_by_role("button", name="Send", exact=True).click()
     await expect(page.locator("[data-form-note]")).to_contain_text("is saved on this device")
     await expect(page.locator("#outbox-badge .badge")).to_have_text("1")
-    await carla.screenshot("customer-kept")
+    await carla.check_layout("customer-kept")
 
     await page.goto("/")  # the server does not answer: the offline page is shown
     await expect(page.get_by_role("heading", name="You are offline")).to_be_visible()
@@ -108,7 +108,7 @@ async def test_issues_that_are_written_offline_are_sent_once(crm: CrmServer, car
     await page.get_by_label("Subject").fill("The bell is silent")
     await page.get_by_label("Description").fill("It does not ring.")
     await carla.check_accessibility()
-    await carla.screenshot("customer-offline")
+    await carla.check_layout("customer-offline")
     await page.get_by_role("button", name="Send", exact=True).click()
     await expect(page.locator("[data-entry]")).to_have_count(2)
 
@@ -119,7 +119,7 @@ async def test_issues_that_are_written_offline_are_sent_once(crm: CrmServer, car
     await page.evaluate("Promise.all([1, 2, 3].map(() => threefold.outbox.send({force: true})))")
     rows = await crm.cluster.sql("SELECT subject, count(*) FROM crm.queries GROUP BY subject ORDER BY subject")
     assert rows == [("The bell is silent", 1), ("The door is stuck", 1)]
-    await carla.screenshot("customer-issues")
+    await carla.check_layout("customer-issues")
 
 
 async def test_a_lost_reply_does_not_duplicate_an_issue(crm: CrmServer, carla: Person) -> None:
@@ -163,7 +163,7 @@ async def test_a_refused_issue_does_not_block_others_and_can_be_corrected(crm: C
     await expect(page.locator("[data-entry]")).to_contain_text("Rejected")
     await expect(page.locator("[data-entry]")).to_contain_text("describe the issue")
     await carla.check_accessibility()
-    await carla.screenshot("customer-refused")
+    await carla.check_layout("customer-refused")
     await page.get_by_role("button", name="Edit").click()
     await expect(page.get_by_label("Subject")).to_have_value("Too little")
     await expect(page.get_by_text("Please describe the issue")).to_be_visible()
@@ -192,13 +192,13 @@ async def test_customers_see_products_and_their_devices(carla: Person) -> None:
     await page.get_by_label("Search products").fill("rout")
     await expect(page.get_by_role("link", name="Router K41")).to_be_visible()
     await expect(page.get_by_text("€ 1,299.00")).to_be_visible()
-    await carla.screenshot("customer-products")
+    await carla.check_layout("customer-products")
     await page.get_by_label("Search products").fill("nothing of that name")
     await expect(page.get_by_role("heading", name="No products found")).to_be_visible()
     await page.goto("/me")
     await expect(page.locator("[data-devices]")).to_contain_text("This device")
     await carla.check_accessibility()
-    await carla.screenshot("customer-me")
+    await carla.check_layout("customer-me")
     assert carla.console_errors() == []
 
 
@@ -227,7 +227,7 @@ async def test_a_customer_signs_out_and_in_again(carla: Person) -> None:
     await page.get_by_role("button", name="Sign out").click()
     await expect(page.get_by_role("heading", name="Sign in")).to_be_visible()
     await carla.check_accessibility()
-    await carla.screenshot("customer-signin")
+    await carla.check_layout("customer-signin")
     await page.goto("/products")
     await page.get_by_role("button", name="Sign in with a passkey").click()
     await page.wait_for_url("**/products")

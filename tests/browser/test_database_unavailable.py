@@ -53,7 +53,7 @@ async def test_an_administrator_switches_to_read_only_and_back(carla: Person, ad
     page = ada.page
     await page.goto("/admin/read-only")
     await ada.check_accessibility()
-    await ada.screenshot("admin-read-only-off")
+    await ada.check_layout("admin-read-only-off")
     await page.get_by_label("Reason shown to users").fill("Moving servers")
     await page.get_by_label("Expected end (UTC)").fill("2031-05-06T22:00")
     await page.get_by_role("button", name="Switch to read-only").click()
@@ -66,8 +66,8 @@ async def test_an_administrator_switches_to_read_only_and_back(carla: Person, ad
     await carla.page.get_by_role("button", name="Send", exact=True).click()
     await expect(carla.page.locator("[data-form-note]")).to_contain_text("read-only: Moving servers")
     await expect(carla.page.locator("[data-form-note]")).to_contain_text("saved on this device")
-    await carla.screenshot("customer-read-only")
-    await ada.screenshot("admin-read-only-on")
+    await carla.check_layout("customer-read-only")
+    await ada.check_layout("admin-read-only-on")
 
     await page.get_by_role("button", name="Accept changes").click()
     await expect(page.get_by_role("heading", name="The CRM accepts changes")).to_be_visible()
@@ -97,7 +97,7 @@ async def test_an_issue_is_accepted_without_the_database_and_filed_later(
     await expect(page.locator("[data-form-note]")).to_contain_text("Received: it will be filed")
     await expect(page.locator("#intake-badge")).to_be_visible()
     await carla.check_accessibility()
-    await carla.screenshot("customer-deferred")
+    await carla.check_layout("customer-deferred")
 
     await page.goto("/")
     await expect(page.locator("[data-intake]")).to_contain_text("The roof leaks")
@@ -106,17 +106,17 @@ async def test_an_issue_is_accepted_without_the_database_and_filed_later(
     await expect(page.locator("[data-site]").first).to_contain_text("south")
     await expect(page.locator("[data-site-line]")).to_contain_text("You see data from")
     await carla.check_accessibility()
-    await carla.screenshot("customer-away")
+    await carla.check_layout("customer-away")
     await ada.page.goto("/intake")
     await expect(ada.page.get_by_text("The roof leaks")).to_be_visible()
     await ada.check_accessibility()
-    await ada.screenshot("employee-intake-waiting")
+    await ada.check_layout("employee-intake-waiting")
 
     # Without any database, the page still accepts issues, and keeps them on the device.
     await world.two.standby.server.stop("immediate")
     await page.goto("/")
     await expect(page.get_by_role("heading", name="Report an issue")).to_be_visible(timeout=30_000)
-    await carla.screenshot("customer-nothing-answers")
+    await carla.check_layout("customer-nothing-answers")
     await world.two.standby.server.start()
 
     await world.restore_writes()  # the page reconnects without a reload
@@ -124,6 +124,6 @@ async def test_an_issue_is_accepted_without_the_database_and_filed_later(
     await expect(page.locator("[data-intake-card]")).to_be_hidden()
     await expect(page.locator("[data-site-banner]")).to_be_hidden()
     await expect(page.locator("[data-site]").first).to_contain_text("south")
-    await carla.screenshot("customer-filed")
+    await carla.check_layout("customer-filed")
     assert await world.sql("SELECT count(*) FROM crm.queries WHERE subject = 'The roof leaks'") == [(1,)]
     assert carla.console_errors() == []

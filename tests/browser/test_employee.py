@@ -70,7 +70,7 @@ async def test_a_reply_appears_on_the_customers_open_page(crm: CrmServer, browse
     await page.goto("/queue")
     await expect(page.get_by_role("link", name="The router shows a red light")).to_be_visible()
     await office.emil.check_accessibility()
-    await office.emil.screenshot("employee-queue")
+    await office.emil.check_layout("employee-queue")
 
     # Up to the reply, only the keyboard is used: select the first and most urgent case, and open it.
     await page.keyboard.press("j")
@@ -107,7 +107,7 @@ async def test_a_reply_appears_on_the_customers_open_page(crm: CrmServer, browse
         await expect(page.locator("#record-words").get_by_text("That helped, thank you.")).to_be_visible()
         await expect(page.locator("#record-top")).not_to_contain_text("paused")
     await office.emil.check_accessibility()
-    await office.emil.screenshot("employee-case")
+    await office.emil.check_layout("employee-case")
 
 
 async def test_conflicting_changes_show_both_values(crm: CrmServer, office: Office) -> None:
@@ -130,7 +130,7 @@ async def test_conflicting_changes_show_both_values(crm: CrmServer, office: Offi
     await expect(conflict).to_contain_text("Bristol")
     await expect(page.get_by_text("They also changed Website")).to_be_visible()
     await office.emil.check_accessibility()
-    await office.emil.screenshot("employee-conflict")
+    await office.emil.check_layout("employee-conflict")
     assert (await row_of(crm, "accounts", account))["city"] == "Wells", "a change was written before the decision"
 
     await conflict.get_by_role("radio", name="You typed Bristol").check()
@@ -146,14 +146,14 @@ async def test_conflicting_changes_show_both_values(crm: CrmServer, office: Offi
     await expect(page.locator(".then-now").filter(has_text="Bath")).to_contain_text("now: Bristol")
     await expect(page.get_by_role("button", name="Edit")).to_have_count(0)
     await office.emil.check_accessibility()
-    await office.emil.screenshot("employee-past")
+    await office.emil.check_layout("employee-past")
 
 
 async def test_a_card_is_moved_with_the_keyboard_and_its_menu(crm: CrmServer, office: Office) -> None:
     page, deal = office.emil.page, office.rows["Branch"]["id"]
     await page.goto("/board")
     await office.emil.check_accessibility()
-    await office.emil.screenshot("employee-board")
+    await office.emil.check_layout("employee-board")
     card = page.locator(f"#card-{deal}")
     await card.focus()
     await page.keyboard.press("ArrowRight")
@@ -199,4 +199,4 @@ async def test_tags_files_conversations_and_tasks_are_added_to_a_record(office: 
     await page.wait_for_url("**/records/contacts/*")
     await expect(page.locator("#record-around").get_by_text("Send Carla an offer")).to_be_visible()
     await office.emil.check_accessibility()
-    await office.emil.screenshot("employee-contact")
+    await office.emil.check_layout("employee-contact")

@@ -11,6 +11,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import time
 import urllib.error
 import urllib.request
@@ -24,7 +25,8 @@ from playwright.async_api import Browser, BrowserContext, Page
 from psycopg.conninfo import make_conninfo
 
 from tests.forked import Forked
-from tests.pg import PASSWORD, SUPERUSER, Cluster, cluster, free_port
+from tests.pg import PASSWORD, SUPERUSER, Cluster, cluster
+from tests.ports import free_port
 from threefold.connectivity import invitations
 from threefold.crm.datalog.change_hub import ChangeHub
 from threefold.crm.model.actor import SYSTEM
@@ -157,32 +159,34 @@ class Person:
         await self.page.wait_for_url(lambda url: "/join" not in url)
         await self.page.wait_for_selector(".frame")
 
-    async def screenshot(self, name: str) -> None:
-        """Save screenshots for both widths and themes, as a reference for changes of the pages."""
-        PICTURES.mkdir(parents=True, exist_ok=True)
+    async def check_layout(self, name: str) -> None:
+        """Check that the page fits both widths. With SCREENSHOTS=1, also save pictures of it in both themes."""
         before = self.page.viewport_size
         for width, height in ((1280, 800), (360, 740)):
             await self.page.set_viewport_size({"width": width, "height": height})
-            tall = await self.page.evaluate("document.documentElement.scrollHeight")
-            await self.page.set_viewport_size({"width": width, "height": max(height, min(tall, 4000))})
-            for theme in ("light", "dark"):
-                await self.page.emulate_media(color_scheme=theme)
-                await self.page.screenshot(path=PICTURES / f"{name}-{width}-{theme}.png")
+            if os.environ.get("SCREENSHOTS"):
+                await self._save_screenshots(name, width, height)
             wide = await self.page.evaluate("document.documentElement.scrollWidth")
             assert wide <= width, f"{name} is {wide} wide at {width} px"
             truncated = (
                 await self.page.eval_on_selector_all(".table.stacks td", _FIND_TRUNCATED_CELLS) if width == 360 else []
             )
             assert truncated == [], f"{name} truncates cells at {width} px: {truncated}"
-        await self.page.emulate_media(color_scheme="light")
         if before is not None:
             await self.page.set_viewport_size(before)
 
+    async def _save_screenshots(self, name: str, width: int, height: int) -> None:
+        tall = await self.page.evaluate("document.documentElement.scrollHeight")
+        await self.page.set_viewport_size({"width": width, "height": max(height, min(tall, 4000))})
+        for theme in ("dark", "light"):
+            await self.page.emulate_media(color_scheme=theme)
+            await self.page.screenshot(path=PICTURES / f"{name}-{width}-{theme}.png")
+
     async def check_accessibility(self) -> None:
         """Check that axe reports no serious problem in either theme."""
+        await self.page.evaluate(AXE.read_text())
         for theme in ("light", "dark"):
             await self.page.emulate_media(color_scheme=theme)
-            await self.page.evaluate(AXE.read_text())
             found = await self.page.evaluate(
                 "axe.run(document, {resultTypes: ['violations']}).then(({violations}) => violations"
                 ".filter(({impact}) => impact === 'serious' || impact === 'critical')"

@@ -10,6 +10,14 @@ from tests.conformance.products import Missing
 from tests.conformance.servers import Server
 
 
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Tests with a server that must be downloaded are long tests."""
+    for item in items:
+        if _names(item) & products.ALL.keys():
+            item.add_marker(pytest.mark.long)
+
+
 def pytest_collection_finish(session: pytest.Session) -> None:
     """Download the servers that the selected tests need in the background."""
     if not session.config.option.collectonly:

@@ -2,14 +2,12 @@
 
 By default, its filer keeps metadata in LevelDB without fsync, and its volumes are not synced either. An SQLite filer
 and ``fs.configure -fsync`` make it durable (docs/howto/stores/seaweedfs.md describes this for operators). The gRPC
-ports are the HTTP ports + 10000, so free ports are searched below 22768.
+ports are the HTTP ports + 10000.
 """
 
 from __future__ import annotations
 
 import json
-import random
-import socket
 import subprocess
 import time
 from collections.abc import Iterator
@@ -23,6 +21,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 from tests.conformance import products
 from tests.conformance.products import Missing
 from tests.conformance.servers import Server, running
+from tests.ports import free_port
 
 from threefold.stores.opening import StoreConfig
 
@@ -45,7 +44,7 @@ class SeaweedFS:
         """``folder`` is empty, or from a previous run."""
         self._weed = str(products.seaweedfs())
         self._folder = folder
-        self._ports = _ports(4)
+        self._ports = [free_port() for _ in range(4)]
         self.port = self._ports[3]
         (folder / "data").mkdir(exist_ok=True)
         (folder / "filer.toml").write_text(_FILER.format(folder=folder))
@@ -132,19 +131,3 @@ def config(port: int) -> StoreConfig:
 def _identity(name: str, key: str, secret: str, actions: list[str]) -> dict[str, object]:
     """The tests' identity is not Admin, because a write by an Admin creates a missing bucket."""
     return {"name": name, "credentials": [{"accessKey": key, "secretKey": secret}], "actions": actions}
-
-
-def _ports(count: int) -> list[int]:
-    """Ports that are free together with the gRPC port 10000 above."""
-    found: list[int] = []
-    while len(found) < count:
-        port = random.randrange(12000, 22700)
-        with socket.socket() as http, socket.socket() as grpc:
-            try:
-                http.bind(("127.0.0.1", port))
-                grpc.bind(("127.0.0.1", port + 10000))
-            except OSError:
-                continue
-        if port not in found:
-            found.append(port)
-    return found

@@ -29,6 +29,7 @@ from pathlib import Path
 
 from tests.conformance import products
 from tests.conformance.products import Missing
+from tests.ports import free_port
 
 from threefold.storage_server.credentials import ENV_KEY, ENV_SECRET
 from threefold.storage_server.serve import create_bucket
@@ -55,12 +56,6 @@ class Server:
         """The same store through a proxy on another port of this machine."""
         assert self.config.endpoint is not None
         return replace(self.config, endpoint=self.config.endpoint.replace(f":{self.port}", f":{port}"))
-
-
-def free_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
 
 
 @contextmanager

@@ -10,14 +10,13 @@ A command that is new on a page is run without a change here. `NOT_RUN` lists th
 
 from __future__ import annotations
 
-import random
 import re
 import shutil
 from collections.abc import Mapping
 
 from tests.docs.pages import Command, commands, programs
 from tests.docs.terminal import FOLDERS, TIMEOUT_S, Terminal, Typed
-from tests.pg import free_port
+from tests.ports import free_port
 
 # Each is the beginning of a program's words, and why no test runs it.
 NOT_RUN = {
@@ -94,11 +93,6 @@ def _this_machine(shell: Terminal) -> dict[str, str]:
     ports = {port: str(free_port()) for port in ("5432", "5433", "5450", "5499")}
     default_port = {"--start": f"--start --port {free_port()}", "--start --port": "--start --port"}
     return folders | ports | default_port | ({} if shutil.which("jq") else {"| jq": "| true"})
-
-
-def first_port() -> int:
-    """For `threefold init --port`, which takes the next ones as well: below those of outgoing connections."""
-    return random.randrange(20000, 32000, 10)
 
 
 def form(line: str) -> str:

@@ -10,7 +10,8 @@ import pytest
 from tests.docs.guide import Guide
 from tests.docs.pages import blocks
 from tests.docs.terminal import Terminal, Typed, terminal
-from tests.pg import PASSWORD, free_port
+from tests.pg import PASSWORD
+from tests.ports import free_port
 from tests.protect_process import Site, site
 
 STREAMING = '"streaming"'
@@ -20,7 +21,7 @@ STREAMING = '"streaming"'
 async def own() -> AsyncIterator[tuple[Site, Terminal]]:
     """PostgreSQL and three storage servers, and a terminal whose commands find their settings."""
     async with (
-        site(settings={"fsync": "on"}) as here,
+        site(settings={"fsync": "on"}, all_databases=True) as here,
         terminal(**here.environment(), THREEFOLD_CONFIG=str(here.config)) as shell,
     ):
         yield here, shell

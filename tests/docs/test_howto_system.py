@@ -9,8 +9,9 @@ from typing import Any
 
 import pytest
 
-from tests.docs.guide import Guide, first_port
+from tests.docs.guide import Guide
 from tests.docs.terminal import UP, Terminal, Typed, terminal
+from tests.ports import free_port
 from tests.processes import until
 from threefold.local.home import Home
 
@@ -44,7 +45,7 @@ class System:
 @pytest.mark.nightly
 async def test_pages_about_a_running_system() -> None:
     async with terminal() as shell:
-        guide = Guide("docs/howto/run-the-crm.md", shell, {"init crm": f"init crm --port {first_port()}"})
+        guide = Guide("docs/howto/run-the-crm.md", shell, {"init crm": f"init crm --port {free_port(10)}"})
         system = System(shell, await guide.start(UP))
         await guide.rest()
         for page in (_monitor, _operate, _recover, _keys, _locks):

@@ -8,8 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.guide import Guide, first_port
+from tests.docs.guide import Guide
 from tests.docs.terminal import UP, Terminal, terminal
+from tests.ports import free_port
 from tests.processes import until
 from threefold.local.home import Home
 
@@ -23,7 +24,7 @@ async def test_a_first_evening() -> None:
             shell,
             {
                 "make demo": "true",  # tests/acceptance runs it
-                "threefold init evening": f"threefold init evening --port {first_port()}",
+                "threefold init evening": f"threefold init evening --port {free_port(10)}",
             },
         )
         await guide.to("threefold init")

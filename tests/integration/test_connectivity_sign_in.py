@@ -37,6 +37,12 @@ async def crm() -> AsyncIterator[Crm]:
         yield running
 
 
+@pytest_asyncio.fixture(loop_scope="module")
+async def crm_with_real_hash() -> AsyncIterator[Crm]:
+    async with edge_crm(real_password_hash=True) as running:
+        yield running
+
+
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def admin(crm: Crm) -> Client:
     return await crm.administrator()
@@ -243,7 +249,9 @@ async def test_passkeys_can_be_added_and_removed_except_the_last_one(crm: Crm, a
     assert sign_in(client, second).status == 200
 
 
-async def test_wrong_passwords_are_delayed_and_reveal_nothing(crm: Crm, admin: Client, employee: Client) -> None:
+async def test_wrong_passwords_are_delayed_and_reveal_nothing(crm_with_real_hash: Crm) -> None:
+    crm = crm_with_real_hash
+    employee = crm.employee(await crm.administrator())
     email = employee.who["user"]["email"]
     durations = {}
     for address in (email, f"{uuid4().hex}@example.com"):

@@ -7,6 +7,7 @@ import signal
 from collections import Counter
 from contextlib import ExitStack
 
+import pytest
 from tests.fault_proxy import FaultProxy
 from tests.protect_process import NAMES, Site, commit_clients, site
 
@@ -51,6 +52,7 @@ async def stored_record(env: Site, verb: str) -> TrafficRecord:
         return await read_record(parts.stores, verb, parts.keyring)
 
 
+@pytest.mark.long
 async def test_request_counts_match_wire() -> None:
     async with site() as env:
         with ExitStack() as stack:
@@ -90,7 +92,7 @@ async def test_request_counts_match_wire() -> None:
 
 
 async def test_costs_are_estimated_from_one_minute_of_protection() -> None:
-    async with site() as env:
+    async with site(all_databases=True) as env:
         env.configure(more='\n[recovery]\nsite = "away"\n')
         protect = await env.protect()
         async with commit_clients(env) as clients:

@@ -63,6 +63,7 @@ async def test_request_is_on_two_stores_before_it_is_accepted(crm: CrmDeployment
     await crm.stores["S1"].ready()
 
 
+@pytest.mark.long
 async def test_request_sent_to_two_edges_is_filed_once(crm: CrmDeployment) -> None:
     await crm.lose_primary()
     keys = [key() for _ in range(12)]

@@ -19,7 +19,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 from tests.crm import EMPLOYEE, Crm, crm
-from tests.pg import free_port
+from tests.ports import free_port
 
 from threefold.crm.exchange import webhook_rules, webhooks
 from threefold.crm.exchange.webhook_delivery import DeliveryWorker, create_deliveries

@@ -42,6 +42,7 @@ async def _promoted(port: int) -> bool:
 
 
 @pytest.mark.parametrize("major", BOTH_AT_NIGHT)
+@pytest.mark.long
 async def test_stock_postgresql_recovers_from_ejected_files(major: int) -> None:
     home = folder("tf-eject-")
     ejected = home / 'Ada\'s 100% "plain" copy'

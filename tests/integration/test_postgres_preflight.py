@@ -13,7 +13,7 @@ from threefold.protect.primary_facts import Override
 
 @pytest.mark.parametrize("major", BOTH)
 async def test_replication_and_monitor_role_is_sufficient_and_changes_nothing(major: int) -> None:
-    async with cluster(major, settings={"fsync": "on", "max_slot_wal_keep_size": "8GB"}) as primary:
+    async with cluster(major, settings={"fsync": "on", "max_slot_wal_keep_size": "8GB"}, all_databases=True) as primary:
         await primary.sql("CREATE ROLE threefold LOGIN REPLICATION PASSWORD 'x'")
         await primary.sql("GRANT pg_monitor TO threefold")
         await primary.sql("CREATE ROLE batch")

@@ -11,7 +11,8 @@ from contextlib import asynccontextmanager
 
 import psycopg
 import pytest
-from tests.pg import BOTH, PASSWORD, Cluster, cluster, free_port
+from tests.pg import BOTH, PASSWORD, Cluster, cluster
+from tests.ports import free_port
 
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.lsn import Lsn

@@ -13,7 +13,8 @@ from pathlib import Path
 import psutil
 import psycopg
 import pytest
-from tests.pg import BOTH, binaries, cluster, folder, free_port
+from tests.pg import BOTH, binaries, cluster, folder
+from tests.ports import free_port
 
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.postgres.server import Server

@@ -12,7 +12,8 @@ from pathlib import Path
 
 import psutil
 import pytest
-from tests.pg import folder, free_port
+from tests.pg import folder
+from tests.ports import free_port
 from tests.protect_process import Process, Site, site, until
 
 from threefold.protect.agent_process import is_locked
@@ -48,6 +49,7 @@ async def _enable_warm_standby(env: Site, data_dir: Path) -> None:
     env.configure(more=f'\n[recovery]\nstandby = "warm"\ndata_dir = "{data_dir}"\nlisten = "127.0.0.1:{free_port()}"\n')
 
 
+@pytest.mark.long
 async def test_agent_is_restarted_when_it_ends_and_stopped_with_the_server(copy: Path) -> None:
     async with site() as env:
         await _enable_warm_standby(env, copy)

@@ -9,7 +9,8 @@ from pathlib import Path
 import pytest
 from tests.conformance.products import Missing
 from tests.conformance.servers import rclone
-from tests.pg import folder, free_port, small_disk
+from tests.pg import folder, small_disk
+from tests.ports import free_port
 from tests.protect_process import MASTER, NAMES, PASSPHRASE, Site, commit_clients, site, until
 
 from threefold.kernel.keys import Keyring
@@ -26,11 +27,8 @@ async def test_protect_refuses_unusable_stores_before_it_writes_anything() -> No
     """The cases have separate settings and run concurrently, because they mostly wait for responses."""
     async with site() as env:
         await asyncio.gather(*(each(env) for each in (_same_location_twice, _missing_bucket, _wrong_secret)))
-        missing = await _store_without_conditional_create(env)
         assert await _stores(env) == [{}, {}, {}]
         assert await env.primary.sql("SELECT 1 FROM pg_replication_slots") == []
-        if missing:
-            pytest.skip(str(missing))
 
 
 async def _same_location_twice(env: Site) -> None:
@@ -63,22 +61,25 @@ async def _wrong_secret(env: Site) -> None:
     protecting.kill()
 
 
-async def _store_without_conditional_create(env: Site) -> Missing | None:
-    """This store lets two writers create the same object. Returns the reason if it is not available."""
-    try:
-        with rclone() as server:
-            store = f'url = "s3://crm-dr/threefold"\nendpoint = "{server.config.endpoint}"'
-            config = env.configure(to="lies.toml", stores={"S2": store})
-            keys = {"S2_KEY": server.config.access_key_id, "S2_SECRET": server.config.secret_access_key}
-            refused = await asyncio.gather(
-                env.refused("protect", env=keys, config=config), env.refused("check", env=keys, config=config)
-            )
-    except Missing as missing:
-        return missing
-    assert [error["exit_code"] for error in refused] == [3, 3]
-    assert "S2 may not vote" in refused[0]["error"]
-    assert "store S2" in refused[1]["error"]
-    return None
+@pytest.mark.long
+async def test_protect_refuses_a_store_without_conditional_create() -> None:
+    """This store lets two writers create the same object."""
+    async with site() as env:
+        try:
+            with rclone() as server:
+                store = f'url = "s3://crm-dr/threefold"\nendpoint = "{server.config.endpoint}"'
+                config = env.configure(to="unconditional.toml", stores={"S2": store})
+                keys = {"S2_KEY": server.config.access_key_id, "S2_SECRET": server.config.secret_access_key}
+                refused = await asyncio.gather(
+                    env.refused("protect", env=keys, config=config), env.refused("check", env=keys, config=config)
+                )
+        except Missing as missing:
+            pytest.skip(str(missing))
+        assert [error["exit_code"] for error in refused] == [3, 3]
+        assert "S2 may not vote" in refused[0]["error"]
+        assert "store S2" in refused[1]["error"]
+        assert await _stores(env) == [{}, {}, {}]
+        assert await env.primary.sql("SELECT 1 FROM pg_replication_slots") == []
 
 
 async def test_check_rejects_settings_that_block_or_lose_commits() -> None:
@@ -197,6 +198,7 @@ def _damage(data: Path) -> list[Path]:
     return changed
 
 
+@pytest.mark.long
 async def test_full_disk_of_one_store_is_reported_and_blocks_no_commits() -> None:
     with small_disk(80) as disk:
         async with site(start=False) as env:

@@ -52,6 +52,7 @@ async def test_standby_server_takes_over_when_the_leader_is_silent() -> None:
         assert (leader.pid, leader.epoch) == (second.pid, 2)
 
 
+@pytest.mark.long
 async def test_take_over_option_fences_the_leader_immediately() -> None:
     async with site() as env:
         first = await env.protect()

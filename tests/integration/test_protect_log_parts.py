@@ -9,7 +9,8 @@ import signal
 from typing import Any
 
 import pytest
-from tests.pg import Cluster, free_port
+from tests.pg import Cluster
+from tests.ports import free_port
 from tests.protect_process import Process, Site, site, until
 
 from threefold.postgres.server import Server

@@ -146,6 +146,7 @@ async def test_store_that_lost_its_disk_is_filled_and_votes_in_the_next_epoch() 
             assert waiting.code is None
 
 
+@pytest.mark.long
 async def test_restart_of_the_primary_keeps_the_epoch() -> None:
     async with site() as env:
         protecting = await env.protect()

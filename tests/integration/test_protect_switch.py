@@ -6,7 +6,8 @@ import asyncio
 
 import psycopg
 import pytest
-from tests.pg import SUPERUSER, Cluster, folder, free_port
+from tests.pg import SUPERUSER, Cluster, folder
+from tests.ports import free_port
 from tests.protect_process import SYNC, Process, Site, commit_clients, site, until
 
 from threefold.bootstrap.components import journal_of

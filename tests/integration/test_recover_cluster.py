@@ -10,7 +10,7 @@ from pathlib import Path
 import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
-from tests.pg import cluster, folder
+from tests.pg import BOTH, cluster, folder
 from tests.recovery import COUNT, RecordedProgress, fill_table, read_file_log, recover_server, snapshot, three_stores
 
 from threefold.kernel.errors import Damaged
@@ -18,10 +18,10 @@ from threefold.recover.targets import Latest
 from threefold.recover.verification import verify_recovered
 
 
-@pytest.mark.parametrize("major", [pytest.param(15, marks=pytest.mark.postgres15), 18])
+@pytest.mark.parametrize("major", BOTH)
 async def test_all_contents_of_a_cluster_are_recovered(major: int) -> None:
     stores = three_stores()
-    async with cluster(major, wal_segment_size=64 * 2**20) as primary:
+    async with cluster(major, wal_segment_size=64 * 2**20, all_databases=True) as primary:
         for space in ("one", "two"):
             place = primary.folder / space
             place.mkdir()
@@ -83,7 +83,7 @@ async def test_all_contents_of_a_cluster_are_recovered(major: int) -> None:
 
 async def test_tablespace_path_that_is_not_utf_8() -> None:
     stores = three_stores()
-    async with cluster(18) as primary:
+    async with cluster(18, all_databases=True) as primary:
         place = os.fsencode(primary.folder) + b"/caf\xe9"
         os.mkdir(place)  # noqa: PTH102 - bytes
         os.chown(place, primary.server.account.uid, primary.server.account.gid)

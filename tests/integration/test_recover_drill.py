@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import psycopg
 import pytest
-from tests.pg import PASSWORD, SUPERUSER, folder, free_port
+from tests.pg import PASSWORD, SUPERUSER, folder
+from tests.ports import free_port
 from tests.protect_process import site
 
 from threefold.postgres.binaries import find_binaries

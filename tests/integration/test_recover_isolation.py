@@ -9,7 +9,7 @@ from threefold.recover.isolation import WORKERS_OFF, separate
 
 
 async def test_subscriptions_are_disabled_and_separated_from_their_slots() -> None:
-    async with cluster(18, settings={"wal_level": "logical"}) as copy:
+    async with cluster(18, settings={"wal_level": "logical"}, all_databases=True) as copy:
         await copy.sql('CREATE DATABASE "Büro"')
         create = "CREATE SUBSCRIPTION %s CONNECTION 'host=127.0.0.1 port=1' PUBLICATION p WITH (connect = false%s)"
         await copy.sql(create % ('"It\'s on"', ", slot_name = 'production'"))

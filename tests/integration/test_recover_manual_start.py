@@ -6,7 +6,8 @@ import shutil
 from functools import partial
 
 import pytest
-from tests.pg import BOTH, Cluster, cluster, folder, free_port
+from tests.pg import BOTH, Cluster, cluster, folder
+from tests.ports import free_port
 from tests.processes import until
 from tests.recovery import CLOCK, KEYRING, fill_table, read_file_log, snapshot, three_stores
 

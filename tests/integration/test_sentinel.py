@@ -12,7 +12,8 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 import psutil
 import psycopg
 import pytest
-from tests.pg import Cluster, cluster, free_port
+from tests.pg import Cluster, cluster
+from tests.ports import free_port
 from tests.protect_process import site, until
 
 from threefold.failover.detection.awake_clock import AwakeClock

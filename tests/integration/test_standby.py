@@ -76,6 +76,7 @@ async def test_standby_follows_and_is_promoted_without_loss(major: int) -> None:
         assert took < 3
 
 
+@pytest.mark.long
 async def test_standby_ahead_of_the_log_is_promoted_to_an_unused_timeline() -> None:
     """Unconfirmed changes may survive. No timeline number is used twice, and protection continues afterwards."""
     async with site(18) as env, running_standby(env) as standby:
@@ -119,6 +120,7 @@ async def test_standby_ahead_of_the_log_is_promoted_to_an_unused_timeline() -> N
         assert end > promoted.at
 
 
+@pytest.mark.long
 async def test_raised_limits_of_the_primary_are_applied_to_the_standby() -> None:
     """PostgreSQL pauses the replay if the primary allows more connections than the standby."""
     async with site(18) as env, running_standby(env) as standby:
@@ -143,6 +145,7 @@ async def test_raised_limits_of_the_primary_are_applied_to_the_standby() -> None
         assert await query_standby(standby, "SELECT count(*) FROM saved") == [(1,)]
 
 
+@pytest.mark.long
 async def test_running_standby_is_continued_by_the_next_agent() -> None:
     """The agent's process ends, but PostgreSQL keeps running, and the next agent finds it."""
     async with site(18) as env, running_standby(env) as standby, env.parts() as parts:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import pytest
-from tests.pg import free_port
+from tests.ports import free_port
 from tests.protect_process import until
 from tests.two_sites import AWAY, two_sites
 

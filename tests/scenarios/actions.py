@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import signal
+import time
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -13,7 +14,7 @@ import psutil
 import psycopg
 
 from tests.scenarios.network import STORES
-from tests.scenarios.testbed import TwoSiteTestbed, has_option
+from tests.scenarios.testbed import TwoSiteTestbed
 
 
 @dataclass(frozen=True, slots=True)
@@ -108,14 +109,20 @@ def start_store(store: str) -> Action:
 
 def start_second_draas(host: str = "primary") -> Action:
     async def start(testbed: TwoSiteTestbed) -> None:
-        testbed.start_protect(host, *(["--wait"] if has_option("protect", "--wait") else []), part="protect-second")
+        testbed.start_protect(host, "--wait", part="protect-second")
         await testbed.processes["protect-second"].wait_for_output("waiting", 20)
 
     return Action(f"a second DRaaS server waits at {host}", start)
 
 
 def set_clock_offset(host: str, seconds: int) -> Action:
-    return Action(f"the clock of {host} is off by {seconds} s", lambda testbed: testbed.set_clock_offset(host, seconds))
+    async def shift(testbed: TwoSiteTestbed) -> None:
+        testbed.clocks[host].set_offset(seconds)
+        if host == "primary":
+            ((now,),) = await testbed.sql(host, "SELECT extract(epoch FROM clock_timestamp())::float")
+            assert abs(now - time.time() - seconds) < 60, "PostgreSQL does not use the clock of its host"
+
+    return Action(f"the clock of {host} is off by {seconds} s", shift)
 
 
 def fill_wal_disk(disk: str) -> Action:

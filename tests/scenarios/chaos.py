@@ -45,6 +45,7 @@ class Fault:
     seconds: float
     begin: Callable[[TwoSiteTestbed], Awaitable[None] | None]
     end: Callable[[TwoSiteTestbed], Awaitable[None] | None]
+    clock_at: str = ""  # the host whose clock it shifts
 
     def __str__(self) -> str:
         return f"{self.after:.1f}-{self.after + self.seconds:.1f} s {self.description}"
@@ -200,8 +201,9 @@ def _change_clock(rng: random.Random) -> Fault:
     return Fault(
         f"the clock of {host} is off by {seconds} s",
         **_random_times(rng),
-        begin=lambda testbed: testbed.set_clock_offset(host, seconds),
-        end=lambda testbed: testbed.set_clock_offset(host, 0),
+        begin=lambda testbed: testbed.clocks[host].set_offset(seconds),
+        end=lambda testbed: testbed.clocks[host].set_offset(0),
+        clock_at=host,
     )
 
 
@@ -234,7 +236,7 @@ async def run_round(seed: int, report: Callable[[str], None]) -> int:
     """Runs one round. Returns the number of acknowledged changes, which were all kept. Raises AssertionError."""
     chosen = plan(seed)
     report("; ".join([*map(str, chosen.faults), f"repaired after {chosen.rest:.0f} s"]))
-    async with running_testbed() as testbed:
+    async with running_testbed(clocks_at=[fault.clock_at for fault in chosen.faults if fault.clock_at]) as testbed:
         try:
             await asyncio.gather(*(_apply(testbed, fault) for fault in chosen.faults))
             await asyncio.sleep(chosen.rest)

@@ -2,8 +2,9 @@
  *
  * Time namespaces do not change CLOCK_REALTIME, and the machine's own clock would affect all hosts. An offset in
  * kernel/clock.py would not affect PostgreSQL and the signatures of the object store clients; this library does.
- * THREEFOLD_TEST_JUMP names a file of 8 bytes with the offset in seconds. The file is mapped, so a change applies
- * immediately. CLOCK_MONOTONIC is not changed.
+ * OFFSET_FILE names a file of 8 bytes with the offset in seconds. The file is mapped, so a change applies
+ * immediately. Its name is compiled in, because Threefold starts PostgreSQL with few environment variables.
+ * CLOCK_MONOTONIC is not changed.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
@@ -19,8 +20,7 @@ static const volatile int64_t *offset;
 
 __attribute__((constructor)) static void find(void)
 {
-    const char *name = getenv("THREEFOLD_TEST_JUMP");
-    int file = name ? open(name, O_RDONLY) : -1;
+    int file = open(OFFSET_FILE, O_RDONLY);
     if (file < 0)
         return;
     void *at = mmap(NULL, 8, PROT_READ, MAP_SHARED, file, 0);

@@ -8,13 +8,17 @@ import pytest
 from _pytest.runner import runtestprotocol
 
 from tests.invariant import InvariantViolation
-from tests.scenarios.timings import lines
+from tests.scenarios.timings import take_lines
+
+_SUMMARY = "scenario summary"  # a property of the report, which carries the lines from a worker to the main process
 
 
 def pytest_terminal_summary(terminalreporter: pytest.TerminalReporter) -> None:
-    if lines():
+    reports = terminalreporter.getreports("passed") + terminalreporter.getreports("failed")
+    lines = [text for report in reports for name, text in report.user_properties if name == _SUMMARY]
+    if lines:
         terminalreporter.section("timings of the scenarios")
-        for line in lines():
+        for line in lines:
             terminalreporter.write_line(line)
 
 
@@ -26,10 +30,13 @@ def pytest_runtest_protocol(item: pytest.Item, nextitem: pytest.Item | None) -> 
     item.ihook.pytest_runtest_logstart(nodeid=item.nodeid, location=item.location)
     reports = runtestprotocol(item, nextitem=nextitem, log=False)
     failed = [report for report in reports if report.failed]
+    lines = []
     if failed and not any(InvariantViolation.__name__ in report.longreprtext for report in failed):
-        print(f"\n{item.nodeid} is repeated after this failure:\n{failed[0].longreprtext[-4000:]}")
+        lines.append(f"{item.nodeid} is repeated after this failure:\n{failed[0].longreprtext[-4000:]}")
         reports = runtestprotocol(item, nextitem=nextitem, log=False)
+    lines += take_lines()
     for report in reports:
+        report.user_properties += [(_SUMMARY, line) for line in lines]
         item.ihook.pytest_runtest_logreport(report=report)
     item.ihook.pytest_runtest_logfinish(nodeid=item.nodeid, location=item.location)
     return True

@@ -4,7 +4,7 @@ The name of a namespace contains the process id of the test run (``tf-{pid}-{hos
 separate, and a later run can remove the namespaces of a killed one, whose process id is unused or belongs to another
 program.
 
-A process enters a namespace when it is created: the thread that forks it enters the namespace for the fork (`inside`).
+A process enters a namespace when it is created: from the thread that starts it (`inside`), or by itself (`join`).
 It also gets a UTS namespace with the name of the host. With the same name, two hosts would be one machine for
 ``kernel/machine_id.py``, and a waiting DRaaS server would search for the leader's process id among its own processes.
 """
@@ -58,13 +58,22 @@ class Namespace:
         with entered(self.name):
             before = os.open("/proc/thread-self/ns/uts", os.O_RDONLY)
             try:
-                _check(_libc.unshare(_CLONE_NEWUTS))
-                name = self.host.encode()
-                _check(_libc.sethostname(name, len(name)))
+                self._set_hostname()
                 yield
             finally:
                 _enter(before, _CLONE_NEWUTS)
                 os.close(before)
+
+    def join(self) -> None:
+        """Moves this process to the host for the rest of its life. It must have only one thread."""
+        with (_NETNS_DIR / self.name).open("rb") as namespace:
+            _enter(namespace.fileno(), _CLONE_NEWNET)
+        self._set_hostname()
+
+    def _set_hostname(self) -> None:
+        _check(_libc.unshare(_CLONE_NEWUTS))
+        name = self.host.encode()
+        _check(_libc.sethostname(name, len(name)))
 
     def processes(self) -> list[psutil.Process]:
         """Returns the processes of the host."""

@@ -1,15 +1,15 @@
 """The list of scenarios, which test_scenarios.py runs.
 
 ``story``      what happens
-``actions``       the same as actions
-``outcome``    FAIL_OVER: the recovery site becomes active. GO_ON: there is no switch, and commits continue during the
-               fault. WAIT: no change is acknowledged during the fault, and commits continue after it
+``actions``    the same as actions
+``outcome``    FAIL_OVER: the recovery site becomes active. CONTINUE: there is no switch, and commits continue during
+               the fault. WAIT: no change is acknowledged during the fault, and commits continue after it
 ``verdicts``   the agent must report one of these, if there are any
 ``never``      the agent must not report any of these; without a switch, no verdict ever recommends to give up the site
 ``within``     seconds from the last action to the first acknowledged change
 ``hold``       how long the fault lasts if there is no switch
 ``after``      actions that end the fault; changes must then be acknowledged within ``repaired_within``
-``needs``      commands that the scenario requires
+``clocks_at``  the hosts whose clock the actions shift
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ class Scenario:
     hold: float = 6.0
     after: tuple[Action, ...] = (actions.repair_links(),)
     repaired_within: float = 15.0
-    needs: tuple[str, ...] = ()
+    clocks_at: tuple[str, ...] = ()
     options: tuple[str, ...] = ()  # special preparations, see test_scenarios.py
     sections: dict[str, str] = field(default_factory=dict)
 
@@ -125,7 +125,7 @@ WITHOUT_SWITCH: Final = (
         never=("site-failure",),
         within=5,
         after=(actions.set_clock_offset("primary", 0),),
-        options=("clocks",),
+        clocks_at=("primary",),
     ),
     Scenario(
         "wrong clock at the recovery site",
@@ -135,7 +135,7 @@ WITHOUT_SWITCH: Final = (
         WAIT,
         hold=12,
         after=(actions.set_clock_offset("recovery", 0),),
-        options=("clocks",),
+        clocks_at=("recovery",),
     ),
     Scenario(
         "wrong clock at the recovery site, with a second DRaaS server",
@@ -146,7 +146,7 @@ WITHOUT_SWITCH: Final = (
         within=30,
         hold=20,
         after=(actions.set_clock_offset("recovery", 0),),
-        options=("clocks",),
+        clocks_at=("recovery",),
     ),
     Scenario(
         "wrong clock at a store",
@@ -156,7 +156,7 @@ WITHOUT_SWITCH: Final = (
         never=("site-failure",),
         within=5,
         after=(actions.set_clock_offset("s1", 0),),
-        options=("clocks",),
+        clocks_at=("s1",),
     ),
     Scenario(
         "wrong clock at the third site",
@@ -166,7 +166,7 @@ WITHOUT_SWITCH: Final = (
         never=("site-failure",),
         within=5,
         after=(actions.set_clock_offset("third", 0),),
-        options=("clocks",),
+        clocks_at=("third",),
     ),
 )
 

@@ -19,7 +19,7 @@ from tests.pg import small_disk
 from tests.scenarios import actions, chaos
 from tests.scenarios.netns import missing_requirement
 from tests.scenarios.scenario_table import CONTINUE, FAIL_OVER, PARTITIONS, WITH_SWITCH, WITHOUT_SWITCH, Scenario
-from tests.scenarios.testbed import TwoSiteTestbed, clock_library, running_testbed
+from tests.scenarios.testbed import TwoSiteTestbed, running_testbed
 from tests.scenarios.timings import add_timings
 
 _MISSING = missing_requirement()
@@ -27,6 +27,8 @@ pytestmark = [
     pytest.mark.scenarios,
     pytest.mark.skipif(bool(_MISSING), reason=_MISSING),
 ]
+# A switch needs more than one core to meet its time limit, so only scenarios that mostly wait run beside it.
+_ONE_SWITCH_AT_A_TIME = pytest.mark.xdist_group("switches")
 
 
 async def run_scenario(testbed: TwoSiteTestbed, scenario: Scenario) -> None:
@@ -86,6 +88,7 @@ async def test_site_stays_active(scenario: Scenario) -> None:
 
 
 @pytest.mark.parametrize("scenario", WITH_SWITCH, ids=str)
+@_ONE_SWITCH_AT_A_TIME
 async def test_recovery_site_takes_over(scenario: Scenario) -> None:
     async with prepared_testbed(scenario) as testbed:
         await run_scenario(testbed, scenario)
@@ -95,8 +98,6 @@ async def test_recovery_site_takes_over(scenario: Scenario) -> None:
 
 @asynccontextmanager
 async def prepared_testbed(scenario: Scenario) -> AsyncIterator[TwoSiteTestbed]:
-    if "clocks" in scenario.options and clock_library() is None:
-        pytest.skip("a wrong clock needs a C compiler")
     async with AsyncExitStack() as stack:
         prepare = None
         if "small pg_wal" in scenario.options:
@@ -112,9 +113,12 @@ async def prepared_testbed(scenario: Scenario) -> AsyncIterator[TwoSiteTestbed]:
                     os.chown(path, owner.st_uid, owner.st_gid)
                 (home / "primary" / "wal").symlink_to(disk)
 
-        yield await stack.enter_async_context(running_testbed(prepare=prepare, **scenario.sections))
+        yield await stack.enter_async_context(
+            running_testbed(clocks_at=scenario.clocks_at, prepare=prepare, **scenario.sections)
+        )
 
 
+@_ONE_SWITCH_AT_A_TIME
 async def test_third_site_takes_over_after_two_sites_were_lost() -> None:
     """The new active site fails before it has a standby, as Salesforce's NA14 did in 2016.
 
@@ -135,6 +139,7 @@ async def test_third_site_takes_over_after_two_sites_were_lost() -> None:
         await testbed.check_ledger("third")
 
 
+@_ONE_SWITCH_AT_A_TIME
 async def test_old_site_is_rebuilt_and_made_active_again() -> None:
     """The recovery site takes over, the old site becomes its standby, and a planned switch makes it active again.
 
@@ -159,6 +164,7 @@ async def test_old_site_is_rebuilt_and_made_active_again() -> None:
 
 
 @pytest.mark.parametrize("seed", [1003, 1052])
+@_ONE_SWITCH_AT_A_TIME
 async def test_chaos_round(seed: int) -> None:
     """Two of the rounds of `make chaos`."""
     lines: list[str] = []

@@ -19,7 +19,6 @@ import atexit
 import os
 import shutil
 import signal
-import struct
 import subprocess
 import time
 from base64 import b64encode
@@ -36,6 +35,7 @@ from tests.pg import PASSWORD, QUICK, SUPERUSER, folder
 from tests.protect_process import MASTER, SYNC, VERB, Failed, Process, until
 from tests.scenarios import clients
 from tests.scenarios.checker import Content, Ledger, check
+from tests.scenarios.host_clock import HostClock
 from tests.scenarios.netns import entered
 from tests.scenarios.network import ADDRESS, STORES, Network
 from tests.scenarios.observations import Observations
@@ -49,7 +49,6 @@ USER = "clerk"
 # A factor for all time limits, for a machine with other load.
 TIMEOUT_FACTOR = float(os.environ.get("TIMEOUT_FACTOR", "1"))
 _ROOT = Path(__file__).parents[2]
-_CLOCK_OFFSET_C = Path(__file__).with_name("clock_offset.c")
 
 _SERVE = """
 import sys
@@ -73,9 +72,10 @@ class TwoSiteTestbed:
         self.processes: dict[str, Process] = {}  # by part: "protect", "agent-recovery", "sentinel-third", ...
         self.primary = self._server("primary")
         self.ledger_file = home / "ledger.jsonl"
+        self._ledger, self._ledger_read = Ledger(), 0
         self.observations = Observations(home / "observer" / f"seen-{os.urandom(4).hex()}.jsonl")
         self._sections = {"failover": failover, "system": system, "recovery": recovery}
-        self._clocks: dict[str, Path] = {}
+        self.clocks: dict[str, HostClock] = {}  # of the hosts whose clock can be shifted
         self._started: dict[str, Callable[[], Process]] = {}
 
     # --- settings ---
@@ -126,25 +126,8 @@ allow_http = true
     def environment(self, host: str) -> dict[str, str]:
         secrets = {f"{store.upper()}_SECRET": f"the secret of {store}" for store in STORES}
         keys = {f"{store.upper()}_KEY": store for store in STORES}
-        return {"PRIMARY_PASSWORD": PASSWORD, "PGPASSWORD": PASSWORD, **keys, **secrets, **self._clock(host)}
-
-    # --- clocks ---
-
-    def _clock(self, host: str) -> dict[str, str]:
-        library = clock_library()
-        if library is None:
-            return {}
-        if host not in self._clocks:
-            (self.home / host).mkdir(exist_ok=True)
-            self._clocks[host] = self.home / host / "clock"
-            self._clocks[host].write_bytes(bytes(8))
-            self._clocks[host].chmod(0o644)
-        return {"LD_PRELOAD": str(library), "THREEFOLD_TEST_JUMP": str(self._clocks[host])}
-
-    def set_clock_offset(self, host: str, seconds: int) -> None:
-        """Shifts the clock of all processes of a host, without a restart."""
-        with self._clocks[host].open("r+b") as file:
-            file.write(struct.pack("q", seconds))
+        clock = self.clocks[host].environment if host in self.clocks else {}
+        return {"PRIMARY_PASSWORD": PASSWORD, "PGPASSWORD": PASSWORD, **keys, **secrets, **clock}
 
     # --- processes ---
 
@@ -152,13 +135,12 @@ allow_http = true
         """Starts a Python process on a host."""
         space, log = self.net.namespaces[host], self.home / host / f"{part}.log"
         log.parent.mkdir(exist_ok=True)
-        with space.inside():
-            process = Process(
-                arguments,
-                log,
-                {**self.environment(host), "PYTHONPATH": f"{_ROOT}:{_ROOT / 'src'}", **environment},
-                forked=False,
-            )
+        variables = {**self.environment(host), "PYTHONPATH": f"{_ROOT}:{_ROOT / 'src'}", **environment}
+        if host in self.clocks:  # only a new interpreter loads the clock's library
+            with space.inside():
+                process = Process(arguments, log, variables, forked=False)
+        else:
+            process = Process(arguments, log, variables, prepare=space.join)
         self.processes[part] = process
         self._started[part] = lambda: self.start(part, host, arguments, **environment)
         return process
@@ -246,10 +228,12 @@ allow_http = true
                 return cursor.fetchall() if cursor.description else []
 
     def ledger(self) -> Ledger:
-        ledger = Ledger()
+        """The records of all clients so far. Only new lines are parsed."""
         if self.ledger_file.exists():
-            ledger.add(self.ledger_file.read_text())
-        return ledger
+            added = self.ledger_file.read_text()[self._ledger_read :]
+            self._ledger.add(added)
+            self._ledger_read += added.rfind("\n") + 1
+        return self._ledger
 
     async def wait_for_acks(
         self, more: int = 20, *, within: float, site: str | None = None, since: float | None = None
@@ -335,6 +319,7 @@ allow_http = true
             await self.processes["protect"].wait_for_output('"streaming"', 30 * TIMEOUT_FACTOR)
             await self.sql("primary", f"ALTER SYSTEM SET synchronous_standby_names = '{SYNC}'")
             await self.sql("primary", "SELECT pg_reload_conf()")
+            await self.until(lambda: bool(self.observations.beacon("beacons/leader")), "beacon of the leader", 30)
             await self.run_command("recovery", "snapshot")
         self.start_monitors()
         await self.processes["protect"].wait_for_output('"streaming"', 30 * TIMEOUT_FACTOR)
@@ -342,16 +327,12 @@ allow_http = true
         (self.home / "initialized").touch()
 
     def start_monitors(self) -> None:
-        """Starts the agent and the sentinels, if this version has them."""
-        if has_command("standby"):
-            self.start_agent()
-        if has_command("sentinel"):
-            self.start_sentinel("primary")
-            self.start_sentinel("third")
+        self.start_agent()
+        self.start_sentinel("primary")
+        self.start_sentinel("third")
 
     async def wait_for_standby(self, within: float = 40) -> None:
-        if has_command("standby"):
-            await self.until(self._standby_ready, "a ready standby", within)
+        await self.until(self._standby_ready, "a ready standby", within)
 
     def active_site(self) -> str:
         """Returns the active site according to the newest observed journal."""
@@ -403,10 +384,14 @@ allow_http = true
 async def running_testbed(
     *,
     clients_at: Sequence[str] = ("primary", "third"),
+    clocks_at: Sequence[str] = (),
     prepare: Callable[[Path], None] | None = None,
     **sections: str,
 ) -> AsyncIterator[TwoSiteTestbed]:
-    """Runs a testbed. ``prepare`` changes the disks before the start. ``sections`` adds settings to these sections."""
+    """Runs a testbed. ``prepare`` changes the disks before the start. ``sections`` adds settings to these sections.
+
+    ``clocks_at``: the hosts whose clock can be shifted.
+    """
     template = await _template()
     home = folder("tf-world-")
     try:
@@ -415,6 +400,7 @@ async def running_testbed(
             prepare(home)
         with Network() as net:
             testbed = TwoSiteTestbed(home, net, **sections)
+            testbed.clocks = {host: HostClock(home / host) for host in clocks_at}
             try:
                 await testbed.start_all()
                 for host in clients_at:
@@ -462,14 +448,6 @@ def _free_shared_memory(pid_file: Path) -> None:
         subprocess.run(["ipcrm", "-m", segment], capture_output=True, check=False)
 
 
-def has_command(name: str) -> bool:
-    return (_ROOT / "src" / "threefold" / "cli" / f"{name}.py").exists()
-
-
-def has_option(command: str, option: str) -> bool:
-    return has_command(command) and option in (_ROOT / "src" / "threefold" / "cli" / f"{command}.py").read_text()
-
-
 def _run_without_waiting(work: Any) -> None:
     """Runs a coroutine that never waits, because a namespace context must not contain an await."""
     try:
@@ -478,22 +456,3 @@ def _run_without_waiting(work: Any) -> None:
         return
     work.close()
     raise AssertionError("the coroutine waited")
-
-
-_library: list[Path | None] = []
-
-
-def clock_library() -> Path | None:
-    """Compiles clock_offset.c. Returns None without a C compiler."""
-    if not _library:
-        compiler = shutil.which("cc") or shutil.which("gcc")
-        if compiler is None:
-            _library.append(None)
-        else:
-            directory = folder("tf-clock-")
-            atexit.register(_remove, os.getpid(), directory)
-            library = directory / "clock_offset.so"
-            subprocess.run([compiler, "-shared", "-fPIC", "-O2", "-o", library, _CLOCK_OFFSET_C, "-ldl"], check=True)
-            library.chmod(0o755)
-            _library.append(library)
-    return _library[0]

@@ -13,5 +13,7 @@ def add_timings(name: str, verdicts: Mapping[str, float], figures: Mapping[str, 
     _lines.append(f"{name}: {', '.join(f'{what} {value:.1f} s' for what, value in figures.items())}; verdicts: {text}")
 
 
-def lines() -> list[str]:
-    return list(_lines)
+def take_lines() -> list[str]:
+    """Returns the lines that were added since the last call."""
+    taken, _lines[:] = list(_lines), []
+    return taken

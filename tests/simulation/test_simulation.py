@@ -28,7 +28,7 @@ def _check_seed(seed: int) -> int:
     return acks
 
 
-@pytest.mark.parametrize("first", sampled(SEEDS, quick=2, long=2))
+@pytest.mark.parametrize("first", sampled(SEEDS, quick=1, long=3))
 def test_log_keeps_its_invariants(first: int) -> None:
     assert sum(_check_seed(seed) for seed in range(first, first + CHUNK)) > 10 * CHUNK, "too few acknowledgements"
 

@@ -25,7 +25,6 @@ def test_fault_is_detected(name: str) -> None:
     pytest.fail(f"not detected within {variant.seeds} seeds: {name}", pytrace=False)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("world", [world for world in WORLDS if world not in {"any", "switching", "replacing"}])
 @pytest.mark.nightly
 def test_unchanged_protocol_passes_the_same_worlds(world: str) -> None:

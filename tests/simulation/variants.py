@@ -50,7 +50,7 @@ VARIANTS: dict[str, Variant] = {
     "checks the active site before the claim instead of after it": Variant(
         switching.checks_the_site_before_the_claim, "switching", seeds=400, known_seed=67
     ),
-    "promotes before fencing": Variant(switching.promotes_before_fencing, "switching"),
+    "promotes before fencing": Variant(switching.promotes_before_fencing, "switching", known_seed=11),
     "promotes an abandoned switch": Variant(
         switching.promotes_an_abandoned_switch, "switching", seeds=500, known_seed=87
     ),
@@ -64,7 +64,7 @@ VARIANTS: dict[str, Variant] = {
     ),
     "the new store votes before it is filled": Variant(store_replacement.votes_before_it_is_filled, "replacing"),
     "fills the new store before the old three are fenced": Variant(
-        store_replacement.fills_before_the_old_three_are_fenced, "replacing"
+        store_replacement.fills_before_the_old_three_are_fenced, "replacing", known_seed=10
     ),
     "seals on two of the new three": Variant(
         store_replacement.seals_on_two_of_the_new_three, "replacing", known_seed=15

@@ -3,9 +3,9 @@
 from __future__ import annotations
 
 import pytest
-from tests.conftest import KeyDerivation
+from tests.key_derivation import CachedScrypt
 
 
 @pytest.fixture(autouse=True)
 def quick_passphrases(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(KeyDerivation, "quick", True)
+    monkeypatch.setattr(CachedScrypt, "quick", True)

@@ -35,7 +35,7 @@ def test_an_unreadable_log_is_reported_as_trouble(
 
     @asynccontextmanager
     async def observing(*_: Any, **__: Any) -> AsyncIterator[Any]:
-        yield SimpleNamespace(look=look, recovery_points=fails)
+        yield SimpleNamespace(run=look, recovery_points=fails)
 
     monkeypatch.setattr(status, "observing", observing)
     create_home(tmp_path / "crm")
