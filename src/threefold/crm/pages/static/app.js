@@ -7,26 +7,26 @@
   const toast = (text, { bad = false, action = "", href = "" } = {}) => {
     const region = document.getElementById("toasts");
     if (!region || !text) return;
-    const shown = document.createElement("div");
-    shown.className = bad ? "toast bad" : "toast";
-    const words = document.createElement("span");
-    words.textContent = text;
-    shown.append(words);
+    const toastElement = document.createElement("div");
+    toastElement.className = bad ? "toast bad" : "toast";
+    const label = document.createElement("span");
+    label.textContent = text;
+    toastElement.append(label);
     if (href) {
       const link = Object.assign(document.createElement("a"), { className: "button", href, textContent: action });
-      shown.append(link);
+      toastElement.append(link);
     }
-    const close = Object.assign(document.createElement("button"), { className: "button", type: "button", textContent: "Close" });
-    close.addEventListener("click", () => shown.remove());
-    shown.append(close);
-    region.append(shown);
+    const closeButton = Object.assign(document.createElement("button"), { className: "button", type: "button", textContent: "Close" });
+    closeButton.addEventListener("click", () => toastElement.remove());
+    toastElement.append(closeButton);
+    region.append(toastElement);
     while (region.children.length > 3) region.firstElementChild.remove();
-    if (!bad) setTimeout(() => shown.remove(), 7000);
+    if (!bad) setTimeout(() => toastElement.remove(), 7000);
   };
   threefold.toast = toast;
 
   // Show a message after the next page has loaded.
-  threefold.toastLater = (text) => sessionStorage.setItem("threefold-toast", text);
+  threefold.toastOnNextPage = (text) => sessionStorage.setItem("threefold-toast", text);
   addEventListener("DOMContentLoaded", () => {
     const text = sessionStorage.getItem("threefold-toast");
     sessionStorage.removeItem("threefold-toast");
@@ -58,24 +58,24 @@
 
   document.addEventListener("keydown", (event) => {
     if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest?.("input, textarea, select, dialog, [contenteditable]")) return;
-    const wanted = [...document.querySelectorAll("[data-hotkey]")].find((element) => element.dataset.hotkey === event.key);
-    if (!wanted) return;
+    const hotkeyTarget = [...document.querySelectorAll("[data-hotkey]")].find((element) => element.dataset.hotkey === event.key);
+    if (!hotkeyTarget) return;
     event.preventDefault();
-    if (wanted.matches("input, textarea, select")) wanted.focus();
-    else wanted.click();
+    if (hotkeyTarget.matches("input, textarea, select")) hotkeyTarget.focus();
+    else hotkeyTarget.click();
   });
 
   // Each change has an Idempotency-Key that stays the same until the server has responded, so that a retry is safe.
-  const keys = new WeakMap();
+  const idempotencyKeys = new WeakMap();
   document.addEventListener("htmx:configRequest", (event) => {
     const { elt, verb, headers } = event.detail;
     if (verb === "get") return;
-    if (!keys.has(elt)) keys.set(elt, crypto.randomUUID());
-    headers["Idempotency-Key"] = keys.get(elt);
+    if (!idempotencyKeys.has(elt)) idempotencyKeys.set(elt, crypto.randomUUID());
+    headers["Idempotency-Key"] = idempotencyKeys.get(elt);
   });
   document.addEventListener("htmx:afterRequest", (event) => {
     const { elt, xhr } = event.detail;
-    if (xhr.status && xhr.status < 500) keys.delete(elt);
+    if (xhr.status && xhr.status < 500) idempotencyKeys.delete(elt);
   });
   // An error response is shown as a message and never swapped into the page. For a form in a dialog, the message appears
   // in the form, because the dialog would cover a toast.
@@ -92,10 +92,10 @@
       // not problem+json: show only the status
     }
     const form = elt.closest?.("dialog form");
-    if (form) inForm(form, problem, xhr.status);
+    if (form) showFormError(form, problem, xhr.status);
     else toast(threefold.problemText(problem, xhr.status), { bad: true });
   });
-  const inForm = (form, problem, status) => {
+  const showFormError = (form, problem, status) => {
     let note = form.querySelector("[data-form-note]");
     if (!note) {
       note = Object.assign(document.createElement("div"), { className: "alert tone-red" });
@@ -105,24 +105,24 @@
     }
     note.hidden = false;
     note.textContent = threefold.problemText(problem, status);
-    for (const shown of form.querySelectorAll("[data-error]")) shown.textContent = problem?.fields?.[shown.dataset.error] || "";
+    for (const fieldError of form.querySelectorAll("[data-error]")) fieldError.textContent = problem?.fields?.[fieldError.dataset.error] || "";
     form.querySelector("[data-error]:not(:empty)")?.closest(".field")?.querySelector("input:not([type=hidden]), select, textarea")?.focus();
   };
-  for (const lost of ["htmx:sendError", "htmx:timeout"])
-    document.addEventListener(lost, () => toast("No connection. Nothing was changed. Please try again.", { bad: true }));
+  for (const eventName of ["htmx:sendError", "htmx:timeout"])
+    document.addEventListener(eventName, () => toast("No connection. Nothing was changed. Please try again.", { bad: true }));
   document.addEventListener("htmx:beforeSwap", (event) => {
     const message = event.detail.xhr.getResponseHeader("Threefold-Message");
     if (message) toast(decodeURIComponent(message));
   });
 
-  const online = () => {
+  const updateOfflineBanner = () => {
     const banner = document.getElementById("offline-banner");
     if (banner) banner.hidden = navigator.onLine;
   };
-  addEventListener("online", online);
-  addEventListener("offline", online);
+  addEventListener("online", updateOfflineBanner);
+  addEventListener("offline", updateOfflineBanner);
   addEventListener("DOMContentLoaded", () => {
-    online();
+    updateOfflineBanner();
     const user = document.body.dataset.user;
     if (user) threefold.store.put("notes", user, "user");
     navigator.serviceWorker?.register("/sw.js").catch(() => {}); // a later visit tries again

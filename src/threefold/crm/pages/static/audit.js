@@ -5,113 +5,115 @@
   const { element } = edge;
   const form = document.querySelector("[data-audit]");
   const rows = document.querySelector("[data-entries]");
-  const more = document.querySelector("[data-more]");
-  const wrong = document.querySelector("[data-audit-wrong]");
-  const said = document.querySelector("[data-audit-said]");
-  const what = Object.fromEntries([...form.elements.what.options].map((option) => [option.value, option.textContent]));
-  const kinds = JSON.parse(form.dataset.kinds);
-  const id = /[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}/gi;
-  let next = null;
-  let asked = 0;
+  const moreButton = document.querySelector("[data-more]");
+  const errorMessage = document.querySelector("[data-audit-wrong]");
+  const statusMessage = document.querySelector("[data-audit-said]");
+  const actionLabels = Object.fromEntries(
+    [...form.elements.what.options].map((option) => [option.value, option.textContent]),
+  );
+  const kindLabels = JSON.parse(form.dataset.kinds);
+  const UUID_PATTERN = /[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}/gi;
+  let nextCursor = null;
+  let latestRequestId = 0;
 
-  const cell = (label, ...parts) => {
-    const made = element("td", label ? "" : "main-cell strong");
-    if (label) made.dataset.label = label;
-    made.append(...parts);
-    return made;
+  const createCell = (label, ...parts) => {
+    const cell = element("td", label ? "" : "main-cell strong");
+    if (label) cell.dataset.label = label;
+    cell.append(...parts);
+    return cell;
   };
   // Users have a page under /admin/people, other records under /records. Devices have no page.
-  const address = ({ kind, record_id: record }) => (kind === "users" ? `/admin/people/${record}` : `/records/${kind}/${record}`);
-  const about = (entry, names) => {
+  const recordUrl = ({ kind, record_id: record }) => (kind === "users" ? `/admin/people/${record}` : `/records/${kind}/${record}`);
+  const describeRecord = (entry, names) => {
     const { kind, record_id: record } = entry;
-    const one = kinds[kind] || kind;
-    if (!record) return one ? [one] : [];
-    const place = element("span", "bin-words");
+    const kindLabel = kindLabels[kind] || kind;
+    if (!record) return kindLabel ? [kindLabel] : [];
+    const container = element("span", "bin-words");
     if (kind === "devices") {
-      place.append(element("span", "cut", entry.about || "A device"));
-      if (entry.owner) place.append(element("span", "muted small", `Device of ${entry.owner}`));
-      return [place];
+      container.append(element("span", "cut", entry.about || "A device"));
+      if (entry.owner) container.append(element("span", "muted small", `Device of ${entry.owner}`));
+      return [container];
     }
     const link = element("a", "cut", names[record] || `${record.slice(0, 8)}…`);
-    link.href = address(entry);
-    place.append(link, element("span", "muted small", one));
-    return [place];
+    link.href = recordUrl(entry);
+    container.append(link, element("span", "muted small", kindLabel));
+    return [container];
   };
-  const row = (entry, names) => {
-    const made = element("tr");
-    const from = element("span", "bin-words");
-    if (entry.device) from.append(element("span", "cut", entry.device));
-    if (entry.address) from.append(element("span", "muted small", entry.address));
-    made.append(
-      cell("", entry.name || (entry.user_id || entry.what === "signin-failed" ? "Unknown user" : "The system")),
-      cell("Action", what[entry.what] || entry.what),
-      cell("Record", ...about(entry, names)),
-      cell("Time", edge.time(entry.at, "full")),
-      cell("Device", ...(from.childNodes.length ? [from] : [])),
+  const renderRow = (entry, names) => {
+    const row = element("tr");
+    const deviceInfo = element("span", "bin-words");
+    if (entry.device) deviceInfo.append(element("span", "cut", entry.device));
+    if (entry.address) deviceInfo.append(element("span", "muted small", entry.address));
+    row.append(
+      createCell("", entry.name || (entry.user_id || entry.what === "signin-failed" ? "Unknown user" : "The system")),
+      createCell("Action", actionLabels[entry.what] || entry.what),
+      createCell("Record", ...describeRecord(entry, names)),
+      createCell("Time", edge.time(entry.at, "full")),
+      createCell("Device", ...(deviceInfo.childNodes.length ? [deviceInfo] : [])),
     );
-    return made;
+    return row;
   };
 
-  const query = () => {
-    const chosen = new URLSearchParams();
-    for (const name of ["user", "what"]) if (form.elements[name].value) chosen.set(name, form.elements[name].value);
+  const readFilters = () => {
+    const filters = new URLSearchParams();
+    for (const name of ["user", "what"]) if (form.elements[name].value) filters.set(name, form.elements[name].value);
     // Days are in the reader's time zone; the last day is included.
-    const [first, last] = ["since", "until"].map((name) => form.elements[name].value);
-    if (first) chosen.set("since", first);
-    if (last) chosen.set("until", last);
+    const [since, until] = ["since", "until"].map((name) => form.elements[name].value);
+    if (since) filters.set("since", since);
+    if (until) filters.set("until", until);
     const record = form.elements.record.value.trim();
-    const found = record.match(id);
-    wrong.hidden = !record || Boolean(found);
-    if (found) chosen.set("record", found.at(-1).toLowerCase());
+    const ids = record.match(UUID_PATTERN);
+    errorMessage.hidden = !record || Boolean(ids);
+    if (ids) filters.set("record", ids.at(-1).toLowerCase());
     else if (record) {
-      wrong.textContent = "Invalid record: paste its URL or its id.";
+      errorMessage.textContent = "Invalid record: paste its URL or its id.";
       return null;
     }
-    return chosen;
+    return filters;
   };
 
   // The parameters for the edge: each day becomes the time at which it begins.
-  const askedOf = (chosen) => {
-    const sent = new URLSearchParams(chosen);
-    if (sent.has("since")) sent.set("since", new Date(`${sent.get("since")}T00:00`).toISOString());
-    if (sent.has("until")) {
-      const day = new Date(`${sent.get("until")}T00:00`);
+  const toRequestParams = (filters) => {
+    const params = new URLSearchParams(filters);
+    if (params.has("since")) params.set("since", new Date(`${params.get("since")}T00:00`).toISOString());
+    if (params.has("until")) {
+      const day = new Date(`${params.get("until")}T00:00`);
       day.setDate(day.getDate() + 1);
-      sent.set("until", day.toISOString());
+      params.set("until", day.toISOString());
     }
-    return sent;
+    return params;
   };
 
-  const show = async (after = null) => {
-    const chosen = query();
-    if (!chosen) return;
-    history.replaceState(null, "", `${location.pathname}${chosen.size ? `?${chosen}` : ""}`);
-    const mine = ++asked;
-    await edge.attempt(async () => {
-      const found = await edge.get(`/connect/audit?${new URLSearchParams([...askedOf(chosen), ["limit", "50"], ...(after ? [["after", after]] : [])])}`);
-      const wanted = new Set(found.entries.filter((entry) => entry.record_id).map((entry) => `${entry.kind}:${entry.record_id}`));
-      const names = wanted.size ? await edge.get(`/admin/audit/names?${new URLSearchParams([...wanted].map((one) => ["id", one]))}`).catch(() => ({})) : {};
-      if (mine !== asked) return; // the user has changed the filter since
-      const made = found.entries.map((entry) => row(entry, names));
-      if (!after && !made.length) {
-        const empty = element("tr");
-        empty.append(Object.assign(element("td", "muted", "No entries found."), { colSpan: 5 }));
-        made.push(empty);
+  const loadEntries = async (after = null) => {
+    const filters = readFilters();
+    if (!filters) return;
+    history.replaceState(null, "", `${location.pathname}${filters.size ? `?${filters}` : ""}`);
+    const requestId = ++latestRequestId;
+    await edge.runAction(async () => {
+      const page = await edge.get(`/connect/audit?${new URLSearchParams([...toRequestParams(filters), ["limit", "50"], ...(after ? [["after", after]] : [])])}`);
+      const recordKeys = new Set(page.entries.filter((entry) => entry.record_id).map((entry) => `${entry.kind}:${entry.record_id}`));
+      const names = recordKeys.size ? await edge.get(`/admin/audit/names?${new URLSearchParams([...recordKeys].map((id) => ["id", id]))}`).catch(() => ({})) : {};
+      if (requestId !== latestRequestId) return; // the user has changed the filter since
+      const newRows = page.entries.map((entry) => renderRow(entry, names));
+      if (!after && !newRows.length) {
+        const emptyRow = element("tr");
+        emptyRow.append(Object.assign(element("td", "muted", "No entries found."), { colSpan: 5 }));
+        newRows.push(emptyRow);
       }
-      if (after) rows.append(...made);
-      else rows.replaceChildren(...made);
-      said.textContent = after ? `${found.entries.length} older entries` : "";
-      next = found.next;
-      more.hidden = next === null;
-      edge.said();
-    }, after ? more : null);
+      if (after) rows.append(...newRows);
+      else rows.replaceChildren(...newRows);
+      statusMessage.textContent = after ? `${page.entries.length} older entries` : "";
+      nextCursor = page.next;
+      moreButton.hidden = nextCursor === null;
+      edge.refreshTimes();
+    }, after ? moreButton : null);
   };
 
-  form.addEventListener("change", () => show());
+  form.addEventListener("change", () => loadEntries());
   form.addEventListener("submit", (event) => {
     event.preventDefault();
-    show();
+    loadEntries();
   });
-  more.addEventListener("click", () => show(next));
-  show();
+  moreButton.addEventListener("click", () => loadEntries(nextCursor));
+  loadEntries();
 })();

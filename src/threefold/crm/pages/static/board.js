@@ -4,9 +4,9 @@
   "use strict";
   let dragged = null;
 
-  const move = (card, to) => {
+  const moveCard = (card, to) => {
     if (!to) return;
-    const focus = `card-${card.dataset.id}`;
+    const focusId = `card-${card.dataset.id}`;
     self.htmx
       .ajax("POST", card.dataset.move, {
         source: card, // app.js stores the Idempotency-Key by source element
@@ -14,10 +14,10 @@
         swap: "outerHTML",
         values: { to, version: card.dataset.version },
       })
-      .then(() => document.getElementById(focus)?.focus());
+      .then(() => document.getElementById(focusId)?.focus());
   };
-  const moves = (card) => card.dataset.moves.split("|").filter(Boolean);
-  const columns = () => [...document.querySelectorAll("[data-column]")].map((column) => column.dataset.column);
+  const allowedColumns = (card) => card.dataset.moves.split("|").filter(Boolean);
+  const columnNames = () => [...document.querySelectorAll("[data-column]")].map((column) => column.dataset.column);
 
   document.addEventListener("keydown", (event) => {
     if (event.ctrlKey || event.metaKey || event.altKey || !["ArrowLeft", "ArrowRight"].includes(event.key)) return;
@@ -25,23 +25,23 @@
     const card = link?.closest("[data-move]");
     if (!card) return;
     event.preventDefault();
-    const all = columns();
-    const allowed = moves(card);
+    const names = columnNames();
+    const allowed = allowedColumns(card);
     const step = event.key === "ArrowRight" ? 1 : -1;
     // Find the nearest allowed column on that side.
-    for (let at = all.indexOf(card.closest("[data-column]").dataset.column) + step; at >= 0 && at < all.length; at += step)
-      if (allowed.includes(all[at])) return move(card, all[at]);
+    for (let index = names.indexOf(card.closest("[data-column]").dataset.column) + step; index >= 0 && index < names.length; index += step)
+      if (allowed.includes(names[index])) return moveCard(card, names[index]);
     self.threefold.toast("The card cannot move in that direction.");
   });
 
   document.addEventListener("click", (event) => {
     const button = event.target.closest?.("[data-to]");
     const card = button?.closest("[data-move]");
-    if (card) move(card, button.dataset.to);
+    if (card) moveCard(card, button.dataset.to);
   });
 
-  const over = (event) => (dragged ? event.target.closest?.("[data-column]") : null);
-  const clear = () => {
+  const dropTarget = (event) => (dragged ? event.target.closest?.("[data-column]") : null);
+  const clearHighlight = () => {
     for (const column of document.querySelectorAll(".column.target")) column.classList.remove("target");
   };
   document.addEventListener("dragstart", (event) => {
@@ -51,24 +51,24 @@
     event.dataTransfer.effectAllowed = "move";
     event.dataTransfer.setData("text/plain", card.querySelector(".board-title").textContent);
     for (const column of document.querySelectorAll("[data-column]"))
-      column.classList.toggle("barred", column !== card.closest("[data-column]") && !moves(card).includes(column.dataset.column));
+      column.classList.toggle("barred", column !== card.closest("[data-column]") && !allowedColumns(card).includes(column.dataset.column));
   });
   document.addEventListener("dragover", (event) => {
-    const column = over(event);
-    if (!column || !moves(dragged).includes(column.dataset.column)) return;
+    const column = dropTarget(event);
+    if (!column || !allowedColumns(dragged).includes(column.dataset.column)) return;
     event.preventDefault();
-    clear();
+    clearHighlight();
     column.classList.add("target");
   });
   document.addEventListener("drop", (event) => {
-    const column = over(event);
-    if (!column || !moves(dragged).includes(column.dataset.column)) return;
+    const column = dropTarget(event);
+    if (!column || !allowedColumns(dragged).includes(column.dataset.column)) return;
     event.preventDefault();
-    move(dragged, column.dataset.column);
+    moveCard(dragged, column.dataset.column);
   });
   document.addEventListener("dragend", () => {
     dragged = null;
-    clear();
+    clearHighlight();
     for (const column of document.querySelectorAll(".column.barred")) column.classList.remove("barred");
   });
 })();

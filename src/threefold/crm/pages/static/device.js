@@ -12,9 +12,9 @@
     for (const byte of new Uint8Array(bytes)) text += String.fromCharCode(byte);
     return btoa(text).replaceAll("+", "-").replaceAll("/", "_").replaceAll("=", "");
   };
-  const encoded = (value) => base64url(new TextEncoder().encode(JSON.stringify(value)));
+  const encodeJson = (value) => base64url(new TextEncoder().encode(JSON.stringify(value)));
 
-  const make = async () => {
+  const generateKey = async () => {
     const pair = await crypto.subtle.generateKey(ALGORITHM, false, ["sign", "verify"]);
     const { kty, crv, x, y } = await crypto.subtle.exportKey("jwk", pair.publicKey);
     return { privateKey: pair.privateKey, jwk: { kty, crv, x, y } };
@@ -22,63 +22,63 @@
 
   // {privateKey, jwk}. Read for each request, because another tab may have registered a new key, and the service worker
   // runs longer than the pages.
-  const key = async () => (await store.get("notes", "device")) || null;
-  const keep = (made) => store.put("notes", made, "device");
-  const forget = () => store.remove("notes", "device");
+  const loadKey = async () => (await store.get("notes", "device")) || null;
+  const saveKey = (deviceKey) => store.put("notes", deviceKey, "device");
+  const deleteKey = () => store.remove("notes", "device");
 
-  const proof = async (method, address, by) => {
+  const createProof = async (method, requestUrl, key) => {
     skew ??= (await store.get("notes", "skew")) || 0;
-    const url = new URL(address, self.location.href);
-    const head = encoded({ typ: "dpop+jwt", alg: "ES256", jwk: by.jwk });
-    const claims = encoded({
+    const url = new URL(requestUrl, self.location.href);
+    const header = encodeJson({ typ: "dpop+jwt", alg: "ES256", jwk: key.jwk });
+    const claims = encodeJson({
       htm: method,
       htu: url.origin + url.pathname,
       iat: Math.floor(Date.now() / 1000) + skew,
       jti: base64url(crypto.getRandomValues(new Uint8Array(18))),
     });
-    const words = new TextEncoder().encode(`${head}.${claims}`);
-    const signed = await crypto.subtle.sign({ name: "ECDSA", hash: "SHA-256" }, by.privateKey, words);
-    return `${head}.${claims}.${base64url(signed)}`;
+    const signingInput = new TextEncoder().encode(`${header}.${claims}`);
+    const signature = await crypto.subtle.sign({ name: "ECDSA", hash: "SHA-256" }, key.privateKey, signingInput);
+    return `${header}.${claims}.${base64url(signature)}`;
   };
 
   // Whether the server rejected the proof. The device's clock may be wrong, so correct it; the caller tries again once.
-  const refused = async (response) => {
+  const handleRejectedProof = async (response) => {
     if (response.status !== 401) return false;
     const problem = await response.clone().json().catch(() => null);
     if (!String(problem?.type).endsWith(":proof")) return false;
     const serverTime = problem.now ?? response.headers.get("Date");
     const now = typeof serverTime === "number" ? serverTime : Date.parse(serverTime) / 1000;
     if (Number.isFinite(now)) {
-      const off = Math.round(now - Date.now() / 1000);
-      skew = Math.abs(off) > 30 ? off : 0;
+      const offset = Math.round(now - Date.now() / 1000);
+      skew = Math.abs(offset) > 30 ? offset : 0;
       await store.put("notes", skew, "skew");
     }
     return true;
   };
 
-  // fetch with a proof signed by `by` (default: this device's key). `make` builds a new request for each attempt.
-  const send = async (make, by = null) => {
-    const signer = by || (await key());
-    if (!signer) return fetch(make());
+  // fetch with a proof signed by `key` (default: this device's key). `buildRequest` is called for each attempt.
+  const send = async (buildRequest, key = null) => {
+    const signer = key || (await loadKey());
+    if (!signer) return fetch(buildRequest());
     const attempt = async () => {
-      const request = make();
-      request.headers.set("DPoP", await proof(request.method, request.url, signer));
+      const request = buildRequest();
+      request.headers.set("DPoP", await createProof(request.method, request.url, signer));
       return fetch(request);
     };
     const response = await attempt();
-    return (await refused(response)) ? attempt() : response;
+    return (await handleRejectedProof(response)) ? attempt() : response;
   };
 
-  const signedFetch = (address, options = {}, by = null) =>
-    send(() => new Request(new URL(address, self.location.href), { credentials: "same-origin", ...options }), by);
+  const signedFetch = (url, options = {}, key = null) =>
+    send(() => new Request(new URL(url, self.location.href), { credentials: "same-origin", ...options }), key);
 
-  const post = async (address, body = {}, by = null) => {
+  const post = async (url, body = {}, key = null) => {
     const headers = { "Content-Type": "application/json", Accept: "application/json" };
-    const response = await signedFetch(address, { method: "POST", headers, body: JSON.stringify(body) }, by);
-    const said = response.status === 204 ? {} : await response.json().catch(() => ({}));
-    if (!response.ok) throw Object.assign(new Error(said.detail || said.title || `the server answered ${response.status}`), { status: response.status, problem: said });
-    return said;
+    const response = await signedFetch(url, { method: "POST", headers, body: JSON.stringify(body) }, key);
+    const responseBody = response.status === 204 ? {} : await response.json().catch(() => ({}));
+    if (!response.ok) throw Object.assign(new Error(responseBody.detail || responseBody.title || `the server answered ${response.status}`), { status: response.status, problem: responseBody });
+    return responseBody;
   };
 
-  threefold.device = { make, key, keep, forget, send, fetch: signedFetch, post, base64url };
+  threefold.device = { generateKey, key: loadKey, saveKey, deleteKey, send, fetch: signedFetch, post, base64url };
 })();

@@ -5,21 +5,21 @@
   const threefold = (self.threefold ||= {});
 
   // Scroll the tabs so that the current one is visible.
-  const inSight = () => {
+  const scrollToCurrentTab = () => {
     for (const tab of document.querySelectorAll(".tabs [aria-current]")) {
       const strip = tab.parentElement;
-      const before = tab.getBoundingClientRect().left - strip.getBoundingClientRect().left;
-      strip.scrollLeft += before - (strip.clientWidth - tab.offsetWidth) / 2;
+      const offset = tab.getBoundingClientRect().left - strip.getBoundingClientRect().left;
+      strip.scrollLeft += offset - (strip.clientWidth - tab.offsetWidth) / 2;
     }
   };
-  inSight();
+  scrollToCurrentTab();
 
-  const refresh = () => {
+  const refreshLiveRegions = () => {
     for (const region of document.querySelectorAll("[data-live]")) self.htmx?.trigger(region, "live");
   };
 
   // Add an Undo button to the last toast. Its Idempotency-Key is created once, so that a double click undoes only once.
-  const offerUndo = (address) => {
+  const offerUndo = (url) => {
     const toast = document.getElementById("toasts")?.lastElementChild;
     if (!toast) return;
     const key = crypto.randomUUID();
@@ -27,7 +27,7 @@
     button.addEventListener("click", async () => {
       button.disabled = true;
       const response = await threefold.device
-        .fetch(address, { method: "POST", headers: { "Idempotency-Key": key, Accept: "application/json" } })
+        .fetch(url, { method: "POST", headers: { "Idempotency-Key": key, Accept: "application/json" } })
         .catch(() => null);
       const body = await response?.json().catch(() => null);
       if (!response?.ok) {
@@ -36,13 +36,13 @@
       }
       toast.remove();
       threefold.toast(body?.message || "Undone.");
-      refresh();
+      refreshLiveRegions();
     });
     toast.insertBefore(button, toast.lastElementChild);
   };
   document.addEventListener("htmx:beforeSwap", (event) => {
-    const undo = event.detail.xhr.getResponseHeader("Threefold-Undo");
-    if (undo) setTimeout(() => offerUndo(undo)); // after app.js has made the toast
+    const undoUrl = event.detail.xhr.getResponseHeader("Threefold-Undo");
+    if (undoUrl) setTimeout(() => offerUndo(undoUrl)); // after app.js has made the toast
   });
 
   // If another page opens after a change, show the message of the response there.
@@ -51,7 +51,7 @@
     if (!xhr.getResponseHeader("HX-Redirect")) return;
     try {
       const body = JSON.parse(xhr.responseText);
-      if (body.message) threefold.toastLater(body.message);
+      if (body.message) threefold.toastOnNextPage(body.message);
       if (body.undo) sessionStorage.setItem("threefold-undo", body.undo);
     } catch {
       // a redirect without a message
@@ -59,22 +59,22 @@
   });
 
   // Update the other parts of the page after a change, even without the live stream.
-  document.addEventListener("threefold:changed", refresh);
-  document.addEventListener("threefold:done", refresh); // sent by outbox-forms.js
+  document.addEventListener("threefold:changed", refreshLiveRegions);
+  document.addEventListener("threefold:done", refreshLiveRegions); // sent by outbox-forms.js
 
   // Offer undo on the page that opened after the change.
   addEventListener("DOMContentLoaded", () => {
-    const undo = sessionStorage.getItem("threefold-undo");
+    const undoUrl = sessionStorage.getItem("threefold-undo");
     sessionStorage.removeItem("threefold-undo");
-    if (undo) setTimeout(() => offerUndo(undo));
+    if (undoUrl) setTimeout(() => offerUndo(undoUrl));
   });
 
   // After a swap, focus the element that the server has marked with data-focus.
   document.addEventListener("htmx:afterSettle", () => {
-    const wanted = document.querySelector("[data-focus]");
-    if (!wanted) return;
-    wanted.removeAttribute("data-focus");
-    wanted.focus();
+    const focusTarget = document.querySelector("[data-focus]");
+    if (!focusTarget) return;
+    focusTarget.removeAttribute("data-focus");
+    focusTarget.focus();
   });
 
   // Do not update a list while rows are selected in it.
@@ -90,43 +90,44 @@
   });
 
   // "Select all", and elements that are visible only while rows are selected.
-  const picked = (form) => form.querySelectorAll("[data-pick]:checked").length;
-  const showPicked = (form) => {
-    const number = picked(form);
-    for (const bar of form.querySelectorAll("[data-when-picked]")) bar.hidden = number === 0;
-    for (const words of form.querySelectorAll("[data-picked]")) words.textContent = `${number} selected`;
-    const all = form.querySelector("[data-pick-all]");
-    if (all) {
-      all.checked = number > 0 && number === form.querySelectorAll("[data-pick]").length;
-      all.indeterminate = number > 0 && !all.checked;
+  const countSelected = (form) => form.querySelectorAll("[data-pick]:checked").length;
+  const updateSelection = (form) => {
+    const count = countSelected(form);
+    for (const bar of form.querySelectorAll("[data-when-picked]")) bar.hidden = count === 0;
+    for (const label of form.querySelectorAll("[data-picked]")) label.textContent = `${count} selected`;
+    const selectAll = form.querySelector("[data-pick-all]");
+    if (selectAll) {
+      selectAll.checked = count > 0 && count === form.querySelectorAll("[data-pick]").length;
+      selectAll.indeterminate = count > 0 && !selectAll.checked;
     }
   };
   document.addEventListener("change", ({ target }) => {
     const form = target.closest?.("form[data-picking]");
     if (!form || !target.matches("[data-pick], [data-pick-all]")) return;
-    if (target.matches("[data-pick-all]")) for (const box of form.querySelectorAll("[data-pick]")) box.checked = target.checked;
-    showPicked(form);
+    if (target.matches("[data-pick-all]")) for (const checkbox of form.querySelectorAll("[data-pick]")) checkbox.checked = target.checked;
+    updateSelection(form);
   });
 
   // Show one of several form parts, depending on a select. data-switch on the select and data-case on the parts match.
-  const switched = (select) => {
+  const updateDependentParts = (select) => {
     for (const part of select.closest("form, dialog, body").querySelectorAll(`[data-case="${select.dataset.switch}"]`)) {
-      const shown = part.dataset.for.split(" ").includes(select.value);
-      part.hidden = !shown;
-      for (const input of part.querySelectorAll("input, select, textarea")) input.disabled = !shown;
+      const visible = part.dataset.for.split(" ").includes(select.value);
+      part.hidden = !visible;
+      for (const input of part.querySelectorAll("input, select, textarea")) input.disabled = !visible;
     }
   };
-  const switchAll = (root = document) => {
-    for (const select of root.querySelectorAll("[data-switch]")) switched(select);
+  const updateAllDependentParts = (root = document) => {
+    for (const select of root.querySelectorAll("[data-switch]")) updateDependentParts(select);
   };
-  document.addEventListener("change", ({ target }) => target.matches?.("[data-switch]") && switched(target));
-  addEventListener("DOMContentLoaded", () => switchAll());
-  document.addEventListener("htmx:afterSettle", () => switchAll());
+  document.addEventListener("change", ({ target }) =>
+    target.matches?.("[data-switch]") && updateDependentParts(target));
+  addEventListener("DOMContentLoaded", () => updateAllDependentParts());
+  document.addEventListener("htmx:afterSettle", () => updateAllDependentParts());
   document.addEventListener("click", ({ target }) => {
     if (target.closest?.("[data-unpick]")) {
       const form = target.closest("form[data-picking]");
-      for (const box of form.querySelectorAll("[data-pick]")) box.checked = false;
-      showPicked(form);
+      for (const checkbox of form.querySelectorAll("[data-pick]")) checkbox.checked = false;
+      updateSelection(form);
     }
   });
 })();

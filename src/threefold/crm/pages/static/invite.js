@@ -3,39 +3,39 @@
   "use strict";
   const { device, edge } = self.threefold;
 
-  const wrong = (form, fields = {}) => {
-    for (const shown of form.querySelectorAll("[data-error]")) {
-      const text = fields[shown.dataset.error] || "";
-      shown.textContent = text && text[0].toUpperCase() + text.slice(1);
-      const input = form.elements[shown.dataset.error];
+  const showFieldErrors = (form, fields = {}) => {
+    for (const fieldError of form.querySelectorAll("[data-error]")) {
+      const text = fields[fieldError.dataset.error] || "";
+      fieldError.textContent = text && text[0].toUpperCase() + text.slice(1);
+      const input = form.elements[fieldError.dataset.error];
       if (text) input?.setAttribute?.("aria-invalid", "true");
       else input?.removeAttribute?.("aria-invalid");
     }
     form.querySelector("[aria-invalid]")?.focus();
   };
   // Show an error in the dialog, because the dialog covers the rest of the page.
-  const say = (form, text) => {
-    let place = form.querySelector("[data-invite-wrong]");
-    if (!place) {
-      place = edge.element("p", "form-error small");
-      place.dataset.inviteWrong = "";
-      place.setAttribute("role", "alert");
-      form.prepend(place);
+  const showFormError = (form, text) => {
+    let formError = form.querySelector("[data-invite-wrong]");
+    if (!formError) {
+      formError = edge.element("p", "form-error small");
+      formError.dataset.inviteWrong = "";
+      formError.setAttribute("role", "alert");
+      form.prepend(formError);
     }
-    place.textContent = text;
-    place.hidden = !text;
+    formError.textContent = text;
+    formError.hidden = !text;
   };
 
-  const shown = (form, invited) => {
-    const place = form.parentElement.querySelector("[data-invited]");
-    place.querySelector("[data-invited-who]").textContent = `${invited.user.name} is invited.`;
-    place.querySelector("[data-invited-until]").replaceChildren(edge.time(invited.expires_at, "full"));
-    place.querySelector("[data-invited-link]").value = invited.url;
+  const showInvitation = (form, invitation) => {
+    const panel = form.parentElement.querySelector("[data-invited]");
+    panel.querySelector("[data-invited-who]").textContent = `${invitation.user.name} is invited.`;
+    panel.querySelector("[data-invited-until]").replaceChildren(edge.time(invitation.expires_at, "full"));
+    panel.querySelector("[data-invited-link]").value = invitation.url;
     form.hidden = true;
-    place.hidden = false;
-    edge.said();
-    place.querySelector("[data-invited-link]").focus();
-    place.querySelector("[data-invited-link]").select();
+    panel.hidden = false;
+    edge.refreshTimes();
+    panel.querySelector("[data-invited-link]").focus();
+    panel.querySelector("[data-invited-link]").select();
   };
 
   document.addEventListener("submit", (event) => {
@@ -43,21 +43,21 @@
     if (!form) return;
     event.preventDefault();
     const values = Object.fromEntries([...new FormData(form)].map(([name, value]) => [name, value.trim()]).filter(([, value]) => value));
-    const send = form.querySelector("[type=submit]");
-    wrong(form);
-    say(form, "");
-    send.disabled = true;
+    const submitButton = form.querySelector("[type=submit]");
+    showFieldErrors(form);
+    showFormError(form, "");
+    submitButton.disabled = true;
     device
       .post("/connect/invitations", values)
-      .then((invited) => {
-        shown(form, invited);
+      .then((invitation) => {
+        showInvitation(form, invitation);
         document.dispatchEvent(new Event("threefold:invited"));
       })
       .catch((error) => {
-        say(form, edge.words(error));
-        wrong(form, error.problem?.fields);
+        showFormError(form, edge.errorMessage(error));
+        showFieldErrors(form, error.problem?.fields);
       })
-      .finally(() => (send.disabled = false));
+      .finally(() => (submitButton.disabled = false));
   });
 
   document.addEventListener("close", ({ target }) => {
@@ -67,7 +67,7 @@
     target.querySelector("[data-invited]").hidden = true;
     form.hidden = false;
     form.reset();
-    wrong(form);
-    say(form, "");
+    showFieldErrors(form);
+    showFormError(form, "");
   }, true);
 })();

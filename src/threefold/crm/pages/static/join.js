@@ -1,9 +1,9 @@
 // Accepts an invitation: creates a key for this device, and a passkey or a password for a new user.
 (() => {
   "use strict";
-  const { device, passkeys, words } = self.threefold;
-  const part = (id) => document.getElementById(id);
-  const form = part("join");
+  const { device, passkeys, errorMessage } = self.threefold;
+  const byId = (id) => document.getElementById(id);
+  const form = byId("join");
   let token = location.hash.slice(1);
   let key = null;
 
@@ -14,87 +14,88 @@
     return system ? `${brand} on ${system}` : brand;
   };
 
-  const show = (id) => {
-    for (const name of ["join-wait", "join-no", "join"]) part(name).hidden = name !== id;
+  const showSection = (id) => {
+    for (const name of ["join-wait", "join-no", "join"]) byId(name).hidden = name !== id;
   };
-  const fail = (text, field = "") => {
-    part("join-error").hidden = !text;
-    part("join-error").firstElementChild.textContent = text;
-    for (const shown of form.querySelectorAll("[data-error]")) shown.textContent = "";
+  const showFormError = (text, field = "") => {
+    byId("join-error").hidden = !text;
+    byId("join-error").firstElementChild.textContent = text;
+    for (const fieldError of form.querySelectorAll("[data-error]")) fieldError.textContent = "";
     if (text && field) form.elements[field]?.focus();
   };
 
-  const look = async () => {
-    show("join-wait");
+  const loadInvitation = async () => {
+    showSection("join-wait");
     history.replaceState(null, "", "/join"); // the token is a secret: remove it from the history and the address bar
-    if (!token) return refuse("The invitation code is missing: the link must end with # and a long code.");
-    if (!self.isSecureContext || !navigator.serviceWorker || !self.indexedDB) return refuse("This browser cannot store a key for this page. Use a normal window of an up-to-date browser.");
+    if (!token) return showInvitationError("The invitation code is missing: the link must end with # and a long code.");
+    if (!self.isSecureContext || !navigator.serviceWorker || !self.indexedDB) return showInvitationError("This browser cannot store a key for this page. Use a normal window of an up-to-date browser.");
     try {
-      const invitation = await device.post("/connect/invitation", { token }, (key ||= await device.make()));
+      const invitation = await device.post("/connect/invitation", { token }, (key ||= await device.generateKey()));
       form.querySelector("[data-name]").textContent = invitation.name.split(" ")[0];
       form.querySelector("[data-email]").textContent = invitation.email;
       form.querySelector("[data-role]").textContent = invitation.role;
       form.querySelector("[data-expires]").textContent = new Date(invitation.expires_at).toLocaleString(undefined, { dateStyle: "medium", timeStyle: "short" });
       form.elements.device.value ||= deviceName();
-      const known = invitation.methods?.length > 0;
-      part("join-known").hidden = !known;
-      part("join-new").hidden = known;
+      const hasCredentials = invitation.methods?.length > 0;
+      byId("join-known").hidden = !hasCredentials;
+      byId("join-new").hidden = hasCredentials;
       if (!passkeys.available()) {
         form.querySelector("[data-how='passkey']").hidden = true;
-        part("join-password").open = true;
+        byId("join-password").open = true;
       }
-      show("join");
+      showSection("join");
     } catch (error) {
-      refuse(words(error));
+      showInvitationError(errorMessage(error));
     }
   };
 
-  const refuse = (text) => {
-    part("join-why").textContent = text;
-    show("join-no");
+  const showInvitationError = (text) => {
+    byId("join-why").textContent = text;
+    showSection("join-no");
   };
 
-  const join = async (how) => {
-    const asked = { token, device: form.elements.device.value.trim() };
-    if (how === "passkey") asked.registration = await passkeys.create(await device.post("/connect/enrol/options", { token }, key));
-    if (how === "password") asked.password = form.elements.password.value;
-    const who = await device.post("/connect/enrol", asked, key);
-    await self.threefold.store.put("notes", who.user.id, "user"); // first, so that the outbox of an earlier user is not sent
-    await device.keep(key);
-    await self.threefold.enter(who.home);
+  const acceptInvitation = async (method) => {
+    const requestBody = { token, device: form.elements.device.value.trim() };
+    if (method === "passkey") requestBody.registration = await passkeys.create(await device.post("/connect/enrol/options", { token }, key));
+    if (method === "password") requestBody.password = form.elements.password.value;
+    const session = await device.post("/connect/enrol", requestBody, key);
+    await self.threefold.store.put("notes", session.user.id, "user"); // first, so that the outbox of an earlier user is not sent
+    await device.saveKey(key);
+    await self.threefold.navigateWhenReady(session.home);
   };
 
   form.addEventListener("submit", async (event) => {
     event.preventDefault();
-    const how = event.submitter?.dataset.how || (part("join-known").hidden ? "passkey" : "known");
-    fail("");
-    if (how === "password" && form.elements.password.value.length < 12) return fail("The password needs at least 12 characters.", "password");
+    const method = event.submitter?.dataset.how || (byId("join-known").hidden ? "passkey" : "known");
+    showFormError("");
+    if (method === "password" && form.elements.password.value.length < 12) return showFormError("The password needs at least 12 characters.", "password");
     form.setAttribute("aria-busy", "true");
     for (const button of form.querySelectorAll("button")) button.disabled = true;
     try {
-      await join(how);
+      await acceptInvitation(method);
     } catch (error) {
       const fields = error.problem?.fields || {};
-      for (const shown of form.querySelectorAll("[data-error]")) shown.textContent = fields[shown.dataset.error] || "";
-      fail(passkeys.explain(error), Object.keys(fields)[0]);
-      if ([404, 410].includes(error.status)) refuse(words(error));
+      for (const fieldError of form.querySelectorAll("[data-error]"))
+        fieldError.textContent = fields[fieldError.dataset.error] || "";
+      showFormError(passkeys.errorMessage(error), Object.keys(fields)[0]);
+      if ([404, 410].includes(error.status)) showInvitationError(errorMessage(error));
     } finally {
       form.removeAttribute("aria-busy");
       for (const button of form.querySelectorAll("button")) button.disabled = false;
     }
   });
 
-  part("join-paste").addEventListener("submit", (event) => {
+  byId("join-paste").addEventListener("submit", (event) => {
     event.preventDefault();
-    token = self.threefold.tokenIn(event.target.elements.link.value);
-    look();
+    token = self.threefold.extractToken(event.target.elements.link.value);
+    loadInvitation();
   });
 
   addEventListener("hashchange", () => {
     if (location.hash.length < 2) return;
     token = location.hash.slice(1);
-    look();
+    loadInvitation();
   });
 
-  look();
+  loadInvitation();
 })();

@@ -1,156 +1,164 @@
 // The user's devices, passkeys, password and sessions, loaded from /connect and changed there.
 (() => {
   "use strict";
-  const { device, passkeys, words } = self.threefold;
+  const { device, passkeys, errorMessage } = self.threefold;
   const toast = (text, bad = false) => self.threefold.toast(text, { bad });
   const page = document.querySelector("[data-me]");
-  const part = (name) => page.querySelector(`[data-${name}]`);
+  const byData = (name) => page.querySelector(`[data-${name}]`);
 
   const element = (tag, className = "", text = "") => Object.assign(document.createElement(tag), { className, textContent: text });
-  const time = (at) => {
-    const shown = element("time");
-    shown.dateTime = at;
-    shown.dataset.when = "ago";
-    return shown;
+  const time = (timestamp) => {
+    const node = element("time");
+    node.dateTime = timestamp;
+    node.dataset.when = "ago";
+    return node;
   };
-  const button = (text, run, className = "") => {
-    const made = element("button", `button small ${className}`, text);
-    made.type = "button";
-    made.addEventListener("click", () => attempt(run, made));
-    return made;
+  const button = (text, action, className = "") => {
+    const node = element("button", `button small ${className}`, text);
+    node.type = "button";
+    node.addEventListener("click", () => runAction(action, node));
+    return node;
   };
-  const attempt = async (run, source = null) => {
-    if (source) source.disabled = true;
+  const runAction = async (action, control = null) => {
+    if (control) control.disabled = true;
     try {
-      await run();
+      await action();
     } catch (error) {
-      toast(error.problem ? words(error) : passkeys.explain(error), true);
+      toast(error.problem ? errorMessage(error) : passkeys.errorMessage(error), true);
     } finally {
-      if (source) source.disabled = false;
+      if (control) control.disabled = false;
     }
   };
-  const line = (title, detail, badges, buttons) => {
+  const listItem = (title, detail, badges, buttons) => {
     const item = element("li");
-    const about = element("div", "grow");
-    const head = element("div", "row");
-    head.append(element("span", "strong", title), ...badges.map(([text, tone]) => element("span", `badge tone-${tone}`, text)));
-    const small = element("div", "muted small");
-    small.append(...detail);
-    about.append(head, small);
+    const content = element("div", "grow");
+    const header = element("div", "row");
+    header.append(element("span", "strong", title), ...badges.map(([text, tone]) => element("span", `badge tone-${tone}`, text)));
+    const detailLine = element("div", "muted small");
+    detailLine.append(...detail);
+    content.append(header, detailLine);
     const actions = element("div", "row");
     actions.append(...buttons);
-    item.append(about, actions);
+    item.append(content, actions);
     return item;
   };
-  const fill = (name, lines, empty) => {
-    part(name).replaceChildren(...(lines.length ? lines : [element("li", "muted", empty)]));
+  const fillList = (name, items, emptyText) => {
+    byData(name).replaceChildren(...(items.length ? items : [element("li", "muted", emptyText)]));
     document.dispatchEvent(new Event("threefold:shown"));
   };
-  const get = async (address) => {
-    const response = await device.fetch(address, { headers: { Accept: "application/json" } });
-    const said = await response.json().catch(() => ({}));
-    if (!response.ok) throw Object.assign(new Error(`the server answered ${response.status}`), { problem: said });
-    return said;
+  const get = async (url) => {
+    const response = await device.fetch(url, { headers: { Accept: "application/json" } });
+    const responseBody = await response.json().catch(() => ({}));
+    if (!response.ok)
+      throw Object.assign(new Error(`the server answered ${response.status}`), { problem: responseBody });
+    return responseBody;
   };
 
-  const devices = async () => {
-    const found = (await get("/connect/devices")).devices;
-    fill("devices", found.map((one) => {
-      const gone = Boolean(one.revoked_at);
-      const detail = gone ? ["Revoked ", time(one.revoked_at)] : ["Registered ", time(one.enrolled_at), ...(one.seen_at ? [", last used ", time(one.seen_at)] : [])];
-      const badges = [...(one.this ? [["This device", "accent"]] : []), ...(gone ? [["Revoked", "red"]] : [])];
+  const loadDevices = async () => {
+    const devices = (await get("/connect/devices")).devices;
+    fillList("devices", devices.map((userDevice) => {
+      const revoked = Boolean(userDevice.revoked_at);
+      const detail = revoked ? ["Revoked ", time(userDevice.revoked_at)] : ["Registered ", time(userDevice.enrolled_at), ...(userDevice.seen_at ? [", last used ", time(userDevice.seen_at)] : [])];
+      const badges = [
+        ...(userDevice.this ? [["This device", "accent"]] : []), ...(revoked ? [["Revoked", "red"]] : []),
+      ];
       const rename = button("Rename", async () => {
-        const name = prompt("Name of the device", one.name)?.trim();
+        const name = prompt("Name of the device", userDevice.name)?.trim();
         if (!name) return;
-        await device.post(`/connect/devices/${one.id}/name`, { name });
-        await devices();
+        await device.post(`/connect/devices/${userDevice.id}/name`, { name });
+        await loadDevices();
       }, "plain");
       const revoke = button("Revoke", async () => {
-        const asked = one.this ? "Revoke this device? You are signed out immediately and need a new invitation to use it again." : `Revoke “${one.name}”? It is signed out immediately.`;
-        if (!confirm(asked)) return;
-        await device.post(`/connect/devices/${one.id}/revoke`);
-        if (one.this) location.assign("/signin");
-        else await devices();
+        const question = userDevice.this ? "Revoke this device? You are signed out immediately and need a new invitation to use it again." : `Revoke “${userDevice.name}”? It is signed out immediately.`;
+        if (!confirm(question)) return;
+        await device.post(`/connect/devices/${userDevice.id}/revoke`);
+        if (userDevice.this) location.assign("/signin");
+        else await loadDevices();
       }, "plain danger");
-      return line(one.name, detail, badges, gone ? [] : [rename, revoke]);
+      return listItem(userDevice.name, detail, badges, revoked ? [] : [rename, revoke]);
     }), "No devices.");
   };
 
-  const keys = async () => {
-    const found = (await get("/connect/passkeys")).passkeys;
-    fill("passkeys", found.map((one) => {
-      const detail = ["Created ", time(one.created_at), ...(one.used_at ? [", last used ", time(one.used_at)] : [])];
+  const loadPasskeys = async () => {
+    const userPasskeys = (await get("/connect/passkeys")).passkeys;
+    fillList("passkeys", userPasskeys.map((passkey) => {
+      const detail = [
+        "Created ", time(passkey.created_at), ...(passkey.used_at ? [", last used ", time(passkey.used_at)] : []),
+      ];
       const remove = button("Remove", async () => {
-        if (!confirm(`Remove the passkey “${one.name}”?`)) return;
-        await device.post(`/connect/passkeys/${one.id}/remove`);
-        await keys();
+        if (!confirm(`Remove the passkey “${passkey.name}”?`)) return;
+        await device.post(`/connect/passkeys/${passkey.id}/remove`);
+        await loadPasskeys();
       }, "plain danger");
-      return line(one.name, detail, one.backed_up ? [["Synchronised", "grey"]] : [], [remove]);
+      return listItem(passkey.name, detail, passkey.backed_up ? [["Synchronised", "grey"]] : [], [remove]);
     }), "No passkeys. You sign in with your password.");
   };
 
-  const password = async () => {
-    const found = await get("/connect/password");
-    part("current").hidden = !found.set;
-    part("current").querySelector("input").required = found.set;
-    part("password-state").textContent = found.set ? "Changing your password signs you out on all other devices." : "You have no password. A passkey is safer; set a password only as a backup.";
+  const loadPasswordStatus = async () => {
+    const password = await get("/connect/password");
+    byData("current").hidden = !password.set;
+    byData("current").querySelector("input").required = password.set;
+    byData("password-state").textContent = password.set ? "Changing your password signs you out on all other devices." : "You have no password. A passkey is safer; set a password only as a backup.";
   };
 
-  const sessions = async () => {
-    const found = (await get("/connect/sessions")).sessions;
-    fill("sessions", found.map((one) => {
-      const how = { password: "With a password, ", passkey: "With a passkey, " }[one.how] || "Since registration, ";
-      const detail = [how, time(one.created_at), ...(one.seen_at ? [", last seen ", time(one.seen_at)] : [])];
-      const end = button("Sign out", async () => {
-        await device.post(`/connect/sessions/${one.id}/end`);
-        if (one.this) location.assign("/signin");
-        else await sessions();
+  const loadSessions = async () => {
+    const sessions = (await get("/connect/sessions")).sessions;
+    fillList("sessions", sessions.map((session) => {
+      const methodText =
+        { password: "With a password, ", passkey: "With a passkey, " }[session.how] || "Since registration, ";
+      const detail = [
+        methodText, time(session.created_at), ...(session.seen_at ? [", last seen ", time(session.seen_at)] : []),
+      ];
+      const signOut = button("Sign out", async () => {
+        await device.post(`/connect/sessions/${session.id}/end`);
+        if (session.this) location.assign("/signin");
+        else await loadSessions();
       }, "plain");
-      return line(one.device, detail, one.this ? [["This session", "accent"]] : [], [end]);
+      return listItem(session.device, detail, session.this ? [["This session", "accent"]] : [], [signOut]);
     }), "No sessions.");
   };
 
-  part("invite").addEventListener("click", ({ currentTarget }) =>
-    attempt(async () => {
-      const invited = await device.post("/connect/devices/invitation");
-      part("invited").hidden = false;
-      const input = part("invited").querySelector("input");
-      input.value = invited.url;
+  byData("invite").addEventListener("click", ({ currentTarget }) =>
+    runAction(async () => {
+      const invitation = await device.post("/connect/devices/invitation");
+      byData("invited").hidden = false;
+      const input = byData("invited").querySelector("input");
+      input.value = invitation.url;
       input.select();
     }, currentTarget));
 
   page.querySelector("[data-copy]").addEventListener("click", () =>
-    attempt(async () => {
+    runAction(async () => {
       await navigator.clipboard.writeText(document.getElementById("invitation").value);
       toast("Copied");
     }));
 
-  part("add-passkey").addEventListener("click", ({ currentTarget }) =>
-    attempt(async () => {
+  byData("add-passkey").addEventListener("click", ({ currentTarget }) =>
+    runAction(async () => {
       const registration = await passkeys.create(await device.post("/connect/passkeys/options"));
       await device.post("/connect/passkeys", { name: `Passkey of ${new Date().toLocaleDateString()}`, registration });
-      await keys();
+      await loadPasskeys();
       toast("Passkey added");
     }, currentTarget));
 
-  part("password").addEventListener("submit", (event) => {
+  byData("password").addEventListener("submit", (event) => {
     event.preventDefault();
     const form = event.target;
-    attempt(async () => {
-      for (const shown of form.querySelectorAll("[data-error]")) shown.textContent = "";
-      const asked = { new: form.elements.new.value };
-      if (!part("current").hidden) asked.current = form.elements.current.value;
+    runAction(async () => {
+      for (const fieldError of form.querySelectorAll("[data-error]")) fieldError.textContent = "";
+      const requestBody = { new: form.elements.new.value };
+      if (!byData("current").hidden) requestBody.current = form.elements.current.value;
       try {
-        await device.post("/connect/password", asked);
+        await device.post("/connect/password", requestBody);
       } catch (error) {
-        for (const shown of form.querySelectorAll("[data-error]")) shown.textContent = error.problem?.fields?.[shown.dataset.error] || "";
+        for (const fieldError of form.querySelectorAll("[data-error]")) fieldError.textContent = error.problem?.fields?.[fieldError.dataset.error] || "";
         throw error;
       }
       form.reset();
       toast("Password saved");
-      await Promise.all([password(), sessions()]);
+      await Promise.all([loadPasswordStatus(), loadSessions()]);
     });
   });
 
-  for (const show of [devices, keys, password, sessions]) attempt(show);
+  for (const load of [loadDevices, loadPasskeys, loadPasswordStatus, loadSessions]) runAction(load);
 })();

@@ -2,34 +2,34 @@
 // writing.
 (() => {
   "use strict";
-  const shown = location.pathname !== "/offline" ? location.href : "/";
-  document.querySelector("#back-state a").href = shown;
-  let wait = 2000;
+  const returnUrl = location.pathname !== "/offline" ? location.href : "/";
+  document.querySelector("#back-state a").href = returnUrl;
+  let retryDelayMs = 2000;
 
-  const writing = () => [...document.querySelectorAll("form[data-outbox] input, form[data-outbox] textarea")].some((input) => !["hidden", "radio"].includes(input.type) && input.value.trim() !== "");
+  const hasUnsentInput = () => [...document.querySelectorAll("form[data-outbox] input, form[data-outbox] textarea")].some((input) => !["hidden", "radio"].includes(input.type) && input.value.trim() !== "");
 
-  const look = async () => {
-    let found = false;
+  const checkConnection = async () => {
+    let reachable = false;
     try {
       const response = await fetch("/connect/me", { cache: "no-store" });
-      found = response.status < 500;
+      reachable = response.status < 500;
     } catch {
-      found = false;
+      reachable = false;
     }
-    if (!found) {
-      wait = Math.min(wait * 1.5, 30000);
-      return setTimeout(look, wait);
+    if (!reachable) {
+      retryDelayMs = Math.min(retryDelayMs * 1.5, 30000);
+      return setTimeout(checkConnection, retryDelayMs);
     }
     document.getElementById("away-state").hidden = true;
     document.getElementById("back-state").hidden = false;
     await self.threefold.outbox.send({ force: true });
-    self.threefold.outbox.changed();
-    if (!writing()) location.replace(shown);
+    self.threefold.outbox.notifyChanged();
+    if (!hasUnsentInput()) location.replace(returnUrl);
   };
 
   addEventListener("online", () => {
-    wait = 2000;
-    look();
+    retryDelayMs = 2000;
+    checkConnection();
   });
-  setTimeout(look, wait);
+  setTimeout(checkConnection, retryDelayMs);
 })();

@@ -2,60 +2,60 @@
 (() => {
   "use strict";
   const { store, device, outbox } = self.threefold;
-  const toast = (...words) => self.threefold.toast?.(...words);
+  const toast = (...args) => self.threefold.toast?.(...args);
 
   // UUIDv7. The device generates the record's id, so that it stays the same for each attempt to send the form.
   const uuid7 = () => {
     const bytes = crypto.getRandomValues(new Uint8Array(16));
     const now = BigInt(Date.now());
-    for (let at = 0; at < 6; at += 1) bytes[at] = Number((now >> BigInt(40 - 8 * at)) & 255n);
+    for (let index = 0; index < 6; index += 1) bytes[index] = Number((now >> BigInt(40 - 8 * index)) & 255n);
     bytes[6] = (bytes[6] & 0x0f) | 0x70;
     bytes[8] = (bytes[8] & 0x3f) | 0x80;
     const hex = [...bytes].map((byte) => byte.toString(16).padStart(2, "0")).join("");
     return hex.replace(/(.{8})(.{4})(.{4})(.{4})(.{12})/, "$1-$2-$3-$4-$5");
   };
 
-  // A form keeps its Idempotency-Key until the server has accepted the write. The next write gets a new key.
-  const renew = (form) => {
+  // A form keeps its Idempotency-Key until the write is accepted, rejected or saved in the outbox.
+  const renewIds = (form) => {
     form.dataset.key = crypto.randomUUID();
     for (const input of form.querySelectorAll("input[data-new-id]")) input.value = uuid7();
   };
 
   const showErrors = (form, problem) => {
     const fields = problem?.fields || {};
-    for (const shown of form.querySelectorAll("[data-error]")) {
-      const text = fields[shown.dataset.error] || "";
-      shown.textContent = text ? text[0].toUpperCase() + text.slice(1) : "";
-      const input = form.elements[shown.dataset.error];
+    for (const fieldError of form.querySelectorAll("[data-error]")) {
+      const text = fields[fieldError.dataset.error] || "";
+      fieldError.textContent = text ? text[0].toUpperCase() + text.slice(1) : "";
+      const input = form.elements[fieldError.dataset.error];
       if (input instanceof Element) text ? input.setAttribute("aria-invalid", "true") : input.removeAttribute("aria-invalid");
     }
-    const first = form.querySelector("[aria-invalid='true']");
-    if (first) first.focus();
-    const known = [...form.querySelectorAll("[data-error]")].map((shown) => shown.dataset.error);
-    const rest = Object.entries(fields).filter(([name]) => !known.includes(name)).map(([name, text]) => `${name}: ${text}`);
-    note(form, problem && (!first || rest.length) ? [self.threefold.problemText(problem), ...rest].join(" ") : "", "red");
+    const firstInvalid = form.querySelector("[aria-invalid='true']");
+    if (firstInvalid) firstInvalid.focus();
+    const fieldNames = [...form.querySelectorAll("[data-error]")].map((fieldError) => fieldError.dataset.error);
+    const otherErrors = Object.entries(fields).filter(([name]) => !fieldNames.includes(name)).map(([name, text]) => `${name}: ${text}`);
+    showNote(form, problem && (!firstInvalid || otherErrors.length) ? [self.threefold.problemText(problem), ...otherErrors].join(" ") : "", "red");
   };
 
-  const note = (form, text, tone = "amber", href = "", action = "") => {
-    let shown = form.querySelector("[data-form-note]");
-    if (!shown) {
-      shown = document.createElement("div");
-      shown.dataset.formNote = "";
-      form.prepend(shown);
+  const showNote = (form, text, tone = "amber", href = "", action = "") => {
+    let note = form.querySelector("[data-form-note]");
+    if (!note) {
+      note = document.createElement("div");
+      note.dataset.formNote = "";
+      form.prepend(note);
     }
-    shown.className = `alert tone-${tone}`;
-    shown.setAttribute("role", "alert");
-    shown.hidden = !text;
-    const words = Object.assign(document.createElement("p"), { textContent: text });
-    shown.replaceChildren(words);
+    note.className = `alert tone-${tone}`;
+    note.setAttribute("role", "alert");
+    note.hidden = !text;
+    const paragraph = Object.assign(document.createElement("p"), { textContent: text });
+    note.replaceChildren(paragraph);
     if (href) {
-      words.append(" ");
-      words.append(Object.assign(document.createElement("a"), { href, textContent: action }));
+      paragraph.append(" ");
+      paragraph.append(Object.assign(document.createElement("a"), { href, textContent: action }));
     }
   };
 
   // The labels of the form's fields, for the outbox list.
-  const labels = (form) =>
+  const fieldLabels = (form) =>
     Object.fromEntries([...form.elements].filter(({ name, labels }) => name && labels?.length).map(({ name, labels }) => [name, labels[0].firstChild.textContent.trim()]));
 
   const submit = async (form, submitter) => {
@@ -70,7 +70,7 @@
       fields,
       what: form.dataset.outboxWhat || "Change",
       title: title.slice(0, 120),
-      labels: labels(form),
+      labels: fieldLabels(form),
       page: form.dataset.outboxPage || location.pathname,
       user: document.body.dataset.user || (await store.get("notes", "user").catch(() => "")) || "",
     };
@@ -78,17 +78,17 @@
     form.setAttribute("aria-busy", "true");
     for (const button of form.querySelectorAll("[type='submit']")) button.setAttribute("aria-disabled", "true");
     try {
-      const correctedKey = form.dataset.mends;
+      const editedKey = form.dataset.mends;
       const result = await outbox.write(entry);
       if (result.outcome === "done") {
-        if (correctedKey) await outbox.discard(correctedKey); // not earlier: until then, only the outbox has the text
-        done(form, result);
+        if (editedKey) await outbox.discard(editedKey); // not earlier: until then, only the outbox has the text
+        handleSuccess(form, result);
       } else if (result.outcome === "refused" || result.outcome === "conflict") {
         showErrors(form, result.problem);
         if (result.outcome === "refused") form.dataset.key = crypto.randomUUID(); // another body needs another key
-      } else await keep(form, entry, result, correctedKey);
+      } else await saveToOutbox(form, entry, result, editedKey);
     } catch (error) {
-      note(form, `This could not be saved on this device: ${error.message}. Copy your text before you leave the page.`, "red");
+      showNote(form, `This could not be saved on this device: ${error.message}. Copy your text before you leave the page.`, "red");
     } finally {
       delete form.dataset.busy;
       form.removeAttribute("aria-busy");
@@ -96,30 +96,32 @@
     }
   };
 
-  const done = (form, { said, deferred }) => {
+  const handleSuccess = (form, { responseBody, deferred }) => {
     delete form.dataset.mends;
-    const text = deferred ? said.message || "Received. It will be entered when the system is back." : said.message;
+    const text = deferred
+      ? responseBody.message || "Received. It will be entered when the system is back."
+      : responseBody.message;
     form.reset();
     showErrors(form, null);
-    renew(form);
-    form.dispatchEvent(new CustomEvent("threefold:done", { bubbles: true, detail: said }));
-    if (said.goto && !deferred) {
-      if (text) self.threefold.toastLater?.(text);
-      location.assign(said.goto);
-    } else if (deferred) note(form, text, "green");
+    renewIds(form);
+    form.dispatchEvent(new CustomEvent("threefold:done", { bubbles: true, detail: responseBody }));
+    if (responseBody.goto && !deferred) {
+      if (text) self.threefold.toastOnNextPage?.(text);
+      location.assign(responseBody.goto);
+    } else if (deferred) showNote(form, text, "green");
     else toast(text);
   };
 
-  const keep = async (form, entry, { outcome, problem }, correctedKey) => {
+  const saveToOutbox = async (form, entry, { outcome, problem }, editedKey) => {
     await outbox.add({ ...entry, problem });
-    if (correctedKey && correctedKey !== entry.key) await outbox.discard(correctedKey); // not earlier: until then, only the old entry has the text
+    if (editedKey && editedKey !== entry.key) await outbox.discard(editedKey); // not earlier: until then, only the old entry has the text
     delete form.dataset.mends;
     form.reset();
     showErrors(form, null);
-    renew(form);
+    renewIds(form);
     const detail = outcome === "away" && problem?.detail ? `${problem.detail[0].toUpperCase()}${problem.detail.slice(1)}.` : "";
-    const why = outcome === "signed-out" ? "You are signed out." : detail || (outcome === "away" ? "There is no connection." : "The server could not save it now.");
-    note(form, `${why} Your text is saved on this device and will be sent automatically.`, "amber", "/outbox", "Open the outbox");
+    const reason = outcome === "signed-out" ? "You are signed out." : detail || (outcome === "away" ? "There is no connection." : "The server could not save it now.");
+    showNote(form, `${reason} Your text is saved on this device and will be sent automatically.`, "amber", "/outbox", "Open the outbox");
     form.querySelector("[data-form-note]").scrollIntoView({ block: "nearest" });
   };
 
@@ -136,9 +138,9 @@
 
   // Remove the error message of a field when the user changes it.
   document.addEventListener("input", ({ target }) => {
-    const shown = target.name && target.form?.querySelector(`[data-error="${CSS.escape(target.name)}"]`);
-    if (!shown) return;
-    shown.textContent = "";
+    const fieldError = target.name && target.form?.querySelector(`[data-error="${CSS.escape(target.name)}"]`);
+    if (!fieldError) return;
+    fieldError.textContent = "";
     target.removeAttribute("aria-invalid");
   });
 
@@ -146,45 +148,45 @@
 
   const element = (tag, className, text) => Object.assign(document.createElement(tag), { className, textContent: text || "" });
 
-  const action = (text, className, run) => {
+  const createButton = (text, className, onClick) => {
     const button = element("button", `button small ${className}`, text);
     button.type = "button";
-    button.addEventListener("click", run);
+    button.addEventListener("click", onClick);
     return button;
   };
 
-  const line = (entry) => {
+  const renderEntry = (entry) => {
     const item = element("li", "");
     item.dataset.entry = entry.key;
-    const words = element("div", "grow");
-    const head = element("div", "row");
+    const content = element("div", "grow");
+    const header = element("div", "row");
     const refused = entry.state === "refused";
-    head.append(element("span", "strong", entry.title || entry.what), element("span", `pill tone-${refused ? "red" : "amber"}`, refused ? "Rejected" : "Waiting"));
-    const at = element("time", "muted small");
-    at.dateTime = new Date(entry.at).toISOString();
-    at.dataset.when = "ago";
+    header.append(element("span", "strong", entry.title || entry.what), element("span", `pill tone-${refused ? "red" : "amber"}`, refused ? "Rejected" : "Waiting"));
+    const time = element("time", "muted small");
+    time.dateTime = new Date(entry.at).toISOString();
+    time.dataset.when = "ago";
     const detail = element("div", "muted small");
-    detail.append(`${entry.what}, written `, at);
-    words.append(head, detail);
+    detail.append(`${entry.what}, written `, time);
+    content.append(header, detail);
     if (entry.problem) {
       const fields = Object.entries(entry.problem.fields || {}).map(([name, text]) => ` ${entry.labels?.[name] || name}: ${text}.`);
-      words.append(element("p", "small", self.threefold.problemText(entry.problem) + fields.join("")));
+      content.append(element("p", "small", self.threefold.problemText(entry.problem) + fields.join("")));
     }
     const actions = element("div", "row");
-    if (refused) actions.append(action("Edit", "", () => correct(entry)));
-    else actions.append(action("Send now", "", () => flush({ force: true, report: true })));
-    actions.append(action("Discard", "plain danger", () => confirm(`Discard “${entry.title || entry.what}”? It has not been sent.`) && outbox.discard(entry.key)));
-    item.append(words, actions);
+    if (refused) actions.append(createButton("Edit", "", () => editEntry(entry)));
+    else actions.append(createButton("Send now", "", () => flush({ force: true, report: true })));
+    actions.append(createButton("Discard", "plain danger", () => confirm(`Discard “${entry.title || entry.what}”? It has not been sent.`) && outbox.discard(entry.key)));
+    item.append(content, actions);
     return item;
   };
 
-  const correct = (entry) => {
-    const form = [...document.querySelectorAll("form[data-outbox]")].find((found) => new URL(found.action).pathname === entry.url);
-    if (form) fill(form, entry);
+  const editEntry = (entry) => {
+    const form = [...document.querySelectorAll("form[data-outbox]")].find((candidate) => new URL(candidate.action).pathname === entry.url);
+    if (form) fillForm(form, entry);
     else location.assign(`${entry.page}#mend=${entry.key}`);
   };
 
-  const fill = (form, entry) => {
+  const fillForm = (form, entry) => {
     form.reset();
     for (const [name, value] of entry.fields) {
       const input = form.elements[name];
@@ -198,8 +200,8 @@
     form.scrollIntoView({ block: "start" });
   };
 
-  let shownAs = "";
-  const show = async () => {
+  let renderedState = "";
+  const renderOutbox = async () => {
     const entries = await outbox.all().catch(() => []);
     for (const count of document.querySelectorAll("[data-outbox-count]")) count.textContent = entries.length;
     const badge = document.getElementById("outbox-badge");
@@ -208,37 +210,37 @@
       badge.title = `${entries.length} waiting on this device`;
       badge.querySelector(".badge").className = `badge tone-${entries.some(({ state }) => state === "refused") ? "red" : "amber"}`;
     }
-    const now = JSON.stringify(entries.map(({ key, state, tries }) => [key, state, tries]));
-    if (now !== shownAs)
+    const currentState = JSON.stringify(entries.map(({ key, state, tries }) => [key, state, tries]));
+    if (currentState !== renderedState)
       for (const list of document.querySelectorAll("[data-outbox-list]")) {
-        list.replaceChildren(...entries.map(line));
+        list.replaceChildren(...entries.map(renderEntry));
         list.closest("[data-outbox-card]")?.toggleAttribute("hidden", entries.length === 0);
       }
     for (const empty of document.querySelectorAll("[data-outbox-empty]")) empty.hidden = entries.length > 0;
-    shownAs = now;
+    renderedState = currentState;
     document.dispatchEvent(new Event("threefold:shown"));
-    plan(entries);
+    scheduleFlush(entries);
   };
 
   // ---- When to send: on page load, when the network or the user returns, and by a timer while messages wait.
 
   let timer = null;
-  const plan = (entries) => {
+  const scheduleFlush = (entries) => {
     clearTimeout(timer);
-    const next = entries.filter(({ state }) => state === "pending").map((entry) => entry.next);
-    if (next.length) timer = setTimeout(flush, Math.max(1000, Math.min(...next) - Date.now()));
+    const retryTimes = entries.filter(({ state }) => state === "pending").map((entry) => entry.next);
+    if (retryTimes.length) timer = setTimeout(flush, Math.max(1000, Math.min(...retryTimes) - Date.now()));
   };
 
   const flush = async ({ force = false, report = false } = {}) => {
     if (!(await device.key().catch(() => null))) return;
     const sent = await outbox.send({ force }).catch(() => 0);
     if (report && !sent) toast("Sending failed. It will be tried again automatically.");
-    show();
+    renderOutbox();
   };
 
-  addEventListener("threefold:outbox", show);
-  addEventListener("threefold:sent", ({ detail: { entry, said } }) => {
-    toast(`Sent: ${entry.title || entry.what}`, said?.goto ? { action: "Open", href: said.goto } : {});
+  addEventListener("threefold:outbox", renderOutbox);
+  addEventListener("threefold:sent", ({ detail: { entry, responseBody } }) => {
+    toast(`Sent: ${entry.title || entry.what}`, responseBody?.goto ? { action: "Open", href: responseBody.goto } : {});
     for (const region of document.querySelectorAll("[data-live]")) self.htmx?.trigger(region, "live");
   });
   addEventListener("online", () => flush({ force: true }));
@@ -248,14 +250,14 @@
   addEventListener("focus", () => flush());
 
   addEventListener("DOMContentLoaded", async () => {
-    for (const form of document.querySelectorAll("form[data-outbox]")) renew(form);
-    await show();
+    for (const form of document.querySelectorAll("form[data-outbox]")) renewIds(form);
+    await renderOutbox();
     const key = /^#mend=(.+)$/.exec(location.hash)?.[1];
     const entry = key && (await store.get("outbox", key).catch(() => null));
     if (entry) {
       history.replaceState(null, "", location.pathname + location.search);
-      const form = [...document.querySelectorAll("form[data-outbox]")].find((found) => new URL(found.action).pathname === entry.url);
-      if (form) fill(form, entry);
+      const form = [...document.querySelectorAll("form[data-outbox]")].find((candidate) => new URL(candidate.action).pathname === entry.url);
+      if (form) fillForm(form, entry);
     }
     flush({ force: true });
   });
@@ -264,6 +266,6 @@
     for (const region of document.querySelectorAll("[data-live]")) self.htmx?.trigger(region, "live");
   });
   document.addEventListener("htmx:afterSettle", () => {
-    for (const form of document.querySelectorAll("form[data-outbox]:not([data-key])")) renew(form);
+    for (const form of document.querySelectorAll("form[data-outbox]:not([data-key])")) renewIds(form);
   });
 })();

@@ -9,27 +9,27 @@
   const MAX_WAIT_MS = 5 * 60 * 1000;
   const MAX_CONFLICTS = 8;
 
-  const changed = () => {
+  const notifyChanged = () => {
     channel.postMessage("changed");
     self.dispatchEvent(new Event("threefold:outbox"));
   };
   channel.onmessage = () => self.dispatchEvent(new Event("threefold:outbox"));
 
-  const all = async () => (await store.all("outbox")).sort((one, other) => one.at - other.at);
+  const all = async () => (await store.all("outbox")).sort((a, b) => a.at - b.at);
 
   const add = async (entry) => {
     await store.put("outbox", { state: "pending", at: Date.now(), tries: 0, next: 0, problem: null, ...entry });
-    changed();
+    notifyChanged();
     const registration = await self.navigator.serviceWorker?.getRegistration?.();
     await registration?.sync?.register("outbox").catch(() => {}); // without Background Sync, the page's timer sends
   };
 
   const discard = async (key) => {
     await store.remove("outbox", key);
-    changed();
+    notifyChanged();
   };
 
-  const body = (fields) => {
+  const encodeBody = (fields) => {
     const form = fields.some(([, value]) => value instanceof Blob) ? new FormData() : new URLSearchParams();
     for (const [name, value] of fields) form.append(name, value);
     return form;
@@ -40,23 +40,24 @@
     let response = null;
     try {
       const headers = { "Idempotency-Key": key, Accept: "application/json", "X-Outbox": "1" };
-      response = await device.fetch(url, { method: "POST", headers, body: body(fields) });
+      response = await device.fetch(url, { method: "POST", headers, body: encodeBody(fields) });
     } catch {
       return { outcome: "away", wait: 0 };
     }
-    const said = await response.json().catch(() => null);
+    const responseBody = await response.json().catch(() => null);
     const wait = (Number(response.headers.get("Retry-After")) || 0) * 1000;
-    if (response.ok && !response.redirected && said) return { outcome: "done", said, deferred: response.status === 202 };
-    const unknown = response.status === 403 && String(said?.type).endsWith(":unknown-device"); // the device may be registered again
-    if (response.redirected || response.status === 401 || unknown) return { outcome: "signed-out", problem: said };
-    if ([502, 503, 504].includes(response.status)) return { outcome: "away", wait, problem: said };
-    if (response.status >= 500 || [408, 425, 429].includes(response.status)) return { outcome: "later", wait, problem: said };
-    if (response.status === 409) return { outcome: "conflict", wait, problem: said };
+    if (response.ok && !response.redirected && responseBody) return { outcome: "done", responseBody, deferred: response.status === 202 };
+    const unknownDevice = response.status === 403 && String(responseBody?.type).endsWith(":unknown-device"); // the device may be registered again
+    if (response.redirected || response.status === 401 || unknownDevice)
+      return { outcome: "signed-out", problem: responseBody };
+    if ([502, 503, 504].includes(response.status)) return { outcome: "away", wait, problem: responseBody };
+    if (response.status >= 500 || [408, 425, 429].includes(response.status)) return { outcome: "later", wait, problem: responseBody };
+    if (response.status === 409) return { outcome: "conflict", wait, problem: responseBody };
     if (response.ok) return { outcome: "later", wait }; // not this server: for example the login page of a Wi-Fi network
-    return { outcome: "refused", problem: said || { title: `the server answered ${response.status}` } };
+    return { outcome: "refused", problem: responseBody || { title: `the server answered ${response.status}` } };
   };
 
-  const later = (entry, { wait = 0, problem = null }) => {
+  const withBackoff = (entry, { wait = 0, problem = null }) => {
     const tries = entry.tries + 1;
     const backoff = Math.min(2000 * 2 ** Math.min(tries, 10), MAX_WAIT_MS) * (0.75 + Math.random() / 2);
     return { ...entry, tries, next: Date.now() + Math.max(wait, backoff), problem };
@@ -64,13 +65,13 @@
 
   const sendOne = async (entry) => {
     const result = await write(entry);
-    const kept = await store.get("outbox", entry.key);
-    if (!kept) return result; // the user has discarded it
+    const stored = await store.get("outbox", entry.key);
+    if (!stored) return result; // the user has discarded it
     if (result.outcome === "done") await store.remove("outbox", entry.key);
-    else if (result.outcome === "refused" || (result.outcome === "conflict" && kept.tries >= MAX_CONFLICTS))
-      await store.put("outbox", { ...kept, state: "refused", problem: result.problem });
-    else await store.put("outbox", later(kept, result));
-    changed();
+    else if (result.outcome === "refused" || (result.outcome === "conflict" && stored.tries >= MAX_CONFLICTS))
+      await store.put("outbox", { ...stored, state: "refused", problem: result.problem });
+    else await store.put("outbox", withBackoff(stored, result));
+    notifyChanged();
     return result;
   };
 
@@ -83,15 +84,15 @@
       for (const entry of await all()) {
         if (entry.state !== "pending" || (entry.user && user && entry.user !== user)) continue;
         if (!force && entry.next > Date.now()) continue;
-        const { outcome, said } = await sendOne(entry);
+        const { outcome, responseBody } = await sendOne(entry);
         if (outcome === "done") {
           sent += 1;
-          self.dispatchEvent(new CustomEvent("threefold:sent", { detail: { entry, said } }));
+          self.dispatchEvent(new CustomEvent("threefold:sent", { detail: { entry, responseBody } }));
         }
         if (outcome === "away" || outcome === "signed-out") break; // the other writes would fail in the same way
       }
       return sent;
     });
 
-  threefold.outbox = { all, add, discard, write, send, changed };
+  threefold.outbox = { all, add, discard, write, send, notifyChanged };
 })();

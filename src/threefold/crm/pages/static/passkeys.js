@@ -1,25 +1,26 @@
 // Converts WebAuthn options and responses from and to JSON, also in browsers without the built-in methods.
+// Also has the helpers that the account pages share: error messages, invitation tokens, navigation after sign-in.
 (() => {
   "use strict";
   const threefold = (self.threefold ||= {});
   const { base64url } = threefold.device;
 
-  const bytes = (text) => Uint8Array.from(atob(text.replaceAll("-", "+").replaceAll("_", "/")), (sign) => sign.charCodeAt(0));
-  const listed = (list = []) => list.map((entry) => ({ ...entry, id: bytes(entry.id) }));
+  const decodeBase64url = (text) => Uint8Array.from(atob(text.replaceAll("-", "+").replaceAll("_", "/")), (char) => char.charCodeAt(0));
+  const decodeCredentials = (list = []) => list.map((entry) => ({ ...entry, id: decodeBase64url(entry.id) }));
 
-  const creation = (options) =>
+  const parseCreationOptions = (options) =>
     PublicKeyCredential.parseCreationOptionsFromJSON?.(options) ?? {
       ...options,
-      challenge: bytes(options.challenge),
-      user: { ...options.user, id: bytes(options.user.id) },
-      excludeCredentials: listed(options.excludeCredentials),
+      challenge: decodeBase64url(options.challenge),
+      user: { ...options.user, id: decodeBase64url(options.user.id) },
+      excludeCredentials: decodeCredentials(options.excludeCredentials),
     };
 
-  const request = (options) =>
+  const parseRequestOptions = (options) =>
     PublicKeyCredential.parseRequestOptionsFromJSON?.(options) ?? {
       ...options,
-      challenge: bytes(options.challenge),
-      allowCredentials: listed(options.allowCredentials),
+      challenge: decodeBase64url(options.challenge),
+      allowCredentials: decodeCredentials(options.allowCredentials),
     };
 
   const toJson = (credential) => {
@@ -33,14 +34,14 @@
   };
 
   // An error message for the user.
-  const explain = (error) => {
+  const errorMessage = (error) => {
     if (error.name === "NotAllowedError") return "The passkey was not confirmed: it was cancelled or timed out. Try again, or use a password.";
     if (error.name === "InvalidStateError") return "This device already has a passkey for you. Sign in with it.";
     if (error.name === "SecurityError") return "Passkeys do not work at this address. Open the page by its host name.";
-    return self.threefold.words(error);
+    return self.threefold.errorMessage(error);
   };
 
-  threefold.words = (error) => {
+  threefold.errorMessage = (error) => {
     const { problem } = error;
     if (!problem) return error instanceof TypeError ? "There is no connection. Please try again." : error.message;
     const text = problem.detail || problem.title || error.message;
@@ -49,15 +50,15 @@
 
   threefold.passkeys = {
     available: () => Boolean(self.PublicKeyCredential) && !/^\[|^[\d.]+$/.test(location.hostname), // not for IP addresses
-    create: async (options) => toJson(await navigator.credentials.create({ publicKey: creation(options) })),
-    get: async (options) => toJson(await navigator.credentials.get({ publicKey: request(options) })),
-    explain,
+    create: async (options) => toJson(await navigator.credentials.create({ publicKey: parseCreationOptions(options) })),
+    get: async (options) => toJson(await navigator.credentials.get({ publicKey: parseRequestOptions(options) })),
+    errorMessage,
   };
 
   // Resolve a URL as the browser does. A URL of another origin is replaced with the start page.
-  const sameOrigin = (to) => {
+  const sameOriginUrl = (target) => {
     try {
-      const url = new URL(to, location.origin);
+      const url = new URL(target, location.origin);
       return url.origin === location.origin ? url.href : "/";
     } catch {
       return "/";
@@ -65,25 +66,25 @@
   };
 
   // Wait for the newest service worker: an older version may still use the key of an earlier registration.
-  const updated = async (registration) => {
+  const waitForWorkerUpdate = async (registration) => {
     await registration.update().catch(() => {});
-    const coming = registration.installing || registration.waiting;
-    if (!coming) return;
+    const newWorker = registration.installing || registration.waiting;
+    if (!newWorker) return;
     await new Promise((resolve) => {
-      const look = () => ["activated", "redundant"].includes(coming.state) && resolve();
-      coming.addEventListener("statechange", look);
+      const checkState = () => ["activated", "redundant"].includes(newWorker.state) && resolve();
+      newWorker.addEventListener("statechange", checkState);
       setTimeout(resolve, 10000);
-      look();
+      checkState();
     });
   };
 
   // The service worker must be active before the next page loads, because it signs the request.
-  threefold.enter = async (to) => {
-    await updated(await navigator.serviceWorker.register("/sw.js"));
+  threefold.navigateWhenReady = async (target) => {
+    await waitForWorkerUpdate(await navigator.serviceWorker.register("/sw.js"));
     await navigator.serviceWorker.ready;
-    location.assign(sameOrigin(to || "/"));
+    location.assign(sameOriginUrl(target || "/"));
   };
 
   // The token from a pasted link or from a part of one.
-  threefold.tokenIn = (text) => text.trim().split("#").pop();
+  threefold.extractToken = (text) => text.trim().split("#").pop();
 })();

@@ -9,41 +9,41 @@
 
   const element = (tag, className, text) => Object.assign(document.createElement(tag), { className, textContent: text || "" });
 
-  const line = (each) => {
-    const rejected = each.state === "rejected";
+  const renderMessage = (message) => {
+    const rejected = message.state === "rejected";
     const item = element("li", "");
-    item.dataset.intake = each.id;
-    const words = element("div", "grow");
-    const head = element("div", "row");
-    head.append(element("span", "strong", each.title || "Untitled"), element("span", `pill tone-${rejected ? "red" : "amber"}`, rejected ? "Not entered" : "Received"));
-    const at = element("time", "");
-    at.dateTime = each.taken_at;
-    at.dataset.when = "ago";
+    item.dataset.intake = message.id;
+    const content = element("div", "grow");
+    const header = element("div", "row");
+    header.append(element("span", "strong", message.title || "Untitled"), element("span", `pill tone-${rejected ? "red" : "amber"}`, rejected ? "Not entered" : "Received"));
+    const time = element("time", "");
+    time.dateTime = message.taken_at;
+    time.dataset.when = "ago";
     const detail = element("p", "muted small");
-    detail.append("Received ", at);
-    words.append(head, detail);
-    if (rejected) words.append(element("p", "small", self.threefold.problemText(each.problem)));
-    item.append(words);
+    detail.append("Received ", time);
+    content.append(header, detail);
+    if (rejected) content.append(element("p", "small", self.threefold.problemText(message.problem)));
+    item.append(content);
     if (rejected) {
-      const seen = element("button", "button small plain", "Dismiss");
-      seen.type = "button";
-      seen.addEventListener("click", () => dismiss(each.id));
-      item.append(seen);
+      const dismissButton = element("button", "button small plain", "Dismiss");
+      dismissButton.type = "button";
+      dismissButton.addEventListener("click", () => dismiss(message.id));
+      item.append(dismissButton);
     }
     return item;
   };
 
   const dismiss = async (id) => {
-    await store.put("notes", { ...(await known()), [id]: "seen" }, "intake");
-    look();
+    await store.put("notes", { ...(await loadStoredStates()), [id]: "seen" }, "intake");
+    pollIntake();
   };
 
-  const known = async () => (await store.get("notes", "intake").catch(() => null)) || {};
+  const loadStoredStates = async () => (await store.get("notes", "intake").catch(() => null)) || {};
 
-  const show = (items) => {
+  const renderMessages = (items) => {
     const waiting = items.filter(({ state }) => state === "waiting");
     for (const list of document.querySelectorAll("[data-intake-list]")) {
-      list.replaceChildren(...items.map(line));
+      list.replaceChildren(...items.map(renderMessage));
       list.closest("[data-intake-card]")?.toggleAttribute("hidden", items.length === 0);
     }
     for (const count of document.querySelectorAll("[data-intake-count]")) count.textContent = items.length;
@@ -57,19 +57,19 @@
   };
 
   // Report each new result once, and update the page.
-  const tell = (items, before) => {
-    let filed = 0;
+  const notifyResults = (items, previous) => {
+    let resultCount = 0;
     for (const { id, state, title, link } of items) {
-      if (before[id] !== "waiting" || state === "waiting") continue;
-      filed += 1;
+      if (previous[id] !== "waiting" || state === "waiting") continue;
+      resultCount += 1;
       const href = link && !link.startsWith("/api/") ? link : "";
       if (state === "applied") self.threefold.toast?.(`Entered: ${title || "your message"}`, href ? { action: "Open", href } : {});
       else self.threefold.toast?.(`Not entered: ${title || "your message"}`, { bad: true });
     }
-    if (filed) for (const region of document.querySelectorAll("[data-live]")) self.htmx?.trigger(region, "live");
+    if (resultCount) for (const region of document.querySelectorAll("[data-live]")) self.htmx?.trigger(region, "live");
   };
 
-  const look = async () => {
+  const pollIntake = async () => {
     clearTimeout(timer);
     if (!document.querySelector(".frame") || document.hidden) return;
     let response = null;
@@ -77,23 +77,24 @@
       response = await device.fetch("/api/v1/intake?mine=true", { headers: { Accept: "application/json" } });
       if (!response.ok) throw new Error(String(response.status));
       const { items } = await response.json();
-      const before = await known();
-      const now = Object.fromEntries(items.filter(({ id, state }) => state === "waiting" || before[id]).map(({ id, state }) => [id, before[id] === "seen" ? "seen" : state]));
-      await store.put("notes", now, "intake");
-      tell(items, before);
-      const shown = items.filter(({ id, state }) => state === "waiting" || (state === "rejected" && now[id] !== "seen"));
-      show(shown);
-      if (shown.some(({ state }) => state === "waiting")) timer = setTimeout(look, INTERVAL_MS);
+      const previous = await loadStoredStates();
+      const current = Object.fromEntries(items.filter(({ id, state }) => state === "waiting" || previous[id]).map(({ id, state }) => [id, previous[id] === "seen" ? "seen" : state]));
+      await store.put("notes", current, "intake");
+      notifyResults(items, previous);
+      const visible = items.filter(({ id, state }) => state === "waiting" || (state === "rejected" && current[id] !== "seen"));
+      renderMessages(visible);
+      if (visible.some(({ state }) => state === "waiting")) timer = setTimeout(pollIntake, INTERVAL_MS);
     } catch {
-      if (response?.status !== 401 && response?.status !== 403) timer = setTimeout(look, INTERVAL_MS * 2);
+      if (response?.status !== 401 && response?.status !== 403) timer = setTimeout(pollIntake, INTERVAL_MS * 2);
     }
   };
 
-  document.addEventListener("threefold:done", () => setTimeout(look, 0));
-  document.addEventListener("htmx:afterRequest", ({ detail: { xhr } }) => xhr.status === 202 && look());
-  addEventListener("threefold:sent", ({ detail: { said } }) => said?.state === "waiting" && look());
-  document.addEventListener("threefold:connected", look);
-  document.addEventListener("threefold:site", look);
-  document.addEventListener("visibilitychange", () => document.hidden || look());
-  addEventListener("DOMContentLoaded", look);
+  document.addEventListener("threefold:done", () => setTimeout(pollIntake, 0));
+  document.addEventListener("htmx:afterRequest", ({ detail: { xhr } }) => xhr.status === 202 && pollIntake());
+  addEventListener("threefold:sent", ({ detail: { responseBody } }) =>
+    responseBody?.state === "waiting" && pollIntake());
+  document.addEventListener("threefold:connected", pollIntake);
+  document.addEventListener("threefold:site", pollIntake);
+  document.addEventListener("visibilitychange", () => document.hidden || pollIntake());
+  addEventListener("DOMContentLoaded", pollIntake);
 })();

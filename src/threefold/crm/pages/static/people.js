@@ -3,67 +3,69 @@
   "use strict";
   const { device, edge, toast } = self.threefold;
   const { badge, time } = edge;
-  const plural = (number, word) => `${number} ${word}${number === 1 ? "" : "s"}`;
+  const plural = (count, word) => `${count} ${word}${count === 1 ? "" : "s"}`;
 
-  const devices = (list) => {
+  const loadDevices = (list) => {
     const user = list.dataset.personDevices;
-    const out = (one) => async () => {
-      if (!(await edge.confirmed(`“${one.name}” is signed out immediately and needs a new invitation.`))) return;
-      await device.post(`/connect/people/${user}/devices/${one.id}/revoke`);
-      toast(`“${one.name}” was revoked.`);
-      await devices(list);
+    const revokeHandler = (userDevice) => async () => {
+      if (!(await edge.confirmAction(`“${userDevice.name}” is signed out immediately and needs a new invitation.`)))
+        return;
+      await device.post(`/connect/people/${user}/devices/${userDevice.id}/revoke`);
+      toast(`“${userDevice.name}” was revoked.`);
+      await loadDevices(list);
     };
-    const read = async () =>
-      (await edge.get(`/connect/people/${user}/devices`)).devices.map((one) => {
-        if (one.revoked_at) return edge.line(one.name, ["Revoked ", time(one.revoked_at)], [badge("Revoked", "red")]);
-        const detail = ["Registered ", time(one.enrolled_at), ...(one.seen_at ? [", last used ", time(one.seen_at)] : [])];
-        return edge.line(one.name, detail, one.this ? [badge("This device", "accent")] : [], [edge.button("Revoke", one.name, out(one))]);
+    const loadItems = async () =>
+      (await edge.get(`/connect/people/${user}/devices`)).devices.map((userDevice) => {
+        if (userDevice.revoked_at)
+          return edge.listItem(userDevice.name, ["Revoked ", time(userDevice.revoked_at)], [badge("Revoked", "red")]);
+        const detail = ["Registered ", time(userDevice.enrolled_at), ...(userDevice.seen_at ? [", last used ", time(userDevice.seen_at)] : [])];
+        return edge.listItem(userDevice.name, detail, userDevice.this ? [badge("This device", "accent")] : [], [edge.button("Revoke", userDevice.name, revokeHandler(userDevice))]);
       });
-    return edge.fill(list, read, "No devices yet.");
+    return edge.fillList(list, loadItems, "No devices yet.");
   };
 
-  const invitations = (list) => {
-    const read = async () =>
+  const loadInvitations = (list) => {
+    const loadItems = async () =>
       (await edge.get("/connect/invitations")).invitations
-        .filter((one) => one.state === "open")
-        .map((one) => {
-          const withdraw = edge.button("Withdraw", `the invitation of ${one.name}`, async () => {
-            await device.post(`/connect/invitations/${one.id}/withdraw`);
+        .filter((invitation) => invitation.state === "open")
+        .map((invitation) => {
+          const withdraw = edge.button("Withdraw", `the invitation of ${invitation.name}`, async () => {
+            await device.post(`/connect/invitations/${invitation.id}/withdraw`);
             toast("Invitation withdrawn. Its link no longer works.");
-            await invitations(list);
+            await loadInvitations(list);
           });
-          return edge.line(one.name, [`${one.email}, created `, time(one.made_at), ", until ", time(one.expires_at, "full")], [badge(one.role[0].toUpperCase() + one.role.slice(1))], [withdraw]);
+          return edge.listItem(invitation.name, [`${invitation.email}, created `, time(invitation.made_at), ", until ", time(invitation.expires_at, "full")], [badge(invitation.role[0].toUpperCase() + invitation.role.slice(1))], [withdraw]);
         });
-    return edge.fill(list, read, "No open invitations.");
+    return edge.fillList(list, loadItems, "No open invitations.");
   };
 
-  const seen = async () => {
+  const loadActivity = async () => {
     const cells = (name) => document.querySelectorAll(`[data-${name}-of]`);
-    const people = await edge.get("/connect/people").catch(() => ({ people: [] }));
-    const by = new Map(people.people.map((one) => [one.id, one]));
-    for (const cell of cells("devices")) cell.textContent = by.get(cell.dataset.devicesOf)?.devices ?? "–";
+    const responseBody = await edge.get("/connect/people").catch(() => ({ people: [] }));
+    const peopleById = new Map(responseBody.people.map((person) => [person.id, person]));
+    for (const cell of cells("devices")) cell.textContent = peopleById.get(cell.dataset.devicesOf)?.devices ?? "–";
     for (const cell of cells("seen")) {
-      const at = by.get(cell.dataset.seenOf)?.seen_at;
-      cell.replaceChildren(at ? time(at) : edge.element("span", "muted", "never"));
+      const seenAt = peopleById.get(cell.dataset.seenOf)?.seen_at;
+      cell.replaceChildren(seenAt ? time(seenAt) : edge.element("span", "muted", "never"));
     }
-    edge.said();
+    edge.refreshTimes();
   };
 
-  const all = document.querySelector("[data-revoke-all]");
-  all?.addEventListener("click", () =>
-    edge.attempt(async () => {
-      if (!(await edge.confirmed(`All devices of ${all.dataset.name} are signed out immediately, and open invitations are withdrawn.`))) return;
-      const done = await device.post(`/connect/people/${all.dataset.revokeAll}/revoke`);
-      toast(`${plural(done.devices, "device")} revoked, ${plural(done.sessions, "session")} ended.`);
-      await show();
-    }, all));
+  const revokeAllButton = document.querySelector("[data-revoke-all]");
+  revokeAllButton?.addEventListener("click", () =>
+    edge.runAction(async () => {
+      if (!(await edge.confirmAction(`All devices of ${revokeAllButton.dataset.name} are signed out immediately, and open invitations are withdrawn.`))) return;
+      const revoked = await device.post(`/connect/people/${revokeAllButton.dataset.revokeAll}/revoke`);
+      toast(`${plural(revoked.devices, "device")} revoked, ${plural(revoked.sessions, "session")} ended.`);
+      await loadLists();
+    }, revokeAllButton));
 
-  const show = () =>
+  const loadLists = () =>
     Promise.all([
-      ...[...document.querySelectorAll("[data-person-devices]")].map(devices),
-      ...[...document.querySelectorAll("[data-invitations]")].map(invitations),
+      ...[...document.querySelectorAll("[data-person-devices]")].map(loadDevices),
+      ...[...document.querySelectorAll("[data-invitations]")].map(loadInvitations),
     ]);
-  document.addEventListener("threefold:invited", show);
-  show();
-  if (document.querySelector("[data-seen-of]")) seen();
+  document.addEventListener("threefold:invited", loadLists);
+  loadLists();
+  if (document.querySelector("[data-seen-of]")) loadActivity();
 })();

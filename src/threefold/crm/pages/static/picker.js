@@ -2,42 +2,42 @@
 (() => {
   "use strict";
   const threefold = (self.threefold ||= {});
-  const parts = (box) => ({
-    input: box.querySelector("[role=combobox]"),
-    list: box.querySelector("[role=listbox]"),
-    id: box.querySelector("input[type=hidden]"),
+  const getElements = (picker) => ({
+    input: picker.querySelector("[role=combobox]"),
+    list: picker.querySelector("[role=listbox]"),
+    id: picker.querySelector("input[type=hidden]"),
   });
-  const waits = new WeakMap();
+  const debounceTimers = new WeakMap();
 
-  const close = (box) => {
-    const { input, list } = parts(box);
+  const close = (picker) => {
+    const { input, list } = getElements(picker);
     list.hidden = true;
     input.setAttribute("aria-expanded", "false");
     input.removeAttribute("aria-activedescendant");
   };
 
-  const mark = (box, option) => {
-    const { input, list } = parts(box);
-    for (const each of list.querySelectorAll("[role=option]")) each.setAttribute("aria-selected", String(each === option));
+  const highlight = (picker, option) => {
+    const { input, list } = getElements(picker);
+    for (const item of list.querySelectorAll("[role=option]")) item.setAttribute("aria-selected", String(item === option));
     if (option) {
       input.setAttribute("aria-activedescendant", option.id);
       option.scrollIntoView({ block: "nearest" });
     } else input.removeAttribute("aria-activedescendant");
   };
 
-  const choose = (box, option) => {
-    const { input, id } = parts(box);
+  const selectOption = (picker, option) => {
+    const { input, id } = getElements(picker);
     id.value = option?.dataset.id ?? "";
     input.value = option?.dataset.title ?? "";
     input.dataset.title = input.value;
     id.dispatchEvent(new Event("change", { bubbles: true }));
-    close(box);
+    close(picker);
   };
 
-  const ask = async (box) => {
-    const { input, list } = parts(box);
+  const loadOptions = async (picker) => {
+    const { input, list } = getElements(picker);
     const text = input.value === (input.dataset.title ?? input.defaultValue) ? "" : input.value;
-    const response = await threefold.device.fetch(`${box.dataset.picker}?q=${encodeURIComponent(text)}`).catch(() => null);
+    const response = await threefold.device.fetch(`${picker.dataset.picker}?q=${encodeURIComponent(text)}`).catch(() => null);
     if (!response?.ok || document.activeElement !== input) return;
     list.innerHTML = await response.text(); // rendered and escaped by this server
     for (const option of list.querySelectorAll("[role=option]")) option.id = `${list.id}-${option.dataset.id}`;
@@ -46,38 +46,38 @@
   };
 
   document.addEventListener("input", ({ target }) => {
-    const box = target.matches?.("[role=combobox]") && target.closest("[data-picker]");
-    if (!box) return;
-    if (!target.value) choose(box, null);
-    clearTimeout(waits.get(box));
-    waits.set(box, setTimeout(() => ask(box), 180));
+    const picker = target.matches?.("[role=combobox]") && target.closest("[data-picker]");
+    if (!picker) return;
+    if (!target.value) selectOption(picker, null);
+    clearTimeout(debounceTimers.get(picker));
+    debounceTimers.set(picker, setTimeout(() => loadOptions(picker), 180));
   });
   document.addEventListener("focusin", ({ target }) => {
-    const box = target.matches?.("[role=combobox]") && target.closest("[data-picker]");
-    if (!box) return;
+    const picker = target.matches?.("[role=combobox]") && target.closest("[data-picker]");
+    if (!picker) return;
     target.dataset.title ??= target.defaultValue;
     target.select();
-    ask(box);
+    loadOptions(picker);
   });
   document.addEventListener("focusout", ({ target }) => {
-    const box = target.matches?.("[role=combobox]") && target.closest("[data-picker]");
-    if (!box) return;
+    const picker = target.matches?.("[role=combobox]") && target.closest("[data-picker]");
+    if (!picker) return;
     target.value = target.dataset.title ?? ""; // typed text without a selected record is discarded
-    close(box);
+    close(picker);
   });
   document.addEventListener("keydown", (event) => {
-    const box = event.target.matches?.("[role=combobox]") && event.target.closest("[data-picker]");
-    if (!box) return;
-    const { list } = parts(box);
+    const picker = event.target.matches?.("[role=combobox]") && event.target.closest("[data-picker]");
+    if (!picker) return;
+    const { list } = getElements(picker);
     const options = [...list.querySelectorAll("[role=option]")];
-    const at = options.findIndex((option) => option.getAttribute("aria-selected") === "true");
+    const index = options.findIndex((option) => option.getAttribute("aria-selected") === "true");
     if (event.key === "ArrowDown" || event.key === "ArrowUp") {
-      if (list.hidden) ask(box);
-      else mark(box, options[(at + (event.key === "ArrowDown" ? 1 : -1) + options.length) % options.length]);
+      if (list.hidden) loadOptions(picker);
+      else highlight(picker, options[(index + (event.key === "ArrowDown" ? 1 : -1) + options.length) % options.length]);
     } else if (event.key === "Enter" && !list.hidden) {
-      if (options.length) choose(box, options[Math.max(at, 0)]);
+      if (options.length) selectOption(picker, options[Math.max(index, 0)]);
     } else if (event.key === "Escape" && !list.hidden) {
-      close(box);
+      close(picker);
     } else return;
     event.preventDefault();
     event.stopPropagation();
@@ -86,6 +86,6 @@
     const option = event.target.closest?.("[data-picker] [role=option]");
     if (!option) return;
     event.preventDefault(); // keep the focus in the field
-    choose(option.closest("[data-picker]"), option);
+    selectOption(option.closest("[data-picker]"), option);
   });
 })();

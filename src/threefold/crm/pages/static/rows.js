@@ -2,17 +2,17 @@
 // selects a row.
 (() => {
   "use strict";
-  const free = (event) =>
+  const allowsShortcut = (event) =>
     !(event.ctrlKey || event.metaKey || event.altKey || event.target.closest?.("input:not([type=checkbox]), textarea, select, dialog, [contenteditable]"));
-  const links = () => [...document.querySelectorAll("[data-rows] a.over")];
+  const rowLinks = () => [...document.querySelectorAll("[data-rows] a.over")];
 
   document.addEventListener("keydown", (event) => {
-    if (!free(event) || !["j", "k", "t", "x"].includes(event.key)) return;
-    const all = links();
+    if (!allowsShortcut(event) || !["j", "k", "t", "x"].includes(event.key)) return;
+    const links = rowLinks();
     const row = document.activeElement?.closest?.("[data-rows] > *");
-    const at = row ? all.findIndex((link) => row.contains(link)) : -1;
+    const index = row ? links.findIndex((link) => row.contains(link)) : -1;
     if (event.key === "j" || event.key === "k") {
-      const next = all[event.key === "j" ? Math.min(at + 1, all.length - 1) : Math.max(at - 1, 0)];
+      const next = links[event.key === "j" ? Math.min(index + 1, links.length - 1) : Math.max(index - 1, 0)];
       if (!next) return;
       next.focus();
       next.scrollIntoView({ block: "nearest" });

@@ -2,17 +2,17 @@
 // worker then signs the requests.
 (() => {
   "use strict";
-  const COUNT = "threefold-shell";
+  const RELOAD_COUNT_KEY = "threefold-shell";
   const MAX_RELOADS = 3;
 
-  const trouble = (text) => {
-    sessionStorage.removeItem(COUNT);
+  const showError = (text) => {
+    sessionStorage.removeItem(RELOAD_COUNT_KEY);
     document.getElementById("shell-wait").hidden = true;
     document.getElementById("shell-trouble").hidden = false;
     document.getElementById("shell-why").textContent = text;
   };
 
-  const controlled = () =>
+  const waitForController = () =>
     new Promise((resolve, reject) => {
       if (navigator.serviceWorker.controller) return resolve();
       navigator.serviceWorker.addEventListener("controllerchange", resolve, { once: true });
@@ -22,16 +22,16 @@
     });
 
   const start = async () => {
-    if (!self.isSecureContext || !navigator.serviceWorker || !self.indexedDB) return trouble("This browser does not support service workers, or cannot store a key for this page.");
+    if (!self.isSecureContext || !navigator.serviceWorker || !self.indexedDB) return showError("This browser does not support service workers, or cannot store a key for this page.");
     if (!(await self.threefold.device.key())) return location.replace(`/signin?to=${encodeURIComponent(location.pathname + location.search)}`);
-    const count = Number(sessionStorage.getItem(COUNT)) + 1;
-    if (count > MAX_RELOADS) return trouble("The service worker is running, but the server does not receive its signatures.");
-    sessionStorage.setItem(COUNT, count);
+    const count = Number(sessionStorage.getItem(RELOAD_COUNT_KEY)) + 1;
+    if (count > MAX_RELOADS) return showError("The service worker is running, but the server does not receive its signatures.");
+    sessionStorage.setItem(RELOAD_COUNT_KEY, count);
     await navigator.serviceWorker.register("/sw.js");
-    await controlled();
+    await waitForController();
     location.reload();
   };
 
   document.getElementById("shell-again").addEventListener("click", () => location.reload());
-  start().catch((error) => trouble(error.message));
+  start().catch((error) => showError(error.message));
 })();

@@ -4,36 +4,36 @@
   "use strict";
   const threefold = (self.threefold ||= {});
   let stream = null;
-  let wait = 2000;
-  let missed = false; // there may have been changes while the stream was closed
-  const due = new Map();
+  let retryDelayMs = 2000;
+  let missedChanges = false; // there may have been changes while the stream was closed
+  const refreshTimers = new Map();
 
-  const typing = (region) => {
+  const isTypingIn = (region) => {
     const active = document.activeElement;
     return active && region.contains(active) && active.matches("input, textarea, select, [contenteditable]");
   };
 
   const refresh = (region) => {
-    if (typing(region)) {
+    if (isTypingIn(region)) {
       region.addEventListener("focusout", () => setTimeout(() => region.isConnected && refresh(region)), { once: true });
       return;
     }
-    clearTimeout(due.get(region));
-    due.set(region, setTimeout(() => { // several changes often arrive together: reload once
-      due.delete(region);
+    clearTimeout(refreshTimers.get(region));
+    refreshTimers.set(region, setTimeout(() => { // several changes often arrive together: reload once
+      refreshTimers.delete(region);
       if (region.isConnected) self.htmx?.trigger(region, "live");
     }, 120));
   };
 
-  const regions = (...names) => {
-    const wanted = new Set(names);
-    return [...document.querySelectorAll("[data-live]")].filter((region) => region.dataset.live.split(/\s+/).some((name) => wanted.has(name)));
+  const findRegions = (...names) => {
+    const nameSet = new Set(names);
+    return [...document.querySelectorAll("[data-live]")].filter((region) => region.dataset.live.split(/\s+/).some((name) => nameSet.has(name)));
   };
 
-  let writes = "";
-  const showSite = (site) => {
-    if (writes && writes !== site.writes) document.dispatchEvent(new Event("threefold:site"));
-    writes = site.writes;
+  let writeMode = "";
+  const showSiteStatus = (site) => {
+    if (writeMode && writeMode !== site.writes) document.dispatchEvent(new Event("threefold:site"));
+    writeMode = site.writes;
     for (const chip of document.querySelectorAll("[data-site]")) {
       chip.dataset.state = site.state;
       chip.textContent = site.words;
@@ -48,45 +48,46 @@
     }
   };
 
-  const out = () => location.assign(`/signin?to=${encodeURIComponent(location.pathname + location.search)}`);
+  const redirectToSignIn = () =>
+    location.assign(`/signin?to=${encodeURIComponent(location.pathname + location.search)}`);
 
   // The server refused the stream: check whether the session is still valid.
-  const ask = async () => {
+  const checkSessionAndReconnect = async () => {
     const response = await threefold.device.fetch("/connect/me").catch(() => null);
-    if (response && (response.status === 401 || response.status === 403)) return out();
-    wait = Math.min(wait * 2, 60000);
-    setTimeout(connect, wait * (0.75 + Math.random() / 2));
+    if (response && (response.status === 401 || response.status === 403)) return redirectToSignIn();
+    retryDelayMs = Math.min(retryDelayMs * 2, 60000);
+    setTimeout(connect, retryDelayMs * (0.75 + Math.random() / 2));
   };
 
   const connect = () => {
     if (stream || document.hidden || !document.querySelector(".frame")) return;
     stream = new EventSource("/live");
     stream.onopen = () => {
-      wait = 2000;
-      if (missed) document.querySelectorAll("[data-live]").forEach(refresh);
-      missed = false;
+      retryDelayMs = 2000;
+      if (missedChanges) document.querySelectorAll("[data-live]").forEach(refresh);
+      missedChanges = false;
       document.dispatchEvent(new Event("threefold:connected"));
     };
     stream.onmessage = (event) => {
       const { kind, id } = JSON.parse(event.data);
-      regions(kind, `${kind}:${id}`).forEach(refresh);
+      findRegions(kind, `${kind}:${id}`).forEach(refresh);
     };
     stream.addEventListener("all", () => document.querySelectorAll("[data-live]").forEach(refresh));
-    stream.addEventListener("site", (event) => showSite(JSON.parse(event.data)));
+    stream.addEventListener("site", (event) => showSiteStatus(JSON.parse(event.data)));
     stream.addEventListener("signed-out", () => {
-      close();
-      out();
+      disconnect();
+      redirectToSignIn();
     });
     stream.onerror = () => {
-      missed = true;
+      missedChanges = true;
       if (stream?.readyState === EventSource.CLOSED) {
-        close();
-        ask();
+        disconnect();
+        checkSessionAndReconnect();
       }
     };
   };
 
-  const close = () => {
+  const disconnect = () => {
     stream?.close();
     stream = null;
   };
@@ -94,10 +95,10 @@
   addEventListener("DOMContentLoaded", connect);
   document.addEventListener("visibilitychange", () => {
     if (document.hidden) {
-      close();
-      missed = true;
+      disconnect();
+      missedChanges = true;
     } else connect();
   });
-  addEventListener("pagehide", close);
+  addEventListener("pagehide", disconnect);
   addEventListener("pageshow", (event) => event.persisted && connect());
 })();

@@ -2,43 +2,44 @@
 (() => {
   "use strict";
   const threefold = (self.threefold ||= {});
-  let opened = null;
+  let databasePromise = null;
 
-  const open = () =>
-    (opened ||= new Promise((resolve, reject) => {
-      const asked = indexedDB.open("threefold", 1);
-      asked.onupgradeneeded = () => {
-        asked.result.createObjectStore("notes"); // "device": the key pair; "skew": seconds; "user": the last user
-        asked.result.createObjectStore("outbox", { keyPath: "key" });
+  const openDatabase = () =>
+    (databasePromise ||= new Promise((resolve, reject) => {
+      const request = indexedDB.open("threefold", 1);
+      request.onupgradeneeded = () => {
+        // "device": the key pair; "skew": seconds; "user": the last user; "intake": message states (pending.js)
+        request.result.createObjectStore("notes");
+        request.result.createObjectStore("outbox", { keyPath: "key" });
       };
-      asked.onsuccess = () => {
-        asked.result.onclose = asked.result.onversionchange = () => {
-          asked.result.close();
-          opened = null;
+      request.onsuccess = () => {
+        request.result.onclose = request.result.onversionchange = () => {
+          request.result.close();
+          databasePromise = null;
         };
-        resolve(asked.result);
+        resolve(request.result);
       };
-      asked.onerror = () => {
-        opened = null;
-        reject(asked.error);
+      request.onerror = () => {
+        databasePromise = null;
+        reject(request.error);
       };
     }));
 
   // Resolves when the transaction is complete, because the data is stored only then.
-  const run = async (store, mode, ask) => {
-    const database = await open();
+  const runTransaction = async (storeName, mode, operation) => {
+    const database = await openDatabase();
     return new Promise((resolve, reject) => {
-      const transaction = database.transaction(store, mode, { durability: "strict" });
-      const asked = ask(transaction.objectStore(store));
-      transaction.oncomplete = () => resolve(asked.result);
-      transaction.onabort = transaction.onerror = () => reject(transaction.error || asked.error);
+      const transaction = database.transaction(storeName, mode, { durability: "strict" });
+      const request = operation(transaction.objectStore(storeName));
+      transaction.oncomplete = () => resolve(request.result);
+      transaction.onabort = transaction.onerror = () => reject(transaction.error || request.error);
     });
   };
 
   threefold.store = {
-    get: (store, key) => run(store, "readonly", (open) => open.get(key)),
-    all: (store) => run(store, "readonly", (open) => open.getAll()),
-    put: (store, value, key) => run(store, "readwrite", (open) => open.put(value, key)),
-    remove: (store, key) => run(store, "readwrite", (open) => open.delete(key)),
+    get: (storeName, key) => runTransaction(storeName, "readonly", (store) => store.get(key)),
+    all: (storeName) => runTransaction(storeName, "readonly", (store) => store.getAll()),
+    put: (storeName, value, key) => runTransaction(storeName, "readwrite", (store) => store.put(value, key)),
+    remove: (storeName, key) => runTransaction(storeName, "readwrite", (store) => store.delete(key)),
   };
 })();

@@ -1,32 +1,32 @@
 // Applies the user's theme before the first paint. The default is the system's theme.
 (() => {
   "use strict";
-  const key = "threefold-theme";
-  const words = { "": "Theme: system", light: "Theme: light", dark: "Theme: dark" };
-  const chosen = () => {
+  const STORAGE_KEY = "threefold-theme";
+  const LABELS = { "": "Theme: system", light: "Theme: light", dark: "Theme: dark" };
+  const storedTheme = () => {
     try {
-      return localStorage.getItem(key) || "";
+      return localStorage.getItem(STORAGE_KEY) || "";
     } catch {
       return ""; // no access to the storage: use the system's theme
     }
   };
-  const show = () => {
-    const theme = chosen();
+  const applyTheme = () => {
+    const theme = storedTheme();
     if (theme) document.documentElement.dataset.theme = theme;
     else delete document.documentElement.dataset.theme;
-    for (const word of document.querySelectorAll("[data-theme-word]")) word.textContent = words[theme];
+    for (const label of document.querySelectorAll("[data-theme-word]")) label.textContent = LABELS[theme];
   };
-  show();
-  document.addEventListener("DOMContentLoaded", show);
+  applyTheme();
+  document.addEventListener("DOMContentLoaded", applyTheme);
   document.addEventListener("click", (event) => {
     if (!event.target.closest?.("[data-theme-switch]")) return;
-    const names = Object.keys(words);
+    const names = Object.keys(LABELS);
     try {
-      localStorage.setItem(key, names[(names.indexOf(chosen()) + 1) % names.length]);
+      localStorage.setItem(STORAGE_KEY, names[(names.indexOf(storedTheme()) + 1) % names.length]);
     } catch {
       return;
     }
-    show();
+    applyTheme();
   });
-  addEventListener("storage", (event) => event.key === key && show());
+  addEventListener("storage", (event) => event.key === STORAGE_KEY && applyTheme());
 })();
