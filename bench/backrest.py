@@ -26,7 +26,7 @@ from typing import Any, Final
 import psutil
 
 from bench import backrest_data, pgbackrest
-from bench.child import Ran, run
+from bench.child import ProcessResult, run
 from bench.rig import SERVER_SETTINGS, STORES, Rig
 from threefold.local.create import free_ports
 from threefold.postgres.server import Server
@@ -51,9 +51,9 @@ def compare(folder: Path | None, megabytes: int, rounds: int) -> dict[str, Any]:
         more: dict[str, Figures] = {}
         for number in range(rounds):
             last = number == rounds - 1
-            runs["plain"].append(_theirs(rig, plain))
+            runs["plain"].append(_pgbackrest_round(rig, plain))
             runs["ours"].append(_ours(rig, number, more if last else None))
-            runs["encrypted"].append(_theirs(rig, encrypted, number, more if last else None))
+            runs["encrypted"].append(_pgbackrest_round(rig, encrypted, number, more if last else None))
         return {
             "postgresql": rig.binaries.version,
             "pgbackrest": plain.version(),
@@ -85,7 +85,7 @@ def _ours(rig: Rig, number: int, more: dict[str, Figures] | None) -> Figures:
 
 
 def _snapshot(rig: Rig, name: str) -> Figures:
-    _quiet(rig)
+    _checkpoint_and_sync(rig)
     before = rig.cpu()
     ran = run(_verb(rig, "snapshot", "--from", "primary", "--quiet"))
     taken = _result(ran.out)
@@ -112,7 +112,7 @@ def _recovery(rig: Rig, name: str, megabytes: float, *, victim: str = "") -> Fig
             stopped.append(event["done"] / event["total"])
             os.kill(rig.processes[victim].pid, signal.SIGSTOP)
 
-    _quiet(rig)
+    _checkpoint_and_sync(rig)
     before = rig.cpu()
     try:
         ran = run(_verb(rig, "recover", "--into", str(folder), "--start", "--port", str(port)), on_line=on_line)
@@ -151,7 +151,7 @@ def _result(out: str) -> dict[str, Any]:
 # --- theirs ---
 
 
-def _theirs(
+def _pgbackrest_round(
     rig: Rig, repository: pgbackrest.Repository, number: int = 0, more: dict[str, Figures] | None = None
 ) -> Figures:
     rig.empty_stores()
@@ -168,7 +168,7 @@ def _theirs(
 
 
 def _backup(rig: Rig, repository: pgbackrest.Repository, name: str, kind: str) -> Figures:
-    _quiet(rig)
+    _checkpoint_and_sync(rig)
     before = rig.cpu()
     ran = repository.backup(kind)
     after = rig.cpu()
@@ -185,7 +185,7 @@ def _backup(rig: Rig, repository: pgbackrest.Repository, name: str, kind: str) -
 def _restore(rig: Rig, repository: pgbackrest.Repository) -> Figures:
     folder = rig.base / "restored"
     (port,) = free_ports(1)
-    _quiet(rig)
+    _checkpoint_and_sync(rig)
     before = rig.cpu()
     began = time.monotonic()
     ran = repository.restore(folder)
@@ -219,12 +219,12 @@ async def _writable(server: Server) -> None:
 # --- both ---
 
 
-def _quiet(rig: Rig) -> None:
+def _checkpoint_and_sync(rig: Rig) -> None:
     rig.sql("CHECKPOINT")
     os.sync()
 
 
-def _cpu(name: str, ran: Ran, before: Mapping[str, float], after: Mapping[str, float]) -> Figures:
+def _cpu(name: str, ran: ProcessResult, before: Mapping[str, float], after: Mapping[str, float]) -> Figures:
     """Seconds of processor time used by the command, the stores and the primary."""
     used = {process: after[process] - before.get(process, 0.0) for process in after}
     return {

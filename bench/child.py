@@ -17,7 +17,7 @@ _LOOK_S: Final = 0.1
 
 
 @dataclass(frozen=True, slots=True)
-class Ran:
+class ProcessResult:
     """The result of a run. ``cpu_s`` includes child processes, ``peak_mb`` does not."""
 
     seconds: float
@@ -32,7 +32,7 @@ def run(
     environment: Mapping[str, str] | None = None,
     on_line: Callable[[str], None] = lambda _: None,
     popen: Mapping[str, Any] | None = None,
-) -> Ran:
+) -> ProcessResult:
     """Run a program. ``on_line``: called with each line of its output. Raises RuntimeError if the program fails."""
     output: list[str] = []
     with tempfile.TemporaryFile() as errors:
@@ -63,7 +63,7 @@ def run(
             stderr = errors.read().decode(errors="replace")
             text = "".join(output)[-2000:] + stderr[-2000:]
             raise RuntimeError(f"{command[0]} ended with {process.returncode}: {text}")
-    return Ran(seconds, used.ru_utime + used.ru_stime, peak.mb, "".join(output))
+    return ProcessResult(seconds, used.ru_utime + used.ru_stime, peak.mb, "".join(output))
 
 
 class _Peak(Thread):

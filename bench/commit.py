@@ -30,7 +30,7 @@ class Run:
 
 def prepare(rig: Rig) -> None:
     subprocess.run(
-        [rig.program("pgbench"), "-i", "-q", "-s", str(SCALE), *_where(rig)], check=True, capture_output=True
+        [rig.program("pgbench"), "-i", "-q", "-s", str(SCALE), *_connection_args(rig)], check=True, capture_output=True
     )
     rig.sql("CHECKPOINT")
 
@@ -40,7 +40,7 @@ def measure(rig: Rig, clients: int, seconds: float) -> Run:
     shutil.rmtree(logs, ignore_errors=True)
     logs.mkdir()
     command = [rig.program("pgbench"), "-N", "-n", "-M", "prepared", "-c", str(clients), "-j", "1"]
-    command += ["-T", str(int(seconds)), "-l", f"--log-prefix={logs}/log", *_where(rig)]
+    command += ["-T", str(int(seconds)), "-l", f"--log-prefix={logs}/log", *_connection_args(rig)]
     before = rig.cpu()
     done = subprocess.run(command, check=True, capture_output=True, text=True)
     after = rig.cpu()
@@ -82,5 +82,5 @@ def middle(runs: list[Run]) -> dict[str, Any]:
     return {**typical, "runs_tps": [round(run.tps) for run in runs]}
 
 
-def _where(rig: Rig) -> list[str]:
+def _connection_args(rig: Rig) -> list[str]:
     return ["-h", rig.conninfo["host"], "-p", rig.conninfo["port"], "-U", rig.conninfo["user"], "postgres"]

@@ -41,7 +41,7 @@ IMPORTED: Final = 100_000
 _WARM_S: Final = 2.0
 
 
-class Side:
+class CrmInstance:
     """One database and the server on it."""
 
     def __init__(self, rig: Rig, name: str, size: Size) -> None:
@@ -89,7 +89,10 @@ class Side:
 
 def compare(rig: Rig, contacts: int, rounds: int, seconds: float, only: tuple[str, ...] = ()) -> dict[str, Any]:
     """Fill the databases, start the servers, and run all measurements."""
-    large, small = Side(rig, "crm_large", Size(contacts)), Side(rig, "crm_small", Size(min(SMALL, contacts)))
+    large, small = (
+        CrmInstance(rig, "crm_large", Size(contacts)),
+        CrmInstance(rig, "crm_small", Size(min(SMALL, contacts))),
+    )
     filled = time.perf_counter()
     for side in (small, large):
         _say(f"making {side.size.contacts:,} contacts and {side.size.of('interactions'):,} interactions")
@@ -104,7 +107,9 @@ def compare(rig: Rig, contacts: int, rounds: int, seconds: float, only: tuple[st
     return found
 
 
-def measure(large: Side, small: Side, rounds: int, seconds: float, only: tuple[str, ...] = ()) -> dict[str, Any]:
+def measure(
+    large: CrmInstance, small: CrmInstance, rounds: int, seconds: float, only: tuple[str, ...] = ()
+) -> dict[str, Any]:
     """Run the measurements. The servers must be running."""
     operations = {}
     for operation in only or tuple(crm_requests.OPERATIONS):
@@ -134,7 +139,7 @@ def measure(large: Side, small: Side, rounds: int, seconds: float, only: tuple[s
     return found | {"memory": {"serving_mb": peak, "with_imports_mb": large.peak_mb()}}
 
 
-def _imports(side: Side, rounds: int) -> dict[str, float]:
+def _imports(side: CrmInstance, rounds: int) -> dict[str, float]:
     took: dict[str, list[float]] = {"ours": [], "copy": [], "into": []}
     client = side.clients[-1]
     client.timeout = 300

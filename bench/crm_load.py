@@ -23,7 +23,7 @@ _MAX_SECONDS: Final = 40.0  # a proof is valid for 60 s, which includes the time
 
 
 @dataclass(frozen=True, slots=True)
-class Ask:
+class LoadRequest:
     method: str
     target: str
     body: bytes = b""
@@ -40,15 +40,17 @@ class Run:
     bytes: int  # of a typical answer
 
 
-Asks = Callable[[int], Ask]  # of a running number
+RequestFactory = Callable[[int], LoadRequest]  # of a running number
 
 
-def measure(port: int, clients: Sequence[Client], ask: Asks, flight: int, seconds: float, max_rps: float) -> Run:
+def measure(
+    port: int, clients: Sequence[Client], ask: RequestFactory, concurrency: int, seconds: float, max_rps: float
+) -> Run:
     """``clients``: the sessions, distributed over the connections. ``max_rps``: requests prepared for each second."""
     seconds = min(seconds, _MAX_SECONDS)
     fork = multiprocessing.get_context("fork")
     barrier = fork.Barrier(PROCESSES)
-    each = flight // PROCESSES
+    each = concurrency // PROCESSES
     many = int(max_rps * seconds / PROCESSES)
     pipes, processes = [], []
     for number in range(PROCESSES):
@@ -75,7 +77,7 @@ def measure(port: int, clients: Sequence[Client], ask: Asks, flight: int, second
 class _Work:
     port: int
     clients: Sequence[Client]  # one a connection
-    ask: Asks
+    ask: RequestFactory
     numbers: range
     seconds: float
 
@@ -88,7 +90,7 @@ class _Work:
         return made
 
 
-def raw(client: Client, ask: Ask) -> bytes:
+def raw(client: Client, ask: LoadRequest) -> bytes:
     """Encode the request as HTTP/1.1."""
     headers = {"Host": client.origin.partition("//")[2], "Accept": "*/*", **client.headers(ask.method, ask.target)}
     if ask.key:

@@ -23,7 +23,7 @@ from tests.crm_statements import Sent, recorded, world
 from tests.edge_client import Client, Key, b64
 
 from bench.crm_data import Size, name_of, names
-from bench.crm_load import Ask, Asks
+from bench.crm_load import LoadRequest, RequestFactory
 from threefold.connectivity.authentication import token_digest
 from threefold.crm.model.actor import Actor, Role
 from threefold.crm.model.paging import PagePosition
@@ -54,28 +54,28 @@ _SESSIONS: Final = 50  # each is limited to a hundred requests a second
 Step = list[Sent]
 
 
-def asks(operation: str, size: Size) -> Asks:
+def asks(operation: str, size: Size) -> RequestFactory:
     """A function that returns the request for a number, with a pseudo-random record or position in the list."""
     first, last = names()
 
-    def ask(number: int) -> Ask:
+    def ask(number: int) -> LoadRequest:
         rng = random.Random(f"{operation} {number}")
         contact = rng.randrange(size.contacts)
         key, name = size.key("contacts", contact), name_of(contact, first, last)
         after = PagePosition("full_name", name, UUID(key)).encoded()
         if operation == "list":
-            return Ask("GET", f"/api/v1/contacts?sort=full_name&limit=50&after={after}")
+            return LoadRequest("GET", f"/api/v1/contacts?sort=full_name&limit=50&after={after}")
         if operation == "list page":
-            return Ask("GET", f"/records/contacts?sort=full_name&after={after}")
+            return LoadRequest("GET", f"/records/contacts?sort=full_name&after={after}")
         if operation == "search":
             given, family = name.split(" ", 1)
-            return Ask("GET", f"/api/v1/search?q={given}+{family[:4].strip()}")
+            return LoadRequest("GET", f"/api/v1/search?q={given}+{family[:4].strip()}")
         if operation == "page":
-            return Ask("GET", f"/records/contacts/{key}")
+            return LoadRequest("GET", f"/records/contacts/{key}")
         if operation == "read":
-            return Ask("GET", f"/api/v1/contacts/{key}")
+            return LoadRequest("GET", f"/api/v1/contacts/{key}")
         body = f'{{"contact_id":"{key}","subject":"Where is my parcel {number}?","body":"It was sent a week ago."}}'
-        return Ask("POST", "/api/v1/queries", body.encode(), secrets.token_hex(16))
+        return LoadRequest("POST", "/api/v1/queries", body.encode(), secrets.token_hex(16))
 
     return ask
 

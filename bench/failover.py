@@ -166,7 +166,7 @@ def _renamed_data_dir(data: Path) -> Path:
     return data.parent.with_name("burnt")
 
 
-def _both(home: Home) -> str:
+def _multi_host_conninfo(home: Home) -> str:
     ports = f"{home.primary_port},{home.settings.recovery.listen.rpartition(':')[2]}"
     two = make_conninfo(home.superuser_conninfo(), host="127.0.0.1,127.0.0.1", port=ports)
     return make_conninfo(two, target_session_attrs="read-write", connect_timeout=2)
@@ -176,7 +176,10 @@ def _commits(home: Home, acked: list[int], stop: asyncio.Event) -> None:
     """Commit continuously to the site that accepts writes."""
     number = 0
     while not stop.is_set():
-        with suppress(psycopg.OperationalError), psycopg.connect(_both(home), autocommit=True) as connection:
+        with (
+            suppress(psycopg.OperationalError),
+            psycopg.connect(_multi_host_conninfo(home), autocommit=True) as connection,
+        ):
             while not stop.is_set():
                 number += 1
                 connection.execute("INSERT INTO acked VALUES (%s)", (number,))
@@ -184,7 +187,7 @@ def _commits(home: Home, acked: list[int], stop: asyncio.Event) -> None:
 
 
 def _lost(home: Home, acked: list[int]) -> int:
-    with psycopg.connect(_both(home)) as connection:
+    with psycopg.connect(_multi_host_conninfo(home)) as connection:
         there = {row[0] for row in connection.execute("SELECT n FROM acked")}
     return len(set(acked) - there)
 

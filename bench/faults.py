@@ -49,7 +49,7 @@ def compare(
         with rig.with_addresses({_VICTIM: address}), rig.ours():
             for number in range(rounds):
                 for fault in wanted:
-                    rig.until(lambda: _filled(rig), f"{_VICTIM} is filled in", within=300)
+                    rig.until(lambda: _stores_caught_up(rig), f"{_VICTIM} is filled in", within=300)
                     healthy.append(measure(rig, CLIENTS, seconds))
                     with _fault(rig, host, port, fault):
                         runs[fault].append(measure(rig, CLIENTS, seconds))
@@ -68,11 +68,11 @@ def _fault(rig: Rig, host: Host, port: int, fault: str) -> AbstractContextManage
         case "cut_off":
             return _cut_off(host)
         case "slow":
-            return _behind(rig, host, port, delay=0.15)
+            return _via_relay(rig, host, port, delay=0.15)
         case "black_hole":
-            return _behind(rig, host, port, hole=True)
+            return _via_relay(rig, host, port, hole=True)
         case _:
-            return _behind(rig, host, port, answer=503)
+            return _via_relay(rig, host, port, answer=503)
 
 
 @contextmanager
@@ -87,15 +87,15 @@ def _stopped(rig: Rig) -> Iterator[None]:
 
 @contextmanager
 def _cut_off(host: Host) -> Iterator[None]:
-    host.cable(plugged=False)
+    host.set_link(plugged=False)
     try:
         yield
     finally:
-        host.cable(plugged=True)
+        host.set_link(plugged=True)
 
 
 @contextmanager
-def _behind(rig: Rig, host: Host, port: int, **how: Any) -> Iterator[None]:
+def _via_relay(rig: Rig, host: Host, port: int, **how: Any) -> Iterator[None]:
     """Move the store to another port, and run the relay on its usual port."""
     (moved,) = free_ports(1)
     rig.stop(_VICTIM)
@@ -108,7 +108,7 @@ def _behind(rig: Rig, host: Host, port: int, **how: Any) -> Iterator[None]:
         rig.start_store(_VICTIM, f"{host.address}:{port}", host.inside)
 
 
-def _filled(rig: Rig) -> bool:
+def _stores_caught_up(rig: Rig) -> bool:
     time.sleep(1)
     stores = rig.json("status")["leader"]["stores"]
     return all(

@@ -76,7 +76,7 @@ class Host:
     inside: Sequence[str] = ()
     namespace: str = ""
 
-    def cable(self, *, plugged: bool) -> None:
+    def set_link(self, *, plugged: bool) -> None:
         ip("-n", self.namespace, "link", "set", _DEVICE, "up" if plugged else "down")
 
 
@@ -96,7 +96,7 @@ def separate_host() -> Iterator[Host]:
         ip("link", "set", here, "up")
         ip("-n", space.name, "link", "set", _DEVICE, "up")
         # A permanent ARP entry: otherwise a failed ARP request returns an error instead of losing the packets.
-        hardware = _hardware("-n", space.name, "link", "show", _DEVICE)
+        hardware = _mac_address("-n", space.name, "link", "show", _DEVICE)
         ip("neighbour", "replace", _THEIRS, "lladdr", hardware, "dev", here, "nud", "permanent")
         yield Host(_THEIRS, ("ip", "netns", "exec", space.name), space.name)
     finally:
@@ -117,6 +117,6 @@ def missing_requirement() -> str:
     return "network namespaces need `ip` from iproute2"
 
 
-def _hardware(*arguments: str) -> str:
+def _mac_address(*arguments: str) -> str:
     shown = subprocess.run(["ip", "-j", *arguments], capture_output=True, text=True, check=True)
     return str(json.loads(shown.stdout)[0]["address"])

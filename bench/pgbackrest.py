@@ -15,7 +15,7 @@ import shutil
 from pathlib import Path
 from typing import Any, Final
 
-from bench.child import Ran, run
+from bench.child import ProcessResult, run
 from bench.rig import Rig
 from threefold.kernel.errors import NotFound
 from threefold.local.create import BUCKET
@@ -84,7 +84,7 @@ class Repository:
         address = next(home.address(store) for store in home.settings.store if store.name == STORE)
         for folder in (self._folder, *(self._folder / name for name in ("lock", "log", "spool"))):
             folder.mkdir(mode=0o700)
-            self._give(folder)
+            self._chown_to_postgres(folder)
         cipher = f"repo1-cipher-type=aes-256-cbc\nrepo1-cipher-pass={secrets.token_urlsafe(48)}"
         self._config.touch(mode=0o600)
         self._config.write_text(
@@ -104,9 +104,9 @@ class Repository:
                 user=rig.conninfo["user"],
             )
         )
-        self._give(self._config)
+        self._chown_to_postgres(self._config)
 
-    def _give(self, path: Path) -> None:
+    def _chown_to_postgres(self, path: Path) -> None:
         if os.geteuid() == 0:
             os.chown(path, self._rig.server.account.uid, self._rig.server.account.gid)
 
@@ -120,7 +120,7 @@ class Repository:
         """Stop archiving WAL."""
         self._archive_by("/bin/true")
 
-    def backup(self, kind: str = "full") -> Ran:
+    def backup(self, kind: str = "full") -> ProcessResult:
         return self._run("backup", f"--type={kind}")
 
     def sizes(self) -> dict[str, float]:
@@ -133,10 +133,10 @@ class Repository:
             "stored_mb": info["repository"]["delta"] / 1e6,
         }
 
-    def restore(self, into: Path) -> Ran:
+    def restore(self, into: Path) -> ProcessResult:
         """Restore into a new folder that PostgreSQL's user owns."""
         into.mkdir(mode=0o700)
-        self._give(into)
+        self._chown_to_postgres(into)
         return self._run("restore", f"--pg1-path={into}")
 
     def version(self) -> str:
@@ -146,6 +146,6 @@ class Repository:
         self._rig.sql(f"ALTER SYSTEM SET archive_command = '{command}'")
         self._rig.sql("SELECT pg_reload_conf()")
 
-    def _run(self, verb: str, *options: str) -> Ran:
+    def _run(self, verb: str, *options: str) -> ProcessResult:
         command = [self._program, f"--config={self._config}", f"--stanza={_STANZA}", *options, verb]
         return run(command, popen=self._popen)

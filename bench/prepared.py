@@ -18,7 +18,7 @@ def restore_prepared(prepared: Path, home: Path) -> None:
         target = home / Path(source).relative_to(prepared)
         if not target.exists():
             target.mkdir()
-            _like(Path(source), target)
+            _copy_metadata(Path(source), target)
         for name in folders:
             if (Path(source) / name).is_symlink():
                 _copy(Path(source) / name, target / name)
@@ -50,10 +50,10 @@ def _copy(source: Path, target: Path) -> None:
     if os.path.lexists(target):
         target.unlink()
     shutil.copy2(source, target, follow_symlinks=False)
-    _like(source, target)
+    _copy_metadata(source, target)
 
 
-def _like(source: Path, target: Path) -> None:
+def _copy_metadata(source: Path, target: Path) -> None:
     """Copy the metadata and the owner: PostgreSQL's folders belong to the user that runs it."""
     shutil.copystat(source, target, follow_symlinks=False)
     at = source.lstat()

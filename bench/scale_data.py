@@ -93,7 +93,7 @@ class EngineStore:
                 await self._engine.put_small(*place, body, sha256=sha256(body).digest(), **options)  # type: ignore[arg-type]
             else:
                 writer = self._engine.blobs.create()
-                await self._engine.blobs.act(writer.write, body)
+                await self._engine.blobs.run_in_thread(writer.write, body)
                 await self._engine.put_file(*place, writer, sha256=sha256(body).digest(), **options)  # type: ignore[arg-type]
         except S3Error:
             return CreateResult.EXISTS
@@ -133,7 +133,7 @@ class EngineStore:
         """Do nothing: the caller closes the engine."""
 
 
-class Places:
+class StoreLayout:
     """The data folders of a home's three stores, and the bucket and prefix of its objects."""
 
     def __init__(self, home: Home) -> None:
@@ -150,7 +150,7 @@ class Places:
 
 async def write_log(home: Home, shape: Shape, say: Callable[[str], None]) -> Lsn:
     """Write the log to all three folders and return its end. No server may be running."""
-    places = Places(home)
+    places = StoreLayout(home)
     codec = Codec(places.keyring, SYSTEM)
     first = places.names[0]
     engine = places.engine(first)

@@ -19,15 +19,17 @@ from threefold.stores.store import Gone, Unknown
 
 _READ_BYTES: Final = 1 << 20
 _AT_ONCE: Final = 12
-_LINE_BYTES: Final = 40e6  # a second: 320 Mbit/s
+_BANDWIDTH_BYTES_PER_S: Final = 40e6  # a second: 320 Mbit/s
 _LATENCY_S: Final = 0.03
 _KEY: Final = "packs/x"
 
 
-class Line(MemoryStore):
+class ThrottledStore(MemoryStore):
     """A store with a limited bandwidth, which its replies share. A fraction ``late`` of them is delayed by 1.5 s."""
 
-    def __init__(self, name: str, rng: random.Random, *, bandwidth: float = _LINE_BYTES, late: float = 0.0) -> None:
+    def __init__(
+        self, name: str, rng: random.Random, *, bandwidth: float = _BANDWIDTH_BYTES_PER_S, late: float = 0.0
+    ) -> None:
         super().__init__(name)
         self.objects[_KEY] = bytes(_READ_BYTES)
         self.asked = 0
@@ -54,7 +56,7 @@ async def _accept(data: bytes) -> int:
     return len(data)
 
 
-async def _run(lines: list[Line], reads: int) -> dict[str, Any]:
+async def _run(lines: list[ThrottledStore], reads: int) -> dict[str, Any]:
     reader = Reader({line.name: line for line in lines}, SystemClock(), lambda _: None)
     left = iter(range(reads))
     took: list[float] = []
@@ -78,22 +80,26 @@ async def _run(lines: list[Line], reads: int) -> dict[str, Any]:
     }
 
 
-def _three(**more: Any) -> Callable[[random.Random], list[Line]]:
-    return lambda rng: [Line(name, rng, **more) for name in ("S1", "S2", "S3")]
+def _three(**more: Any) -> Callable[[random.Random], list[ThrottledStore]]:
+    return lambda rng: [ThrottledStore(name, rng, **more) for name in ("S1", "S2", "S3")]
 
 
-def _one_slow(rng: random.Random) -> list[Line]:
-    return [Line("S1", rng), Line("S2", rng), Line("S3", rng, bandwidth=_LINE_BYTES / 5)]
+def _one_slow(rng: random.Random) -> list[ThrottledStore]:
+    return [
+        ThrottledStore("S1", rng),
+        ThrottledStore("S2", rng),
+        ThrottledStore("S3", rng, bandwidth=_BANDWIDTH_BYTES_PER_S / 5),
+    ]
 
 
-def _one_stalls(rng: random.Random) -> list[Line]:
+def _one_stalls(rng: random.Random) -> list[ThrottledStore]:
     lines = _three()(rng)
     lines[2].stalls_after = 40
     return lines
 
 
-WORLDS: Final[dict[str, Callable[[random.Random], list[Line]]]] = {
-    "one store": lambda rng: [Line("S1", rng)],
+WORLDS: Final[dict[str, Callable[[random.Random], list[ThrottledStore]]]] = {
+    "one store": lambda rng: [ThrottledStore("S1", rng)],
     "three stores": _three(),
     "three, 1 % of replies 1.5 s late": _three(late=0.01),
     "three, one with a fifth of the bandwidth": _one_slow,

@@ -171,7 +171,7 @@ class SimulatedMonitor:
     def report(self, answers: dict[str, int]) -> MonitorReport:
         at = self.attention.at(self.attention._last or 0.0)
         self._beat += 1
-        sql = self._sql.word(at)
+        sql = self._sql.result(at)
         return MonitorReport(
             vantage=self.name,
             site=self.site,
@@ -179,8 +179,8 @@ class SimulatedMonitor:
             beat=self._beat,
             sites={
                 HOME: PostgresObservation(
-                    host=self._host.word(at),
-                    process=self._process.word(at),
+                    host=self._host.result(at),
+                    process=self._process.result(at),
                     sql=sql,
                     host_age_s=self._host.ok_age(at),
                     sql_age_s=self._sql.ok_age(at),

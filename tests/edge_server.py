@@ -48,7 +48,7 @@ router = APIRouter()
 async def me(ctx: CurrentContext) -> Response:
     async with ctx.read() as connection:
         row = await (await connection.execute("SELECT count(*) AS n FROM public.done")).fetchone()
-    ctx.saw("contacts", ctx.actor.user or UUID(int=0))
+    ctx.audit_view("contacts", ctx.actor.user or UUID(int=0))
     return Response(json.dumps({"n": row and row["n"], "role": ctx.actor.role}).encode())
 
 

@@ -7,7 +7,7 @@ A cluster has its own folder in the temporary folder, because the user of Postgr
 Copies of a template have the same system identifier. ``fresh=True`` creates a cluster with another one.
 
 Copies have only the database ``postgres``, so that copying, snapshots and recoveries handle a third of the files.
-``all_databases=True`` keeps ``template0`` and ``template1``, which CREATE DATABASE needs.
+``all_databases=True`` keeps ``template0`` and ``template1``, which CREATE DATABASE and the isolation of a copy need.
 """
 
 from __future__ import annotations

@@ -328,15 +328,12 @@ async def site(
     *,
     wal_segment_size: int = 16 * 2**20,
     settings: Mapping[str, str] | None = None,
-    all_databases: bool = False,
     start: bool = True,
 ) -> AsyncIterator[Site]:
     """Starts three storage servers and a primary. `protect` starts the DRaaS server."""
     home = folder("tf-site-")
     waits = {"synchronous_standby_names": SYNC, "wal_keep_size": "2GB", **(settings or {})}
-    async with cluster(
-        major, wal_segment_size=wal_segment_size, settings=waits, all_databases=all_databases
-    ) as primary:
+    async with cluster(major, wal_segment_size=wal_segment_size, settings=waits, all_databases=True) as primary:
         here = Site(home, primary)
         try:
             here.configure()

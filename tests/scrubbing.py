@@ -14,7 +14,7 @@ from threefold.upkeep.scrub import Scrub, ScrubReport
 
 async def scrub(here: StoredData, *, only: str | None = None, fresh: bool = False, **more: Any) -> ScrubReport:
     work = Scrub(here.stores, KEYRING, CLOCK, HealthBook(NAMES), NoProgress(), **more)
-    return await (work.everything(fresh=fresh) if only is None else work.repair(only))
+    return await (work.run_pass(fresh=fresh) if only is None else work.repair(only))
 
 
 DAMAGES: dict[str, Callable[[bytes], bytes | None]] = {

@@ -23,6 +23,7 @@ from tests.conformance.products import Missing
 from tests.conformance.servers import Server, running
 from tests.ports import free_port
 
+from threefold.local.ports import port_problem
 from threefold.stores.opening import StoreConfig
 
 BUCKET = "crm-dr"
@@ -44,7 +45,7 @@ class SeaweedFS:
         """``folder`` is empty, or from a previous run."""
         self._weed = str(products.seaweedfs())
         self._folder = folder
-        self._ports = [free_port() for _ in range(4)]
+        self._ports = [_free_port_with_grpc() for _ in range(4)]
         self.port = self._ports[3]
         (folder / "data").mkdir(exist_ok=True)
         (folder / "filer.toml").write_text(_FILER.format(folder=folder))
@@ -131,3 +132,7 @@ def config(port: int) -> StoreConfig:
 def _identity(name: str, key: str, secret: str, actions: list[str]) -> dict[str, object]:
     """The tests' identity is not Admin, because a write by an Admin creates a missing bucket."""
     return {"name": name, "credentials": [{"accessKey": key, "secretKey": secret}], "actions": actions}
+
+
+def _free_port_with_grpc() -> int:
+    return next(port for port in iter(free_port, None) if not port_problem("127.0.0.1", port + 10000))

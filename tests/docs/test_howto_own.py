@@ -21,7 +21,7 @@ STREAMING = '"streaming"'
 async def own() -> AsyncIterator[tuple[Site, Terminal]]:
     """PostgreSQL and three storage servers, and a terminal whose commands find their settings."""
     async with (
-        site(settings={"fsync": "on"}, all_databases=True) as here,
+        site(settings={"fsync": "on"}) as here,
         terminal(**here.environment(), THREEFOLD_CONFIG=str(here.config)) as shell,
     ):
         yield here, shell

@@ -17,7 +17,7 @@ from tests.protect_process import site
 
 @pytest.mark.long
 async def test_the_readme_protects_and_recovers_a_database() -> None:
-    async with site(settings={"fsync": "on"}, all_databases=True) as here, terminal(**here.environment()) as shell:
+    async with site(settings={"fsync": "on"}) as here, terminal(**here.environment()) as shell:
         _check_out(shell)
         port = free_port()
         guide = Guide(

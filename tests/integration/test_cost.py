@@ -92,7 +92,7 @@ async def test_request_counts_match_wire() -> None:
 
 
 async def test_costs_are_estimated_from_one_minute_of_protection() -> None:
-    async with site(all_databases=True) as env:
+    async with site() as env:
         env.configure(more='\n[recovery]\nsite = "away"\n')
         protect = await env.protect()
         async with commit_clients(env) as clients:

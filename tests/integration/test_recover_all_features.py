@@ -16,7 +16,7 @@ MB = 2**20
 @pytest.mark.long
 @pytest.mark.parametrize("major", BOTH_AT_NIGHT)
 async def test_all_features_of_a_cluster_are_recovered_together(major: int) -> None:
-    async with site(major, wal_segment_size=64 * MB, settings={"max_wal_size": "1GB"}, all_databases=True) as env:
+    async with site(major, wal_segment_size=64 * MB, settings={"max_wal_size": "1GB"}) as env:
         await env.protect()
         sql = env.primary.sql
         for space in ("one", "two"):

@@ -95,7 +95,7 @@ async def check_features(env: Site, rows: int, *, german: bool) -> None:
 async def test_server_with_unusual_features_is_recovered_twice(major: int) -> None:
     german = major == 15 and has_german_locale()
     settings = {"logging_collector": "on", "wal_level": "logical"}
-    async with site(major, settings=settings, all_databases=True) as env:
+    async with site(major, settings=settings) as env:
         outside = env.primary.folder
         await move_configuration_files(env, german=german)
         leader = await env.protect()

@@ -103,7 +103,7 @@ async def _run_sql(env: Site, *statements: str) -> None:
 
 @asynccontextmanager
 async def protected_site(capsys: pytest.CaptureFixture[str]) -> AsyncIterator[tuple[Site, Process, StatusCommand]]:
-    async with site(all_databases=True) as env:
+    async with site() as env:
         server = env.primary.server
         for name in ("synchronous_standby_names", "wal_keep_size"):
             del server.settings[name]  # command-line settings would override ALTER SYSTEM

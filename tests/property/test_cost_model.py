@@ -25,10 +25,10 @@ from threefold.cost.model import (
     Assumptions,
     ProtectionPlan,
     costs,
+    quorum_loss_probability,
     retained_data,
     storage_cost,
     transfer_cost,
-    two_of_three_gone,
 )
 from threefold.cost.objectives import Objectives, cheapest, price_plans, rto_cold, rto_warm
 from threefold.cost.prices import Provider, parse_prices
@@ -132,7 +132,7 @@ def test_more_data_or_requests_never_cost_less(measured: Measurements, choice: P
 
 @given(st.floats(0, 0.5), st.permutations(["aws", "gcs", "r2"]))
 def test_one_failure_domain_is_never_safer_than_three(each: float, apart: list[str]) -> None:
-    three, two, one = (two_of_three_gone(names, each) for names in (apart, [*apart[:2], apart[0]], apart[:1] * 3))
+    three, two, one = (quorum_loss_probability(names, each) for names in (apart, [*apart[:2], apart[0]], apart[:1] * 3))
     assert 0 <= three <= two + 1e-12
     assert two <= one + 1e-12
     assert one == pytest.approx(each)

@@ -7,21 +7,20 @@ import struct
 import subprocess
 from pathlib import Path
 
-import pytest
-
+COMPILER = shutil.which("cc") or shutil.which("gcc")
 _SOURCE = Path(__file__).with_name("clock_offset.c")
 
 
 class HostClock:
-    """The clock of all processes that start with ``environment``. Skips the test without a C compiler."""
+    """The clock of all processes that start with ``environment``."""
 
     def __init__(self, folder: Path) -> None:
-        compiler = shutil.which("cc") or shutil.which("gcc") or pytest.skip("a wrong clock needs a C compiler")
+        assert COMPILER, "a wrong clock needs a C compiler"
         self._offset, library = folder / "clock", folder / "clock_offset.so"
         self._offset.write_bytes(bytes(8))
         self._offset.chmod(0o644)
         options = ["-shared", "-fPIC", "-O2", f'-DOFFSET_FILE="{self._offset}"']
-        subprocess.run([compiler, *options, "-o", library, _SOURCE, "-ldl"], check=True)
+        subprocess.run([COMPILER, *options, "-o", library, _SOURCE, "-ldl"], check=True)
         library.chmod(0o755)
         self.environment = {"LD_PRELOAD": str(library)}
 

@@ -17,6 +17,7 @@ import pytest
 
 from tests.pg import small_disk
 from tests.scenarios import actions, chaos
+from tests.scenarios.host_clock import COMPILER
 from tests.scenarios.netns import missing_requirement
 from tests.scenarios.scenario_table import CONTINUE, FAIL_OVER, PARTITIONS, WITH_SWITCH, WITHOUT_SWITCH, Scenario
 from tests.scenarios.testbed import TwoSiteTestbed, running_testbed
@@ -98,6 +99,8 @@ async def test_recovery_site_takes_over(scenario: Scenario) -> None:
 
 @asynccontextmanager
 async def prepared_testbed(scenario: Scenario) -> AsyncIterator[TwoSiteTestbed]:
+    if scenario.clocks_at and COMPILER is None:
+        pytest.skip("a wrong clock needs a C compiler")
     async with AsyncExitStack() as stack:
         prepare = None
         if "small pg_wal" in scenario.options:

@@ -42,7 +42,7 @@ class _JournalClient(Client):
         return next(each for each in switches.all if each.number == number)
 
     def _propose(self, switch: Switch, kind: StepKind, **facts: Any) -> Generator[Any, Any, Switch]:
-        """Records a step, like `Journal.propose`."""
+        """Records a step, like `SwitchJournal.propose`."""
         while True:
             current = yield from self._reread(switch.number)
             if current.step(kind) is not None or kind not in may_follow(current.last.kind):

@@ -15,7 +15,7 @@ from rich.table import Table
 from tests.changing_database import DAY, changing_database
 
 from threefold.bootstrap.components import Components
-from threefold.cli.cost import _stored, counting
+from threefold.cli.cost import _stored, priced_stores
 from threefold.cli.cost_report import CostReport, facts, report_of
 from threefold.cli.cost_words import human
 from threefold.cost.measurements import Flow, Growth, Measurements
@@ -94,10 +94,10 @@ def test_requests_are_billed_at_the_price_of_their_store(tmp_path: Path) -> None
 
 
 def test_three_stores_are_counted_during_a_replacement() -> None:
-    assert counting(("S1", "S2", "S3"), ("S1", "S2", "S3")) == ("S1", "S2", "S3")
-    assert counting(("S1", "S2", "S3"), ("S1", "S2", "S3", "S4")) == ("S1", "S2", "S3")  # S4 is being filled
-    assert counting(("S1", "S2", "S4"), ("S1", "S2", "S3", "S4")) == ("S1", "S2", "S4")  # S4 has replaced S3
-    assert counting(("S1", "S2"), ("S1", "S2", "S4")) == ("S1", "S2", "S4")  # S3 was removed from the settings
+    assert priced_stores(("S1", "S2", "S3"), ("S1", "S2", "S3")) == ("S1", "S2", "S3")
+    assert priced_stores(("S1", "S2", "S3"), ("S1", "S2", "S3", "S4")) == ("S1", "S2", "S3")  # S4 is being filled
+    assert priced_stores(("S1", "S2", "S4"), ("S1", "S2", "S3", "S4")) == ("S1", "S2", "S4")  # S4 has replaced S3
+    assert priced_stores(("S1", "S2"), ("S1", "S2", "S4")) == ("S1", "S2", "S4")  # S3 was removed from the settings
 
 
 def test_async_durability_reports_the_changes_that_may_be_lost(tmp_path: Path) -> None:

@@ -18,7 +18,7 @@ async def based_on(*values: str, current: int = 3) -> int:
     async def read() -> int:
         return current
 
-    return await preconditions.expected(request("if-match", *values)).version(read)
+    return await preconditions.require_if_match(request("if-match", *values)).version(read)
 
 
 @pytest.mark.parametrize(
@@ -40,9 +40,9 @@ async def test_several_header_lines_are_one_list() -> None:
 @pytest.mark.parametrize("sent", ["", "3", '"x"', '"3', '""', '"3" "4"', '*, "3"'])
 def test_invalid_and_missing_etags_are_refused(sent: str) -> None:
     with pytest.raises(BadInput, match="an ETag like"):
-        preconditions.expected(request("if-match", sent))
+        preconditions.require_if_match(request("if-match", sent))
     with pytest.raises(HTTPException) as caught:
-        preconditions.expected(request("accept", "*/*"))
+        preconditions.require_if_match(request("accept", "*/*"))
     assert caught.value.status_code == 428
 
 

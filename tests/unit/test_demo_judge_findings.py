@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from threefold.demo.judge import judge_row, promises
+from threefold.demo.judge import expected_rows, judge_row
 from threefold.demo.ledger import GONE, Ack, Ledger, Row
 
 KEY = ("contacts", "1")
@@ -30,7 +30,7 @@ def ledger(acked: list[int], tried: list[int] | None = None) -> Ledger:
 
 
 def verdict(given: Ledger, found: dict[str, Any] | None, until: datetime | None = None) -> str | None:
-    problem = judge_row(KEY, promises(given, until)[KEY], found)
+    problem = judge_row(KEY, expected_rows(given, until)[KEY], found)
     return problem and problem[0]
 
 

@@ -65,7 +65,7 @@ async def test_a_refusal_ends_a_new_agent_but_not_a_reloaded_one(goes_on: bool) 
     agent = Agent(dependencies, goes_on=goes_on)
     active: Any = SimpleNamespace(site="there", switch=None)
     agent.sight.active = active
-    task = asyncio.create_task(agent._acts())
+    task = asyncio.create_task(agent._action_loop())
     await asyncio.wait({task}, timeout=0.3)
     assert task.done() is not goes_on
     task.cancel()

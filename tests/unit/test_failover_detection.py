@@ -179,12 +179,12 @@ def test_the_awake_clock_never_runs_backwards() -> None:
 
 def test_a_probe_is_silent_only_after_its_timeout() -> None:
     reply = LastReply(1.5)
-    assert reply.word(100) is ProbeResult.UNKNOWN
+    assert reply.result(100) is ProbeResult.UNKNOWN
     reply.ask(100)
-    assert reply.word(101) is ProbeResult.UNKNOWN
-    assert reply.word(101.6) is ProbeResult.SILENT
+    assert reply.result(101) is ProbeResult.UNKNOWN
+    assert reply.result(101.6) is ProbeResult.SILENT
     reply.answer(ProbeResult.OK, started=101, at=102)
-    assert (reply.word(103.4), reply.word(103.6)) == (ProbeResult.OK, ProbeResult.SILENT)
+    assert (reply.result(103.4), reply.result(103.6)) == (ProbeResult.OK, ProbeResult.SILENT)
     assert reply.ok_age(103.6) == pytest.approx(1.6)
 
 
@@ -193,16 +193,20 @@ def test_a_reply_to_an_older_probe_is_ignored() -> None:
     reply.ask(1)
     reply.answer(ProbeResult.REFUSED, started=2, at=2.1)
     reply.answer(ProbeResult.OK, started=1, at=2.2)
-    assert reply.word(2.3) is ProbeResult.REFUSED
+    assert reply.result(2.3) is ProbeResult.REFUSED
 
 
 def test_a_refusal_may_expire_sooner_than_a_success() -> None:
     reply = LastReply(8, no_s=2)
     reply.ask(0)
     reply.answer(ProbeResult.REFUSED, started=0, at=0)
-    assert [reply.word(at) for at in (1.9, 2.1, 8.1)] == [ProbeResult.REFUSED, ProbeResult.UNKNOWN, ProbeResult.SILENT]
+    assert [reply.result(at) for at in (1.9, 2.1, 8.1)] == [
+        ProbeResult.REFUSED,
+        ProbeResult.UNKNOWN,
+        ProbeResult.SILENT,
+    ]
     reply.answer(ProbeResult.OK, started=9, at=9)
-    assert [reply.word(at) for at in (16.9, 17.1)] == [ProbeResult.OK, ProbeResult.SILENT]
+    assert [reply.result(at) for at in (16.9, 17.1)] == [ProbeResult.OK, ProbeResult.SILENT]
 
 
 # --- the log of a sentinel ---

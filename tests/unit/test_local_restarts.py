@@ -13,7 +13,7 @@ from threefold.kernel.errors import BadInput, Refused
 from threefold.local import restarts
 from threefold.local.create import create_home, random_ports
 from threefold.local.home import Home
-from threefold.local.restarts import Reports, keep_running, pause_before
+from threefold.local.restarts import RestartCallbacks, keep_running, restart_delay_s
 from threefold.local.stack import Stack
 
 
@@ -66,7 +66,7 @@ async def _run(*starts: int | None | Exception, broken: BaseException | None = N
             raise result
         return _Child(100 - len(left), result)
 
-    task = asyncio.create_task(keep_running(_Child(1, -9), start, Reports(report, report), clock))
+    task = asyncio.create_task(keep_running(_Child(1, -9), start, RestartCallbacks(report, report), clock))
     await all_started.wait()
     await asyncio.sleep(0.05)  # longer than STABLE_S, where a test sets that
     task.cancel()
@@ -75,7 +75,7 @@ async def _run(*starts: int | None | Exception, broken: BaseException | None = N
 
 
 def test_pauses_grow_up_to_half_a_minute() -> None:
-    assert [pause_before(attempt) for attempt in (1, 2, 3, 4, 5, 6, 7, 10_000)] == [1, 2, 4, 8, 16, 30, 30, 30]
+    assert [restart_delay_s(attempt) for attempt in (1, 2, 3, 4, 5, 6, 7, 10_000)] == [1, 2, 4, 8, 16, 30, 30, 30]
 
 
 async def test_an_exit_and_the_restart_are_reported_once() -> None:

@@ -11,7 +11,7 @@ from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.slots import reason_of
 from threefold.postgres.timeline import lines_before, parse_history
-from threefold.protect.continuity import Continuation, NewPart, continuation, same_history, same_system
+from threefold.protect.continuity import Continuation, NewPart, continuation, history_mismatch, require_same_system
 from threefold.protect.log_check import finding
 from threefold.protect.part_report import recoverable_range
 from threefold.protect.part_snapshot import error_of
@@ -58,21 +58,21 @@ def test_a_primary_without_all_complete_records_begins_a_new_part(
 
 
 def test_another_database_system_is_refused() -> None:
-    same_system(7, 7)
+    require_same_system(7, 7)
     with pytest.raises(Refused, match="another database") as refused:
-        same_system(7, 8)
+        require_same_system(7, 8)
     assert "[system] name" in refused.value.hint
 
 
 def test_histories_with_the_same_timeline_and_another_fork_differ() -> None:
     other = parse_history(2, b"1\t0/65\tno recovery target specified\n")
     other_reason = parse_history(2, b"1\t0/64\tbefore 2026-01-01\n")
-    assert same_history(2, SECOND, SECOND) is None
-    assert same_history(2, SECOND, other_reason) is None  # the same fork with another reason
-    assert same_history(2, SECOND, THIRD) is None
-    assert same_history(2, other, SECOND) is not None
-    assert same_history(2, other, THIRD) is not None
-    assert same_history(5, other, THIRD) is None  # not an ancestor: for `continuation`
+    assert history_mismatch(2, SECOND, SECOND) is None
+    assert history_mismatch(2, SECOND, other_reason) is None  # the same fork with another reason
+    assert history_mismatch(2, SECOND, THIRD) is None
+    assert history_mismatch(2, other, SECOND) is not None
+    assert history_mismatch(2, other, THIRD) is not None
+    assert history_mismatch(5, other, THIRD) is None  # not an ancestor: for `continuation`
 
 
 def test_an_ancestors_history_is_the_start_of_the_newest_history_file() -> None:

@@ -41,32 +41,32 @@ def _beat(seen: TakeoverObservation, beat: int, state: str = "streaming", epoch:
 
 
 def test_without_any_leader_it_takes_over() -> None:
-    assert _election().come(TakeoverObservation(None), 0.0) == "no leader has been seen yet"
+    assert _election().takeover_reason(TakeoverObservation(None), 0.0) == "no leader has been seen yet"
 
 
 def test_silent_stores_are_no_evidence_of_a_missing_leader() -> None:
     election = _election()
-    assert election.come(_STREAMED, 0.0) == ""
-    assert election.come(TakeoverObservation(None), 100.0) == ""
+    assert election.takeover_reason(_STREAMED, 0.0) == ""
+    assert election.takeover_reason(TakeoverObservation(None), 100.0) == ""
     election = _election()
-    assert election.come(TakeoverObservation(None, unheard=True), 4.9) == ""
-    assert election.come(_STREAMED, 5.1) == ""
-    assert "no store has given" in _election().come(TakeoverObservation(None, unheard=True), 5.0)
+    assert election.takeover_reason(TakeoverObservation(None, beacon_unknown=True), 4.9) == ""
+    assert election.takeover_reason(_STREAMED, 5.1) == ""
+    assert "no store has given" in _election().takeover_reason(TakeoverObservation(None, beacon_unknown=True), 5.0)
 
 
 def test_silence_is_measured_from_the_last_beacon_by_the_local_clock() -> None:
     election = _election()
-    assert election.come(_STREAMED, 0.0) == ""
-    assert election.come(_beat(_STREAMED, 2), 4.9) == ""
-    assert election.come(_beat(_STREAMED, 2), 9.8) == ""
-    assert "silent for 5 s" in election.come(_beat(_STREAMED, 2), 9.9)
+    assert election.takeover_reason(_STREAMED, 0.0) == ""
+    assert election.takeover_reason(_beat(_STREAMED, 2), 4.9) == ""
+    assert election.takeover_reason(_beat(_STREAMED, 2), 9.8) == ""
+    assert "silent for 5 s" in election.takeover_reason(_beat(_STREAMED, 2), 9.9)
 
 
 def test_a_leader_that_cannot_reach_a_reachable_primary_is_replaced() -> None:
     election = _election()
-    assert election.come(_STREAMED, 0.0) == ""
+    assert election.takeover_reason(_STREAMED, 0.0) == ""
     for tenth in range(1, 30):
-        why = election.come(_beat(_IDLE, tenth, "waiting-for-primary"), tenth / 10)
+        why = election.takeover_reason(_beat(_IDLE, tenth, "waiting-for-primary"), tenth / 10)
         assert bool(why) == (tenth >= 21), tenth
         if why:
             assert "the primary is reachable and has had no stream for 2 s" in why
@@ -76,41 +76,44 @@ def test_a_leader_that_cannot_reach_a_reachable_primary_is_replaced() -> None:
 def test_an_unreachable_primary_is_no_reason_to_take_over() -> None:
     election = _election()
     for tenth in range(200):
-        assert election.come(_beat(replace(_IDLE, production=False), tenth, "waiting-for-primary"), tenth / 10) == ""
+        assert (
+            election.takeover_reason(_beat(replace(_IDLE, production=False), tenth, "waiting-for-primary"), tenth / 10)
+            == ""
+        )
 
 
 def test_without_a_cut_off_timeout_only_silence_counts() -> None:
     election = Election(TakeoverTimeouts(10.0), 0, 0.0)
     for tenth in range(200):
-        assert election.come(_beat(_IDLE, tenth, "waiting-for-primary"), tenth / 10) == ""
+        assert election.takeover_reason(_beat(_IDLE, tenth, "waiting-for-primary"), tenth / 10) == ""
 
 
 def test_a_new_or_claimed_epoch_restarts_the_timeout() -> None:
     election = _election()
-    assert election.come(_IDLE, 0.0) == ""
-    assert election.come(_beat(_IDLE, 2, "between-epochs"), 1.9) == ""
-    assert election.come(_beat(_IDLE, 3), 2.0) == ""
+    assert election.takeover_reason(_IDLE, 0.0) == ""
+    assert election.takeover_reason(_beat(_IDLE, 2, "between-epochs"), 1.9) == ""
+    assert election.takeover_reason(_beat(_IDLE, 3), 2.0) == ""
     claimed = replace(_beat(_IDLE, 4), claimed=4)
-    assert election.come(claimed, 3.9) == ""
-    assert election.come(claimed, 4.0) == ""
-    assert election.come(claimed, 5.9) == ""
-    assert election.come(claimed, 6.1) != ""
+    assert election.takeover_reason(claimed, 3.9) == ""
+    assert election.takeover_reason(claimed, 4.0) == ""
+    assert election.takeover_reason(claimed, 5.9) == ""
+    assert election.takeover_reason(claimed, 6.1) != ""
 
 
 def test_a_leader_of_an_inactive_site_is_replaced_immediately() -> None:
-    assert _election(switch=1).come(_STREAMED, 0.0) == "the leader led for a site that is no longer active"
+    assert _election(switch=1).takeover_reason(_STREAMED, 0.0) == "the leader led for a site that is no longer active"
 
 
 def test_an_ended_or_stopped_leader_is_replaced_immediately() -> None:
-    assert _election().come(replace(_STREAMED, gone=True), 0.0) == "the leader's process has ended"
-    assert _election().come(_beat(_STREAMED, 2, "stopped"), 0.0) == "the leader stopped cleanly"
+    assert _election().takeover_reason(replace(_STREAMED, gone=True), 0.0) == "the leader's process has ended"
+    assert _election().takeover_reason(_beat(_STREAMED, 2, "stopped"), 0.0) == "the leader stopped cleanly"
 
 
 def test_each_fencing_doubles_the_timeouts_up_to_a_limit() -> None:
     election = _election(fenced=1)
-    assert election.come(_IDLE, 0.0) == ""
-    assert election.come(_beat(_IDLE, 2), 3.9) == ""
-    assert election.come(_beat(_IDLE, 3), 4.0) != ""
+    assert election.takeover_reason(_IDLE, 0.0) == ""
+    assert election.takeover_reason(_beat(_IDLE, 2), 3.9) == ""
+    assert election.takeover_reason(_beat(_IDLE, 3), 4.0) != ""
     assert TakeoverTimeouts(5.0, 2.0).times(9) == TakeoverTimeouts(80.0, 32.0)
 
 
@@ -118,16 +121,16 @@ def test_a_running_leader_is_not_replaced_for_a_primary_that_needs_a_new_part() 
     """Otherwise two DRaaS servers with two primaries would repeatedly end each other's epochs."""
     election = Election(TakeoverTimeouts(5.0, cut_off=2.0), 0, 0.0, new_part=True)
     for beat in range(1, 30):
-        assert election.come(_beat(_IDLE, beat), 2.0 * beat) == ""
+        assert election.takeover_reason(_beat(_IDLE, beat), 2.0 * beat) == ""
     assert election.protects_another
     stopped = _beat(_IDLE, 30, "stopped")
-    assert election.come(stopped, 60.0) == ""  # it may be restarting
-    assert election.come(_beat(_IDLE, 1, epoch=4), 70.0) == ""
-    assert election.come(_beat(_IDLE, 2, "stopped", epoch=4), 80.0) == ""
-    assert election.come(_beat(_IDLE, 2, "stopped", epoch=4), 80.0 + RESTART_S)
+    assert election.takeover_reason(stopped, 60.0) == ""  # it may be restarting
+    assert election.takeover_reason(_beat(_IDLE, 1, epoch=4), 70.0) == ""
+    assert election.takeover_reason(_beat(_IDLE, 2, "stopped", epoch=4), 80.0) == ""
+    assert election.takeover_reason(_beat(_IDLE, 2, "stopped", epoch=4), 80.0 + RESTART_S)
 
 
 def test_a_new_part_begins_immediately_if_no_leader_was_running() -> None:
-    assert Election(TakeoverTimeouts(5.0), 0, 0.0, new_part=True).come(_beat(_IDLE, 1, "stopped"), 0.0)
+    assert Election(TakeoverTimeouts(5.0), 0, 0.0, new_part=True).takeover_reason(_beat(_IDLE, 1, "stopped"), 0.0)
     silent = Election(TakeoverTimeouts(5.0, cut_off=2.0), 0, 0.0, new_part=True)
-    assert [bool(silent.come(_IDLE, at)) for at in (0.0, 4.9, 5.0)] == [False, False, True]
+    assert [bool(silent.takeover_reason(_IDLE, at)) for at in (0.0, 4.9, 5.0)] == [False, False, True]

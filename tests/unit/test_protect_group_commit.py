@@ -18,23 +18,23 @@ def _after(*took: float) -> GroupCommit:
 def test_commits_are_gathered_with_fast_stores(took: float) -> None:
     group_commit = _after(took)
     assert group_commit.apart == GATHER_S
-    assert group_commit.together(2) == min(took / 2, TOGETHER_S)
+    assert group_commit.delay_s(2) == min(took / 2, TOGETHER_S)
 
 
 @pytest.mark.parametrize("took", [0.006, 0.02, 0.07, 0.5])
 def test_commits_are_hardly_delayed_with_slow_stores(took: float) -> None:
     group_commit = _after(took)
     assert group_commit.apart <= max(took / 8, 0.001)
-    assert group_commit.together(20) == 0.0
+    assert group_commit.delay_s(20) == 0.0
 
 
 def test_the_defaults_before_the_first_measurement() -> None:
     assert GroupCommit().apart == GATHER_S
-    assert GroupCommit().together(5) == 0.0
+    assert GroupCommit().delay_s(5) == 0.0
 
 
 def test_a_single_commit_does_not_wait() -> None:
-    assert _after(0.002).together(1) == 0.0
+    assert _after(0.002).delay_s(1) == 0.0
 
 
 def test_a_busy_machine_does_not_make_the_stores_slow() -> None:

@@ -361,10 +361,10 @@ async def test_commits_do_not_wait_for_the_report_of_a_new_part(monkeypatch: pyt
     before = EarlierPart((Span(1, 0, 1, Lsn(0), Lsn(0)),), 2, "", "")
     setup.leader._leadership = replace(setup.leader.leadership, new_part=NewPart("", lacks=False), earlier=(before,))
     server = LeaderLoop(setup.deployment, _SITE, _PRIMARY, fixed_site(_SITE), None)
-    await asyncio.wait_for(server._see_to_part(setup.leader), 10)
+    await asyncio.wait_for(server._handle_new_part(setup.leader), 10)
     await asyncio.wait_for(started.wait(), 10)
-    assert server._telling is not None
-    await leader_loop.cancel_and_wait(server._telling)
+    assert server._report_task is not None
+    await leader_loop.cancel_and_wait(server._report_task)
 
 
 async def test_an_idle_connection_is_closed_before_the_primary_drops_the_slot(

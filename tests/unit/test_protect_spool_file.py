@@ -91,8 +91,8 @@ def test_a_spool_is_set_aside_or_retired(tmp_path: Path) -> None:
 
 def test_a_declaration_applies_until_the_spool_is_drained() -> None:
     drained = replace(_DECLARED, end=Lsn(1050))
-    assert degraded.standing([_DECLARED.key]) == [_DECLARED.key]
-    assert degraded.standing([_DECLARED.key, drained.key]) == []
+    assert degraded.active_declarations([_DECLARED.key]) == [_DECLARED.key]
+    assert degraded.active_declarations([_DECLARED.key, drained.key]) == []
     body = degraded.encode(drained, _KEYRING, bytes(12))
     assert degraded.decode(body, drained.key, _KEYRING) == drained
     with pytest.raises(Damaged):

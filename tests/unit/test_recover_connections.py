@@ -23,7 +23,7 @@ BEFORE = {"shared_preload_libraries": "pg_cron,auto_explain", "archive_command":
 def test_an_isolated_copy_has_no_outgoing_connections() -> None:
     notes = RecordedProgress()
     copy = Connections(notes, Decision(isolated=True, reason="the protected server answers at db:5432"))
-    settings = copy.laid_over(SEVERED, BEFORE, started=False)
+    settings = copy.start_overrides(SEVERED, BEFORE, started=False)
     assert settings["max_logical_replication_workers"] == "0"
     assert settings["shared_preload_libraries"] == "auto_explain"
     assert settings["archive_mode"] == "off"
@@ -37,7 +37,7 @@ def test_an_isolated_copy_has_no_outgoing_connections() -> None:
 def test_a_successor_keeps_archiving_and_replicates_from_no_server() -> None:
     notes = RecordedProgress()
     successor = Connections.of(None, SystemClock(), notes, production=True)
-    settings = successor.laid_over(SEVERED, BEFORE, started=True)
+    settings = successor.start_overrides(SEVERED, BEFORE, started=True)
     assert not {"archive_mode", "archive_command", "max_logical_replication_workers"} & settings.keys()
     assert settings["primary_conninfo"] == ""
     assert not successor.isolated

@@ -21,7 +21,7 @@ from threefold.recover.configure import _localize as localize
 from threefold.recover.configure import configure
 from threefold.recover.destination import MARKER, Destination, disk_errors
 from threefold.recover.overrides import SEVERED, appended
-from threefold.recover.restore import _create_files, _lacking, restore
+from threefold.recover.restore import _create_files, _missing_chunks, restore
 from threefold.recover.wal_files import WalFiles
 from threefold.vault.chunker import ChunkNamer
 from threefold.vault.manifest import File, Tablespace
@@ -256,17 +256,17 @@ def test_files_are_compared_with_the_disk_and_not_with_the_page_cache(
         names=[namer.name(complete)], places=[ChunkLocation("pack", 0, len(complete), len(complete))]
     )
     file = File("1259", 0o600, len(complete), 0, 0, (0,))
-    assert _lacking(manifest, file, path, namer) == []
+    assert _missing_chunks(manifest, file, path, namer) == []
     # From here on, the disk has only zeros once the page cache is dropped.
     monkeypatch.setattr(os, "posix_fadvise", lambda *_: path.write_bytes(bytes(len(complete))))
-    assert _lacking(manifest, file, path, namer) == [(0, 0)]
+    assert _missing_chunks(manifest, file, path, namer) == [(0, 0)]
 
 
 def test_the_needed_disk_space_is_computed_for_each_folder(tmp_path: Path) -> None:
     destination = Destination.of(tmp_path / "data", SPACES, {16400: tmp_path / "fast"})
     files = [("base/1/2", 5), ("pg_tblspc/16400/PG_18/1", 7), ("pg_tblspc/16401/PG_18/1", 11), ("tablespace_map", 13)]
     manifest = SimpleNamespace(files=[SimpleNamespace(path=path, size=size) for path, size in files])
-    assert destination.room_for(cast("Any", manifest), 100) == {tmp_path / "data": 116, tmp_path / "fast": 7}
+    assert destination.space_needed(cast("Any", manifest), 100) == {tmp_path / "data": 116, tmp_path / "fast": 7}
 
 
 def test_all_folders_are_checked_before_any_write(tmp_path: Path) -> None:

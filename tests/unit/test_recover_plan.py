@@ -154,8 +154,8 @@ def test_settings_with_paths_of_the_primarys_machine_are_commented_out() -> None
         "include_=1\n",
     )
     local = overrides.localized("".join([*removed, *kept]), lambda path: path in {"conf.d", "it's here.conf"})
-    assert local.taken_out == tuple(line.strip() for line in removed)
+    assert local.removed == tuple(line.strip() for line in removed)
     assert local.includes == (("include_dir", "conf.d"), ("include", "it's here.conf"))
     lines = local.text.splitlines(keepends=True)
     assert lines == [*(f"# Taken out by threefold recover: {line.strip()}\n" for line in removed), *kept]
-    assert overrides.localized(local.text, lambda _: False).taken_out == tuple(line.strip() for line in kept[2:4])
+    assert overrides.localized(local.text, lambda _: False).removed == tuple(line.strip() for line in kept[2:4])

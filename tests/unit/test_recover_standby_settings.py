@@ -12,7 +12,7 @@ from threefold.postgres.binaries import account
 from threefold.recover.overrides import with_standby, without_standby
 from threefold.recover.standby_settings import (
     NOT_IN_FILES,
-    SYNC,
+    SYNCHRONOUS_STANDBY_NAMES,
     FolderAction,
     FolderState,
     age,
@@ -74,7 +74,7 @@ def test_a_former_primary_is_rebuilt_on_order() -> None:
 
 def test_a_promoted_standby_requires_synchronous_commits_and_keeps_no_standby_settings() -> None:
     standby = standby_overrides(LIMITS, 16 * 2**20, follow="host=a")
-    assert standby["synchronous_standby_names"] == SYNC
+    assert standby["synchronous_standby_names"] == SYNCHRONOUS_STANDBY_NAMES
     assert not {"archive_mode", "archive_command"} & standby.keys()
     assert standby["primary_slot_name"] == ""
     assert standby["max_connections"] == "80"

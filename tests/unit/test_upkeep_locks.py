@@ -67,7 +67,7 @@ class LockedSystem:
         return Renewal(stores or self.stores, NAMES, KEYRING, self.clock, SHORT_RETENTION, self.period)
 
     async def renew(self) -> RenewalResult:
-        return await self.renewal().everything()
+        return await self.renewal().run_pass()
 
     async def prune(self, *, dry_run: bool = False) -> PruneReport:
         work = Prune(self.stores, KEYRING, self.clock, NoProgress(), SHORT_RETENTION, fork_bytes=SEGMENT)
@@ -216,10 +216,10 @@ async def test_renewal_does_not_lock_a_snapshot_that_may_still_be_withdrawn() ->
         store.locks.pop(snapshot_key(young.id))
     system.clock.at += timedelta(hours=2)  # after the end of the backup: the upload of its packs may take that long
     renewal = system.renewal(system.stores)
-    await renewal.everything()
+    await renewal.run_pass()
     assert not any(snapshot_key(young.id) in store.locks for store in system.data.stores.values())
     system.clock.at += timedelta(hours=1)
-    await renewal.everything()
+    await renewal.run_pass()
     assert all(snapshot_key(young.id) in store.locks for store in system.data.stores.values())
 
 
@@ -232,7 +232,7 @@ async def test_a_store_that_refuses_locks_is_reported_and_the_others_are_locked(
 
     refusing = RefusesLocks(system.data.stores["S2"], system.clock, system.period, LOCKED_PREFIXES)
     system.clock.at += 3 * DAY
-    done = await system.renewal({**system.stores, "S2": refusing}).everything()
+    done = await system.renewal({**system.stores, "S2": refusing}).run_pass()
     assert done.why == {"S2": "S2 answered 400 InvalidRequest"}
     assert len(done.failed["S2"]) == done.longer["S1"] == done.longer["S3"] > 0
 
@@ -255,7 +255,7 @@ async def test_copies_made_by_scrub_or_filling_are_locked(prefix: str) -> None:
     raw = system.data.stores["S2"]
     for key in [key for key in raw.objects if key.startswith(prefix)]:
         del raw.objects[key], raw.locks[key]
-    report = await Scrub(system.stores, KEYRING, system.clock, HealthBook(NAMES), NoProgress()).everything()
+    report = await Scrub(system.stores, KEYRING, system.clock, HealthBook(NAMES), NoProgress()).run_pass()
     assert report.findings
     assert all(finding.mended for finding in report.findings)
     keys = [key for key in raw.objects if key.startswith(prefix)]
@@ -278,7 +278,7 @@ async def test_a_locked_damaged_copy_is_repaired_after_the_lock_ends() -> None:
 
     async def scrub() -> Sequence[object]:
         return (
-            await Scrub(system.stores, KEYRING, system.clock, HealthBook(NAMES), NoProgress()).everything(fresh=True)
+            await Scrub(system.stores, KEYRING, system.clock, HealthBook(NAMES), NoProgress()).run_pass(fresh=True)
         ).findings
 
     (finding,) = await scrub()

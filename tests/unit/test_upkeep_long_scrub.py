@@ -38,7 +38,7 @@ async def test_a_scrub_longer_than_the_grace_period_reports_no_pruned_objects_as
     reached, resume = asyncio.Event(), asyncio.Event()
     stores = {name: PausesAtPacks(store, reached, resume) for name, store in system.stores.items()}
     clock = ManualClock(T0 + 8 * DAY)
-    running = asyncio.create_task(Scrub(stores, KEYRING, clock, HealthBook(list(stores)), NoProgress()).everything())
+    running = asyncio.create_task(Scrub(stores, KEYRING, clock, HealthBook(list(stores)), NoProgress()).run_pass())
     await reached.wait()  # it has read which packs are needed
     await prune(system, T0 + 8 * DAY)
     assert (await prune(system, T0 + 10 * DAY)).deleted
@@ -65,7 +65,7 @@ async def test_a_listed_manifest_that_no_store_returns_is_lost() -> None:
     for store in system.stores.values():
         del store.objects[key]
     stores = {name: ListsMissing(store) if name == "S1" else store for name, store in system.stores.items()}
-    report = await Scrub(stores, KEYRING, ManualClock(), HealthBook(list(stores)), NoProgress()).everything()
+    report = await Scrub(stores, KEYRING, ManualClock(), HealthBook(list(stores)), NoProgress()).run_pass()
     assert report.lost == [key]
 
 
@@ -84,7 +84,7 @@ async def test_a_missing_pack_is_lost_even_if_its_manifest_cannot_be_read_again(
     for store in system.stores.values():
         del store.objects[pack]
     running = asyncio.create_task(
-        Scrub(stores, KEYRING, ManualClock(), HealthBook(list(stores)), NoProgress()).everything()
+        Scrub(stores, KEYRING, ManualClock(), HealthBook(list(stores)), NoProgress()).run_pass()
     )
     await reached.wait()
     resume.set()
@@ -98,7 +98,7 @@ async def test_a_scrub_during_a_prune_restores_no_deleted_objects() -> None:
     reached, resume = asyncio.Event(), asyncio.Event()
     stores = {name: PausesAtPacks(store, reached, resume) for name, store in system.stores.items()}
     clock = ManualClock(T0 + 8 * DAY)
-    running = asyncio.create_task(Scrub(stores, KEYRING, clock, HealthBook(list(stores)), NoProgress()).everything())
+    running = asyncio.create_task(Scrub(stores, KEYRING, clock, HealthBook(list(stores)), NoProgress()).run_pass())
     await reached.wait()
     deleting, resume_prune = asyncio.Event(), asyncio.Event()
     plain = dict(system.stores)

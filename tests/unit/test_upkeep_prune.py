@@ -203,7 +203,7 @@ async def test_nothing_is_deleted_from_a_store_with_an_incomplete_listing() -> N
     assert deleted
     await fill(system.stores["S1"], [incomplete, system.stores["S2"]], KEYRING, Codec(KEYRING, 7), lambda _, __: False)
     system.stores["S3"] = original
-    scrubbed = await Scrub(system.stores, KEYRING, CLOCK, HealthBook(NAMES), NoProgress()).everything()
+    scrubbed = await Scrub(system.stores, KEYRING, CLOCK, HealthBook(NAMES), NoProgress()).run_pass()
     assert scrubbed.findings == []
     assert not deleted & system.stores["S1"].objects.keys()
     report = await prune(system, T0 + 10 * DAY)

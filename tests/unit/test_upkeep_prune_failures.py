@@ -291,7 +291,7 @@ async def test_a_marked_pack_that_is_needed_again_is_scrubbed() -> None:
     _, own = await _overlapping(system)
     system.stores["S1"].objects[own] = b"damaged"
     names = list(system.stores)
-    report = await Scrub(system.stores, KEYRING, CLOCK, HealthBook(names), NoProgress()).everything()
+    report = await Scrub(system.stores, KEYRING, CLOCK, HealthBook(names), NoProgress()).run_pass()
     assert any(finding.key == own for finding in report.findings)
 
 
@@ -420,7 +420,7 @@ async def test_a_snapshot_between_two_delete_intents_notices_the_deletes() -> No
     system = await history()
     clock = ManualClock(T0 + 10 * DAY)
     await prune(system, T0 + 8 * DAY)
-    unneeded = (await read_marks(system.stores, KEYRING)).doomed()
+    unneeded = (await read_marks(system.stores, KEYRING)).marked_keys()
     olds = [await system.vault().manifest(each.id) for each in system.snapshots]
     first, second = (
         next(old for old in olds if (set(old.pack_keys()) & unneeded) - set(excluded))

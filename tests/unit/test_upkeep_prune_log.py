@@ -179,7 +179,7 @@ async def test_a_complete_log_across_a_fork_is_recognised(fork: int, before: int
         await check_restorable(system, summary)
     report = await prune(system, T0 + 40 * DAY)
     assert set(report.kept) == {each.id for each in system.snapshots}
-    scrubbed = await Scrub(system.stores, KEYRING, CLOCK, HealthBook(NAMES), NoProgress()).everything()
+    scrubbed = await Scrub(system.stores, KEYRING, CLOCK, HealthBook(NAMES), NoProgress()).run_pass()
     assert scrubbed.findings == []
 
 

@@ -135,7 +135,7 @@ async def test_a_new_key_is_used_only_if_two_stores_have_an_authentic_copy() -> 
     with pytest.raises(Refused, match=r"(would|could) be lost"):
         await _key_can_be_recovered(stores, keyring.activated())
     older = json.loads(wrapped_keys.wrap(KEYRING, NEW, salt=bytes(16))) | {"keys": [keyring.newest, KEYRING.newest]}
-    older["vouched"] = wrapped_keys._voucher(older, KEYRING)
+    older["vouched"] = wrapped_keys._record_hmac(older, KEYRING)
     await stores["S2"].create(wrapped_key(KEYRING.newest, "2"), _forged(json.dumps(older).encode()))
     with pytest.raises(Refused, match=r"(would|could) be lost"):
         rewrap.require_newest_stored(await copies(stores, keyring), keyring, list(stores))
@@ -180,6 +180,6 @@ async def test_replaced_copies_are_not_restored_by_filling_or_scrubbing() -> Non
     sources = [system.stores["S1"], system.stores["S2"]]
     await fill(system.stores["S3"], sources, KEYRING, Codec(KEYRING, LOG), lambda *_: True, prefixes=["keys"])
     assert [key for key in system.stores["S3"].objects if key.startswith("keys/")] == [new]
-    report = await Scrub(system.stores, KEYRING, CLOCK, HealthBook(NAMES), NoProgress()).everything()
+    report = await Scrub(system.stores, KEYRING, CLOCK, HealthBook(NAMES), NoProgress()).run_pass()
     assert not [finding for finding in report.findings if finding.key == old]
     assert [name for name, store in system.stores.items() if old in store.objects] == ["S1"]

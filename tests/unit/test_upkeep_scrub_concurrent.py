@@ -105,7 +105,7 @@ async def _run_concurrently(seed: int) -> int:
 
     async def scrubs() -> None:
         while True:
-            await Scrub(checked, KEYRING, CLOCK, HealthBook(NAMES), NoProgress()).everything(fresh=True)
+            await Scrub(checked, KEYRING, CLOCK, HealthBook(NAMES), NoProgress()).run_pass(fresh=True)
 
     background = [asyncio.create_task(work()) for work in (damage_copies, scrubs, scrubs)]
     try:

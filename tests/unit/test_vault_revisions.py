@@ -73,7 +73,7 @@ async def test_a_scrub_finds_a_lost_pack_despite_a_damaged_latest_revision() -> 
             del store.objects[key]
         for key in map(snapshot_key, report.repack.revised.values()):
             store.objects[key] = flip_bit(store.objects[key], len(store.objects[key]) - 40)
-    found = (await Scrub(stores, KEYRING, system.clock, HealthBook(NAMES), NoProgress()).everything()).findings
+    found = (await Scrub(stores, KEYRING, system.clock, HealthBook(NAMES), NoProgress()).run_pass()).findings
     assert lost in {each.key for each in found}
 
 

@@ -99,11 +99,11 @@ async def _log(parts: Components) -> PreflightFinding:
         return PreflightFinding("log", Level.WARNING, detail, error.hint)
     primary = active_site.primary or primary_of(parts.settings)
     return await check_log(
-        parts.stores, parts.keyring, parts.clock, primary, parts.membership, _left_spool(parts.settings)
+        parts.stores, parts.keyring, parts.clock, primary, parts.membership, _leftover_spool(parts.settings)
     )
 
 
-def _left_spool(found: Settings) -> Path | None:
+def _leftover_spool(found: Settings) -> Path | None:
     spool = spool_of(found)
     return spool.path if spool is not None and spool.path.exists() else None
 

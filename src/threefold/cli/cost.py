@@ -133,7 +133,7 @@ async def _cost(
     providers = {each.name: prices.provider_of(each.provider, each.url, each.endpoint) for each in settings.store}
     notes: list[str] = []
     async with open_parts(settings, opener=opener, ask=ask_opener, verb="cost") as parts:
-        priced = counting(tuple(parts.stores), tuple(providers))
+        priced = priced_stores(tuple(parts.stores), tuple(providers))
         measured = await _measure(parts, priced, notes)
     if not measured.flows:
         output.result({"measured": False, "seconds": 0.0}, cost_words.NOTHING)
@@ -147,7 +147,7 @@ async def _cost(
     output.result(facts(report), *cost_words.human(report))
 
 
-def counting(voters: tuple[str, ...], named: tuple[str, ...]) -> tuple[str, ...]:
+def priced_stores(voters: tuple[str, ...], named: tuple[str, ...]) -> tuple[str, ...]:
     """The names of the three stores that the report prices: the voting stores that the settings name, then others.
 
     Another store is included if it replaces a voting store that the settings no longer name.

@@ -12,10 +12,10 @@ from threefold.cost.model import (
     Costs,
     ProtectionPlan,
     RetainedData,
-    at_one,
     costs,
     lost_changes,
     retained_data,
+    single_store_costs,
 )
 from threefold.cost.objectives import Objectives, PricedPlan, Rto, cheapest, price_plans, rto_cold, rto_warm
 from threefold.cost.prices import Prices, Provider
@@ -107,7 +107,7 @@ def report_of(
         costs=costs(measured, plan, prices, assumed),
         rtos=rtos,
         alternatives=alternatives,
-        providers={key: (each, at_one(measured, plan, each)) for key, each in prices.providers.items()},
+        providers={key: (each, single_store_costs(measured, plan, each)) for key, each in prices.providers.items()},
         retentions={
             name: (
                 retained_data(measured.growth, each),

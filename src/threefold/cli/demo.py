@@ -11,8 +11,8 @@ from typing import Annotated, Final
 import typer
 
 from threefold.cli.common import execute
-from threefold.cli.demo_failover import failover_table, what_runs_on
-from threefold.cli.demo_stage import make_narrator, outcome_table, what_is_left
+from threefold.cli.demo_failover import failover_closing_note, failover_table
+from threefold.cli.demo_stage import closing_note, make_narrator, outcome_table
 from threefold.cli.options import Json, Quiet
 from threefold.cli.output import Output
 from threefold.demo.failover_demo import play_failover
@@ -64,7 +64,7 @@ async def _demo(output: Output, folder: Path | None, *, keep: bool, seed: int) -
     finally:
         if folder is None and not keep:
             shutil.rmtree(place, ignore_errors=True)
-    output.result(outcome.facts(), outcome_table(outcome), what_is_left(world, keep=keep, folder=folder))
+    output.result(outcome.facts(), outcome_table(outcome), closing_note(world, keep=keep, folder=folder))
     if not outcome.exact:
         raise Damaged("the recovered database does not match the confirmed changes", hint=_REPORT_HINT)
 
@@ -78,6 +78,6 @@ async def _failover(output: Output, folder: Path | None, *, keep: bool) -> None:
         if folder is None and not keep:
             shutil.rmtree(place, ignore_errors=True)
     facts = {**asdict(outcome), "exact": outcome.exact}
-    output.result(facts, failover_table(outcome), what_runs_on(run, keep=keep, folder=folder))
+    output.result(facts, failover_table(outcome), failover_closing_note(run, keep=keep, folder=folder))
     if not outcome.exact:
         raise Damaged("the CRM lost or did not answer some requests of customers", hint=_REPORT_HINT)

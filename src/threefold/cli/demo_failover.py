@@ -43,7 +43,7 @@ def _customers(switch: SwitchMeasurements) -> str:
     )
 
 
-def what_runs_on(run: FailoverDemo, *, keep: bool, folder: object) -> str:
+def failover_closing_note(run: FailoverDemo, *, keep: bool, folder: object) -> str:
     """With ``keep``, the commands to use and stop the running demo; otherwise what remains of it."""
     if not keep:
         return (

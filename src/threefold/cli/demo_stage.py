@@ -231,7 +231,7 @@ def outcome_table(outcome: DemoOutcome) -> RenderableType:
     return Group(Text(), rows, Text())
 
 
-def what_is_left(world: World, *, keep: bool, folder: object) -> str:
+def closing_note(world: World, *, keep: bool, folder: object) -> str:
     """With ``keep``, the commands to use and stop the running demo; otherwise what remains of it."""
     if not keep:
         return (

@@ -121,7 +121,7 @@ async def switch_over(settings: Settings, output: Output, options: SwitchOptions
                 **order_facts(request),
             )
         if request.target is None and options.here:
-            switch = await _carry_out(parts, journal, site, switch, output, options.until)
+            switch = await _execute_switch(parts, journal, site, switch, output, options.until)
         else:
             switch = await _follow(parts, journal, switch, output, options.until)
     _print_result(output, switch)
@@ -143,7 +143,7 @@ async def _read_request(
     return SwitchRequest(to, active, options.planned, target, source, leader, options.here), site
 
 
-async def _carry_out(
+async def _execute_switch(
     parts: Components, journal: SwitchJournal, site: Site, switch: Switch, output: Output, until: StepKind
 ) -> Switch:
     """Carry out the switch in this process."""

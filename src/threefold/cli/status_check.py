@@ -9,7 +9,7 @@ from __future__ import annotations
 from datetime import datetime
 from typing import Final
 
-from threefold.cli.status_view import since_when
+from threefold.cli.status_view import format_since
 from threefold.protect.beacon import LeaderStatus
 from threefold.protect.protection import Assessment, Protection, Reason, StoreSeen
 
@@ -38,7 +38,7 @@ def line(
 
 
 def _with_start(reason: Reason, now: datetime) -> str:
-    since = since_when(reason, now)
+    since = format_since(reason, now)
     return f"{reason.text} (since {since})" if since else reason.text
 
 

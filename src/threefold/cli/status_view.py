@@ -21,7 +21,7 @@ def headline(name: str, assessment: Assessment, now: datetime) -> str:
     if not assessment.reasons:
         return f"{name}: [green]protected[/]: {_PROTECTED_TEXT}"
     first = assessment.reasons[0]
-    text, since = escape(first.text), since_when(first, now)
+    text, since = escape(first.text), format_since(first, now)
     since = f" since {since}" if since else ""
     match assessment.protection:
         case Protection.UNPROTECTED:
@@ -39,14 +39,14 @@ def reasons(assessment: Assessment, now: datetime) -> list[str]:
     lines = []
     for index, reason in enumerate(assessment.reasons):
         if index:
-            since = since_when(reason, now)
+            since = format_since(reason, now)
             lines.append(f"  {escape(reason.text)}" + (f" (since {since})" if since else ""))
         if reason.hint:
             lines.append(f"  [bold]hint:[/] {escape(reason.hint)}")
     return list(dict.fromkeys(lines))
 
 
-def since_when(reason: Reason, now: datetime) -> str:
+def format_since(reason: Reason, now: datetime) -> str:
     if reason.since_s is None:
         return ""
     at = now - timedelta(seconds=reason.since_s)

@@ -114,7 +114,7 @@ async def _scrub(
     async with open_parts(found, opener=opener, ask=ask_opener, verb="store") as parts:
         work = Scrub(parts.stores, parts.keyring, parts.clock, parts.health, progress, bytes_per_second=rate)
         try:
-            report = await (work.everything(fresh=fresh) if only is None else work.repair(only))
+            report = await (work.run_pass(fresh=fresh) if only is None else work.repair(only))
         finally:
             output.finish(progress)
     output.result(_facts(report), *_human(report, only))
@@ -172,7 +172,7 @@ async def _lock(found: Settings, output: Output, opener: Opener | None) -> None:
     async with open_parts(found, opener=opener, ask=ask_opener, verb="store") as parts:
         renewal = renewal_of(parts, progress, once=True)
         try:
-            done = await renewal.everything() if renewal else RenewalResult(parts.clock.now())
+            done = await renewal.run_pass() if renewal else RenewalResult(parts.clock.now())
         finally:
             output.finish(progress)
     rows = table("store", "locked", "extended now", "not locked", "")

@@ -16,7 +16,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.local.home import Home
 from threefold.local.lost_primary import FolderContents, check_primary_folder
-from threefold.local.restarts import Reports
+from threefold.local.restarts import RestartCallbacks
 from threefold.local.stack import Stack
 
 _COLOURS: Final = {"S1": "cyan", "S2": "magenta", "S3": "yellow", "protect": "green", "crm": "blue"}
@@ -72,7 +72,7 @@ def _handle_signals(stop: asyncio.Event) -> None:
 async def _run_servers(stack: Stack, output: Output, *, recover: bool, new_store: str | None) -> None:
     output.note("starting three storage servers")
     await stack.start_stores(but=new_store)
-    reports = Reports(output.warn, output.note)
+    reports = RestartCallbacks(output.warn, output.note)
     stack.restart_stores(reports)
     await stack.recover_primary(recover, output.note)
     if new_store is not None:

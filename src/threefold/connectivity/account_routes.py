@@ -118,7 +118,7 @@ async def passkey_options(
 @router.post("/passkeys")
 async def add_passkey(sent: request_models.NewPasskey, request: Request, session: ASession, edge: AnEdge) -> Response:
     user = user_of(session)
-    made = await edge.passkeys.made(sent.registration, user, await _thumbprint(request, session, edge))
+    made = await edge.passkeys.verify_registration(sent.registration, user, await _thumbprint(request, session, edge))
     async with edge.database.write(session.actor) as tx:
         await passkeys.keep(tx, user, made, sent.name)
         await _note(tx, "passkey-added", sent.name)

@@ -104,7 +104,7 @@ class Envelope:
             return False
         return (other.id, other.user, other.asked) == (self.id, self.user, self.asked)
 
-    def light(self) -> Envelope:
+    def without_body(self) -> Envelope:
         """The envelope without the body, to keep in memory."""
         return replace(self, body=b"")
 

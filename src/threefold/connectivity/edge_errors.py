@@ -24,7 +24,7 @@ class UnknownDevice(ThreefoldError):
     """The proof is valid, but its key is not enrolled or was revoked. 403."""
 
 
-class NoLongerValid(ThreefoldError):
+class NoLongerValid(ThreefoldError, kind="Gone"):
     """The object existed but is no longer valid, such as a used, withdrawn or expired invitation. 410."""
 
 
@@ -44,7 +44,7 @@ class TooMany(ThreefoldError):
         self.wait = wait
 
 
-class ReadOnlyError(Unavailable):
+class ReadOnlyError(Unavailable, kind="ReadOnly"):
     """The CRM is in read-only mode. 503. ``wait``: the seconds after which to try again."""
 
     def __init__(self, message: str, wait: float, *, hint: str = "") -> None:

@@ -272,7 +272,7 @@ class FilingRequestContext:
                 await tx.connection.execute("SELECT pg_advisory_xact_lock(%s)", (lock,))
                 if (await tx.connection.execute(_DONE, (held.id,))).rowcount:
                     return Reply(200)  # another edge process has filed it
-                reply = await self._kept(tx, asked)
+                reply = await self._stored_reply(tx, asked)
                 if reply is None:
                     reply = await work(tx)
                     if reply.status >= 400:
@@ -283,7 +283,7 @@ class FilingRequestContext:
             return refused.reply
         return reply
 
-    async def _kept(self, tx: Tx, asked: bytes) -> Reply | None:
+    async def _stored_reply(self, tx: Tx, asked: bytes) -> Reply | None:
         """The stored answer. Raises Unavailable while the author repeats the same request: it is tried again later."""
         try:
             return await idempotency.replayed(tx, self._envelope.user, self._envelope.filed_under, asked)
@@ -298,10 +298,10 @@ class FilingRequestContext:
             (held.id, held.user, held.device, held.title.replace("\0", ""), link_of(held.target, reply), held.taken),
         )
 
-    def saw(self, kind: str, record: UUID) -> None:
+    def audit_view(self, kind: str, record: UUID) -> None:
         self._audit.note(AuditEntry("saw", self.actor, kind, record))
 
-    def did(self, what: str, kind: str = "", record: UUID | None = None, **detail: str) -> None:
+    def audit_action(self, what: str, kind: str = "", record: UUID | None = None, **detail: str) -> None:
         self._audit.note(AuditEntry(what, self.actor, kind, record, "", detail))
 
 

@@ -73,7 +73,7 @@ class EdgeMiddleware:
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "http":
-            await _RequestHandler(self._app, self._edge, scope, send).go(receive)
+            await _RequestHandler(self._app, self._edge, scope, send).handle(receive)
         elif scope["type"] == "websocket":
             await send({"type": "websocket.close", "code": 1008})  # WebSockets are not supported
         else:
@@ -96,14 +96,14 @@ class _RequestHandler:
         self._deferrable = False
         self._stream: RunningRequest | None = None
         self._task: asyncio.Task[None] | None = None  # the task that handles this request
-        self._receive: Receive = self._nothing
+        self._receive: Receive = self._disconnect_message
         self._body_complete = False
         self._started = False
         self._replaced = False
         self._event_stream = False
         self._may_repeat = self._repeat = False
 
-    async def go(self, receive: Receive) -> None:
+    async def handle(self, receive: Receive) -> None:
         self._task, self._receive = asyncio.current_task(), receive
         try:
             await self._pass(self._receive_message)
@@ -279,10 +279,10 @@ class _RequestHandler:
         return message
 
     async def _answer(self, response: Response) -> None:
-        await response(self._scope, self._nothing, self._sent)
+        await response(self._scope, self._disconnect_message, self._sent)
 
     @staticmethod
-    async def _nothing() -> Message:
+    async def _disconnect_message() -> Message:
         return {"type": "http.disconnect"}
 
     async def _sent(self, message: Message) -> None:

@@ -105,21 +105,21 @@ class DeferredRequests:
         if held is not None:
             return await self._existing(stores, mine, held)
         self._check_limits(mine)
-        self._in_progress[mine.id] = mine.light()
+        self._in_progress[mine.id] = mine.without_body()
         try:
             await self._dry_run(request, mine, work)
             stands = Envelope.decode(await stores.put(str(mine.id), mine.encode(), mine.same))
         except Unavailable as error:
-            raise self._not_known(request, error) from error
+            raise self._unknown_outcome(request, error) from error
         finally:
             self._in_progress.pop(mine.id, None)
         deferrable.check_same(mine, stands)
-        self.waiting[mine.id] = stands.light()
+        self.waiting[mine.id] = stands.without_body()
         self.changed.set()
         return stands
 
     @staticmethod
-    def _not_known(request: DeferrableRequest, error: Unavailable) -> Unavailable:
+    def _unknown_outcome(request: DeferrableRequest, error: Unavailable) -> Unavailable:
         hint = "repeat it with the same Idempotency-Key" if request.key else "look for it before you send it again"
         return NotSaved(f"the request may or may not be saved: {error.message}", hint=hint)
 
@@ -215,7 +215,7 @@ class DeferredRequests:
                 continue
         for name in names - self.waiting.keys():
             try:
-                self.waiting[name] = deferrable.choose_copy(await self.stores.read(str(name)))[0].light()
+                self.waiting[name] = deferrable.choose_copy(await self.stores.read(str(name)))[0].without_body()
             except Damaged:
                 continue  # removed since the listing, or no valid copy at the moment
         for name in (self._listed & self.waiting.keys()) - names:

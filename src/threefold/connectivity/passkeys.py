@@ -95,7 +95,7 @@ class Passkeys:
         await self._store_challenge(options.challenge, "signin", thumbprint, None)
         return dict(json.loads(options_to_json(options)))
 
-    async def made(self, answer: dict[str, Any], user: UUID, thumbprint: str) -> VerifiedPasskey:
+    async def verify_registration(self, answer: dict[str, Any], user: UUID, thumbprint: str) -> VerifiedPasskey:
         """Verify the authenticator's answer to `creation_options`. Raises Invalid."""
         try:
             challenge = await self._take_challenge(answer, "enrol", thumbprint, user)

@@ -138,8 +138,8 @@ class EdgeRequestContext:
             return refused.reply
         return reply
 
-    def saw(self, kind: str, record: UUID) -> None:
+    def audit_view(self, kind: str, record: UUID) -> None:
         self._audit.note(AuditEntry("saw", self.actor, kind, record))
 
-    def did(self, what: str, kind: str = "", record: UUID | None = None, **detail: str) -> None:
+    def audit_action(self, what: str, kind: str = "", record: UUID | None = None, **detail: str) -> None:
         self._audit.note(AuditEntry(what, self.actor, kind, record, self._request.address, detail))

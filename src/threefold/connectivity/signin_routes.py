@@ -61,7 +61,11 @@ async def enrol(request: Request, sent: request_models.Enrolment, edge: AnEdge) 
     user: UUID = row["user_id"]
     if sent.registration is None and sent.password is None and not methods:
         raise Invalid("there is no way to sign in yet", {"registration": "make a passkey, or give a password"})
-    made = await edge.passkeys.made(sent.registration, user, proof.thumbprint) if sent.registration else None
+    made = (
+        await edge.passkeys.verify_registration(sent.registration, user, proof.thumbprint)
+        if sent.registration
+        else None
+    )
     digest = None if sent.password is None else await passwords.hashed(sent.password)
     actor = _actor(row, user, None)
     async with edge.database.write(actor) as tx:

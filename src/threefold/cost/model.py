@@ -195,7 +195,7 @@ def costs(measured: Measurements, choice: ProtectionPlan, prices: Prices, assume
     processing = MONTHS * (prices.draas + machines + (prices.standby if choice.standby == "warm" else 0.0))
     lost = lost_changes(measured, choice) * assumed.lost_change
     recovered = choice.rto_s / 3600 * assumed.hour_of_downtime + lost + egress
-    gone = two_of_three_gone([at.key for at in choice.providers], assumed.store_lost_per_year)
+    gone = quorum_loss_probability([at.key for at in choice.providers], assumed.store_lost_per_year)
     return Costs(
         starting=(assumed.setup_hours * assumed.hour_of_work + first) / assumed.years,
         processing=processing,
@@ -235,7 +235,7 @@ def recovery_bytes(grows: Growth) -> float:
     return grows.base + grows.delta + grows.wal_day * grows.interval_days
 
 
-def two_of_three_gone(domains: Sequence[str], each: float) -> float:
+def quorum_loss_probability(domains: Sequence[str], each: float) -> float:
     """The probability of losing at least two stores. ``domains``: the failure domain of each store.
 
     ``each``: the probability of losing one domain.
@@ -252,7 +252,7 @@ def two_of_three_gone(domains: Sequence[str], each: float) -> float:
     return chance
 
 
-def at_one(measured: Measurements, choice: ProtectionPlan, at: Provider) -> Costs:
+def single_store_costs(measured: Measurements, choice: ProtectionPlan, at: Provider) -> Costs:
     """The costs of a single store at provider ``at``, for comparing providers. Uses the traffic of the first store."""
     one = replace(choice, providers=(at,), stores=choice.stores[:1])
     none = Assumptions(setup_hours=0, disasters_per_year=0)

@@ -85,7 +85,7 @@ class Count:
         for each in _FIELDS:
             setattr(self, each, getattr(self, each) + getattr(other, each))
 
-    def less(self, other: Count) -> Count:
+    def minus(self, other: Count) -> Count:
         return Count(*(getattr(self, each) - getattr(other, each) for each in _FIELDS))
 
 
@@ -145,7 +145,7 @@ def cells(verb: str, traffic: Iterable[Traffic]) -> dict[Cell, Count]:
 
 def new_counts(counts: Mapping[Cell, Count], before: Mapping[Cell, Count]) -> dict[Cell, Count]:
     """The difference between ``counts`` and the earlier ``before``."""
-    new = {cell: count.less(before.get(cell, Count())) for cell, count in counts.items()}
+    new = {cell: count.minus(before.get(cell, Count())) for cell, count in counts.items()}
     return {cell: count for cell, count in new.items() if count.requests}
 
 

@@ -83,14 +83,14 @@ class RequestContext(Protocol):
         """
         ...
 
-    def saw(self, kind: str, record: UUID) -> None:
+    def audit_view(self, kind: str, record: UUID) -> None:
         """Record in the audit log that the actor saw this record. Returns immediately and raises no errors."""
         ...
 
-    def did(self, what: str, kind: str = "", record: UUID | None = None, **detail: str) -> None:
+    def audit_action(self, what: str, kind: str = "", record: UUID | None = None, **detail: str) -> None:
         """Record any other action in the audit log, such as ``exported`` or ``erased``.
 
-        Changes are in the data log, and `saw` records views.
+        Changes are in the data log, and `audit_view` records views.
         """
         ...
 

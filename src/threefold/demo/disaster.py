@@ -63,11 +63,11 @@ async def recover_latest(world: World, destroyed_at: float, port: int) -> None:
         "last acknowledged change. The ledger is then compared with the database, row by row and column by column.",
     )
     arguments = ["--into", str(world.home.folder / RECOVERED[0]), "--start", "--port", str(port), "--production"]
-    outcome.recovery = await world.taking("recovering", world.stack.run("recover", *arguments))
+    outcome.recovery = await world.run_step("recovering", world.stack.run("recover", *arguments))
     await asyncio.to_thread(_write, world, port)
     outcome.writable_seconds = world.clock.monotonic() - destroyed_at
     narrator.say(f"the CRM accepts changes again, {outcome.writable_seconds:.1f} s after the disaster", port=port)
-    outcome.latest = verdict = await world.taking("comparing with the ledger", asyncio.to_thread(_judge, world, port))
+    outcome.latest = verdict = await world.run_step("comparing with the ledger", asyncio.to_thread(_judge, world, port))
     narrator.say(_describe(verdict), acked=verdict.acked, lost=verdict.lost_changes)
     outcome.stored_bytes = await asyncio.to_thread(_stored, world)
 
@@ -135,8 +135,10 @@ async def recover_contacts(world: World, mistake: Mistake, port: int) -> None:
     )
     into = str(world.home.folder / RECOVERED[1])
     arguments = ["--to", str(mistake.before), "--into", into, "--start", "--port", str(port)]
-    outcome.before = await world.taking("recovering to " + str(mistake.before), world.stack.run("recover", *arguments))
-    outcome.before_verdict = verdict = await world.taking(
+    outcome.before = await world.run_step(
+        "recovering to " + str(mistake.before), world.stack.run("recover", *arguments)
+    )
+    outcome.before_verdict = verdict = await world.run_step(
         "comparing with the ledger", asyncio.to_thread(_judge, world, port, mistake.at)
     )
     outcome.contacts_back = await asyncio.to_thread(_found, world, port, mistake)

@@ -54,7 +54,7 @@ class LedgerVerdict:
         return not (self.lost or self.altered or self.unexplained)
 
 
-def promises(ledger: Ledger, until: datetime | None = None) -> dict[Key, ExpectedRow]:
+def expected_rows(ledger: Ledger, until: datetime | None = None) -> dict[Key, ExpectedRow]:
     """For each row, the newest state acknowledged by ``until``, and other states that may have been committed."""
     found: dict[Key, ExpectedRow] = {}
     for change, rows in ledger.tried.items():
@@ -96,7 +96,7 @@ def judge(
     connection: psycopg.Connection[Any], ledger: Ledger, base: Mapping[Key, str], until: datetime | None = None
 ) -> LedgerVerdict:
     """Compare all rows in one transaction. ``connection`` must see every row (no row-level security)."""
-    promised = promises(ledger, until)
+    promised = expected_rows(ledger, until)
     with connection.transaction():
         present = hashes(connection)
         found = _fetch(connection, promised)

@@ -40,20 +40,20 @@ async def start_protection(world: World) -> None:
         "Three storage servers, a PostgreSQL and the DRaaS server start as separate processes. From then on PostgreSQL "
         "confirms a commit only when it is on two of the three storage servers.",
     )
-    await world.taking("starting three storage servers", stack.start_stores())
-    await world.taking("creating a PostgreSQL and starting it", stack.start_primary())
-    await world.taking("starting the DRaaS server: it probes the stores and begins the log", stack.start_protect())
+    await world.run_step("starting three storage servers", stack.start_stores())
+    await world.run_step("creating a PostgreSQL and starting it", stack.start_primary())
+    await world.run_step("starting the DRaaS server: it probes the stores and begins the log", stack.start_protect())
     binaries = stack.primary.server.binaries
     outcome.postgresql = binaries.version
     narrator.say(f"S1, S2, S3, PostgreSQL {binaries.version} and the DRaaS server run", processes=world.processes())
 
-    counts, size = await world.taking("loading sample data into the CRM", asyncio.to_thread(_load, world))
+    counts, size = await world.run_step("loading sample data into the CRM", asyncio.to_thread(_load, world))
     outcome.rows_loaded, outcome.database_bytes = sum(counts.values()), size
     narrator.say(
         f"{outcome.rows_loaded:,} rows of accounts, contacts, queries, requests and interactions are loaded",
         rows=counts,
     )
-    outcome.snapshot = await world.taking("taking a snapshot into the stores", stack.run("snapshot"))
+    outcome.snapshot = await world.run_step("taking a snapshot into the stores", stack.run("snapshot"))
     narrator.say(
         f"the first snapshot is in all three stores ({outcome.snapshot['bytes'] / 1e6:.0f} MB, "
         f"{outcome.snapshot['bytes_sent'] / 1e6:.0f} MB compressed and encrypted)"

@@ -97,7 +97,7 @@ class World:
     def base(self) -> Path:
         return self.other_side / "base"
 
-    async def taking(self, text: str, work: Awaitable[T]) -> T:
+    async def run_step(self, text: str, work: Awaitable[T]) -> T:
         """Report a step that takes a while, and wait for it."""
         self.narrator.doing(text)
         return await work

@@ -72,7 +72,7 @@ class Writer:
     async def _change(self, connection: Connection) -> None:
         """Run one transaction, and record it as tried before the commit and as acked after it."""
         kinds: tuple[Callable[[Connection], Awaitable[list[Row]]], ...]
-        kinds = (self._ask, self._answer, self._move_on, self._edit_contact)
+        kinds = (self._ask, self._answer, self._advance_request, self._edit_contact)
         kind = self._random.choices(kinds, (25, 35, 20, 20))[0]
         self._warned = False
         began = self._clock.monotonic()
@@ -91,10 +91,17 @@ class Writer:
             "queries",
             "INSERT INTO crm.queries (id, account_id, contact_id, subject, body, status, priority)"
             " VALUES (%s, %s, %s, %s, %s, 'new', %s) RETURNING to_jsonb(queries) AS row",
-            (self._key(), account, contact, self._said("Question"), self._said("Good day"), self._random.randint(1, 4)),
+            (
+                self._key(),
+                account,
+                contact,
+                self._unique_text("Question"),
+                self._unique_text("Good day"),
+                self._random.randint(1, 4),
+            ),
         )
         self._open["queries"].append(query[0].id)
-        return query + await self._speak(connection, query[0], "in")
+        return query + await self._add_interaction(connection, query[0], "in")
 
     async def _answer(self, connection: Connection) -> list[Row]:
         query = await self._run(
@@ -104,19 +111,19 @@ class Writer:
             " WHERE id = %s RETURNING to_jsonb(queries) AS row",
             (self._random.choice(("open", "waiting", "answered", "closed")), self._pick("queries")),
         )
-        return query + await self._speak(connection, query[0], "out")
+        return query + await self._add_interaction(connection, query[0], "out")
 
-    async def _speak(self, connection: Connection, query: Row, direction: str) -> list[Row]:
+    async def _add_interaction(self, connection: Connection, query: Row, direction: str) -> list[Row]:
         case = (query.values["account_id"], query.values["contact_id"], query.id)
         return await self._run(
             connection,
             "interactions",
             "INSERT INTO crm.interactions (id, account_id, contact_id, query_id, channel, direction, body)"
             " VALUES (%s, %s, %s, %s, 'mail', %s, %s) RETURNING to_jsonb(interactions) AS row",
-            (self._key(), *case, direction, self._said("Mail")),
+            (self._key(), *case, direction, self._unique_text("Mail")),
         )
 
-    async def _move_on(self, connection: Connection) -> list[Row]:
+    async def _advance_request(self, connection: Connection) -> list[Row]:
         return await self._run(
             connection,
             "requests",
@@ -157,7 +164,7 @@ class Writer:
     def _pick(self, table: str) -> str:
         return self._random.choice(self._open[table])
 
-    def _said(self, what: str) -> str:
+    def _unique_text(self, what: str) -> str:
         return f"{what} {self._random.getrandbits(64):016x}"
 
     def _key(self) -> str:

@@ -118,7 +118,7 @@ class Agent:
         try:
             # The task group is the inner context: the watch must keep running until all loops have ended.
             async with self._deps.watch, asyncio.TaskGroup() as group:
-                for loop in (self._reads(), self._evaluates(), self._acts(), self._publishes()):
+                for loop in (self._reads(), self._diagnosis_loop(), self._action_loop(), self._publishes()):
                     group.create_task(loop)
         except BaseExceptionGroup as group:
             expected = [each for each in group.exceptions if isinstance(each, ThreefoldError)]
@@ -168,7 +168,7 @@ class Agent:
 
     # --- evaluate the active site ---
 
-    async def _evaluates(self) -> None:
+    async def _diagnosis_loop(self) -> None:
         """Create one `SiteDiagnoser` for each period in which another site is active."""
         while True:
             active = self.sight.active
@@ -231,7 +231,7 @@ class Agent:
 
     # --- act ---
 
-    async def _acts(self) -> None:
+    async def _action_loop(self) -> None:
         while True:
             pause = _ACT_INTERVAL_S
             try:

@@ -64,13 +64,13 @@ def advise(
 ) -> Advice:
     """What the agent at ``site`` does. ``switches`` and ``active``: None while the journal cannot be read."""
     if switches is None or active is None:
-        return _nothing("fewer than two stores answer: this agent may be cut off, and does nothing")
+        return _no_action("fewer than two stores answer: this agent may be cut off, and does nothing")
     if active.under_way and active.switch is not None:
-        return _nothing(f"switch {active.switch_number} to {active.switch.target} is under way ({active.step})")
+        return _no_action(f"switch {active.switch_number} to {active.switch.target} is under way ({active.step})")
     if active.site == site:
-        return _nothing(f"{site} is the active site")
+        return _no_action(f"{site} is the active site")
     if not verdict.give_up:
-        return _nothing(verdict.sentence)
+        return _no_action(verdict.sentence)
     if policy == "manual":
         return Advice(Action.ASK, f"{verdict.sentence}; the policy is manual: threefold failover")
     if policy == "confirm":
@@ -95,5 +95,5 @@ def _flapping(switches: Switches, site: str) -> str:
     return ""
 
 
-def _nothing(sentence: str) -> Advice:
+def _no_action(sentence: str) -> Advice:
     return Advice(Action.NOTHING, sentence)

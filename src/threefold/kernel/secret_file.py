@@ -1,4 +1,4 @@
-"""Reads and writes files with secrets. They are created with mode 600, and either complete or absent."""
+"""Reads and writes files with secrets, which have mode 600. A write that fails leaves no incomplete file."""
 
 from __future__ import annotations
 
@@ -26,7 +26,10 @@ def read(path: Path, *, hint: str = "") -> bytes:
 
 
 def write_new(path: Path, text: str) -> None:
-    """Create a file. Raises Refused if it exists, BadInput if it cannot be written."""
+    """Create a file. Raises Refused if it exists, BadInput if it cannot be written.
+
+    Unlike `replace` this is not atomic: a process that is killed can leave an empty file.
+    """
     try:
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
         descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
@@ -35,13 +38,13 @@ def write_new(path: Path, text: str) -> None:
             f"{path} already exists", hint="choose another file; existing files are not overwritten"
         ) from None
     except OSError as error:
-        raise _cannot(path, error) from None
+        raise _write_error(path, error) from None
     try:
         _write(descriptor, text)
         _sync_folder(path.parent)
     except OSError as error:
         path.unlink(missing_ok=True)  # an incomplete key file could be mistaken for a valid one
-        raise _cannot(path, error) from None
+        raise _write_error(path, error) from None
 
 
 def replace(path: Path, text: str) -> None:
@@ -60,7 +63,7 @@ def replace(path: Path, text: str) -> None:
     except OSError as error:
         with suppress(OSError):
             temporary.unlink(missing_ok=True)
-        raise _cannot(path, error) from None
+        raise _write_error(path, error) from None
 
 
 def _write(descriptor: int, text: str) -> None:
@@ -78,5 +81,5 @@ def _sync_folder(folder: Path) -> None:
         os.close(descriptor)
 
 
-def _cannot(path: Path, error: OSError) -> BadInput:
+def _write_error(path: Path, error: OSError) -> BadInput:
     return BadInput(f"cannot write {path}: {(error.strerror or 'unknown reason').lower()}")

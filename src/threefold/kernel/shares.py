@@ -137,7 +137,7 @@ def _read(number: int, text: str, of: int) -> Share:
     try:
         return Share.from_mnemonic(text)
     except MnemonicError:
-        place = _wrong_place([_INDEX_OF_WORD[word] for word in words])
+        place = _wrong_word_position([_INDEX_OF_WORD[word] for word in words])
         what = f"word {place} is wrong" if place else "more than one word is wrong, or out of order"
         raise BadInput(f"the checksum of {which} is wrong: {what}", hint="compare it word by word") from None
 
@@ -150,7 +150,7 @@ def _nearest(unknown: Mapping[int, str]) -> str:
     return "did you mean " + ", ".join(f"{word} (word {place})" for place, (word,) in near.items()) + "?"
 
 
-def _wrong_place(indices: list[int]) -> int | None:
+def _wrong_word_position(indices: list[int]) -> int | None:
     """The position of a single wrong word, counted from 1: the one whose replacement makes the checksum valid.
 
     The checksum is linear: changing bits of a word changes it by the XOR of what each bit changes.

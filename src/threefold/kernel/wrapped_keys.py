@@ -93,7 +93,7 @@ def wrap(keyring: Keyring, opener: Opener, *, salt: bytes, replaces: Sequence[st
     plain = keyfile.encode(keyring.activated()).encode()
     lock = Sealer(_lock(record, opener, salt))
     record["sealed"] = _text(lock.seal(plain, nonce=salt[:NONCE_BYTES], header=_authenticated(record)))
-    record["vouched"] = _voucher(record, keyring)
+    record["vouched"] = _record_hmac(record, keyring)
     return json.dumps(record | {"digest": digest(_authenticated(record)).hex()}).encode()
 
 
@@ -102,7 +102,7 @@ def is_authentic(wrapped: bytes, keyring: Keyring) -> bool:
     try:
         record = _record(wrapped)
         description = str(record.get("vouched", "")).encode(errors="replace")
-        return hmac.compare_digest(description, _voucher(record, keyring).encode())
+        return hmac.compare_digest(description, _record_hmac(record, keyring).encode())
     except (Damaged, KeyError):
         return False
 
@@ -161,7 +161,7 @@ def unwrap_exactly(wrapped: bytes, opener: Opener) -> tuple[Keyring, Opener]:
     salt, sealed = b64decode(record["salt"]), b64decode(record["sealed"])
     first = record["version"] == 1
     header = description.key_id.encode() if first else _authenticated(record, without=("digest", "sealed", "vouched"))
-    for each in _spelled(opener):
+    for each in _spelling_variants(opener):
         try:
             plain = Sealer(_lock(record, each, salt)).open(sealed, nonce=salt[:NONCE_BYTES], header=header)
         except Damaged:
@@ -175,7 +175,7 @@ def unwrap_exactly(wrapped: bytes, opener: Opener) -> tuple[Keyring, Opener]:
     return found, each
 
 
-def _spelled(opener: Opener) -> Sequence[Opener]:
+def _spelling_variants(opener: Opener) -> Sequence[Opener]:
     return (
         [Passphrase(text) for text in passphrases.spellings(opener.text, opener.page)]
         if isinstance(opener, Passphrase)
@@ -190,7 +190,7 @@ def _does_not_open(opener: Opener, *, first: bool) -> WrongOpener:
     return WrongOpener(f"{what} the master key", hint=f"check it{typed and ': '}{typed}{damaged}")
 
 
-def _voucher(record: Mapping[str, Any], keyring: Keyring) -> str:
+def _record_hmac(record: Mapping[str, Any], keyring: Keyring) -> str:
     """The HMAC for the field ``vouched``. Raises KeyError if the master key is not in the keyring."""
     key = keyring.subkey("wrapped key", record["key_id"])
     return hmac.digest(key, _authenticated(record, without=("digest", "vouched")), "sha256").hex()

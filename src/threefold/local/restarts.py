@@ -1,8 +1,8 @@
-"""Restarts a storage server of `threefold up` when it ends.
+"""Restarts a storage server of `threefold up` when it exits.
 
-The other servers keep running, because the loss of one store is tolerated. The pauses grow while a server keeps ending.
-Each end and each start is reported until the pause reaches its maximum. One report then says so, and the next one
-follows when the server has run for a while.
+The other servers keep running, because the loss of one store is tolerated. The delay grows with each exit. Exits and
+starts are reported until the delay reaches its maximum, which is reported once. Reports resume after the server has run
+for STABLE_S.
 """
 
 from __future__ import annotations
@@ -23,19 +23,19 @@ STABLE_S: Final = 60.0  # a server that runs for this long counts as stable: the
 
 
 @dataclass(frozen=True, slots=True)
-class Reports:
+class RestartCallbacks:
     """Where reports go: ``warn`` for the end of a server, ``note`` for its start."""
 
     warn: Callable[[str], None]
     note: Callable[[str], None]
 
 
-def pause_before(attempt: int) -> float:
+def restart_delay_s(attempt: int) -> float:
     """Seconds before the nth start in a row, counted from 1."""
     return float(min(2 ** min(attempt - 1, 10), MAX_PAUSE_S))
 
 
-def describe_end(child: Child, code: int) -> str:
+def describe_exit(child: Child, code: int) -> str:
     """How a process ended, and the end of its log."""
     how = f"ended with exit code {code}"
     if code < 0:
@@ -46,36 +46,38 @@ def describe_end(child: Child, code: int) -> str:
     return f"{child.name} (process {child.pid}) {how}; {log}" + (f" (hint: {hint})" if hint else "")
 
 
-async def keep_running(child: Child, start: Callable[[], Awaitable[Child]], reports: Reports, clock: Clock) -> None:
+async def keep_running(
+    child: Child, start: Callable[[], Awaitable[Child]], reports: RestartCallbacks, clock: Clock
+) -> None:
     """Call ``start`` each time the server has ended, until cancelled. ``start`` raises an error if it fails."""
     name = child.name
     attempt = 0
     while True:
         if await _runs_for(child, STABLE_S):
-            if pause_before(attempt) == MAX_PAUSE_S:
+            if restart_delay_s(attempt) == MAX_PAUSE_S:
                 _report(reports.note, f"{name} runs again, as process {child.pid}")
             attempt = 0
-        problem, reported = describe_end(child, await child.ended()), ""
+        problem, reported = describe_exit(child, await child.ended()), ""
         while True:
             attempt += 1
-            if problem != reported or pause_before(attempt) == MAX_PAUSE_S:
-                _report_end(reports, name, problem, attempt)
+            if problem != reported or restart_delay_s(attempt) == MAX_PAUSE_S:
+                _report_exit(reports, name, problem, attempt)
                 reported = problem
-            await clock.sleep(pause_before(attempt))
+            await clock.sleep(restart_delay_s(attempt))
             try:
                 child = await start()
                 break
             except (ThreefoldError, OSError) as error:
                 problem = f"{name} did not start: {_with_hint(error)}"
-        if pause_before(attempt) < MAX_PAUSE_S:
+        if restart_delay_s(attempt) < MAX_PAUSE_S:
             _report(reports.note, f"{name} runs again, as process {child.pid}")
 
 
-def _report_end(reports: Reports, name: str, problem: str, attempt: int) -> None:
-    pause = pause_before(attempt)
+def _report_exit(reports: RestartCallbacks, name: str, problem: str, attempt: int) -> None:
+    pause = restart_delay_s(attempt)
     if pause < MAX_PAUSE_S:
         _report(reports.warn, f"{problem}. The other servers continue; the next start of {name} follows in {pause:g} s")
-    elif pause_before(attempt - 1) < MAX_PAUSE_S:
+    elif restart_delay_s(attempt - 1) < MAX_PAUSE_S:
         _report(
             reports.warn,
             f"{problem}. {name} keeps ending: the next starts follow every {pause:g} s, and the next report "

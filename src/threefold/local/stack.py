@@ -33,7 +33,7 @@ from threefold.local.processes import (
     start,
     wait_until_ready,
 )
-from threefold.local.restarts import Reports, keep_running
+from threefold.local.restarts import RestartCallbacks, keep_running
 from threefold.local.shutdown import names_folder
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server import Server
@@ -89,7 +89,7 @@ class Stack:
         await self.start_store(store)
         return new
 
-    def restart_stores(self, reports: Reports) -> None:
+    def restart_stores(self, reports: RestartCallbacks) -> None:
         """Restart each storage server that runs now whenever it ends, until `stop`."""
         for store in self.home.settings.store:
             if store.name in self.children and store.name not in self._restarts:

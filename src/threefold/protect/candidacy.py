@@ -44,7 +44,7 @@ from threefold.postgres.timeline import begins_at, parse_history
 from threefold.postgres.wal import segment_no, segment_start
 from threefold.protect.active_site import ActiveSite, ReadActiveSite, SiteChangedError
 from threefold.protect.comparison import Comparison, compare, history_file, same_lineage
-from threefold.protect.continuity import Continuation, NewPart, same_system
+from threefold.protect.continuity import Continuation, NewPart, require_same_system
 from threefold.protect.log_init import Log
 from threefold.protect.spool_manager import SpoolManager
 from threefold.quorum import object_keys
@@ -154,7 +154,7 @@ class Candidate:
         Raises Refused for another database system.
         """
         identity = await self._link.identify()
-        same_system(self._log.format.log, identity.system_id)
+        require_same_system(self._log.format.log, identity.system_id)
         decision = await compare(self._driver, self._scope, self._comparison)
         return decision if isinstance(decision, NewPart) else None
 
@@ -199,7 +199,7 @@ class Candidate:
 
     async def _opening_of_log(self, restart: Lsn) -> EpochOpening:
         identity = await self._link.identify()
-        same_system(self._log.format.log, identity.system_id)
+        require_same_system(self._log.format.log, identity.system_id)
         timeline, at = await self._segment_start_near(restart)
         return opening(None, await self._free_line(timeline, 0), at)
 

@@ -1,7 +1,8 @@
-"""Compares a primary with the log: collects the facts that `continuity.py` decides by. Changes nothing.
+"""Reads a server's WAL and timelines, and decides by the rules of `continuity.py` whether it continues the log.
 
 `protect` and `check` both use this module, so they always reach the same decision. If a store or the primary does not
-answer, the fact is unknown and Unavailable is raised: only known facts begin a new part of the log.
+answer, the fact is unknown and Unavailable is raised: only known facts begin a new part of the log. `snapshot` uses
+the same reading of WAL to compare two servers. Nothing is changed.
 """
 
 from __future__ import annotations
@@ -25,9 +26,9 @@ from threefold.protect.continuity import (
     NewPart,
     WholeRecordFrom,
     continuation,
-    other_changes,
-    same_history,
-    same_system,
+    history_mismatch,
+    require_same_system,
+    wal_diverged,
     wal_removed,
 )
 from threefold.protect.log_init import Log
@@ -90,7 +91,7 @@ class Comparison:
 
     async def _decide(self, found: LogState) -> Continuation | NewPart:
         identity = await self._link.identify()
-        same_system(self._log.format.log, identity.system_id)
+        require_same_system(self._log.format.log, identity.system_id)
         content = await self._link.timeline_history(identity.timeline)
         history = parse_history(identity.timeline, content)
         timeline = timeline_of(found.timeline)
@@ -100,52 +101,54 @@ class Comparison:
         end = max(found.end, spool.end) if spool is not None else found.end
 
         if timeline > 1:
-            kept = parse_history(timeline, await self._kept_history(found.timeline))
-            if differs := same_history(timeline, kept, history):
+            kept = parse_history(timeline, await self._stored_history(found.timeline))
+            if differs := history_mismatch(timeline, kept, history):
                 return differs
         try:
             after_fork = await self._after_fork(found, history)
         except OtherHistory as error:
             return NewPart(error.message, lacks=True)
-        going_on = continuation(timeline, end, flushed=identity.flushed, history=history, whole_record_from=after_fork)
-        if isinstance(going_on, NewPart):
-            return going_on
+        resume = continuation(timeline, end, flushed=identity.flushed, history=history, whole_record_from=after_fork)
+        if isinstance(resume, NewPart):
+            return resume
         if spool is not None and spool.end > found.end:
-            differs = await self._differs(going_on, identity, spool.start, timeline, _async(spool.bytes))
+            differs = await self._differs(resume, identity, spool.start, timeline, _async(spool.bytes))
             return differs or Continuation(timeline, found.end)
-        if going_on.timeline != timeline and await self._taken(line_of(part_of(found.timeline), going_on.timeline)):
-            return NewPart(f"the stores keep another server's history of timeline {going_on.timeline}", lacks=False)
+        if resume.timeline != timeline and await self._has_conflicting_history(
+            line_of(part_of(found.timeline), resume.timeline)
+        ):
+            return NewPart(f"the stores keep another server's history of timeline {resume.timeline}", lacks=False)
         pieces = Extent(self._log.format, self._log.members, found, {}, ()).pieces()
-        piece = next((each for each in reversed(pieces) if each.start < going_on.at <= each.end), None)
-        start, before = (piece.start, timeline_of(piece.timeline)) if piece is not None else (going_on.at, timeline)
-        return await self._differs(going_on, identity, start, before, partial(self._read, found)) or going_on
+        piece = next((each for each in reversed(pieces) if each.start < resume.at <= each.end), None)
+        start, before = (piece.start, timeline_of(piece.timeline)) if piece is not None else (resume.at, timeline)
+        return await self._differs(resume, identity, start, before, partial(self._read, found)) or resume
 
     async def _differs(
         self,
-        going_on: Continuation,
+        resume: Continuation,
         identity: Identity,
         start: Lsn,
         before: int,
         ours: Callable[[Lsn, Lsn], Awaitable[bytes]],
     ) -> NewPart | None:
-        """Compare the last bytes before ``going_on`` with the primary's, and check that it can send what follows.
+        """Compare the last bytes before ``resume`` with the primary's, and check that it can send what follows.
 
-        ``ours`` reads the log, which holds [start, going_on.at) of the timeline ``before``.
+        ``ours`` reads the log, which holds [start, resume.at) of the timeline ``before``.
         """
-        at, size = going_on.at, self._log.format.wal_segment_bytes
+        at, size = resume.at, self._log.format.wal_segment_bytes
         # Stay within the segment: the slot keeps WAL from ``at`` on, and the previous segment may be gone.
         begin = max(start, segment_start(segment_no(max(at - 1, 0), size), size), Lsn(max(at - _COMPARED_BYTES, 0)))
         same_segment = at % size != 0
         if begin < at:
             # At a timeline switch the segment file is named after the new timeline and begins with the old one's bytes.
-            theirs = await self._wal(begin, at, going_on.timeline if same_segment else before)
+            theirs = await self._wal(begin, at, resume.timeline if same_segment else before)
             if theirs is None and same_segment:
                 return wal_removed(at)
             if theirs is not None and theirs != await ours(begin, at):
-                return other_changes(at)
+                return wal_diverged(at)
             if same_segment:
                 return None
-        if identity.flushed > at and await self._wal(at, Lsn(at + 1), going_on.timeline) is None:
+        if identity.flushed > at and await self._wal(at, Lsn(at + 1), resume.timeline) is None:
             return wal_removed(at)
         return None
 
@@ -180,7 +183,7 @@ class Comparison:
         """The spool that continues the log: where both have the last bytes of the log, they are equal."""
         if self._spooling is None:
             return None
-        spool = self._spooling.fits(self._log.format.log, found.timeline, found.end)
+        spool = self._spooling.matching_spool(self._log.format.log, found.timeline, found.end)
         if spool is None:
             return None
         end = min(found.end, spool.end)
@@ -188,16 +191,16 @@ class Comparison:
         same = begin >= end or spool.bytes(begin, end) == await self._read(found, begin, end)
         return spool if same else None
 
-    async def _kept_history(self, line: int) -> bytes:
+    async def _stored_history(self, line: int) -> bytes:
         """The history file of the log's timeline. Raises Unavailable if no store has an undamaged copy."""
-        for content in await kept_histories(self._stores, self._log.members, self._keyring, line):
+        for content in await stored_histories(self._stores, self._log.members, self._keyring, line):
             return content
         raise Unavailable(f"no store returned the history of timeline {timeline_of(line)}", hint="this is retried")
 
-    async def _taken(self, line: int) -> bool:
+    async def _has_conflicting_history(self, line: int) -> bool:
         """Whether a store holds a history of this timeline that differs from the primary's."""
         content = await history_file(self._link, timeline_of(line))
-        kept = await kept_histories(self._stores, self._log.members, self._keyring, line)
+        kept = await stored_histories(self._stores, self._log.members, self._keyring, line)
         return any(not same_lineage(timeline_of(line), each, content) for each in kept)
 
 
@@ -219,7 +222,7 @@ async def compare(driver: Driver, scope: Scope, comparison: Comparison) -> Conti
     return decision
 
 
-async def kept_histories(
+async def stored_histories(
     stores: Mapping[str, ObjectStore], members: Sequence[str], keyring: Keyring, line: int
 ) -> list[bytes]:
     """The undamaged copies of a timeline's history file in the stores."""

@@ -47,7 +47,7 @@ class NewPart:
     lacks: bool
 
 
-def same_system(log: int, primary: int) -> None:
+def require_same_system(log: int, primary: int) -> None:
     """Raises Refused for another database system."""
     if log != primary:
         raise Refused(
@@ -57,7 +57,7 @@ def same_system(log: int, primary: int) -> None:
         )
 
 
-def same_history(timeline: int, log: History, primary: History) -> NewPart | None:
+def history_mismatch(timeline: int, log: History, primary: History) -> NewPart | None:
     """Compare the history of the log's ``timeline`` with the primary's: two servers may both create timeline 2.
 
     None if they are equal, or if the primary never was on that timeline, which `continuation` detects.
@@ -71,7 +71,7 @@ def same_history(timeline: int, log: History, primary: History) -> NewPart | Non
     return NewPart(f"the primary's timeline {timeline} is not the log's: two servers were promoted", lacks=True)
 
 
-def other_changes(at: Lsn) -> NewPart:
+def wal_diverged(at: Lsn) -> NewPart:
     """The bytes before ``at`` differ from the log's."""
     return NewPart(f"the primary has other changes than the log before {at}", lacks=True)
 

@@ -55,7 +55,7 @@ class TakeoverObservation:
     claimed: int = 0
     production: bool = False  # the primary answered and takes writes
     streams: bool = False  # a standby streams from the primary's replication slot
-    unheard: bool = False  # too few stores answered to know whether a beacon exists
+    beacon_unknown: bool = False  # too few stores answered to know whether a beacon exists
 
 
 class Election:
@@ -79,13 +79,13 @@ class Election:
         """The leader streams from another server than our primary, and our primary does not continue the log."""
         return self._beats_elsewhere >= _BEATS_ELSEWHERE
 
-    def come(self, seen: TakeoverObservation, now: float) -> str:
+    def takeover_reason(self, seen: TakeoverObservation, now: float) -> str:
         """The reason to take over now; empty while this server has to wait."""
         leader = seen.leader
         if leader is None:
             if self._beat:
                 return ""
-            if not seen.unheard:
+            if not seen.beacon_unknown:
                 return "no leader has been seen yet"
             silent = now - self._changed >= self._timeouts.silence
             return f"no store has given a leader's beacon for {self._timeouts.silence:g} s" if silent else ""

@@ -21,7 +21,7 @@ from threefold.stores.store import Page
 
 _POLL_S = 0.5
 _SQL_TIMEOUT_S = 2.0
-_PRIMARY = """
+_PRIMARY_STATE_SQL = """
 SELECT NOT pg_is_in_recovery() AS production,
        EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = %s AND active) AS streams
 """
@@ -53,8 +53,8 @@ async def wait_for_leadership(
             production, streams = await view.poll() if new_part or timeouts.cut_off is not None else (False, False)
             gone = leader is not None and leader.machine == deps.machine and not psutil.pid_exists(leader.pid)
             claimed = await _highest_claim(deps, leader) if production and not streams else 0
-            seen = TakeoverObservation(leader, gone, claimed, production, streams, unheard=not known)
-            why = election.come(seen, clock.monotonic())
+            seen = TakeoverObservation(leader, gone, claimed, production, streams, beacon_unknown=not known)
+            why = election.takeover_reason(seen, clock.monotonic())
             if why:
                 if waited:
                     deps.report("taking over", reason=why)
@@ -101,14 +101,14 @@ class _PrimaryView:
         await self._stack.aclose()
 
     async def poll(self) -> tuple[bool, bool]:
-        """Whether the primary takes writes, and whether a standby streams from it; (False, False) without an answer."""
+        """Whether the primary takes writes, and whether the DRaaS slot is active; (False, False) without an answer."""
         try:
             if self._link is None:
                 opening = read_only_session(
                     self._primary.dsn, application_name="threefold wait", timeout_s=_SQL_TIMEOUT_S
                 )
                 self._link = await self._stack.enter_async_context(opening)
-            (row,) = await self._link.rows(_PRIMARY, self._primary.slot)
+            (row,) = await self._link.rows(_PRIMARY_STATE_SQL, self._primary.slot)
         except ThreefoldError:
             self._link = None
             await self._stack.aclose()

@@ -234,7 +234,7 @@ class Leader:
             self.stream.send_status()
 
     async def _beacons(self) -> None:
-        await self.stream.begun()  # otherwise the first beacon would report that the primary is not connected
+        await self.stream.wait_connected()  # otherwise the first beacon would report that the primary is not connected
         if self.snapshot is not None:
             await self.snapshot.wait_until_checked()
         waiting = False

@@ -78,7 +78,7 @@ async def fill(
                 continue
             wanted -= have | replaced
             if wanted and prefix in _PRUNED:
-                wanted -= (await read_marks([target, *sources], keyring)).sentenced()
+                wanted -= (await read_marks([target, *sources], keyring)).intent_keys()
             have |= await pass_.copy(source, sorted(wanted), prefix)
             if pass_.target_fails:
                 return FillResult(pass_.objects, pass_.bytes, complete=False)

@@ -53,6 +53,6 @@ class GroupCommit:
         """The minimum interval in seconds between two slots while one is in flight."""
         return min(max(self._min_took * _FAR_FRACTION, _MIN_INTERVAL_S), GATHER_S) if self._far else GATHER_S
 
-    def together(self, commits: int) -> float:
+    def delay_s(self, commits: int) -> float:
         """Seconds to wait for more commits after the first one, when the last slot carried ``commits``."""
         return min(self._took / 2, TOGETHER_S) if commits > 1 and not self._far else 0.0

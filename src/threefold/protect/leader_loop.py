@@ -22,7 +22,7 @@ from threefold.protect import beacon
 from threefold.protect.active_site import ActiveSite, PrimaryAddress, ReadActiveSite
 from threefold.protect.candidacy import Candidate
 from threefold.protect.comparison import wal_of_primary
-from threefold.protect.continuity import same_system, still_sends
+from threefold.protect.continuity import require_same_system, still_sends
 from threefold.protect.deployment import Deployment
 from threefold.protect.election import TakeoverTimeouts
 from threefold.protect.election_poll import wait_for_leadership
@@ -73,7 +73,7 @@ class LeaderLoop:
         self._snapshot = PartSnapshot(
             deps.snapshot_command, primary.dsn, deps.stores, deps.keyring, deps.clock, deps.report
         )
-        self._telling: asyncio.Task[None] | None = None  # reports a new part of the log
+        self._report_task: asyncio.Task[None] | None = None  # reports a new part of the log
         self._breaks = 0  # streams in a row that the primary could not continue
         self._broke_off_at = 0.0
 
@@ -97,8 +97,8 @@ class LeaderLoop:
             await self._run(take_over=take_over, timeouts=timeouts, fenced=fenced)
         finally:
             await self._snapshot.stop()
-            if self._telling is not None:
-                await cancel_and_wait(self._telling)
+            if self._report_task is not None:
+                await cancel_and_wait(self._report_task)
 
     async def _run(self, *, take_over: bool, timeouts: TakeoverTimeouts, fenced: bool) -> None:
         may_claim = may_begin_part = take_over
@@ -211,7 +211,7 @@ class LeaderLoop:
             membership=self._deps.membership,
             found=self._deps.named is None and not self._deps.membership.generation,
         )
-        same_system(log.format.log, identity.system_id)
+        require_same_system(log.format.log, identity.system_id)
         return log
 
     async def _slot(self, link: ReplicationLink) -> Lsn:
@@ -237,7 +237,7 @@ class LeaderLoop:
         if leader.leadership.settles_only:
             work = self._settle_old_part(leader)
         else:
-            await self._see_to_part(leader)
+            await self._handle_new_part(leader)
             work = self._stream(leader)
         background = asyncio.create_task(leader.run_background_tasks())
         stream = asyncio.create_task(work)
@@ -283,7 +283,7 @@ class LeaderLoop:
             return True
         return False
 
-    async def _see_to_part(self, leader: Leader) -> None:
+    async def _handle_new_part(self, leader: Leader) -> None:
         """Report a part of the log that began with this epoch, and take the snapshot that a new part needs."""
         leadership = leader.leadership
         await self._snapshot.ensure(part_of(leader.line), leadership.part_start)
@@ -292,7 +292,7 @@ class LeaderLoop:
             # Write the beacon first: a snapshot that a user starts now then finds the new part there.
             await beacon.write_leader(self._deps.stores, leader.status(), self._deps.keyring, self._deps.clock)
             # Listing all snapshots takes time, and commits must not wait for it.
-            self._telling = asyncio.create_task(
+            self._report_task = asyncio.create_task(
                 report_new_part(leadership.new_part, leadership.earlier[-1], self._deps)
             )
 
@@ -307,11 +307,11 @@ class LeaderLoop:
         """Stream, and reconnect after errors. Raises NewEpochError when a new epoch has to begin."""
         again = False
         while True:
-            await leader.stream.room()
+            await leader.stream.wait_for_room()
             link = await self._connect()
             try:
                 identity = await link.identify()
-                same_system(leader.system_identifier, identity.system_id)
+                require_same_system(leader.system_identifier, identity.system_id)
                 history = parse_history(identity.timeline, await link.timeline_history(identity.timeline))
                 received = leader.stream.received
                 if not still_sends(leader.timeline, received, flushed=identity.flushed, history=history):
@@ -330,7 +330,7 @@ class LeaderLoop:
                 raise
             except (MissingFile, UnusableSlot) as error:
                 leader.reason = error.message
-                await self._broken_off(leader, error)
+                await self._handle_removed_wal(leader, error)
             except SlotInUse as error:
                 leader.reason = error.message
                 await self._end_other_stream(leader, error)
@@ -368,7 +368,7 @@ class LeaderLoop:
             if leader.stream.held_back and await is_running_out(self._primary.dsn, self._primary.slot):
                 return
 
-    async def _broken_off(self, leader: Leader, error: Refused) -> NoReturn:
+    async def _handle_removed_wal(self, leader: Leader, error: Refused) -> NoReturn:
         """Handle WAL or a slot that the primary has removed. Raises NewEpochError: the next epoch checks the rest."""
         now = self._deps.clock.monotonic()
         self._breaks = self._breaks + 1 if now - self._broke_off_at < _BREAK_RESET_S else 1

@@ -15,7 +15,7 @@ from threefold.postgres.slots import invalidated
 from threefold.postgres.wal import parse_size
 from threefold.protect.active_site import PrimaryAddress
 from threefold.protect.comparison import Comparison, compare
-from threefold.protect.continuity import Continuation, NewPart, same_system
+from threefold.protect.continuity import Continuation, NewPart, require_same_system
 from threefold.protect.log_init import is_uninitialised, open_or_create_log
 from threefold.protect.preflight import Level, PreflightFinding
 from threefold.quorum.driver import Driver
@@ -88,7 +88,7 @@ async def _decide(
             membership=membership,
             found=False,
         )
-        same_system(log.format.log, identity.system_id)
+        require_same_system(log.format.log, identity.system_id)
         codec = Codec(keyring, log.format.log)
         scope = Scope(
             log.members,

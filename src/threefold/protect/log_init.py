@@ -57,7 +57,7 @@ async def open_or_create_log(
     driver = Driver(stores, clock)
     statuses = await driver.run(read_store_statuses(tuple(stores)))
     if found and len(statuses.members) < QUORUM and await is_uninitialised(stores, statuses):
-        await _found(stores, statuses, keyring, clock, report, system_identifier, wal_segment_bytes, wrapped_key)
+        await _create_log(stores, statuses, keyring, clock, report, system_identifier, wal_segment_bytes, wrapped_key)
         statuses = await driver.run(read_store_statuses(tuple(stores)))
     agreed = agreed_format(statuses, keyring, QUORUM)
     await _key_can_be_recovered(stores, keyring)
@@ -136,7 +136,7 @@ async def is_uninitialised(stores: Mapping[str, ObjectStore], statuses: StoreSta
     return not claimed
 
 
-async def _found(
+async def _create_log(
     stores: Mapping[str, ObjectStore],
     statuses: StoreStatuses,
     keyring: Keyring,

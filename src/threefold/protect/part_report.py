@@ -21,7 +21,7 @@ _ERROR: Final[Level] = "error"
 
 
 class ReportDeps(Protocol):
-    """What the report needs (protect/epoch_leader.py, Deployment)."""
+    """What the report needs (protect/deployment.py, Deployment)."""
 
     @property
     def stores(self) -> Mapping[str, ObjectStore]: ...
@@ -52,12 +52,12 @@ async def report_new_part(why: NewPart, before: EarlierPart, deps: ReportDeps) -
 
 def recoverable_range(part: EarlierPart, summaries: Sequence[Summary]) -> tuple[str, str]:
     """Describe which moments of an earlier part can be recovered; with the command that recovers the last of them."""
-    fit = [
+    usable_snapshots = [
         each for each in summaries if each.part == part.number and part.start <= each.start and each.stop <= part.end
     ]
-    if not fit:
+    if not usable_snapshots:
         return "nothing: it has no snapshot", "threefold list"
-    first, newest = (pick(fit, key=lambda each: each.stop) for pick in (min, max))
+    first, newest = (pick(usable_snapshots, key=lambda each: each.stop) for pick in (min, max))
     since = first.stopped.isoformat(timespec="seconds")
     command = f"threefold recover --snapshot {original(newest.id)} --to {part.end} --into recovered --start --port 5433"
     return f"each moment from {since} ({first.stop}) to {part.end}, timeline {part.timeline}", command

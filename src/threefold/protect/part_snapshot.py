@@ -93,7 +93,7 @@ class PartSnapshot:
                 self._checked.set()
                 if not self.pending:
                     return
-                if not self._command or await self._one_runs():
+                if not self._command or await self._snapshot_is_running():
                     await self._clock.sleep(_POLL_S)
                     continue
                 self._report("taking the snapshot that the new part of the log needs", part=part)
@@ -121,7 +121,7 @@ class PartSnapshot:
         catalogue = await Vault(self._stores, self._keyring, self._clock).catalogue()
         return any(summary.part == part and summary.start >= begin for summary in catalogue.summaries)
 
-    async def _one_runs(self) -> bool:
+    async def _snapshot_is_running(self) -> bool:
         """Whether a snapshot runs. False if the primary does not answer: the attempt then reports the error."""
         try:
             async with read_only_session(self._dsn, application_name="threefold look", timeout_s=5) as link:

@@ -73,17 +73,17 @@ def judge(
 def _primary(facts: Facts) -> Iterator[PreflightFinding]:
     version = facts.settings["server_version"].split()[0]
     remedy = f"-- PostgreSQL {MAJORS[0]} to {MAJORS[-1]} can be protected: pg_upgrade"
-    yield _either(facts.major in MAJORS, "version", f"PostgreSQL {version}", f"PostgreSQL {version}", remedy)
+    yield _finding(facts.major in MAJORS, "version", f"PostgreSQL {version}", f"PostgreSQL {version}", remedy)
     remedy = "-- in threefold.toml: name the primary in [system] dsn, not a standby"
-    yield _either(not facts.in_recovery, "primary", "it takes writes", "it is in recovery: a standby", remedy)
+    yield _finding(not facts.in_recovery, "primary", "it takes writes", "it is in recovery: a standby", remedy)
 
 
 def _rights(facts: Facts) -> Iterator[PreflightFinding]:
     role, who = identifier(facts.role), facts.role
-    yield _either(
+    yield _finding(
         facts.replication, "role", f"{who} may replicate", f"{who} may not replicate", f"ALTER ROLE {role} REPLICATION;"
     )
-    yield _either(
+    yield _finding(
         facts.monitor,
         "monitoring",
         f"{who} sees the server's settings and statistics",
@@ -197,7 +197,7 @@ def _safety_of_pages(facts: Facts) -> Iterator[PreflightFinding]:
             yield PreflightFinding(name, Level.FINE, f"{name} is on")
         else:
             yield _set(name, Level.FAILED, f"off: {danger}", "on")
-    yield _either(
+    yield _finding(
         facts.settings["data_checksums"] == "on",
         "data_checksums",
         "data_checksums is on",
@@ -251,11 +251,11 @@ def _contents(facts: Facts) -> Iterator[PreflightFinding]:
             remedy = f"GRANT CONNECT ON DATABASE {identifier(database.name)} TO {identifier(facts.role)};"
             yield PreflightFinding("databases", Level.WARNING, detail, remedy)
         if database.unlogged:
-            detail = f"unlogged tables of {database.name} are empty after a recovery: {_some(database.unlogged)}"
+            detail = f"unlogged tables of {database.name} are empty after a recovery: {_first_names(database.unlogged)}"
             remedy = "\n".join(f"ALTER TABLE {table} SET LOGGED;" for table in database.unlogged)
             yield PreflightFinding("unlogged tables", Level.WARNING, detail, remedy)
     if facts.tablespaces:
-        yield PreflightFinding("tablespaces", Level.FINE, f"included in snapshots: {_some(facts.tablespaces)}")
+        yield PreflightFinding("tablespaces", Level.FINE, f"included in snapshots: {_first_names(facts.tablespaces)}")
     if facts.settings["archive_mode"] != "off":
         detail = "WAL is archived elsewhere as well; a recovered copy does not archive there"
         yield PreflightFinding("archive_mode", Level.FINE, detail)
@@ -276,10 +276,12 @@ def _recovery(facts: Facts, side: RecoverySide) -> Iterator[PreflightFinding]:
     preloads = {name.strip().strip('"') for name in facts.settings.get("shared_preload_libraries", "").split(",")}
     install = f"-- here: install them for PostgreSQL {facts.major}"
     if side.extensions is not None and (missing := used - side.extensions):
-        detail = f"in use on the primary, but not installed here: {_some(sorted(missing))}"
+        detail = f"in use on the primary, but not installed here: {_first_names(sorted(missing))}"
         yield PreflightFinding("extensions", Level.WARNING, detail, install)
     if foreign := preloads - _CONTRIB_PRELOADS - {""}:
-        detail = f"preloaded on the primary: a recovered copy does not start without them: {_some(sorted(foreign))}"
+        detail = (
+            f"preloaded on the primary: a recovered copy does not start without them: {_first_names(sorted(foreign))}"
+        )
         yield PreflightFinding("shared_preload_libraries", Level.WARNING, detail, install)
     for database in facts.databases:
         if database.provider == "i" and side.icu is False:
@@ -308,7 +310,7 @@ def _values(facts: Facts, name: str) -> Iterator[tuple[Override | None, str]]:
     yield from ((override, override.value) for override in facts.overrides if override.name == name)
 
 
-def _either(
+def _finding(
     good: bool, name: str, fine: str, otherwise_detail: str, remedy: str, *, otherwise: Level = Level.FAILED
 ) -> PreflightFinding:
     return (
@@ -327,7 +329,7 @@ def _overridden(override: Override, level: Level, detail: str) -> PreflightFindi
     return PreflightFinding(f"{override.name} of {override.whose}", level, detail, override.reset)
 
 
-def _some(names: Iterable[str], max_names: int = 5) -> str:
+def _first_names(names: Iterable[str], max_names: int = 5) -> str:
     listed = list(names)
     more = f" and {len(listed) - max_names} more" if len(listed) > max_names else ""
     return ", ".join(listed[:max_names]) + more

@@ -166,7 +166,7 @@ def _of_leader(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...], commits
         else:
             yield Reason(Protection.UNKNOWN, "unknown whether a DRaaS server runs: too few stores answer")
         return
-    waiting = ": commits wait until one runs" if _need_a_leader(commits) else ""
+    waiting = ": commits wait until one runs" if _commits_need_leader(commits) else ""
     if leader.ended:
         text = f"the DRaaS server {leader.ended}{waiting}"
         yield Reason(Protection.UNPROTECTED, text, "threefold protect", leader.age_s)
@@ -185,7 +185,7 @@ def _of_leader(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...], commits
         yield from _of_state(leader, Protection.UNKNOWN if commits.problems is None else Protection.UNPROTECTED)
 
 
-def _need_a_leader(commits: Commits) -> bool:
+def _commits_need_leader(commits: Commits) -> bool:
     """Whether the primary was seen to hold commits until a DRaaS server confirms them."""
     return commits.problems is not None and all(each.effect in _HELD_BACK for each in commits.problems)
 
@@ -210,13 +210,13 @@ def _of_stores(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...]) -> Iter
     if leader is None or not leader.lives:  # nothing is written then: only whether a store answers is known
         for each in stores:
             if not each.answers:
-                yield Reason(Protection.DEGRADED, _amiss(each), "threefold store status", each.wrote_s)
+                yield Reason(Protection.DEGRADED, _describe_store_problem(each), "threefold store status", each.wrote_s)
         return
     amiss = [each for each in stores if not each.well]
     counted = sum(each.counts for each in stores)
     if counted >= QUORUM:
         for each in amiss:
-            yield Reason(Protection.DEGRADED, _amiss(each), "threefold store status", _since(each))
+            yield Reason(Protection.DEGRADED, _describe_store_problem(each), "threefold store status", _since(each))
         if not amiss and len(stores) < STORES:
             yield Reason(Protection.DEGRADED, "a store is being replaced: until then only two stores hold the log")
         return
@@ -229,10 +229,10 @@ def _of_stores(leader: LeaderSeen | None, stores: tuple[StoreSeen, ...]) -> Iter
 
 
 def _list(stores: Iterable[StoreSeen]) -> str:
-    return "; ".join(_amiss(each) for each in stores)
+    return "; ".join(_describe_store_problem(each) for each in stores)
 
 
-def _amiss(store: StoreSeen) -> str:
+def _describe_store_problem(store: StoreSeen) -> str:
     why = f" ({store.reason})" if store.reason else ""
     if not store.answers:
         return f"{store.name} does not answer{why}"

@@ -74,12 +74,12 @@ class _Server:
             active, primary = await self._serving()
             leading = LeaderLoop(self._deps, active, primary, self._read_active_site, self._wrapped_key)
             try:
-                await self._until_elsewhere(active, leading, take_over=take_over)
+                await self._lead_until_site_changes(active, leading, take_over=take_over)
             except SiteChangedError:
                 continue
             except (Fenced, Refused) as error:
                 # A server that changes its role during a switch can be refused as well.
-                if await self._by_a_switch(active):
+                if await self._ended_by_switch(active):
                     self._deps.report("ended by a switch", site=active.site, reason=error.message)
                     self._by_another = False
                     continue
@@ -136,11 +136,11 @@ class _Server:
         empty, silent = " and ".join(seen.uninitialised), " and ".join(seen.silent)
         return f"{empty} hold no log, and a new log needs all three stores; to see why {silent} fails: threefold check"
 
-    async def _by_a_switch(self, active: ActiveSite) -> bool:
+    async def _ended_by_switch(self, active: ActiveSite) -> bool:
         now = await self._wait_for_active_site()
         return now.newest != active.newest or not now.is_still(active)
 
-    async def _until_elsewhere(self, active: ActiveSite, leading: LeaderLoop, *, take_over: bool) -> None:
+    async def _lead_until_site_changes(self, active: ActiveSite, leading: LeaderLoop, *, take_over: bool) -> None:
         """Lead for one site. Raises SiteChangedError when another site becomes active, or the error that ended it."""
         timeouts = (_WAITING_TAKEOVER_TIMEOUTS if self._waits else _TAKEOVER_TIMEOUTS).times(self._fenced)
         work = asyncio.create_task(leading.run(take_over=take_over, timeouts=timeouts, fenced=self._by_another))

@@ -136,7 +136,7 @@ async def take_snapshot(
         )
         progress.step("snapshot-settle", "waiting for the copies and for the WAL that belongs to them", unit="objects")
         await uploads.finish()
-        await _still_there(vault, intake.reused_places())
+        await _check_reused_packs(vault, intake.reused_places())
     part = await settled(backup.ended.lsn) or 0
 
     summary = Summary(
@@ -361,7 +361,7 @@ async def _recorded(server: Callable[[], Awaitable[ServerRecord]], progress: Pro
     return record
 
 
-async def _still_there(vault: Vault, reused: Sequence[ChunkLocation]) -> None:
+async def _check_reused_packs(vault: Vault, reused: Sequence[ChunkLocation]) -> None:
     """Check that packs of earlier snapshots are still on two stores: a prune may have deleted them since the start.
 
     Only a definite answer counts as missing. A store that does not answer may still have the pack.

@@ -91,7 +91,7 @@ class SpoolManager:
 
     # --- at the start of an epoch ---
 
-    def fits(self, log: int, timeline: int, at: Lsn) -> SpoolFile | None:
+    def matching_spool(self, log: int, timeline: int, at: Lsn) -> SpoolFile | None:
         """The spool that was found, if a log that ends at ``at`` continues in it or has already gone beyond it."""
         spool = self.spool
         if spool is None or (spool.log, spool.declaration.timeline) != (log, timeline):
@@ -203,7 +203,7 @@ class SpoolManager:
                 await self._clock.sleep(_POLL_S)
                 continue
             if appender.received < spool.end:
-                await writer.room(_AHEAD_BYTES)
+                await writer.wait_for_room(_AHEAD_BYTES)
                 writer.offer(await asyncio.to_thread(spool.read, appender.received))
                 continue
             if self.active and appender.received == self.taken:

@@ -128,7 +128,7 @@ class JoiningStore:
         until it ends; so the data of the first pass is not read back again.
         """
         self.reason = "is getting the data that arrived while it was filled"
-        if not await self._noticed():
+        if not await self._ensure_announced():
             return False
         if reason := await self._undecided():
             self._set_reason(reason)
@@ -147,7 +147,7 @@ class JoiningStore:
             return False
         return True
 
-    async def _noticed(self) -> bool:
+    async def _ensure_announced(self) -> bool:
         """Whether both stores that stay have the notice. It may be missing if its author died, so write it again."""
         both = dict(zip(self.membership.stores, self.staying, strict=True))
         try:
@@ -199,7 +199,7 @@ class JoiningStore:
         A step is created once and cannot be corrected. If it differed in the middle membership, no process could read
         the journal, and none could lead. So the middle does not begin in that case.
         """
-        differing = await self._differing()
+        differing = await self._differing_steps()
         if differing is None:
             self._set_reason("a store that stays does not answer for its steps of switches")
         elif differing:
@@ -212,7 +212,7 @@ class JoiningStore:
             )
         return differing == {}
 
-    async def _differing(self) -> dict[str, tuple[bytes, bytes]] | None:
+    async def _differing_steps(self) -> dict[str, tuple[bytes, bytes]] | None:
         """The steps of switches that differ between the two stores that stay; None if a store does not answer."""
         mine: list[dict[str, bytes]] = []
         for store in self.staying:
@@ -228,7 +228,7 @@ class JoiningStore:
 
     async def _undecided(self) -> str:
         """Why a step that differs between the two stores is still undecided; empty if the third store settled it."""
-        differing = await self._differing()
+        differing = await self._differing_steps()
         if differing is None:
             return "a store that stays does not answer for its steps of switches"
         for key, both in differing.items():

@@ -72,7 +72,7 @@ class Stream:
     def connected(self) -> bool:
         return self._link is not None
 
-    async def begun(self) -> None:
+    async def wait_connected(self) -> None:
         """Wait until a connection exists, for a second at most."""
         until = self._clock.monotonic() + _CONNECT_TIMEOUT_S
         while not self.connected and self._clock.monotonic() < until:
@@ -107,13 +107,13 @@ class Stream:
         quiet = self._clock.monotonic() - max(self._moved, self._arrivals[0][1]) if self._arrivals else 0.0
         return quiet > STALLED_S
 
-    async def room(self) -> None:
+    async def wait_for_room(self) -> None:
         """Wait until the buffer has room. Also returns when the spool takes over, which it may do during the wait."""
         timeout = None if self._spooling is None else _SPOOL_POLL_S
         while not self.spools and self._writer.appender.buffered >= BUFFER_BYTES_MAX:
             with suppress(TimeoutError):
                 async with asyncio.timeout(timeout):
-                    await self._writer.room(BUFFER_BYTES_MAX)
+                    await self._writer.wait_for_room(BUFFER_BYTES_MAX)
                     return
 
     async def run(self, link: ReplicationLink) -> StreamEnd:
@@ -124,7 +124,7 @@ class Stream:
         came, gather = 0, 0.0
         try:
             while True:
-                await self.room()
+                await self.wait_for_room()
                 if gathers and came < _BULK_BYTES and not self.spools:
                     await self._writer.wait_settled(self._group_commit.apart)
                 got = await link.receive(gather=gather)
@@ -156,7 +156,7 @@ class Stream:
                     if any(parts):
                         self._writer.offer(*parts)
                 came = end - start
-                gather = self._group_commit.together(commits) if gathers and came < _BULK_BYTES else 0.0
+                gather = self._group_commit.delay_s(commits) if gathers and came < _BULK_BYTES else 0.0
                 if reply_requested or (parts and self._durability.max_lag is not None):
                     self.send_status()
         finally:

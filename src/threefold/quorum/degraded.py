@@ -62,7 +62,7 @@ def _declaration_from(record: dict[str, Any]) -> Declaration:
     return Declaration(**record, start=start, end=None if end is None else Lsn(end))
 
 
-def standing(keys: Iterable[str]) -> list[str]:
+def active_declarations(keys: Iterable[str]) -> list[str]:
     """The keys of declarations that are still in force, from the keys that the stores list."""
     listed = set(keys)
     return sorted(key for key in listed if not key.endswith(DRAINED) and key + DRAINED not in listed)

@@ -176,7 +176,7 @@ class LogWriter:
             self.appender.offer(piece)
         self.pump()
 
-    async def room(self, max_bytes: int) -> None:
+    async def wait_for_room(self, max_bytes: int) -> None:
         """Wait until fewer than ``max_bytes`` are buffered: back-pressure on a primary that sends too fast."""
         while self.appender.buffered >= max_bytes and not self.fenced.is_set():
             self._room.clear()

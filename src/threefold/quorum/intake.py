@@ -106,11 +106,11 @@ class StoreIntake:
             return None
         stored = body if answer is CreateResult.CREATED else await self._read(store, key)
         try:
-            return stored if await self._still_counts(store) else None
+            return stored if await self._membership_is_current(store) else None
         except StoreReplacedError as moved:
             return moved
 
-    async def _still_counts(self, store: ObjectStore) -> bool:
+    async def _membership_is_current(self, store: ObjectStore) -> bool:
         """Whether the store has no announcement of a newer membership. Called after each answer of a store.
 
         Raises StoreReplacedError if it has one.
@@ -146,7 +146,7 @@ class StoreIntake:
             found |= {listed.key.removeprefix(f"{PREFIX}/") for listed in page.objects}
             if len(found) >= _MAX_NAMES:
                 break
-        return found if await self._still_counts(store) else None
+        return found if await self._membership_is_current(store) else None
 
     async def read(self, name: str) -> list[bytes]:
         """The undamaged copies of an intake, from the stores that answer."""

@@ -164,7 +164,7 @@ def walk(scope: Scope, head: SlotView, judge: Judge, *, up_to_damage: bool = Fal
         again = yield from _newest(scope, history, timeline, segment, end)
         reached = path.reached()
         if whole and (again is None or (reached is not None and again.position <= reached)):
-            return _found(history, head, segment, path, scope.decisive)
+            return _log_state(history, head, segment, path, scope.decisive)
         unexplained = unexplained + 1 if again == segment else 0
         if missing and scope.thorough and unexplained >= _MAX_SEGMENT_CHECKS:
             damage = f"{missing} is required, and missing on all stores that answer"
@@ -280,10 +280,10 @@ def _take_promised(scope: Scope, span: Span, slots: range, path: _Path) -> Proce
         for view in (yield from read_slots(scope, span.epoch, waiting)):
             views[view.slot] = view
             if view.entry is None and view.vacant() >= scope.decisive:
-                view.become((yield from confirm_vacant(scope, view)))
+                view.update_from((yield from confirm_vacant(scope, view)))
         for slot in waiting:
             view = views[slot]
-            if view.hopeless(scope):
+            if view.is_unrecoverable(scope):
                 _take_before(slot, slots, views, path)
                 raise _TrimmedError(view.damage)
             if view.entry is None and view.vacant() >= scope.decisive:
@@ -336,7 +336,7 @@ def _newest_epoch(
                     yield from judge(scope, view)
                 if view.may_be_sent_again(scope):
                     return
-                if view.entry is None and view.hopeless(scope):
+                if view.entry is None and view.is_unrecoverable(scope):
                     raise _TrimmedError(view.damage)
                 if view.entry is None:
                     if view.slot <= settled:
@@ -346,7 +346,7 @@ def _newest_epoch(
             slot, stride = slots.stop, _next_stride(stride, views)
 
 
-def _found(history: History, head: SlotView, segment: SegmentAt | None, path: _Path, decisive: int) -> LogState:
+def _log_state(history: History, head: SlotView, segment: SegmentAt | None, path: _Path, decisive: int) -> LogState:
     """Build the result.
 
     The span of the newest epoch ends with the last entry before the first one not on two stores.

@@ -91,10 +91,10 @@ def decide_by_reading(scope: Scope, view: SlotView) -> Procedure[None]:
     while view.entry is None and view.vacant() < scope.decisive and damaged_reads < _MAX_DAMAGED_READS:
         yield Pause(RETRY_PAUSE_S)
         (again,) = yield from read_slots(scope, view.epoch, [view.slot])
-        view.become(again)
-        damaged_reads += view.hopeless(scope)
+        view.update_from(again)
+        damaged_reads += view.is_unrecoverable(scope)
     if view.entry is None:
-        view.become((yield from confirm_vacant(scope, view)))
+        view.update_from((yield from confirm_vacant(scope, view)))
 
 
 def _newest_start(scope: Scope) -> Procedure[tuple[int, SlotView | None]]:
@@ -110,6 +110,6 @@ def _newest_start(scope: Scope) -> Procedure[tuple[int, SlotView | None]]:
             if view.entry is not None:
                 check_membership(scope, view)
                 return highest, view
-            if view.hopeless(scope):
+            if view.is_unrecoverable(scope):
                 raise Damaged(view.damage, hint=DAMAGED_LOG_HINT)
     return highest, None

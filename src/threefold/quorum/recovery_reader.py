@@ -214,7 +214,7 @@ async def _degraded(stores: Mapping[str, ObjectStore], keyring: Keyring, *, wait
     )
     listed = {each.key: name for name, page in pages.items() if isinstance(page, Page) for each in page.objects}
     messages = []
-    for key in degraded.standing(listed):
+    for key in degraded.active_declarations(listed):
         body = await stores[listed[key]].read(key)
         try:
             messages.append(degraded.decode(body if isinstance(body, bytes) else b"", key, keyring).sentence)

@@ -88,7 +88,7 @@ class SlotView:
         """The number of stores that have confirmed that there is no entry."""
         return len(self.seals) + len(self.absent)
 
-    def become(self, again: SlotView) -> None:
+    def update_from(self, again: SlotView) -> None:
         """Replace the state by that of a later read."""
         self.entry, self.copies, self.seals = again.entry, again.copies, again.seals
         self.absent, self.damaged = again.absent, again.damaged
@@ -99,17 +99,17 @@ class SlotView:
         return self.entry is None and end is not None and self.epoch == end[0] and self.slot > end[1]
 
     def may_be_sent_again(self, scope: Scope) -> bool:
-        """Whether the slot is `hopeless` after all three stores have answered, and the primary sends its WAL again."""
-        return scope.primary_resends and len(scope.stores) > QUORUM and self.hopeless(scope)
+        """Whether the slot is unrecoverable after all three stores answered, and the primary sends its WAL again."""
+        return scope.primary_resends and len(scope.stores) > QUORUM and self.is_unrecoverable(scope)
 
-    def hopeless(self, scope: Scope) -> bool:
+    def is_unrecoverable(self, scope: Scope) -> bool:
         """Whether every store has answered, none has an undamaged entry, and too few confirm that the slot is empty."""
         answered = len(self.damaged) + self.vacant() == len(scope.stores)
         return self.entry is None and answered and self.vacant() < scope.decisive
 
     @property
     def damage(self) -> str:
-        """The error message for a `hopeless` slot."""
+        """The error message for a `is_unrecoverable` slot."""
         return f"{self.key} is damaged on {', '.join(sorted(self.damaged))}, and no store has an undamaged copy"
 
     def learn(self, codec: Codec, store: str, answer: Answer) -> None:

@@ -52,7 +52,7 @@ def take_over(scope: Scope, epoch: int) -> Procedure[LogState | None]:
             continue
         try:
             found = yield from walk(scope, head, seal_or_adopt)
-            yield from _nothing_beyond(scope, lower, found)
+            yield from _check_log_end(scope, lower, found)
         except SupersededError:
             raise Fenced(f"a higher epoch than {epoch} is in use") from None
         except Refused:
@@ -102,7 +102,7 @@ def _copy_to_quorum(scope: Scope, view: SlotView, body: bytes) -> Procedure[None
         yield from put(scope, view, body, lacking, wait_for_all=attempt > 0, needed=needed)
 
 
-def _nothing_beyond(scope: Scope, epoch: int, found: LogState) -> Procedure[None]:
+def _check_log_end(scope: Scope, epoch: int, found: LogState) -> Procedure[None]:
     """Check the end of the log: a writer has at most WINDOW unsettled slots, so no entry can be further above it."""
     last = max((e.header.slot for e in found.recent if e.header.epoch == epoch), default=0)
     after = object_keys.slot_key(epoch, last + WINDOW)

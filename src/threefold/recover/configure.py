@@ -70,7 +70,7 @@ def take_out(into: Path, name: str, progress: Progress, why: str, *, value: str 
     """Comment out a setting in every file that PostgreSQL reads; with ``value``, only lines with that value."""
     found = False
     for file in settings_files(into):
-        text, lines = overrides.taken_out(file.read_text(errors="surrogateescape"), name, value)
+        text, lines = overrides.comment_out_setting(file.read_text(errors="surrogateescape"), name, value)
         for line in lines:
             progress.note(f"{file.relative_to(into)} had {line}: {why}; the line is now a comment")
         if lines:
@@ -138,11 +138,11 @@ def _localize(into: Path, files: list[Path], progress: Progress) -> None:
         seen.add(file)
         is_here = partial(_restored, into, file.parent)
         local = overrides.localized(file.read_text(errors="surrogateescape"), is_here)
-        for line in local.taken_out:
+        for line in local.removed:
             shown = line.encode(errors="surrogateescape").decode(errors="backslashreplace")
             of = "an earlier recovery" if line.lower().startswith("recovery_target") else "the primary's machine"
             progress.note(f"{file.relative_to(into)} had {shown}, from {of}: the line is now a comment")
-        if local.taken_out:
+        if local.removed:
             write_durably(file, local.text)
         for kind, path in local.includes:
             files += (file.parent / path).glob("*.conf") if kind == "include_dir" else [file.parent / path]

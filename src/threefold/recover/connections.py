@@ -69,7 +69,9 @@ class Connections:
         if earlier:
             self.decision = await decide_again(self.decision, self._protected)
 
-    def laid_over(self, severed: Mapping[str, str], before: Mapping[str, str], *, started: bool) -> dict[str, str]:
+    def start_overrides(
+        self, severed: Mapping[str, str], before: Mapping[str, str], *, started: bool
+    ) -> dict[str, str]:
         """The settings to start with, instead of ``severed``. ``before``: the old server's settings.
 
         ``started``: `separate` is called later. Otherwise the user starts the server, and its replication workers stay

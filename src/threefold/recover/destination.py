@@ -114,7 +114,7 @@ class Destination:
         """Replace the marker, durably."""
         write_durably(self.into / MARKER, f"{json.dumps(record, indent=1)}\n")
 
-    def room_for(self, manifest: Manifest, wal_bytes: int) -> Mapping[Path, int]:
+    def space_needed(self, manifest: Manifest, wal_bytes: int) -> Mapping[Path, int]:
         """Folder → the bytes that a new recovery writes there."""
         wanted = dict.fromkeys(self.roots(), 0)
         wanted[self.into] += wal_bytes

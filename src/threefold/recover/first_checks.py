@@ -18,7 +18,7 @@ def check_first(into: Path, listening: Mapping[str, str] | None, run_as: str | N
     if listening is None:
         return
     user = account(run_as)
-    if closed := _closed_to(user, into):
+    if closed := _inaccessible_parent(user, into):
         raise BadInput(
             f"the user {user.name}, which runs PostgreSQL, has no access to {closed}",
             hint=f"name another folder with --into, or allow access: chmod o+x {closed}",
@@ -26,7 +26,7 @@ def check_first(into: Path, listening: Mapping[str, str] | None, run_as: str | N
     check_addresses(listening, user)
 
 
-def _closed_to(user: Account, into: Path) -> Path | None:
+def _inaccessible_parent(user: Account, into: Path) -> Path | None:
     """As root: the first parent folder of ``into`` that ``user`` cannot traverse."""
     if os.geteuid() != 0:
         return None

@@ -96,11 +96,11 @@ class LocalizedFile:
     """A settings file that was adapted to this machine."""
 
     text: str
-    taken_out: tuple[str, ...]  # the lines
+    removed: tuple[str, ...]  # the lines
     includes: tuple[tuple[str, str], ...]  # (include, include_if_exists or include_dir; path) of the remaining ones
 
 
-def taken_out(text: str, name: str, value: str | None = None) -> tuple[str, tuple[str, ...]]:
+def comment_out_setting(text: str, name: str, value: str | None = None) -> tuple[str, tuple[str, ...]]:
     """Comment out the lines for a setting, with ``value`` only those with that value.
 
     Returns the file and the lines.
@@ -119,7 +119,7 @@ def taken_out(text: str, name: str, value: str | None = None) -> tuple[str, tupl
 
 def localized(text: str, is_here: Callable[[str], bool]) -> LocalizedFile:
     """Comment out lines that refer to the primary's machine. An include remains where ``is_here(path)`` is true."""
-    taken_out: list[str] = []
+    removed: list[str] = []
     includes: list[tuple[str, str]] = []
 
     def comment_out(line: re.Match[str]) -> str:
@@ -128,7 +128,7 @@ def localized(text: str, is_here: Callable[[str], bool]) -> LocalizedFile:
         if name.startswith("include") and is_here(path):
             includes.append((name, path))
             return line[0]
-        taken_out.append(line[0].strip())
+        removed.append(line[0].strip())
         return f"{_TAKEN_OUT}{line[0].strip()}"
 
-    return LocalizedFile(_EXTERNAL.sub(comment_out, text), tuple(taken_out), tuple(includes))
+    return LocalizedFile(_EXTERNAL.sub(comment_out, text), tuple(removed), tuple(includes))

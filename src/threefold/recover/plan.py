@@ -126,15 +126,15 @@ def _newest_before(usable: Sequence[Summary], extent: LogExtent, target: Target)
             return oldest
         case Position(lsn):
             if lsn > extent.end:
-                raise _beyond(f"{lsn} is after the last recovery point, {extent.end}")
+                raise _out_of_range_error(f"{lsn} is after the last recovery point, {extent.end}")
             before = [each for each in usable if each.stop <= lsn]
         case Time(at):
             before = [each for each in usable if each.stopped <= at]
     if not before:
         first = oldest.stop if isinstance(target, Position) else iso(oldest.stopped)
-        raise _beyond(f"{target} is before the first recovery point, {first}")
+        raise _out_of_range_error(f"{target} is before the first recovery point, {first}")
     return before[-1]
 
 
-def _beyond(message: str) -> ThreefoldError:
+def _out_of_range_error(message: str) -> ThreefoldError:
     return BadInput(message, hint="`threefold list` shows the recovery points")

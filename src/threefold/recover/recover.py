@@ -178,7 +178,7 @@ async def _replay(work: _Work, plan: Plan, server: Server) -> Promoted:
         segment_size=plan.snapshot.segment_size,
         total=stop.end - plan.snapshot.start,
         last_commit=shown(stop.last_commit),
-        outgrown=files.outgrown,
+        outgrown=files.raise_limits_if_needed,
     )
     await files.settle(server)
     await work.connections.separate(server)
@@ -235,7 +235,9 @@ class _Work:
             if start and binaries:
                 await asyncio.to_thread(self._check_needs, binaries, start.settings)
             if not unfinished:
-                destination.check_room(destination.room_for(self.manifest, plan.wal_bytes + plan.snapshot.segment_size))
+                destination.check_room(
+                    destination.space_needed(self.manifest, plan.wal_bytes + plan.snapshot.segment_size)
+                )
             self.resumed = destination.claim(_record(plan))
             if self.resumed:
                 self.progress_log.note(f"{self.into} contains an unfinished recovery: continuing it")

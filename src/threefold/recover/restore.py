@@ -69,8 +69,8 @@ async def restore(
     room[destination.into] += wal_bytes
     for file, path in files:
         with disk_errors(path):
-            lacking = await asyncio.to_thread(_lacking, manifest, file, path, namer) if namer else _all_of(file)
-            still_to_take = max(file.size - _room_taken(path), 0)
+            lacking = await asyncio.to_thread(_missing_chunks, manifest, file, path, namer) if namer else _all_of(file)
+            still_to_take = max(file.size - _allocated_bytes(path), 0)
         root = next(root for root in reversed(destination.roots()) if path.is_relative_to(root))
         lacking_bytes = 0
         for number, offset in lacking:
@@ -116,7 +116,7 @@ def _all_of(file: File) -> Iterator[tuple[int, int]]:
     return ((number, at * CHUNK_BYTES) for at, number in enumerate(file.chunks))
 
 
-def _lacking(manifest: Manifest, file: File, path: Path, namer: ChunkNamer) -> list[tuple[int, int]]:
+def _missing_chunks(manifest: Manifest, file: File, path: Path, namer: ChunkNamer) -> list[tuple[int, int]]:
     """The chunks of a file that are missing or differ."""
     if not path.exists():
         return list(_all_of(file))
@@ -189,7 +189,7 @@ def _create_files(files: Sequence[tuple[File, Path]]) -> None:
             os.close(descriptor)
 
 
-def _room_taken(path: Path) -> int:
+def _allocated_bytes(path: Path) -> int:
     """The disk space that the file already occupies, including allocated blocks without data (`allocate`)."""
     try:
         return path.stat().st_blocks * 512

@@ -38,7 +38,7 @@ class ServerFiles:
     restore_command: str
     chosen: Mapping[str, str] = field(default_factory=dict)
     connections: Connections | None = None
-    laid_over: dict[str, str] = field(default_factory=lambda: dict(overrides.SEVERED))
+    start_overrides: dict[str, str] = field(default_factory=lambda: dict(overrides.SEVERED))
     raised: dict[str, str] = field(default_factory=dict)  # for the replay only: the user's values are lower
 
     def write(self, record: ServerRecord | None) -> None:
@@ -46,7 +46,7 @@ class ServerFiles:
         write_files(self.into, self.progress, record)
         self._connect(started=False)
         with contextlib.suppress(Damaged):  # PostgreSQL reports a control file that it cannot read
-            self.outgrown(read_limits(self.into))
+            self.raise_limits_if_needed(read_limits(self.into))
         self._write()
 
     async def write_for(self, server: Server, record: ServerRecord | None) -> None:
@@ -55,15 +55,15 @@ class ServerFiles:
         Raises BadInput where it would not start.
         """
         write_files(self.into, self.progress, record)
-        self.laid_over |= server.addresses
-        self.laid_over["unix_socket_directories"] = self._sockets(server, recorded=record is not None)
-        self.laid_over |= await fit_files(self.into, server, self.progress, self.chosen)
+        self.start_overrides |= server.addresses
+        self.start_overrides["unix_socket_directories"] = self._sockets(server, recorded=record is not None)
+        self.start_overrides |= await adapt_file_settings(self.into, server, self.progress, self.chosen)
         self._connect(started=True)
-        self.outgrown(read_limits(self.into))
+        self.raise_limits_if_needed(read_limits(self.into))
         self._write()
-        reduced = await fit_memory(self.into, server, self.progress, self.chosen)
+        reduced = await adapt_memory_settings(self.into, server, self.progress, self.chosen)
         if reduced:
-            self.laid_over |= reduced
+            self.start_overrides |= reduced
             self._write()
 
     def _sockets(self, server: Server, *, recorded: bool) -> str:
@@ -79,14 +79,14 @@ class ServerFiles:
             )
         return ""
 
-    def outgrown(self, limits: Mapping[str, str]) -> bool:
+    def raise_limits_if_needed(self, limits: Mapping[str, str]) -> bool:
         """Whether the replay needs higher limits than the files have. If so, write them again with these limits."""
-        settings = effective(self.into) | self.laid_over | dict(self.chosen) | self.raised
+        settings = effective(self.into) | self.start_overrides | dict(self.chosen) | self.raised
         missing = local_settings.limits(settings, limits)
         if not missing:
             return False
         self.raised |= {name: value for name, value in missing.items() if name in self.chosen}
-        self.laid_over |= {name: value for name, value in missing.items() if name not in self.chosen}
+        self.start_overrides |= {name: value for name, value in missing.items() if name not in self.chosen}
         self._write()
         return True
 
@@ -109,36 +109,38 @@ class ServerFiles:
     def _connect(self, *, started: bool) -> None:
         """Decide which connections to other servers remain enabled."""
         if self.connections is not None:
-            libraries = {name: value for name, value in self.laid_over.items() if name == PRELOADED}
+            libraries = {name: value for name, value in self.start_overrides.items() if name == PRELOADED}
             before = effective(self.into) | libraries  # without those that this machine lacks
             before |= {name: value for name, value in self.chosen.items() if name in DECIDED}
-            self.laid_over = self.connections.laid_over(self.laid_over, before, started=started)
+            self.start_overrides = self.connections.start_overrides(self.start_overrides, before, started=started)
             if self.connections.isolated:
-                decided = DECIDED & self.laid_over.keys()
+                decided = DECIDED & self.start_overrides.keys()
                 self.chosen = {name: value for name, value in self.chosen.items() if name not in decided}
 
     def _write(self) -> None:
         auto_conf, promoted = self.into / AUTO_CONF, self.into / overrides.PROMOTED
         before = (promoted if promoted.exists() else auto_conf).read_text(errors="surrogateescape")
-        final = overrides.appended(before, {**self.laid_over, **self.chosen})
+        final = overrides.appended(before, {**self.start_overrides, **self.chosen})
         write_durably(promoted, final)
         write_durably(
             auto_conf, overrides.appended(final, overrides.while_replaying(self.restore_command, self.raised))
         )
 
 
-async def fit_standby(into: Path, server: Server, progress: Progress, chosen: Mapping[str, str]) -> None:
+async def adapt_standby_files(into: Path, server: Server, progress: Progress, chosen: Mapping[str, str]) -> None:
     """Adapt a standby's files to this machine, and remove settings that are only for a recovery."""
     for name in NOT_IN_FILES:
         take_out(into, name, progress, "it would keep the standby from following")
-    for fitted in (fit_files, fit_memory):
+    for fitted in (adapt_file_settings, adapt_memory_settings):
         changes = await fitted(into, server, progress, chosen)
         if changes:
             path = into / AUTO_CONF
             write_durably(path, overrides.appended(path.read_text(errors="surrogateescape"), changes))
 
 
-async def fit_files(into: Path, server: Server, progress: Progress, chosen: Mapping[str, str]) -> dict[str, str]:
+async def adapt_file_settings(
+    into: Path, server: Server, progress: Progress, chosen: Mapping[str, str]
+) -> dict[str, str]:
     """New values for settings that refer to files of the old machine. Comments out settings that PostgreSQL rejects."""
     files = effective(into)
     machine = await asyncio.to_thread(inspect_machine, server.binaries, server.account)
@@ -149,12 +151,14 @@ async def fit_files(into: Path, server: Server, progress: Progress, chosen: Mapp
     while found:  # an earlier line may set it, too
         files = effective(into)
         refused = await asyncio.to_thread(rejected_settings, server.binaries, {**files, **changes})
-        taken_out = [take_out(into, name, progress, why, value=files[name]) for name in refused if name in files]
-        found = any(taken_out)
+        removed = [take_out(into, name, progress, why, value=files[name]) for name in refused if name in files]
+        found = any(removed)
     return changes
 
 
-async def fit_memory(into: Path, server: Server, progress: Progress, chosen: Mapping[str, str]) -> dict[str, str]:
+async def adapt_memory_settings(
+    into: Path, server: Server, progress: Progress, chosen: Mapping[str, str]
+) -> dict[str, str]:
     """New values for settings that need too much memory. Raises BadInput where the server would not start."""
     needed = await server.shared_memory_bytes()
     files = effective(into)

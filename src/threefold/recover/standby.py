@@ -36,10 +36,10 @@ from threefold.recover.destination import MARKER, disk_errors, write_durably
 from threefold.recover.feed import FeedResult, ForeignCopy, PgWal, WalWriter, put_histories, taken_timelines
 from threefold.recover.log import LogOpener, OpenLog, open_log_quickly
 from threefold.recover.rejoin import why_rebuild_needed
-from threefold.recover.server_files import fit_standby
+from threefold.recover.server_files import adapt_standby_files
 from threefold.recover.standby_copy import CopyDeps, Prepared, make_copy, newest_record, read_marker
 from threefold.recover.standby_settings import (
-    SYNC,
+    SYNCHRONOUS_STANDBY_NAMES,
     FolderAction,
     FolderState,
     choose_action,
@@ -57,7 +57,7 @@ __all__ = ["FeedResult", "ForeignCopy", "Prepared", "Promoted", "Standby", "Stan
 _POLL_S: Final = 0.01
 _OPEN_TIMEOUT_S: Final = 600.0
 _REPLAY_TIMEOUT_S: Final = 60.0
-_TIMEOUT_S: Final = 60.0
+_TIMELINE_LOOKUP_TIMEOUT_S: Final = 60.0
 
 
 class Standby:
@@ -93,14 +93,16 @@ class Standby:
         self.port = port
         self._host, self._socket_dir, self._run_as = host, socket_dir, run_as
         self._login = login
-        self._own = own_conninfo(login, host=host, port=port, socket_dir=socket_dir)
-        self._questions = StandbyQueries(self._own, clock)
+        self._local_conninfo = own_conninfo(login, host=host, port=port, socket_dir=socket_dir)
+        self._queries = StandbyQueries(self._local_conninfo, clock)
         # A data_directory in the restored postgresql.conf would make the server open another database.
         self._settings = {"data_directory": str(self.data_dir), "external_pid_file": "", **(settings or {})}
         self._server: Server | None = None
         self._follow: str | None = None
         self._receiver_off = False  # no walreceiver runs, and PostgreSQL starts none
-        self._replays = 0  # the timeline that `complete` has reached; the one that PostgreSQL reports lags behind
+        self._replayed_timeline = (
+            0  # the timeline that `complete` has reached; the one that PostgreSQL reports lags behind
+        )
 
     @property
     def server(self) -> Server:
@@ -125,7 +127,7 @@ class Standby:
     @property
     def conninfo(self) -> str:
         """The standby's connection string for this machine. It contains the password."""
-        return self._own
+        return self._local_conninfo
 
     # --- the folder ---
 
@@ -148,7 +150,7 @@ class Standby:
         await asyncio.to_thread(self.data_dir.mkdir, mode=0o700, parents=True, exist_ok=True)
         made = await make_copy(self._deps, self.data_dir, rebuild=replace)
         self._server = None  # the major version may have changed
-        await fit_standby(self.data_dir, self.server, self._progress, self._settings)
+        await adapt_standby_files(self.data_dir, self.server, self._progress, self._settings)
         self._allow_login()
         return made
 
@@ -181,7 +183,7 @@ class Standby:
             self._allow_login()
             self._update_marker(foreign="")
             write_durably(self.data_dir / "standby.signal", "")
-        await fit_standby(self.data_dir, self.server, self._progress, self._settings)
+        await adapt_standby_files(self.data_dir, self.server, self._progress, self._settings)
         return Prepared("kept")
 
     # --- running ---
@@ -219,17 +221,17 @@ class Standby:
 
     async def position(self) -> StandbyPosition:
         """The standby's position. Raises Unavailable where it does not run or does not accept connections yet."""
-        return await self._questions.position()
+        return await self._queries.position()
 
     async def stop(self) -> None:
         """Stop the server. Does nothing where none runs."""
-        await self._questions.close()
+        await self._queries.close()
         if major_of(self.data_dir) is not None:
             await self.server.stop()
 
     async def close(self) -> None:
         """Close the connection to the standby. PostgreSQL keeps running."""
-        await self._questions.close()
+        await self._queries.close()
 
     # --- applying the log ---
 
@@ -266,7 +268,7 @@ class Standby:
             raise Refused(f"the log is on timeline {timeline_at(files.history, end - 1)} below {end}, not {timeline}")
         await self._write_wal(log, end)
         await self._wait_until_replayed(await asyncio.to_thread(files.last_record_end, began.replayed, end))
-        self._replays = timeline
+        self._replayed_timeline = timeline
 
     async def promote(self, *, settings: Mapping[str, str]) -> Promoted:
         """Promote the standby. ``settings`` are in force from the first write on.
@@ -284,7 +286,7 @@ class Standby:
                 self._follow = None
                 await self._stop_receiving(cancel_queries=True)
             await self._prepare_promotion(settings, position)
-            ((commit_time,),) = await self._questions.rows("SELECT coalesce(pg_last_xact_replay_timestamp()::text, '')")
+            ((commit_time,),) = await self._queries.rows("SELECT coalesce(pg_last_xact_replay_timestamp()::text, '')")
             last_commit = commit_time
             await server.promote()
             while not (position := await self.position()).primary:
@@ -300,17 +302,21 @@ class Standby:
     async def _prepare_promotion(self, settings: Mapping[str, str], position: StandbyPosition) -> None:
         """Put the new primary's ``settings`` in force before the promotion, and make it choose an unused timeline."""
         control = await read_control(self.server.binaries, self.data_dir)
-        if not self._replays:
+        if not self._replayed_timeline:
             history = self._files(await self._open_log()).history
-            self._replays = timeline_at(history, max(position.replayed - 1, 0))
-        timeline = max(self._replays, position.timeline)
+            self._replayed_timeline = timeline_at(history, max(position.replayed - 1, 0))
+        timeline = max(self._replayed_timeline, position.timeline)
         stores, keyring, part = self._deps.stores, self._deps.keyring, (read_marker(self.data_dir) or {}).get("part", 0)
-        taken = await taken_timelines(stores, keyring, self._clock, part=part, above=timeline, timeout_s=_TIMEOUT_S)
+        taken = await taken_timelines(
+            stores, keyring, self._clock, part=part, above=timeline, timeout_s=_TIMELINE_LOOKUP_TIMEOUT_S
+        )
         target = str(timeline) if taken else "latest"
-        laid = standby_overrides(control.limits, control.segment_size, follow="", timeline=target, cancel_queries=True)
-        self._write_overrides({**laid, **settings})
-        ((active,),) = await self._questions.rows("SHOW synchronous_standby_names")
-        requested = settings.get("synchronous_standby_names", SYNC)
+        recovery_settings = standby_overrides(
+            control.limits, control.segment_size, follow="", timeline=target, cancel_queries=True
+        )
+        self._write_overrides({**recovery_settings, **settings})
+        ((active,),) = await self._queries.rows("SHOW synchronous_standby_names")
+        requested = settings.get("synchronous_standby_names", SYNCHRONOUS_STANDBY_NAMES)
         if not taken and requested in {"", active}:
             self.server.reload()
             return
@@ -354,7 +360,9 @@ class Standby:
             if self.server.pid is None:
                 raise recovery_error(self.server)
             if self._clock.monotonic() > until:
-                raise Unavailable(f"the standby is inconsistent after {_OPEN_TIMEOUT_S:g} s: {self.server.log_tail()}")
+                raise Unavailable(
+                    f"the standby accepts no connections after {_OPEN_TIMEOUT_S:g} s: {self.server.log_tail()}"
+                )
             await self._clock.sleep(_POLL_S)
 
     async def _stop_receiving(self, *, cancel_queries: bool = False) -> None:
@@ -369,7 +377,7 @@ class Standby:
         until = self._clock.monotonic() + _REPLAY_TIMEOUT_S
         absent_checks = 0
         # Check twice: PostgreSQL may have been about to start one when it read the new settings.
-        while (absent_checks := 0 if await self._questions.receiving() else absent_checks + 1) < 2:
+        while (absent_checks := 0 if await self._queries.receiving() else absent_checks + 1) < 2:
             if self._clock.monotonic() > until:
                 raise Unavailable("the standby's walreceiver did not stop", hint="see the standby's log")
             await self._clock.sleep(_POLL_S)
@@ -400,16 +408,16 @@ class Standby:
             self._progress.step("feed", "copying the log to the standby", total=max(end - start, 0))
             while start < end:
                 stop = Lsn(min(end, segment_start(segment_no(start, size), size) + max_ahead_bytes(size)))
-                layer = WalWriter(files, replayed=(await self._ensure_replaying()).replayed, end=stop)
+                writer = WalWriter(files, replayed=(await self._ensure_replaying()).replayed, end=stop)
                 try:
                     with disk_errors(pg_wal):
                         async for _, at, data in log.read(start, stop):
-                            await asyncio.to_thread(layer.put, at, data)
+                            await asyncio.to_thread(writer.put, at, data)
                             self._progress.advance(len(data))
-                        await asyncio.to_thread(layer.finish)
+                        await asyncio.to_thread(writer.finish)
                 finally:
-                    layer.abandon()
-                written += layer.written
+                    writer.abandon()
+                written += writer.written
                 if stop < end:
                     await self._wait_until_replayed(Lsn(max(stop - max_ahead_bytes(size) // 2, 0)))
                 start = stop

@@ -23,7 +23,7 @@ from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal import PAGE_BYTES, first_boundary, records
 
-SYNC: Final = "ANY 1 (threefold)"
+SYNCHRONOUS_STANDBY_NAMES: Final = "ANY 1 (threefold)"
 MB: Final = 1024 * 1024
 _MIN_WAL_KEEP_MB: Final = 256
 _MIN_AHEAD_BYTES: Final = 256 * MB
@@ -70,7 +70,7 @@ def standby_overrides(
     """
     delay = "0" if cancel_queries else "5s"
     return {
-        "synchronous_standby_names": SYNC,
+        "synchronous_standby_names": SYNCHRONOUS_STANDBY_NAMES,
         "primary_conninfo": follow,
         "primary_slot_name": "",
         "archive_cleanup_command": "",

@@ -257,7 +257,7 @@ class App:
         if request.method != "PUT":
             raise _not_supported()
         lock = s3.parse_retention(await self._document(request, signed), self._clock.now())
-        await self._engine.lengthen_lock(bucket, key, lock)
+        await self._engine.extend_lock(bucket, key, lock)
         return HttpResponse(200)
 
     async def _put(self, request: Request, signed: str, bucket: str, key: str) -> HttpResponse:
@@ -282,7 +282,7 @@ class App:
                 )
             return HttpResponse(200, (("etag", f'"{entry.etag}"'), *payload.reply_headers()))
         await self._engine.admit(bucket, key, condition, size)
-        writer = await self._engine.blobs.act(self._engine.blobs.create)
+        writer = await self._engine.blobs.run_in_thread(self._engine.blobs.create)
         try:
             with self._memory_for(_FILE_MEMORY_BYTES):
                 if await receive(request, payload, writer.write, self._engine, bytes_max=size) != size:
@@ -292,7 +292,7 @@ class App:
                 )
         except (S3Error, Disconnected, OSError):
             # The journal does not reference the file, so delete it. After other errors, the journal may reference it.
-            await self._engine.blobs.act(writer.abandon)
+            await self._engine.blobs.run_in_thread(writer.abandon)
             raise
         return HttpResponse(200, (("etag", f'"{entry.etag}"'), *payload.reply_headers()))
 

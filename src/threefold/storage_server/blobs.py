@@ -43,7 +43,7 @@ class Blobs:
         sync_folder(folder)
         return cls(folder)
 
-    async def act(self, step: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def run_in_thread(self, step: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run a function that blocks on the disk in a thread."""
         async with self._slots:
             return await asyncio.to_thread(step, *args, **kwargs)
@@ -57,9 +57,9 @@ class Blobs:
         return BlobWriter(file_id, self.path(file_id))
 
     async def remove(self, file_id: bytes) -> None:
-        await self.act(self.path(file_id).unlink, missing_ok=True)
+        await self.run_in_thread(self.path(file_id).unlink, missing_ok=True)
 
-    def sweep(self, named: Iterable[bytes]) -> int:
+    def delete_unreferenced(self, named: Iterable[bytes]) -> int:
         """Delete the files that the journal does not reference, and return their number."""
         keep = {file_id.hex() for file_id in named}
         swept = 0
@@ -72,12 +72,12 @@ class Blobs:
     async def read(self, entry: CatalogEntry, start: int, end: int) -> AsyncIterator[bytes]:
         """Yield the bytes [start, end) in blocks. Raises Damaged instead of yielding a damaged block."""
         try:
-            fd = await self.act(os.open, self.path(entry.file_id), os.O_RDONLY | os.O_CLOEXEC)
+            fd = await self.run_in_thread(os.open, self.path(entry.file_id), os.O_RDONLY | os.O_CLOEXEC)
         except FileNotFoundError:
             raise Damaged("the object's file is missing") from None
         try:
             for at in range(start - start % BLOCK_BYTES, end, BLOCK_BYTES):
-                block = await self.act(os.pread, fd, BLOCK_BYTES, at)
+                block = await self.run_in_thread(os.pread, fd, BLOCK_BYTES, at)
                 number = at // BLOCK_BYTES
                 expected = entry.checksums[4 * number : 4 * number + 4]
                 if _checksum(block) != expected or len(block) != min(BLOCK_BYTES, entry.size - at):

@@ -131,8 +131,8 @@ class Catalog:
             self.live_bytes -= before.place.record_bytes
         return before
 
-    def lengthen(self, entry: CatalogEntry, mode: int, until_ms: int, batch: int) -> None:
-        entry.lengthen(mode, until_ms)
+    def extend_lock(self, entry: CatalogEntry, mode: int, until_ms: int, batch: int) -> None:
+        entry.extend_lock(mode, until_ms)
         self.lengthened_batch = batch
 
     def entry(self, bucket: str, key: str) -> CatalogEntry | None:

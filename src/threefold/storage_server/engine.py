@@ -85,13 +85,13 @@ class Engine:
                 )
             self._catalog: Catalog = replayed.catalog
             self.blobs = Blobs.open(data_dir)
-            self.blobs.sweep(entry.file_id for entry in self._entries())
+            self.blobs.delete_unreferenced(entry.file_id for entry in self._entries())
             self._measure()
             self.journal = Journal(folder, replayed.state, file_bytes=options.journal_file_bytes, clock=clock)
         except BaseException:
             self._lock.release()
             raise
-        self._tender = asyncio.create_task(self._tend())
+        self._tender = asyncio.create_task(self._maintenance_loop())
 
     def _entries(self) -> list[CatalogEntry]:
         return [entry for bucket in self._catalog.buckets.values() for entry in bucket.objects.values()]
@@ -223,7 +223,7 @@ class Engine:
         lock: tuple[str, int],
     ) -> CatalogEntry:
         """Store a large object, whose file is written, durably. After an S3Error, the caller deletes the file."""
-        checksums = await self.blobs.act(writer.finish)
+        checksums = await self.blobs.run_in_thread(writer.finish)
         entry = self._entry(writer.size, sha256, writer.file_id, checksums, attributes, lock)
         await self._commit(bucket, key, entry, RecordKind.PUT_FILE, b"", condition)
         return entry
@@ -240,14 +240,14 @@ class Engine:
         await self.journal.durable(place.batch)
         await self._discard(before)
 
-    async def lengthen_lock(self, bucket: str, key: str, lock: tuple[str, int]) -> None:
+    async def extend_lock(self, bucket: str, key: str, lock: tuple[str, int]) -> None:
         """Extend a lock durably. Raises S3Error if the new lock would end before the current one."""
         entry = await self.find(bucket, key)
         mode, until_ms = LOCK_MODES.index(lock[0]), lock[1]
         if until_ms < entry.locked_until_ms and entry.locked_until_ms > self._clock.now().timestamp() * 1000:
             raise locked()
         place = self._append(RecordKind.LOCK, encode_lock(bucket, key, mode, until_ms))
-        self._catalog.lengthen(entry, mode, until_ms, place.batch)
+        self._catalog.extend_lock(entry, mode, until_ms, place.batch)
         await self.journal.durable(place.batch)
 
     async def _commit(
@@ -306,7 +306,7 @@ class Engine:
     def _measure(self) -> None:
         self._room = free_bytes(self.data_dir) - self.options.min_free_bytes
 
-    async def _tend(self) -> None:
+    async def _maintenance_loop(self) -> None:
         """Once a second, check that the data folder exists, measure the free space, and compact the journal if due."""
         while self.journal.failure is None:
             await self._clock.sleep(_TICK_S)

@@ -41,7 +41,7 @@ class JournalPosition:
 
 @dataclass(slots=True)
 class CatalogEntry:
-    """One object. In the catalog, only its ``place`` changes (by compaction) and its lock (by `lengthen`)."""
+    """One object. In the catalog, only its ``place`` changes (by compaction) and its lock (by `extend_lock`)."""
 
     size: int
     modified_ms: int
@@ -54,7 +54,7 @@ class CatalogEntry:
     place: JournalPosition
     damaged: bool = False
 
-    def lengthen(self, mode: int, until_ms: int) -> None:
+    def extend_lock(self, mode: int, until_ms: int) -> None:
         self.lock_mode, self.locked_until_ms = max(self.lock_mode, mode), max(self.locked_until_ms, until_ms)
 
     @property

@@ -233,7 +233,7 @@ class Connection(asyncio.Protocol):
 
     # called by requests
 
-    async def more(self, request: Request) -> None:
+    async def wait_for_more(self, request: Request) -> None:
         """Wait until more of the body has arrived. Raises Disconnected."""
         if self._transport is None:
             raise Disconnected

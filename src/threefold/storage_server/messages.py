@@ -37,7 +37,7 @@ class Sender(Protocol):
     address: str
     secure: bool
 
-    async def more(self, request: Request) -> None:
+    async def wait_for_more(self, request: Request) -> None:
         """Wait until more of the body has arrived. Raises Disconnected."""
         ...
 
@@ -84,7 +84,7 @@ class Request:
                 yield piece
             if self.whole:
                 return
-            await self.connection.more(self)
+            await self.connection.wait_for_more(self)
 
     async def read(self) -> bytes:
         """Read the whole body. The caller has checked the length."""

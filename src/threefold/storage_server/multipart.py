@@ -59,7 +59,7 @@ class Multipart:
             path.unlink(missing_ok=True)
             raise
         if before is not None:
-            await self._engine.blobs.act(before.path.unlink, missing_ok=True)
+            await self._engine.blobs.run_in_thread(before.path.unlink, missing_ok=True)
         return part.etag
 
     async def complete(
@@ -78,14 +78,14 @@ class Multipart:
             raise bad_request(f"the object is larger than {self._object_bytes_max} bytes", "EntityTooLarge")
         await self._engine.admit(bucket, key, condition, size)
         parts = self._uploads.take(upload, named)
-        writer = await self._engine.blobs.act(self._engine.blobs.create)
+        writer = await self._engine.blobs.run_in_thread(self._engine.blobs.create)
         try:
-            sha256 = await self._engine.blobs.act(_join, parts, writer, expected)
+            sha256 = await self._engine.blobs.run_in_thread(_join, parts, writer, expected)
             entry = await self._engine.put_file(
                 bucket, key, writer, sha256=sha256, condition=condition, attributes=upload.attributes, lock=upload.lock
             )
         except (S3Error, OSError):
-            await self._engine.blobs.act(writer.abandon)
+            await self._engine.blobs.run_in_thread(writer.abandon)
             self._uploads.restore(upload)
             raise
         await self._remove(upload.folder)

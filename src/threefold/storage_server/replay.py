@@ -163,7 +163,7 @@ def _apply(catalog: Catalog, number: int, record: ScannedRecord, damaged: dict[t
         bucket, key, mode, until_ms = decode_lock(record.meta)
         entry_there = catalog.entry(bucket, key)
         if entry_there is not None:
-            entry_there.lengthen(mode, until_ms)
+            entry_there.extend_lock(mode, until_ms)
 
 
 def _expect_bucket(catalog: Catalog, bucket: str) -> None:

@@ -42,6 +42,6 @@ async def receive(
             raise bad_request("the body is too long for the size of the object", "EntityTooLarge")
         if held >= BLOCK_BYTES:
             engine.check_room(0)
-            written += await engine.blobs.act(step, pieces)
+            written += await engine.blobs.run_in_thread(step, pieces)
             pieces, held = [], 0
-    return written + await engine.blobs.act(step, pieces)
+    return written + await engine.blobs.run_in_thread(step, pieces)

@@ -131,7 +131,7 @@ class HealthBook:
         if size <= SMALL:
             stats.took(operation, seconds, now)
 
-    def given_up(self, name: str, operation: StoreOperation, seconds: float, now: float) -> None:
+    def record_cancelled(self, name: str, operation: StoreOperation, seconds: float, now: float) -> None:
         """Record a request that was cancelled after ``seconds``. It counts as a latency sample, but not as a failure.
 
         Otherwise a store that always loses hedged reads would keep an outdated low latency.

@@ -157,7 +157,7 @@ class ObservedStore:
             answer = await request
         except asyncio.CancelledError:
             now = self._clock.monotonic()
-            self._health.given_up(self.name, operation, now - pending.began, now)
+            self._health.record_cancelled(self.name, operation, now - pending.began, now)
             if pending.prompt:
                 self._ended(now, responded=False, early=now - pending.began < HANGS_S)
             raise

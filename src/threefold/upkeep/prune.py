@@ -131,13 +131,13 @@ class Prune:
             else:
                 if report.away.keys() == self._stores.keys():
                     break  # no store can be pruned now: a later run continues
-                expired = [each.key for each in marks.sentences if each.id == mark.id and _is_expired(each, now)]
+                expired = [each.key for each in marks.intents if each.id == mark.id and _is_expired(each, now)]
                 await self._process_mark(mark, expired, seen, report)
         if dry_run:
             report.freed_bytes = _total_bytes(seen.survey, report.due)
         if self._thresholds is not None and not seen.verdict.blocked:
             seen = await self._repack(self._thresholds, seen, report.repack, dry_run=dry_run)
-        report.marked = sorted(seen.verdict.keys - marks.doomed())
+        report.marked = sorted(seen.verdict.keys - marks.marked_keys())
         report.marked_bytes = _total_bytes(seen.survey, report.marked)
         if report.marked and not dry_run:
             now = self._clock.now()  # a repack may have taken hours
@@ -232,7 +232,7 @@ class Prune:
         keys = [mark.key for mark in superseded]
         if marks.listed == self._stores.keys():
             mark_keys = {mark.key for mark in marks.marks} | {*marks.unreadable, *marks.silent}
-            orphans = [each for each in marks.sentences if replace(each, sentence="").key not in mark_keys]
+            orphans = [each for each in marks.intents if replace(each, sentence="").key not in mark_keys]
             # An intent without a mark may still be in use: a third run can have removed the mark. So only expired ones
             # go.
             keys += [each.key for each in orphans if _is_expired(each, now)]

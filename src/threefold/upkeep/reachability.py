@@ -43,7 +43,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.quorum import object_keys
 from threefold.quorum.objects import ZERO_LSN
 from threefold.quorum.parts import PART_MAX
-from threefold.upkeep.wal_needs import WalNeeds, begins_of
+from threefold.upkeep.wal_needs import WalNeeds, first_needed_lsns
 from threefold.vault.manifest import Summary, snapshot_key
 from threefold.vault.pack import pack_key
 from threefold.vault.retention import RetentionPolicy, kept, window_begin
@@ -116,7 +116,7 @@ def decide_prune(
 
 def _add_segments(found: PruneDecision, survey: Survey, fork_bytes: int) -> None:
     """Add the unneeded segments to ``found``. Each part of the log is decided separately."""
-    wanted = WalNeeds(begins_of(survey.summaries[name] for name in found.kept), survey.part)
+    wanted = WalNeeds(first_needed_lsns(survey.summaries[name] for name in found.kept), survey.part)
     floor = Lsn(max(survey.newest_epoch_start - fork_bytes, 0))
     found.wal_from = min(wanted.begins.get(survey.part, ZERO_LSN), floor)
     staying = WalNeeds({**wanted.begins, survey.part: found.wal_from}, survey.part)
@@ -149,7 +149,7 @@ def deletable_now(survey: Survey, due: Collection[str], locked: Collection[str])
     """
     staying = [name for name in survey.summaries if snapshot_key(name) in locked]
     needed = {key for name in staying for key in survey.packs_of[name]}
-    log = WalNeeds(begins_of(survey.summaries[name] for name in staying), PART_MAX + 1)
+    log = WalNeeds(first_needed_lsns(survey.summaries[name] for name in staying), PART_MAX + 1)
 
     def is_needed(key: str) -> bool:
         return log.needs(key, survey.segment_bytes) if key.startswith(f"{object_keys.WAL}/") else key in needed

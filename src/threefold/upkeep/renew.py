@@ -83,7 +83,7 @@ class Renewal:
         self._old = _SETTLED if once else min(_OLD, period / 2)
         self._first_seen: dict[str, float] = {}  # snapshots, by the monotonic clock
 
-    async def everything(self) -> RenewalResult:
+    async def run_pass(self) -> RenewalResult:
         """Run one pass over all needed objects. Store failures are reported in the result and not raised."""
         now = self._clock.now()
         done = RenewalResult(now + self._period)
@@ -162,7 +162,7 @@ async def keep_locked(renewal: Renewal, clock: Clock, report: Report, period: ti
     """Run passes until cancelled, and log failures and extended locks."""
     reported: dict[str, str] = {}
     while True:
-        done = await renewal.everything()
+        done = await renewal.run_pass()
         for name, why in done.why.items():
             if reported.get(name) != why:
                 count, first = len(done.failed[name]), done.failed[name][0]

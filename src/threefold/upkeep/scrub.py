@@ -39,7 +39,7 @@ from threefold.upkeep.rate_limit import RateLimit
 from threefold.upkeep.repair import Defect, Repairer
 from threefold.upkeep.repair_plan import PREFIXES, LogFacts
 from threefold.upkeep.scrub_record import ScrubRecord, read_record, write_record
-from threefold.upkeep.wal_needs import WalNeeds, begins_of
+from threefold.upkeep.wal_needs import WalNeeds, first_needed_lsns
 from threefold.vault.chunk_store import Vault
 from threefold.vault.delete_intents import read_marks
 from threefold.vault.manifest import Summary
@@ -120,7 +120,7 @@ class Scrub:
         self._needed: dict[str, SnapshotNeeds] | None = None
         self._wal_seen: dict[int, int] = {}  # timeline → highest segment with an intact copy
 
-    async def everything(self, *, fresh: bool = False) -> ScrubReport:
+    async def run_pass(self, *, fresh: bool = False) -> ScrubReport:
         """Scrub all stores. Raises Unavailable if fewer than two answer, NotFound if there is no log."""
         before = await read_record(self._all, self._keyring)
         return await self._run(before, fresh=fresh, only=None)
@@ -228,7 +228,7 @@ class Scrub:
         async for seen in union(self._stores, prefix, self._clock, silent, after=after):
             expected.pop(seen.key, None)
             expected.pop(instead.get(seen.key, ""), None)
-            if only is not None and _listed_alike(seen, only) and seen.key not in known:
+            if only is not None and _listed_with_same_size(seen, only) and seen.key not in known:
                 continue
             if await self._is_being_deleted(seen.key):
                 continue  # a prune is deleting it store by store: do not restore it
@@ -287,7 +287,7 @@ class Scrub:
             return {key: () for packs in self._packs_of.values() for key in packs}
         if prefix == object_keys.WAL and self._extent is not None:
             await self._read_manifests()
-            begins = begins_of(self._snapshots.values())
+            begins = first_needed_lsns(self._snapshots.values())
             return {
                 first: others
                 for extent in (*self._earlier.values(), self._extent)
@@ -297,7 +297,7 @@ class Scrub:
 
     async def _read_marks(self) -> None:
         marks = await read_marks(self._all, self._keyring)
-        self._marked, self._being_deleted = marks.doomed(), marks.sentenced()
+        self._marked, self._being_deleted = marks.marked_keys(), marks.intent_keys()
         self._marks_at = self._clock.monotonic()
 
     async def _is_being_deleted(self, key: str) -> bool:
@@ -320,7 +320,7 @@ class Scrub:
             return key not in self._needed
         if prefix == "packs":
             return not any(key in needs.packs for needs in self._needed.values())
-        begins = begins_of(needs.snapshot for needs in self._needed.values())
+        begins = first_needed_lsns(needs.snapshot for needs in self._needed.values())
         newest = self._extent.part if self._extent is not None else 0
         return not WalNeeds(begins, newest).needs(key, self._segment_bytes)
 
@@ -422,6 +422,6 @@ def _covered(part: EarlierPart, extent: Extent | None) -> tuple[int, int]:
     return extent.found.segment.position if extent.found.segment else (0, 0)
 
 
-def _listed_alike(seen: ListedCopies, only: str) -> bool:
+def _listed_with_same_size(seen: ListedCopies, only: str) -> bool:
     """Whether store ``only`` lists the object with the same size as every other store that lists it."""
     return only in seen.sizes and len(set(seen.sizes.values())) == 1

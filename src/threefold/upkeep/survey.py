@@ -27,7 +27,7 @@ from threefold.stores.store import ObjectStore
 from threefold.upkeep.listing import union
 from threefold.upkeep.lost_objects import wal_begin
 from threefold.upkeep.reachability import FORK_BYTES, PruneDecision, Sizes, Survey, decide_prune
-from threefold.upkeep.wal_needs import begins_of
+from threefold.upkeep.wal_needs import first_needed_lsns
 from threefold.vault import pack as packs
 from threefold.vault.chunk_store import Vault
 from threefold.vault.delete_intents import read_marks
@@ -112,10 +112,10 @@ class Surveyor:
             newest_epoch_start(extent),
             extent.format.segment_bytes,
             extent.part,
-            behind=_behind(packs_of, listed, whole),
+            behind=_incomplete_revisions(packs_of, listed, whole),
             endangered=endangered,
         )
-        begins = begins_of(summaries.values())
+        begins = first_needed_lsns(summaries.values())
         segments = {
             part: list(expected_segments(each, begins.get(part, each.end)))
             for part, each in extents.items()
@@ -146,7 +146,7 @@ class Surveyor:
                 "too few stores return the delete intents of other prune runs",
                 hint="nothing was deleted; run the command again later",
             )
-        return frozenset[str]().union(*(each.keys for each in marks.sentences if each.key != own))
+        return frozenset[str]().union(*(each.keys for each in marks.intents if each.key != own))
 
     async def _decide(self, survey: Survey, segments: Segments, silent: Mapping[str, str]) -> SurveyResult:
         """Decide which objects are unneeded, and confirm the kept snapshots by key. If one fails, decide again.
@@ -286,7 +286,9 @@ def _listing_stores(one_of: Iterable[str], listed: Sizes) -> int:
     return len({store for key in one_of for store in listed.get(key, ())})
 
 
-def _behind(packs_of: Mapping[str, frozenset[str]], listed: Mapping[str, Sizes], stores: set[str]) -> set[str]:
+def _incomplete_revisions(
+    packs_of: Mapping[str, frozenset[str]], listed: Mapping[str, Sizes], stores: set[str]
+) -> set[str]:
     """Among snapshots with several revisions, the revisions that one of ``stores`` does not list completely."""
     several = [name for names in by_original(packs_of).values() if len(names) > 1 for name in names]
     return {

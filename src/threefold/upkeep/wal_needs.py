@@ -33,7 +33,7 @@ class WalNeeds:
         return part >= self.newest if begin is None else end > begin
 
 
-def begins_of(snapshots: Iterable[Summary]) -> dict[int, Lsn]:
+def first_needed_lsns(snapshots: Iterable[Summary]) -> dict[int, Lsn]:
     """For each part of the log, the first LSN that these snapshots need."""
     found: dict[int, Lsn] = {}
     for snapshot in snapshots:

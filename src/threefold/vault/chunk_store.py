@@ -100,7 +100,7 @@ class Vault:
         latest: dict[str, Summary] = {}
         damaged = []
         ids = sorted(key.rpartition("/")[2] for key in found_on)
-        for snapshot, summary in zip(ids, await _each(ids, self._summary), strict=True):
+        for snapshot, summary in zip(ids, await _map_concurrently(ids, self._summary), strict=True):
             if isinstance(summary, Summary):
                 latest[original(snapshot)] = summary
             else:
@@ -162,10 +162,10 @@ class Vault:
         # Packs from the second of the newest snapshot on. The rest of an id is random, so it has no order.
         since = newest[-1].rpartition("/")[2].partition("-")[0] if newest else ""
         orphans, _ = await self._listed(packs.PREFIX, after=packs.pack_key(since) if since else "")
-        for pack, places in zip(orphans, await _each(list(orphans), self._index_of(orphans)), strict=True):
+        for pack, places in zip(orphans, await _map_concurrently(list(orphans), self._index_of(orphans)), strict=True):
             if pack.rpartition("/")[2] not in named:
                 known = places | known
-        doomed = (await read_marks(self.stores, self.keyring)).doomed()
+        doomed = (await read_marks(self.stores, self.keyring)).marked_keys()
         known = {name: place for name, place in known.items() if packs.pack_key(place.pack) not in doomed}
         presence = await self.presence(packs.ends(known.values()), enough=QUORUM)
         return {name: place for name, place in known.items() if len(presence[place.pack].on) >= QUORUM}
@@ -225,7 +225,7 @@ class Vault:
 
     async def _endangered(self, manifest: Manifest, log: NeededLog | None) -> SnapshotRisk | None:
         marks = await read_marks(self.stores, self.keyring)
-        going = marks.sentenced()
+        going = marks.intent_keys()
         if marks.unreadable_intent or not going.isdisjoint(manifest.pack_keys()):
             return SnapshotRisk("`threefold prune` was deleting packs that this snapshot shares with earlier ones")
         if log is not None and any(map(log.needs, going)):
@@ -385,7 +385,7 @@ class Vault:
                 for listed in page.objects:
                     found.setdefault(listed.key, {})[name] = listed.size
 
-        await _each(list(self.stores), ask)
+        await _map_concurrently(list(self.stores), ask)
         if len(notes) == len(self.stores):
             raise Unavailable(
                 f"cannot list {prefix}/ on any store: {'; '.join(notes)}",
@@ -439,7 +439,7 @@ def _too_few(presence: Mapping[str, Presence], what: str, *, needed: int) -> Sna
     return None
 
 
-async def _each(items: Sequence[S], work: Callable[[S], Awaitable[R]]) -> list[R]:
+async def _map_concurrently(items: Sequence[S], work: Callable[[S], Awaitable[R]]) -> list[R]:
     """Run ``work`` on all items, at most `_MAX_CONCURRENT` at a time. The results are in the order of the items."""
     room = asyncio.Semaphore(_MAX_CONCURRENT)
 

@@ -70,18 +70,18 @@ class Marks:
     """All marks and delete intents in the stores. ``listed``: the stores that returned a complete listing."""
 
     marks: list[Mark] = field(default_factory=list)
-    sentences: list[Mark] = field(default_factory=list)  # the delete intents
+    intents: list[Mark] = field(default_factory=list)  # the delete intents
     unreadable: list[str] = field(default_factory=list)  # object keys whose copies are all damaged
     silent: list[str] = field(default_factory=list)  # object keys without a valid copy, while a store did not answer
     listed: frozenset[str] = frozenset()
 
-    def doomed(self) -> frozenset[str]:
+    def marked_keys(self) -> frozenset[str]:
         """The object keys in all marks and delete intents."""
-        return frozenset[str]().union(*(mark.keys for mark in (*self.marks, *self.sentences)))
+        return frozenset[str]().union(*(mark.keys for mark in (*self.marks, *self.intents)))
 
-    def sentenced(self) -> frozenset[str]:
+    def intent_keys(self) -> frozenset[str]:
         """The object keys in all delete intents: those that a prune may be deleting at this moment."""
-        return frozenset[str]().union(*(mark.keys for mark in self.sentences))
+        return frozenset[str]().union(*(mark.keys for mark in self.intents))
 
     @property
     def unreadable_intent(self) -> bool:
@@ -122,7 +122,7 @@ async def read_marks(stores: Mapping[str, ObjectStore] | Sequence[ObjectStore], 
         for key, listed_on in sorted(holders.items()):
             mark = await _read(key, listed_on, keyring)
             if isinstance(mark, Mark):
-                (found.sentences if mark.sentence else found.marks).append(mark)
+                (found.intents if mark.sentence else found.marks).append(mark)
             elif mark is ABSENT:
                 vanished = vanished or key.endswith(_INTENT_SUFFIX)
             else:

@@ -93,7 +93,7 @@ async def test_extended_lock_survives_removal_of_its_journal_files(tmp_path: Pat
     engine = await open_engine(tmp_path)
     for key in ("small", "large"):
         await put(engine, key, b"x" * (10 if key == "small" else 1500))
-        await engine.lengthen_lock("b-b", key, ("COMPLIANCE", 2**42))
+        await engine.extend_lock("b-b", key, ("COMPLIANCE", 2**42))
     for number in range(400):  # several files of obsolete records
         await put(engine, "beacon", bytes([number % 256]) * 200)
     first = min(engine.journal.files)

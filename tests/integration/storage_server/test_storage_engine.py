@@ -199,9 +199,9 @@ async def test_lock_takes_effect_only_when_it_is_durable(tmp_path: Path, monkeyp
     new = engine.put_small(
         "b-b", "new", b"v", sha256=bytes(32), condition=Precondition(), attributes=b"", lock=("COMPLIANCE", 2**42)
     )
-    first = [asyncio.create_task(engine.lengthen_lock("b-b", "k", lock)), asyncio.create_task(new)]
+    first = [asyncio.create_task(engine.extend_lock("b-b", "k", lock)), asyncio.create_task(new)]
     await asyncio.sleep(0.05)
-    dependents = [engine.find("b-b", "k"), engine.lengthen_lock("b-b", "k", ("COMPLIANCE", 2**41))]
+    dependents = [engine.find("b-b", "k"), engine.extend_lock("b-b", "k", ("COMPLIANCE", 2**41))]
     dependents += [act for key in ("k", "new") for act in (engine.delete("b-b", key), put(engine, key, b"w"))]
     tasks = [asyncio.create_task(dependent) for dependent in dependents]
     await asyncio.sleep(0.1)
@@ -223,15 +223,15 @@ async def test_large_object_changed_during_a_read_is_not_reported_as_damaged(
     await put(engine, "k", b"v" * 5000)
     app = App(engine, {"key": Credentials("key", "a secret of sixteen")}, SystemClock(), AppOptions())
     monkeypatch.setattr(Verifier, "verify", lambda *_: "UNSIGNED-PAYLOAD")
-    real, pending = engine.blobs.act, [True]
+    real, pending = engine.blobs.run_in_thread, [True]
 
-    async def act(step: Any, *arguments: Any, **named: Any) -> Any:
+    async def run_in_thread(step: Any, *arguments: Any, **named: Any) -> Any:
         if step is os.open and pending[0]:
             pending[0] = False
             await (put(engine, "k", b"w" * 5000) if change == "replaced" else engine.delete("b-b", "k"))
         return await real(step, *arguments, **named)
 
-    monkeypatch.setattr(engine.blobs, "act", act)
+    monkeypatch.setattr(engine.blobs, "run_in_thread", run_in_thread)
     caller = SimpleNamespace(secure=False, address="192.0.2.1")
     reply = await app(Request(caller, "GET", "/b-b/k", headers={"host": "h"}))  # type: ignore[arg-type]
     if change == "deleted":

@@ -57,7 +57,7 @@ def delete_operation(key: str) -> Operation:
 
 
 def lock_operation(key: str) -> Operation:
-    return Operation(RecordKind.LOCK, key, lambda engine: engine.lengthen_lock("b-b", key, ("COMPLIANCE", UNTIL)))
+    return Operation(RecordKind.LOCK, key, lambda engine: engine.extend_lock("b-b", key, ("COMPLIANCE", UNTIL)))
 
 
 def bucket_operation(bucket: str) -> Operation:

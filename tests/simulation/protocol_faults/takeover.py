@@ -68,7 +68,7 @@ def ends_the_log_at_an_absent_slot() -> Iterator[None]:
             except log_walk._TrimmedError:
                 yield Pause(0.2)
                 continue
-            return log_walk._found(spans, head, segment, path, scope.decisive)
+            return log_walk._log_state(spans, head, segment, path, scope.decisive)
 
     with patch.object(takeover, "walk", walk), patch.object(read_procedure, "walk", walk):
         yield

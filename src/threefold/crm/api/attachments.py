@@ -69,7 +69,7 @@ async def _deleted(call: Call) -> Response:
     return replies.response(replies.value({"items": rows, "next": following, "prev": before}))
 
 
-def _listing(kind: RecordType) -> Handler:
+def _list_handler(kind: RecordType) -> Handler:
     async def listing(call: Call) -> Response:
         async with call.ctx.read() as connection:
             rows = await attachments.of(connection, call.ctx.actor, kind, call.id)
@@ -78,7 +78,7 @@ def _listing(kind: RecordType) -> Handler:
     return listing
 
 
-def _uploading(kind: RecordType) -> Handler:
+def _upload_handler(kind: RecordType) -> Handler:
     async def uploading(call: Call) -> Response:
         sent = await uploads.read(call.request, attachments.MAX_SIZE)
         if not sent.data:
@@ -94,10 +94,10 @@ def _uploading(kind: RecordType) -> Handler:
     return uploading
 
 
-async def _downloading(call: Call) -> Response:
+async def _download_file(call: Call) -> Response:
     async with call.ctx.read() as connection:
         row, data = await attachments.get(connection, call.ctx.actor, call.id)
-    call.ctx.saw(row["record_kind"], row["record_id"])
+    call.ctx.audit_view(row["record_kind"], row["record_id"])
     headers = {"ETag": f'"{row["sha256"]}"', "X-Content-Type-Options": "nosniff"}
     if preconditions.unchanged(call.request, headers["ETag"]):
         return Response(status_code=304, headers=headers)
@@ -108,7 +108,7 @@ async def _downloading(call: Call) -> Response:
     return Response(data, headers=headers, media_type=row["media_type"])
 
 
-async def _deleting(call: Call) -> Response:
+async def _delete_file(call: Call) -> Response:
     async def work(tx: Tx) -> Reply:
         await attachments.delete(tx, call.id)
         return replies.NOTHING
@@ -116,7 +116,7 @@ async def _deleting(call: Call) -> Response:
     return replies.response(await call.ctx.write(work))
 
 
-async def _restoring(call: Call) -> Response:
+async def _restore_file(call: Call) -> Response:
     async def work(tx: Tx) -> Reply:
         await attachments.restore(tx, call.id)
         return replies.NOTHING
@@ -133,7 +133,7 @@ def _describe(kind: RecordType) -> None:
             f"/{kind.name}/{{id}}/attachments",
             f"filesOf{title}",
             f"List the files of one {kind.one}, oldest first",
-            handler=_listing(kind),
+            handler=_list_handler(kind),
             responses=(SuccessResponse(200, "The files, without their content.", Attachments),),
             **common,
         )
@@ -144,7 +144,7 @@ def _describe(kind: RecordType) -> None:
             f"/{kind.name}/{{id}}/attachments",
             f"attachTo{title}",
             f"Attach a file to one {kind.one}",
-            handler=_uploading(kind),
+            handler=_upload_handler(kind),
             request_body=FILE,
             params=(params.NAME,),
             responses=(SuccessResponse(201, "The file is saved.", Attachment, headers=("Location",)),),
@@ -167,7 +167,7 @@ def describe() -> None:
             "/attachments/{id}",
             "readFile",
             "Download a file",
-            handler=_downloading,
+            handler=_download_file,
             headers=("If-None-Match",),
             responses=(
                 SuccessResponse(
@@ -199,7 +199,7 @@ def describe() -> None:
             "/attachments/{id}",
             "deleteFile",
             "Move a file to the recycle bin",
-            handler=_deleting,
+            handler=_delete_file,
             responses=done,
             writes=True,
             **common,
@@ -211,7 +211,7 @@ def describe() -> None:
             "/attachments/{id}/restore",
             "restoreFile",
             "Restore a file from the recycle bin",
-            handler=_restoring,
+            handler=_restore_file,
             responses=done,
             writes=True,
             **common,

@@ -90,7 +90,7 @@ async def _apply(tx: Tx, kind: RecordType, batch: Any) -> Row:
     return await batches.tag(tx, kind, items, batch.tag_id, remove=batch.what == "untag")
 
 
-def _applying(kind: RecordType) -> Handler:
+def _apply_handler(kind: RecordType) -> Handler:
     async def applying(call: Call) -> Response:
         async def work(tx: Tx) -> Reply:
             return replies.value(await _apply(tx, kind, call.body.root), status=201)
@@ -100,13 +100,13 @@ def _applying(kind: RecordType) -> Handler:
     return applying
 
 
-async def _listing(call: Call) -> Response:
+async def _list_batches(call: Call) -> Response:
     async with call.ctx.read() as connection:
         rows = await batches.batches(connection, call.query["limit"])
     return replies.response(replies.value({"items": rows}))
 
 
-async def _undoing(call: Call) -> Response:
+async def _undo_batch(call: Call) -> Response:
     async def work(tx: Tx) -> Reply:
         return replies.value(await batches.undo(tx, call.id))
 
@@ -124,7 +124,7 @@ def describe() -> None:
                 f"Apply one change to many {kind.name}, all or none",
                 tag=kind.name,
                 kind=kind.name,
-                handler=_applying(kind),
+                handler=_apply_handler(kind),
                 needs=permissions.Permission.BULK,
                 request_body=Body(_model(kind)),
                 responses=(SuccessResponse(201, "The changes are saved. The batch can be undone.", Batch),),
@@ -142,7 +142,7 @@ def describe() -> None:
             "/batches",
             "listBatches",
             "List batches, newest first",
-            handler=_listing,
+            handler=_list_batches,
             params=one,
             responses=listed,
             **common,
@@ -154,7 +154,7 @@ def describe() -> None:
             "/batches/{id}/undo",
             "undoBatch",
             "Undo a batch",
-            handler=_undoing,
+            handler=_undo_batch,
             responses=undone,
             writes=True,
             **common,

@@ -85,7 +85,7 @@ def _status_model(kind: RecordType) -> type[RequestModel]:
     return create_model(f"{kind.one.capitalize()}Status", __base__=RequestModel, **fields)
 
 
-def _answering(kind: RecordType) -> Handler:
+def _reply_handler(kind: RecordType) -> Handler:
     async def answering(call: Call) -> Response:
         values = models.provided_fields(call.body)
         options: dict[str, Any] = {
@@ -103,7 +103,7 @@ def _answering(kind: RecordType) -> Handler:
     return answering
 
 
-def _changing_status(kind: RecordType) -> Handler:
+def _status_handler(kind: RecordType) -> Handler:
     async def moving(call: Call) -> Response:
         async def work(tx: Tx) -> Reply:
             return replies.record(await cases.set_status(tx, kind, call.id, call.body.status))
@@ -113,7 +113,7 @@ def _changing_status(kind: RecordType) -> Handler:
     return moving
 
 
-def _assigning(kind: RecordType) -> Handler:
+def _assign_handler(kind: RecordType) -> Handler:
     async def assigning(call: Call) -> Response:
         assignment = models.provided_fields(call.body)
 
@@ -125,7 +125,7 @@ def _assigning(kind: RecordType) -> Handler:
     return assigning
 
 
-def _watching(kind: RecordType) -> Handler:
+def _watch_handler(kind: RecordType) -> Handler:
     async def watching(call: Call) -> Response:
         async def work(tx: Tx) -> Reply:
             return replies.record(await cases.watch(tx, kind, call.id, watching=call.body.watching))
@@ -135,7 +135,7 @@ def _watching(kind: RecordType) -> Handler:
     return watching
 
 
-def _rating(kind: RecordType) -> Handler:
+def _rating_handler(kind: RecordType) -> Handler:
     async def rating(call: Call) -> Response:
         async def work(tx: Tx) -> Reply:
             return replies.record(await cases.rate(tx, kind, call.id, call.body.satisfaction))
@@ -145,7 +145,7 @@ def _rating(kind: RecordType) -> Handler:
     return rating
 
 
-def _merging(kind: RecordType) -> Handler:
+def _merge_handler(kind: RecordType) -> Handler:
     async def absorbing(call: Call) -> Response:
         async def work(tx: Tx) -> Reply:
             return replies.record(await cases.merge_cases(tx, kind, call.id, call.body.other))
@@ -207,7 +207,7 @@ def _describe(kind: RecordType) -> None:
             f"{at}/answers",
             f"answer{title}",
             f"Answer a {one}, or add an internal note",
-            handler=_answering(kind),
+            handler=_reply_handler(kind),
             needs=permissions.Permission.ANSWER,
             request_body=Body(_answer_model(kind), CustomersAnswer),
             responses=interaction,
@@ -223,7 +223,7 @@ def _describe(kind: RecordType) -> None:
             f"{at}/status",
             f"move{title}",
             f"Change the status of a {one}",
-            handler=_changing_status(kind),
+            handler=_status_handler(kind),
             request_body=status,
             **work,
         )
@@ -234,7 +234,7 @@ def _describe(kind: RecordType) -> None:
             f"{at}/assign",
             f"assign{title}",
             f"Assign a {one} to an employee or a team",
-            handler=_assigning(kind),
+            handler=_assign_handler(kind),
             request_body=Body(Assign),
             **work,
         )
@@ -245,7 +245,7 @@ def _describe(kind: RecordType) -> None:
             f"{at}/watch",
             f"watch{title}",
             f"Start or stop watching a {one}",
-            handler=_watching(kind),
+            handler=_watch_handler(kind),
             request_body=Body(Watch),
             **work,
         )
@@ -256,7 +256,7 @@ def _describe(kind: RecordType) -> None:
             f"{at}/merge",
             f"absorb{title}",
             f"Merge another {one} into this one",
-            handler=_merging(kind),
+            handler=_merge_handler(kind),
             request_body=Body(Absorb),
             **work,
         )
@@ -267,7 +267,7 @@ def _describe(kind: RecordType) -> None:
             f"{at}/rating",
             f"rate{title}",
             f"Rate the resolution of a {one}",
-            handler=_rating(kind),
+            handler=_rating_handler(kind),
             needs=permissions.Permission.RATE,
             request_body=Body(Rating),
             responses=case,

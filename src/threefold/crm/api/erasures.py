@@ -36,7 +36,7 @@ class Erasure(ResponseModel):
     records: Annotated[int, Constraint(description="The number of records from which data was erased.")]
 
 
-async def _erasing(call: Call) -> Response:
+async def _erase_contact(call: Call) -> Response:
     erase: Any = call.request.app.state.erase
     reason = call.body.reason if call.body is not None else ""
 
@@ -44,7 +44,7 @@ async def _erasing(call: Call) -> Response:
         return replies.value(await erase(tx, call.id, reason))
 
     reply = await call.ctx.write(work)
-    call.ctx.did("erased", "contacts", call.id)
+    call.ctx.audit_action("erased", "contacts", call.id)
     return replies.response(reply)
 
 
@@ -57,7 +57,7 @@ def describe() -> None:
             "Permanently erase a person",
             tag="contacts",
             kind="contacts",
-            handler=_erasing,
+            handler=_erase_contact,
             needs=permissions.Permission.ERASE,
             request_body=Body(Erase, optional=True),
             responses=(SuccessResponse(200, "The person is erased and recorded in the erasure ledger.", Erasure),),

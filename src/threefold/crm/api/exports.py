@@ -29,7 +29,7 @@ async def _rows(
             yield piece
 
 
-def _exporting(kind: RecordType) -> Handler:
+def _export_handler(kind: RecordType) -> Handler:
     own = (_columns(kind), BOM)
     names = {param.name for param in own}
 
@@ -49,7 +49,9 @@ def _exporting(kind: RecordType) -> Handler:
             async for piece in rows:
                 yield piece
 
-        call.ctx.did("exported", kind.name, query="&".join(f"{name}={value}" for name, value in call.pairs)[:500])
+        call.ctx.audit_action(
+            "exported", kind.name, query="&".join(f"{name}={value}" for name, value in call.pairs)[:500]
+        )
         headers = {
             "Content-Disposition": f'attachment; filename="{kind.name}.csv"',
             "X-Content-Type-Options": "nosniff",
@@ -87,7 +89,7 @@ def describe() -> None:
                 f"Export {kind.name} as CSV",
                 tag="exports",
                 kind=kind.name,
-                handler=_exporting(kind),
+                handler=_export_handler(kind),
                 needs=permissions.Permission.EXPORT,
                 params=(*of_list, _columns(kind), BOM),
                 own_query=True,

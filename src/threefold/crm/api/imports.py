@@ -98,7 +98,7 @@ def _import_error(row: Row) -> Invalid:
     )
 
 
-def _uploading(kind: RecordType) -> Handler:
+def _upload_handler(kind: RecordType) -> Handler:
     async def uploading(call: Call) -> Response:
         sent, query = await uploads.read(call.request, MAX_FILE_BYTES, also=("text/csv",)), call.query
         name = query["name"] or sent.name or f"{kind.name}.csv"
@@ -125,19 +125,19 @@ def _uploading(kind: RecordType) -> Handler:
     return uploading
 
 
-async def _listing(call: Call) -> Response:
+async def _list_imports(call: Call) -> Response:
     async with call.ctx.read() as connection:
         rows = await imports.imports(connection, call.ctx.actor, call.query["limit"])
     return replies.response(replies.value({"items": rows}))
 
 
-async def _reading(call: Call) -> Response:
+async def _get_import(call: Call) -> Response:
     async with call.ctx.read() as connection:
         row = await imports.get(connection, call.ctx.actor, call.id)
     return replies.response(replies.value(row))
 
 
-async def _checking(call: Call) -> Response:
+async def _check_import(call: Call) -> Response:
     options = models.provided_fields(call.body) if call.body is not None else {}
 
     async def work(tx: Tx) -> Reply:
@@ -147,7 +147,7 @@ async def _checking(call: Call) -> Response:
     return replies.response(await call.ctx.write(work))
 
 
-async def _starting(call: Call) -> Response:
+async def _start_import(call: Call) -> Response:
     run: Any = call.request.app.state.run_import
     async with call.ctx.read() as connection:
         row = await imports.get(connection, call.ctx.actor, call.id)
@@ -156,7 +156,7 @@ async def _starting(call: Call) -> Response:
     return replies.response(replies.value(row, status=202))
 
 
-async def _cancelling(call: Call) -> Response:
+async def _cancel_import(call: Call) -> Response:
     async def work(tx: Tx) -> Reply:
         return replies.value(await imports.cancel(tx, call.id))
 
@@ -192,7 +192,7 @@ def _describe(kind: RecordType) -> None:
             f"Import {kind.name} from a CSV file, all rows or none",
             tag="imports",
             kind=kind.name,
-            handler=_uploading(kind),
+            handler=_upload_handler(kind),
             needs=permissions.Permission.BULK,
             request_body=CSV,
             params=(*_UPLOAD_PARAMETERS, duplicates),
@@ -219,7 +219,7 @@ def describe() -> None:
             "/imports",
             "listImports",
             "List imports, newest first",
-            handler=_listing,
+            handler=_list_imports,
             params=limit,
             responses=listed,
             **common,
@@ -231,7 +231,7 @@ def describe() -> None:
             "/imports/{id}",
             "readImport",
             "Read the progress of an import",
-            handler=_reading,
+            handler=_get_import,
             responses=one,
             **common,
         )
@@ -242,7 +242,7 @@ def describe() -> None:
             "/imports/{id}/check",
             "checkImport",
             "Check an uploaded file again, with another mapping",
-            handler=_checking,
+            handler=_check_import,
             request_body=Body(Map, optional=True),
             responses=one,
             writes=True,
@@ -255,7 +255,7 @@ def describe() -> None:
             "/imports/{id}/run",
             "runImport",
             "Import an uploaded file, as last checked",
-            handler=_starting,
+            handler=_start_import,
             responses=(SuccessResponse(202, "The import has started; read its progress with GET.", Import),),
             **common,
         )
@@ -266,7 +266,7 @@ def describe() -> None:
             "/imports/{id}/cancel",
             "cancelImport",
             "Cancel an import and delete its file",
-            handler=_cancelling,
+            handler=_cancel_import,
             responses=one,
             writes=True,
             **common,

@@ -75,7 +75,7 @@ def _duplicates_model(kind: RecordType) -> type[ResponseModel]:
     return create_model(f"{title}DuplicatesPage", __base__=ResponseModel, **fields)
 
 
-def _finding(kind: RecordType) -> Handler:
+def _duplicates_handler(kind: RecordType) -> Handler:
     async def finding(call: Call) -> Response:
         async with call.ctx.read() as connection:
             groups = await merge.duplicates(connection, kind, call.query["limit"])
@@ -85,7 +85,7 @@ def _finding(kind: RecordType) -> Handler:
     return finding
 
 
-def _merging(kind: RecordType) -> Handler:
+def _merge_handler(kind: RecordType) -> Handler:
     async def merging(call: Call) -> Response:
         sent = call.body
         choices = models.provided_fields(sent.choices) if sent.choices is not None else {}
@@ -99,7 +99,7 @@ def _merging(kind: RecordType) -> Handler:
     return merging
 
 
-def _listing(kind: RecordType) -> Handler:
+def _list_handler(kind: RecordType) -> Handler:
     async def listing(call: Call) -> Response:
         async with call.ctx.read() as connection:
             rows = await merge.merges(connection, kind, call.query["limit"])
@@ -108,7 +108,7 @@ def _listing(kind: RecordType) -> Handler:
     return listing
 
 
-async def _undoing(call: Call) -> Response:
+async def _undo_merge(call: Call) -> Response:
     async def work(tx: Tx) -> Reply:
         row = await merge.undo(tx, call.id)
         return replies.value({name: row[name] for name in ("id", "kept_id", "dropped_id")})
@@ -127,7 +127,7 @@ def describe() -> None:
                 f"/{name}/merges",
                 f"mergesOf{title}",
                 f"List the merges of {name}, newest first",
-                handler=_listing(kind),
+                handler=_list_handler(kind),
                 needs=permissions.Permission.HISTORY,
                 params=(params.LIMIT,),
                 responses=(SuccessResponse(200, "The merges.", Merges),),
@@ -143,7 +143,7 @@ def describe() -> None:
                 f"/{name}/duplicates",
                 f"duplicatesOf{title}",
                 f"Find probable duplicates of {name}",
-                handler=_finding(kind),
+                handler=_duplicates_handler(kind),
                 params=(params.LIMIT,),
                 responses=(
                     SuccessResponse(200, "Groups of duplicates, with the reason for each.", _duplicates_model(kind)),
@@ -157,7 +157,7 @@ def describe() -> None:
                 f"/{name}/merge",
                 f"merge{title}",
                 f"Merge two {name}",
-                handler=_merging(kind),
+                handler=_merge_handler(kind),
                 request_body=Body(_merge_model(kind)),
                 responses=(SuccessResponse(201, "The records are merged.", Merged),),
                 writes=True,
@@ -171,7 +171,7 @@ def describe() -> None:
             "undoMerge",
             "Undo a merge",
             tag="merges",
-            handler=_undoing,
+            handler=_undo_merge,
             needs=permissions.Permission.MERGE,
             responses=(SuccessResponse(200, "The merge is undone.", Merged),),
             writes=True,

@@ -1,4 +1,6 @@
-"""Conditional requests (RFC 9110, section 13): compares If-Match and If-None-Match with a record's version.
+"""Conditional requests (RFC 9110, section 13): compares If-Match and If-None-Match with a resource's ETag.
+
+The ETag is the version of a record, or the hash of a file or document.
 
 A proxy that compresses responses changes the ETag: nginx makes it weak (``W/"3"``), Apache appends the encoding
 (``"3-gzip"``). Both forms are accepted as the original version.
@@ -17,13 +19,13 @@ from starlette.exceptions import HTTPException
 from threefold.crm.api.models import MAX_INTEGER
 from threefold.kernel.errors import BadInput
 
-_LIST: Final = re.compile(r'\s*(?:W/)?"[^"]*"\s*(?:,\s*(?:(?:W/)?"[^"]*"\s*)?)*')
+_ETAG_LIST: Final = re.compile(r'\s*(?:W/)?"[^"]*"\s*(?:,\s*(?:(?:W/)?"[^"]*"\s*)?)*')
 _TAG: Final = re.compile(r'"([^"]*)"')
 _ENCODING: Final = re.compile(r"--?(gzip|br|deflate|zstd)$")
 
 
 @dataclass(frozen=True, slots=True)
-class Expected:
+class IfMatch:
     """The versions in an If-Match header. Empty: any version (``If-Match: *``)."""
 
     versions: tuple[int, ...]
@@ -36,27 +38,27 @@ class Expected:
         return actual if not self.versions or actual in self.versions else max(self.versions)
 
 
-def expected(request: Request) -> Expected:
+def require_if_match(request: Request) -> IfMatch:
     """Parse the If-Match header. It is required, because a change without it could overwrite another user's change."""
     headers = request.headers.getlist("if-match")
     if not headers:
         raise HTTPException(428, "the If-Match header is required: send the ETag of the version that you have read")
     text = ", ".join(headers).strip()
     if text == "*":
-        return Expected(())
-    digits = [tag for tag in tags(text) if tag.isascii() and tag.isdigit()]
+        return IfMatch(())
+    digits = [tag for tag in parse_etags(text) if tag.isascii() and tag.isdigit()]
     if not digits:
         raise BadInput('invalid If-Match: it must be an ETag like "3"', hint="send the ETag that you have received")
-    # Numbers above the maximum version are clamped to it: they match no record, like any old version.
-    return Expected(tuple(MAX_INTEGER if len(each) > 9 else int(each) for each in dict.fromkeys(digits)))
+    # Numbers with more than nine digits become MAX_INTEGER: they match no record, like any old version.
+    return IfMatch(tuple(MAX_INTEGER if len(each) > 9 else int(each) for each in dict.fromkeys(digits)))
 
 
 def unchanged(request: Request, etag: str) -> bool:
-    """Whether If-None-Match contains this version, so that the response can be 304."""
+    """Whether If-None-Match contains this ETag, so that the response can be 304."""
     text = ", ".join(request.headers.getlist("if-none-match")).strip()
-    return text == "*" or etag.strip('"') in tags(text)
+    return text == "*" or etag.strip('"') in parse_etags(text)
 
 
-def tags(text: str) -> Sequence[str]:
+def parse_etags(text: str) -> Sequence[str]:
     """The ETags of a header without quotes, weak prefix and encoding suffix; empty if the header is invalid."""
-    return [_ENCODING.sub("", tag) for tag in _TAG.findall(text)] if _LIST.fullmatch(text) else []
+    return [_ENCODING.sub("", tag) for tag in _TAG.findall(text)] if _ETAG_LIST.fullmatch(text) else []

@@ -19,8 +19,8 @@ from threefold.crm.records import records
 from threefold.crm.request_context import Reply, Tx
 
 
-def _listing(kind: RecordType) -> Handler:
-    async def listing(call: Call) -> Response:
+def _list_handler(kind: RecordType) -> Handler:
+    async def list_records(call: Call) -> Response:
         query = list_query.parse(kind, call.pairs)
         if query.deleted:
             permissions.check(call.ctx.actor, permissions.Permission.HISTORY, kind.name)
@@ -30,11 +30,11 @@ def _listing(kind: RecordType) -> Handler:
         body = b"".join((b'{"items":', items, *ends))
         return Response(body, media_type="application/json")
 
-    return listing
+    return list_records
 
 
-def _creating(kind: RecordType) -> Handler:
-    async def creating(call: Call) -> Response:
+def _create_handler(kind: RecordType) -> Handler:
+    async def create_record(call: Call) -> Response:
         values = models.provided_fields(call.body)
 
         async def work(tx: Tx) -> Reply:
@@ -43,11 +43,11 @@ def _creating(kind: RecordType) -> Handler:
 
         return replies.response(await call.ctx.write(work))
 
-    return creating
+    return create_record
 
 
-def _reading(kind: RecordType) -> Handler:
-    async def reading_(call: Call) -> Response:
+def _get_handler(kind: RecordType) -> Handler:
+    async def get_record(call: Call) -> Response:
         ctx, query = call.ctx, call.query
         as_of = query["as_of"]
         if query["deleted"] or as_of is not None:
@@ -57,7 +57,7 @@ def _reading(kind: RecordType) -> Handler:
                 row = await records.as_of(connection, ctx.actor, kind, call.id, as_of)
             else:
                 row = await records.get(connection, ctx.actor, kind, call.id, deleted=query["deleted"])
-        ctx.saw(kind.name, call.id)
+        ctx.audit_view(kind.name, call.id)
         if as_of is not None:
             return replies.response(replies.value(row))  # without an ETag: a change cannot be based on an earlier state
         etag = replies.tag(row["version"])
@@ -65,7 +65,7 @@ def _reading(kind: RecordType) -> Handler:
             return Response(status_code=304, headers={"ETag": etag})
         return replies.response(replies.record(row))
 
-    return reading_
+    return get_record
 
 
 async def _version(tx: Tx, kind: RecordType, id_: UUID) -> int:
@@ -73,9 +73,9 @@ async def _version(tx: Tx, kind: RecordType, id_: UUID) -> int:
     return version
 
 
-def _changing(kind: RecordType) -> Handler:
-    async def changing(call: Call) -> Response:
-        expected = preconditions.expected(call.request)
+def _update_handler(kind: RecordType) -> Handler:
+    async def update_record(call: Call) -> Response:
+        expected = preconditions.require_if_match(call.request)
         changes = models.provided_fields(call.body)
 
         async def work(tx: Tx) -> Reply:
@@ -84,12 +84,12 @@ def _changing(kind: RecordType) -> Handler:
 
         return replies.response(await call.ctx.write(work))
 
-    return changing
+    return update_record
 
 
-def _deleting(kind: RecordType) -> Handler:
-    async def deleting(call: Call) -> Response:
-        expected = preconditions.expected(call.request)
+def _delete_handler(kind: RecordType) -> Handler:
+    async def delete_record(call: Call) -> Response:
+        expected = preconditions.require_if_match(call.request)
 
         async def work(tx: Tx) -> Reply:
             version = await expected.version(partial(_version, tx, kind, call.id))
@@ -98,17 +98,17 @@ def _deleting(kind: RecordType) -> Handler:
 
         return replies.response(await call.ctx.write(work))
 
-    return deleting
+    return delete_record
 
 
-def _restoring(kind: RecordType) -> Handler:
-    async def restoring(call: Call) -> Response:
+def _restore_handler(kind: RecordType) -> Handler:
+    async def restore_record(call: Call) -> Response:
         async def work(tx: Tx) -> Reply:
             return replies.record(await records.restore(tx, kind, call.id))
 
         return replies.response(await call.ctx.write(work))
 
-    return restoring
+    return restore_record
 
 
 def _timeline(kind: RecordType) -> Handler:
@@ -135,7 +135,7 @@ def _describe(kind: RecordType) -> None:
             f"/{name}",
             f"list{title}",
             f"List {name}",
-            handler=_listing(kind),
+            handler=_list_handler(kind),
             needs=permissions.Permission.READ,
             responses=(
                 SuccessResponse(
@@ -154,7 +154,7 @@ def _describe(kind: RecordType) -> None:
             f"/{name}",
             f"create{title}",
             f"Create a new {one}",
-            handler=_creating(kind),
+            handler=_create_handler(kind),
             needs=permissions.Permission.CREATE,
             request_body=Body(models.CREATE[name], models.REPORT.get(name)),
             responses=(SuccessResponse(201, f"The new {one}.", given, headers=("ETag", "Location"), links=links),),
@@ -168,7 +168,7 @@ def _describe(kind: RecordType) -> None:
             f"/{name}/{{id}}",
             f"read{title}",
             f"Read one {one}, in its current or an earlier state",
-            handler=_reading(kind),
+            handler=_get_handler(kind),
             needs=permissions.Permission.READ,
             params=(params.AS_OF, params.DELETED),
             headers=("If-None-Match",),
@@ -185,7 +185,7 @@ def _describe(kind: RecordType) -> None:
             f"/{name}/{{id}}",
             f"change{title}",
             f"Change fields of one {one}",
-            handler=_changing(kind),
+            handler=_update_handler(kind),
             needs=permissions.Permission.CHANGE,
             request_body=Body(models.CHANGE[name]),
             responses=(SuccessResponse(200, f"The updated {one}.", given, headers=("ETag",)),),
@@ -200,7 +200,7 @@ def _describe(kind: RecordType) -> None:
             f"/{name}/{{id}}",
             f"delete{title}",
             f"Move one {one} to the recycle bin",
-            handler=_deleting(kind),
+            handler=_delete_handler(kind),
             needs=permissions.Permission.DELETE,
             responses=(SuccessResponse(204, f"The {one} is in the recycle bin."),),
             headers=("If-Match",),
@@ -214,7 +214,7 @@ def _describe(kind: RecordType) -> None:
             f"/{name}/{{id}}/restore",
             f"restore{title}",
             f"Restore one {one} and all records that were deleted with it",
-            handler=_restoring(kind),
+            handler=_restore_handler(kind),
             needs=permissions.Permission.DELETE,
             responses=(SuccessResponse(200, f"The updated {one}.", given, headers=("ETag",)),),
             writes=True,

@@ -120,13 +120,13 @@ def _conditional(call: Call, reply: Reply) -> Response:
     return replies.response(reply)
 
 
-async def _reading_office(call: Call) -> Response:
+async def _get_office_hours(call: Call) -> Response:
     async with call.ctx.read() as connection:
         return _conditional(call, _office(await policies.office_hours(connection)))
 
 
-async def _setting_office(call: Call) -> Response:
-    expected, sent = preconditions.expected(call.request), call.body
+async def _set_office_hours(call: Call) -> Response:
+    expected, sent = preconditions.require_if_match(call.request), call.body
     office = Office(sent.zone, time.fromisoformat(sent.opens), time.fromisoformat(sent.closes), tuple(sent.days))
 
     async def work(tx: Tx) -> Reply:
@@ -138,13 +138,13 @@ async def _setting_office(call: Call) -> Response:
     return replies.response(await call.ctx.write(work))
 
 
-async def _reading_settings(call: Call) -> Response:
+async def _get_settings(call: Call) -> Response:
     async with call.ctx.read() as connection:
         return _conditional(call, _settings(await settings.read(connection)))
 
 
-async def _setting_settings(call: Call) -> Response:
-    expected, values = preconditions.expected(call.request), models.provided_fields(call.body)
+async def _update_settings(call: Call) -> Response:
+    expected, values = preconditions.require_if_match(call.request), models.provided_fields(call.body)
 
     async def work(tx: Tx) -> Reply:
         async def current() -> int:
@@ -174,7 +174,7 @@ def describe() -> None:
             "/office",
             "readOffice",
             "Read the office hours",
-            handler=_reading_office,
+            handler=_get_office_hours,
             needs=permissions.Permission.WORK,
             responses=(hours, same),
             **reads,
@@ -186,7 +186,7 @@ def describe() -> None:
             "/office",
             "setOffice",
             "Set the office hours",
-            handler=_setting_office,
+            handler=_set_office_hours,
             request_body=Body(OfficeSet),
             responses=(hours,),
             about="For administrators only. Existing due times do not change.",
@@ -200,7 +200,7 @@ def describe() -> None:
             "/settings",
             "readSettings",
             "Read the settings of the whole CRM",
-            handler=_reading_settings,
+            handler=_get_settings,
             needs=permissions.Permission.ADMINISTER,
             responses=(found, same),
             **reads,
@@ -212,7 +212,7 @@ def describe() -> None:
             "/settings",
             "setSettings",
             "Change the settings of the whole CRM",
-            handler=_setting_settings,
+            handler=_update_settings,
             request_body=Body(SettingsSet),
             responses=(found,),
             about="For administrators only. The data log records every change.",

@@ -69,13 +69,13 @@ class Views(ResponseModel):
     items: list[View]
 
 
-async def _listing(call: Call) -> Response:
+async def _list_views(call: Call) -> Response:
     async with call.ctx.read() as connection:
         rows = await views.views(connection, call.ctx.actor, RECORD_TYPES[call.query["kind"]])
     return replies.response(replies.value({"items": rows}))
 
 
-async def _saving(call: Call) -> Response:
+async def _save_view(call: Call) -> Response:
     sent = call.body
 
     async def work(tx: Tx) -> Reply:
@@ -85,7 +85,7 @@ async def _saving(call: Call) -> Response:
     return replies.response(await call.ctx.write(work))
 
 
-async def _removing(call: Call) -> Response:
+async def _delete_view(call: Call) -> Response:
     async def work(tx: Tx) -> Reply:
         await views.remove(tx, call.id)
         return replies.NOTHING
@@ -103,7 +103,7 @@ def describe() -> None:
             "/views",
             "listViews",
             "List saved views",
-            handler=_listing,
+            handler=_list_views,
             params=(_KIND_PARAMETER,),
             responses=seen,
             **common,
@@ -115,7 +115,7 @@ def describe() -> None:
             "/views",
             "saveView",
             "Save a view, or replace the one with the same name",
-            handler=_saving,
+            handler=_save_view,
             request_body=Body(ViewSave),
             responses=saved,
             writes=True,
@@ -128,7 +128,7 @@ def describe() -> None:
             "/views/{id}",
             "removeView",
             "Remove a view",
-            handler=_removing,
+            handler=_delete_view,
             responses=(SuccessResponse(204, "Removed."),),
             writes=True,
             about="Only its creator or an administrator can remove a shared view.",

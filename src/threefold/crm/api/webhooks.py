@@ -21,17 +21,17 @@ from threefold.crm.model import permissions
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.request_context import Reply, Tx
 
-_REST: Final = (
+_URL_AFTER_SCHEME: Final = (
     r"[A-Za-z0-9]([A-Za-z0-9.-]{0,200}[A-Za-z0-9])?(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}))?([/?][!-~]*)?$"
 )
 _Url = Annotated[
     str,
-    StringConstraints(max_length=MAX_URL_LENGTH, pattern=f"^https?://{_REST}"),
+    StringConstraints(max_length=MAX_URL_LENGTH, pattern=f"^https?://{_URL_AFTER_SCHEME}"),
     WithJsonSchema(
         {
             "type": "string",
             "maxLength": MAX_URL_LENGTH,
-            "pattern": f"^https://{_REST}",
+            "pattern": f"^https://{_URL_AFTER_SCHEME}",
             "description": "Plain http is accepted only if the settings allow receivers in private networks.",
             "examples": ["https://example.com/hook"],
         }
@@ -118,19 +118,19 @@ class Deliveries(ResponseModel):
     prev: Prev
 
 
-def _private(call: Call) -> bool:
+def _allows_private_networks(call: Call) -> bool:
     """Whether the settings allow webhook receivers in private networks. The default is no."""
     return bool(getattr(call.request.app.state, "webhooks_private", False))
 
 
-async def _listing(call: Call) -> Response:
+async def _list_webhooks(call: Call) -> Response:
     async with call.ctx.read() as connection:
         rows = await webhooks.subscriptions(connection)
     return replies.response(replies.value({"items": rows}))
 
 
-async def _creating(call: Call) -> Response:
-    sent, private = call.body, _private(call)
+async def _create_webhook(call: Call) -> Response:
+    sent, private = call.body, _allows_private_networks(call)
 
     async def work(tx: Tx) -> Reply:
         row = await webhooks.subscribe(
@@ -141,7 +141,7 @@ async def _creating(call: Call) -> Response:
     return replies.response(await call.ctx.write(work))
 
 
-async def _reading(call: Call) -> Response:
+async def _get_webhook(call: Call) -> Response:
     async with call.ctx.read() as connection:
         row = await webhooks.subscription(connection, call.id)
     return replies.response(replies.record(row))
@@ -152,9 +152,9 @@ async def _version(tx: Tx, webhook: UUID) -> int:
     return version
 
 
-async def _changing(call: Call) -> Response:
-    expected = preconditions.expected(call.request)
-    changes, private = models.provided_fields(call.body), _private(call)
+async def _update_webhook(call: Call) -> Response:
+    expected = preconditions.require_if_match(call.request)
+    changes, private = models.provided_fields(call.body), _allows_private_networks(call)
 
     async def work(tx: Tx) -> Reply:
         version = await expected.version(partial(_version, tx, call.id))
@@ -163,8 +163,8 @@ async def _changing(call: Call) -> Response:
     return replies.response(await call.ctx.write(work))
 
 
-async def _deleting(call: Call) -> Response:
-    expected = preconditions.expected(call.request)
+async def _delete_webhook(call: Call) -> Response:
+    expected = preconditions.require_if_match(call.request)
 
     async def work(tx: Tx) -> Reply:
         await webhooks.unsubscribe(tx, call.id, await expected.version(partial(_version, tx, call.id)))
@@ -179,7 +179,7 @@ async def _deliveries(call: Call) -> Response:
     return replies.response(replies.value({"items": rows, "next": following, "prev": before}))
 
 
-async def _resending(call: Call) -> Response:
+async def _resend_delivery(call: Call) -> Response:
     hook, delivery = call.ids
 
     async def work(tx: Tx) -> Reply:
@@ -195,7 +195,7 @@ async def _new_secret(call: Call) -> Response:
     return replies.response(await call.ctx.write(work))
 
 
-async def _resending_dead(call: Call) -> Response:
+async def _resend_dead_deliveries(call: Call) -> Response:
     async def work(tx: Tx) -> Reply:
         return replies.value({"resent": await webhooks.resend_dead(tx, call.id)}, status=202)
 
@@ -215,7 +215,7 @@ def describe() -> None:
             "/webhooks",
             "listWebhooks",
             "List webhooks",
-            handler=_listing,
+            handler=_list_webhooks,
             responses=(SuccessResponse(200, "All webhooks, without their secrets.", Webhooks),),
             **common,
         )
@@ -226,7 +226,7 @@ def describe() -> None:
             "/webhooks",
             "createWebhook",
             "Create a webhook",
-            handler=_creating,
+            handler=_create_webhook,
             request_body=Body(WebhookCreate),
             responses=(
                 SuccessResponse(
@@ -242,7 +242,7 @@ def describe() -> None:
     )
     add(
         Operation(
-            "GET", "/webhooks/{id}", "readWebhook", "Read one webhook", handler=_reading, responses=(one,), **common
+            "GET", "/webhooks/{id}", "readWebhook", "Read one webhook", handler=_get_webhook, responses=(one,), **common
         )
     )
     add(
@@ -251,7 +251,7 @@ def describe() -> None:
             "/webhooks/{id}",
             "changeWebhook",
             "Change one webhook",
-            handler=_changing,
+            handler=_update_webhook,
             request_body=Body(WebhookChange),
             responses=(one,),
             headers=("If-Match",),
@@ -265,7 +265,7 @@ def describe() -> None:
             "/webhooks/{id}",
             "deleteWebhook",
             "Delete one webhook and its deliveries",
-            handler=_deleting,
+            handler=_delete_webhook,
             responses=(SuccessResponse(204, "The webhook is deleted."),),
             headers=("If-Match",),
             writes=True,
@@ -290,7 +290,7 @@ def describe() -> None:
             "/webhooks/{id}/deliveries/{delivery}/resend",
             "resendDelivery",
             "Resend one delivery",
-            handler=_resending,
+            handler=_resend_delivery,
             responses=(SuccessResponse(202, "The delivery is scheduled to be sent immediately.", Delivery),),
             writes=True,
             **common,
@@ -302,7 +302,7 @@ def describe() -> None:
             "/webhooks/{id}/resend",
             "resendDead",
             "Resend all dead deliveries",
-            handler=_resending_dead,
+            handler=_resend_dead_deliveries,
             responses=(SuccessResponse(202, "The deliveries are scheduled to be sent immediately.", Resent),),
             writes=True,
             **common,

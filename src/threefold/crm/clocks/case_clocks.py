@@ -68,7 +68,7 @@ async def before_update(tx: Tx, kind: RecordType, changes: Mapping[str, Any], ol
         return made
     policy = await policy_of(tx.connection, kind.name, priority)
     if priority != old["priority"] and not old["resolved_at"]:
-        made |= _due_again(old, policy)
+        made |= _recomputed_deadlines(old, policy)
     return made | case_states.transition(kind.name, {**old, **made}, status, tx.now, policy.office)
 
 
@@ -212,7 +212,7 @@ def _due(tx: Tx, policy: SlaPolicy) -> dict[str, Any]:
     }
 
 
-def _due_again(case: Row, policy: SlaPolicy) -> dict[str, Any]:
+def _recomputed_deadlines(case: Row, policy: SlaPolicy) -> dict[str, Any]:
     """The deadlines after a change of priority, as if the case had had the new priority from the start."""
     start, paused = case["created_at"], case["paused_seconds"]
     due = {"resolution_due_at": sla.due(start, policy.resolution, policy.office, paused)}

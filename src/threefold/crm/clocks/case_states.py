@@ -51,7 +51,9 @@ def check(kind: str, old: str, new: str) -> None:
     if new not in follows:
         raise Invalid(f"unknown status '{new}'", {"status": f"must be one of {', '.join(follows)}"})
     if new != old and new not in follows[old]:
-        raise Conflict(f"the status cannot change from {old} to {new}", hint=f"allowed next: {_either(follows[old])}")
+        raise Conflict(
+            f"the status cannot change from {old} to {new}", hint=f"allowed next: {_join_with_or(follows[old])}"
+        )
 
 
 def is_paused(kind: str, status: str) -> bool:
@@ -92,6 +94,6 @@ def transition(
     return {name: value for name, value in changes.items() if value != old[name]}
 
 
-def _either(states: tuple[str, ...]) -> str:
+def _join_with_or(states: tuple[str, ...]) -> str:
     *others, last = states
     return f"{', '.join(others)} or {last}" if others else last

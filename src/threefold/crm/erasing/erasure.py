@@ -86,7 +86,7 @@ async def _erase(tx: Tx, contact_id: UUID, hooks: Sequence[Hook]) -> tuple[Erasu
     await tx.connection.execute("SELECT set_config('crm.reason', 'erasure', true)")
     persons = await _ids(tx, _PERSONS, {"contact": contact_id})
     about: dict[str, Any] = {"persons": persons, "name": NAME, "text": TEXT}
-    words = await _words(tx, persons)
+    words = await _personal_terms(tx, persons)
     for person in persons:
         await tx.connection.execute(
             _CONTACT, {"id": person, "name": NAME, "email": f"erased-{person.hex[-12:]}@invalid.example"}
@@ -111,7 +111,7 @@ async def _erase(tx: Tx, contact_id: UUID, hooks: Sequence[Hook]) -> tuple[Erasu
     return erased, len(everything)
 
 
-async def _words(tx: Tx, persons: list[UUID]) -> list[str]:
+async def _personal_terms(tx: Tx, persons: list[UUID]) -> list[str]:
     """The person's names, email addresses and phone numbers, in lower case.
 
     Words of fewer than five characters are left out, because they could match other people.

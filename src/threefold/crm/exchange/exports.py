@@ -48,7 +48,7 @@ async def export(
 ) -> AsyncIterator[bytes]:
     """Yield the CSV file in pieces. All rows are read in one transaction, so the file is consistent.
 
-    The connection is in use until the last piece. ``asked.limit`` and ``asked.after`` are ignored. ``bom``: add a byte
+    The connection is in use until the last piece. ``query.limit`` and ``query.after`` are ignored. ``bom``: add a byte
     order mark, which some spreadsheet programs need to detect UTF-8.
     """
     permissions.check(actor, permissions.Permission.EXPORT, kind.name)

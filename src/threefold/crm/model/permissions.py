@@ -4,7 +4,7 @@ Invariant: the response to a customer does not reveal whether something exists t
 operation that is not listed for customers answers "not found" (NotFound, 404), so guessing ids reveals nothing.
 Employees may know what exists; they get "forbidden" (Forbidden, 403) for what is reserved to administrators.
 
-This table covers operations. sql/repository.py limits the *rows* that a customer sees (by `Kind.owner`).
+This table covers operations. sql/repository.py limits the *rows* that a customer sees (by `RecordType.owner`).
 """
 
 from __future__ import annotations

@@ -90,7 +90,7 @@ async def case(request: Request, kind_name: str, case_id: str, ctx: CurrentConte
     _customers_only(ctx)
     async with ctx.read() as connection:
         context = await _case_context(connection, ctx, kind, id_)
-    ctx.saw(kind.name, id_)
+    ctx.audit_view(kind.name, id_)
     return render(request, "customer/case.html", context)
 
 

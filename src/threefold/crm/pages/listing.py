@@ -136,14 +136,14 @@ def chips(kind: RecordType, path: str, pairs: Pairs, titles: Titles) -> list[Chi
             continue
         made.append(
             Chip(
-                f"{field.title} {_words(kind, field, op or 'eq', text, titles)}",
+                f"{field.title} {_describe_filter(kind, field, op or 'eq', text, titles)}",
                 address(path, [p for p in pairs if p[0] != name]),
             )
         )
     return made
 
 
-def _words(kind: RecordType, field: Field, op: str, text: str, titles: Titles) -> str:
+def _describe_filter(kind: RecordType, field: Field, op: str, text: str, titles: Titles) -> str:
     if op == "empty":
         return "is empty" if text == "true" else "is not empty"
     values = [_value(kind, field, part, titles) for part in (text.split(",") if op == "in" else [text])]

@@ -18,9 +18,9 @@ from threefold.crm.pages.staff import (
     error_alert,
     form_of,
     id_of,
-    only_administrators,
-    only_staff,
-    texts_in,
+    require_administrator,
+    require_staff,
+    text_fields,
     with_message,
 )
 from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx
@@ -33,7 +33,7 @@ _TECHNICAL_FIELDS = {"id", "about"}  # form fields that the sender did not write
 
 @router.get("/intake")
 async def intake(request: Request, ctx: CurrentContext) -> Response:
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     return await _intake(request, ctx)
 
 
@@ -46,7 +46,7 @@ async def _intake(request: Request, ctx: RequestContext) -> Response:
 
 @router.post("/intake/{record}/handled")
 async def handled(request: Request, ctx: CurrentContext, record: str) -> Response:
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     id_ = id_of(record)
 
     async def work(tx: Tx) -> Reply:
@@ -78,7 +78,7 @@ def _sent_fields(sent: dict[str, Any] | None) -> list[tuple[str, str]]:
 
 @router.get("/admin/read-only")
 async def read_only(request: Request, ctx: CurrentContext) -> Response:
-    only_administrators(ctx.actor)
+    require_administrator(ctx.actor)
     return await _mode(request)
 
 
@@ -91,8 +91,8 @@ async def _mode(request: Request, error: Exception | None = None, typed: dict[st
 
 @router.post("/admin/read-only")
 async def set_read_only(request: Request, ctx: CurrentContext) -> Response:
-    only_administrators(ctx.actor)
-    texts = texts_in(await form_of(request))
+    require_administrator(ctx.actor)
+    texts = text_fields(await form_of(request))
     on = texts.get("read_only") == "true"
     typed = {"reason": texts.get("reason", ""), "until": texts.get("until", "")}
     mode = request.app.state.read_only

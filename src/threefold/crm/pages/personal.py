@@ -24,7 +24,7 @@ async def me(request: Request, ctx: CurrentContext) -> Response:
     if ctx.actor.contact is not None:
         async with ctx.read() as connection:
             contact = await records.get(connection, ctx.actor, RECORD_TYPES["contacts"], ctx.actor.contact)
-        ctx.saw("contacts", ctx.actor.contact)
+        ctx.audit_view("contacts", ctx.actor.contact)
     return render(request, "me.html", {"contact": contact})
 
 

@@ -79,19 +79,19 @@ async def form_of(request: Request) -> FormData:
     return await request.form(max_files=4, max_fields=1000)
 
 
-def texts_in(form: FormData) -> dict[str, str]:
+def text_fields(form: FormData) -> dict[str, str]:
     """The text fields of a form. The last value of a repeated field counts."""
     return {name: value for name, value in form.multi_items() if not isinstance(value, UploadFile)}
 
 
-def only_staff(actor: Actor) -> None:
+def require_staff(actor: Actor) -> None:
     """Hide a page from customers, for pages that no operation in permissions.py covers."""
     if actor.is_customer:
         raise NotFound("page not found", hint="your issues are on the start page")
 
 
-def only_administrators(actor: Actor) -> None:
-    only_staff(actor)
+def require_administrator(actor: Actor) -> None:
+    require_staff(actor)
     if not actor.is_administrator:
         raise Forbidden("only administrators may do this", hint="ask an administrator")
 

@@ -180,7 +180,7 @@ async def tags_of(connection: Connection, id_: UUID) -> tuple[list[Row], list[tu
     return await assigned.fetchall(), [(row["id"], row["title"]) for row in await available.fetchall()]
 
 
-async def tag_called(connection: Connection, name: str) -> UUID | None:
+async def find_tag(connection: Connection, name: str) -> UUID | None:
     query = "SELECT id FROM crm.tags WHERE lower(name) = lower(%s) AND deleted_at IS NULL"
     rows = await (await connection.execute(query, [name])).fetchall()
     return rows[0]["id"] if rows else None

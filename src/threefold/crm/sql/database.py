@@ -194,7 +194,7 @@ class Database:
         except psycopg.Error as error:
             raise translate_error(error) from error
         finally:
-            await self._give_back(connection)
+            await self._release(connection)
 
     async def _take_reader(self) -> Connection:
         """A connection to the primary, or to the standby while there is no primary."""
@@ -343,14 +343,14 @@ class Database:
                 await connection.close()
         except psycopg.Error:
             await connection.close()
-        await self._give_back(connection)
+        await self._release(connection)
 
     async def _take(self, pool: _Pool) -> Connection:
         connection = await _working_connection(pool)
         self._checked_out[connection] = pool
         return connection
 
-    async def _give_back(self, connection: Connection) -> None:
+    async def _release(self, connection: Connection) -> None:
         pool = self._checked_out.pop(connection, None)
         if pool is not None:
             await pool.putconn(connection)

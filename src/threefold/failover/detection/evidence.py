@@ -19,8 +19,8 @@ _MIN_SUSPENDED_S = 1.0
 
 def evidence_of(observation: Observation) -> tuple[str, ...]:
     """The lines of evidence; at least one."""
-    lines = [_own(observation.own)]
-    lines += [_other(view) for view in observation.others]
+    lines = [_describe_own_view(observation.own)]
+    lines += [_describe_other_view(view) for view in observation.others]
     lines += [f"{name} has not been heard for {seconds(age)}" for name, age in observation.unheard.items()]
     lines += [
         f"WAL reached {source} {seconds(age)} ago"
@@ -42,16 +42,16 @@ def evidence_of(observation: Observation) -> tuple[str, ...]:
     return tuple(lines)
 
 
-def _own(view: MonitorView | None) -> str:
-    return "this agent has no observation yet" if view is None else f"this agent: {_words(view)}"
+def _describe_own_view(view: MonitorView | None) -> str:
+    return "this agent has no observation yet" if view is None else f"this agent: {_describe_view(view)}"
 
 
-def _other(view: MonitorView) -> str:
+def _describe_other_view(view: MonitorView) -> str:
     where = f" at {view.site}" if view.site else ""
-    return f"{view.vantage}{where}, {seconds(view.report_s)} ago: {_words(view)}"
+    return f"{view.vantage}{where}, {seconds(view.report_s)} ago: {_describe_view(view)}"
 
 
-def _words(view: MonitorView) -> str:
+def _describe_view(view: MonitorView) -> str:
     seen = view.seen
     parts = [f"host {_host(seen)}", f"process {_process(seen)}", f"SQL {_sql(view)}"]
     if seen.write is not ProbeResult.UNKNOWN:

@@ -39,7 +39,7 @@ class LastReply:
         if word is ProbeResult.OK:
             self._ok_at = at
 
-    def word(self, at: float) -> ProbeResult:
+    def result(self, at: float) -> ProbeResult:
         """The last reply while it is valid, then silent; unknown before the first reply is due."""
         if self._first_request_at is None:
             return ProbeResult.UNKNOWN

@@ -112,7 +112,7 @@ class Monitor:
     async def run(self) -> None:
         """Monitor until it is cancelled."""
         async with asyncio.TaskGroup() as group:
-            group.create_task(self._keep_time())
+            group.create_task(self._clock_loop())
             group.create_task(self._stores.run())
             for probe in self._probes.values():
                 group.create_task(probe.run())
@@ -155,7 +155,7 @@ class Monitor:
     def _at(self) -> float:
         return self._awake_clock.at(self.clock.monotonic())
 
-    async def _keep_time(self) -> None:
+    async def _clock_loop(self) -> None:
         """Advance the awake clock, which counts only short steps, and pass the system identifier to the probes."""
         while True:
             self._at()

@@ -150,7 +150,7 @@ async def _no_session(error: Exception, probe: PostgresProbe) -> SessionFailed:
     server_message = re.search(r"[A-Z]{4,}: {2}(.+)", text)
     if server_message is None and not re.search(r"FATAL|SCRAM|password|authentication|SSL", text):
         return SessionFailed(ServerCondition.UNKNOWN, "")
-    code = await probe.why()
+    code = await probe.refusal_sqlstate()
     if code == STARTING:
         return SessionFailed(ServerCondition.STARTING, "starting up, shutting down or recovering")
     if code == FULL or re.search(r"connection slots|too many (clients|connections)", text):

@@ -102,15 +102,15 @@ class PostgresMonitor:
     def seen(self) -> PostgresObservation:
         self._check_acknowledged()
         at = self._at()
-        sql, write = self._sql.word(at), self._write.word(at)
+        sql, write = self._sql.result(at), self._write.result(at)
         if self._writing_since is not None and at - self._writing_since > _WRITE_TIMEOUT_S:
             write = ProbeResult.SILENT
         elif write is ProbeResult.SILENT:
             write = ProbeResult.UNKNOWN  # no commit is in progress
         state = self._state
         return PostgresObservation(
-            host=self._host.word(at),
-            process=self._process.word(at),
+            host=self._host.result(at),
+            process=self._process.result(at),
             sql=sql,
             write=write,
             host_age_s=self._host.ok_age(at),
@@ -162,7 +162,7 @@ class PostgresMonitor:
 
     def _is_healthy(self) -> bool:
         at = self._at()
-        return self._sql.word(at) is ProbeResult.OK and self._process.word(at) is ProbeResult.OK
+        return self._sql.result(at) is ProbeResult.OK and self._process.result(at) is ProbeResult.OK
 
     # --- SQL ---
 
@@ -251,7 +251,7 @@ class PostgresMonitor:
         for _ in range(times):
             await self._clock.sleep(1.0)
             at = self._at()
-            if self._process.word(at) is not ProbeResult.OK:
+            if self._process.result(at) is not ProbeResult.OK:
                 return
             self._sql.answer(ProbeResult.REFUSED, started=at, at=at)
 
@@ -284,7 +284,7 @@ class PostgresMonitor:
     def _writable(self) -> bool:
         state, well = (
             self._state,
-            self._sql.word(self._at()) is ProbeResult.OK and self._condition is ServerCondition.SERVING,
+            self._sql.result(self._at()) is ProbeResult.OK and self._condition is ServerCondition.SERVING,
         )
         return well and state is not None and self._may_write(state)
 

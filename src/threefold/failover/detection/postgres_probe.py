@@ -79,7 +79,7 @@ class PostgresProbe:
         except OSError as error:
             return ProbeReply(ProbeResult.FAILED, ProbeResult.UNKNOWN, _error_text(error))
 
-    async def why(self) -> str:
+    async def refusal_sqlstate(self) -> str:
         """The SQLSTATE with which the server refuses a startup packet; "" if it does not refuse or does not answer."""
         fields = ("user", self._user, "database", self._dbname, "application_name", "threefold sentinel")
         body = _PROTOCOL_3 + b"".join(field.encode() + b"\0" for field in fields) + b"\0"

@@ -81,7 +81,7 @@ class StoreMonitor:
 
     def seen(self) -> dict[str, ProbeResult]:
         at = self._at()
-        return {name: aspect.word(at) for name, aspect in self._aspects.items()}
+        return {name: aspect.result(at) for name, aspect in self._aspects.items()}
 
     def check(self) -> None:
         """Raises BadInput if two stores show that the log continues under a master key that the keyring lacks."""

@@ -72,7 +72,7 @@ def check_request(request: SwitchRequest, *, forced: bool) -> None:
         return  # the command continues this switch
     if not request.planned and not forced and request.seems_healthy:
         raise Refused(
-            f"{active.site} looks healthy: {why_well(request)}",
+            f"{active.site} looks healthy: {health_evidence(request)}",
             hint="for a clean shutdown and switch: --planned; to switch anyway: --yes",
         )
     if request.planned and request.target is not None and not request.target.copy_ready:
@@ -99,7 +99,7 @@ def bytes_behind(request: SwitchRequest) -> int:
     return max(0, request.leader.settled - Lsn.parse(str(request.target.position["replayed"])))
 
 
-def why_well(request: SwitchRequest) -> str:
+def health_evidence(request: SwitchRequest) -> str:
     if request.target is not None and request.target.sentence:
         return request.target.sentence
     return "a DRaaS server receives its changes"

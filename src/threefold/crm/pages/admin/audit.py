@@ -21,7 +21,7 @@ from threefold.crm.model.record_types import COMMON_FIELDS, RECORD_TYPES
 from threefold.crm.pages import listing
 from threefold.crm.pages.query_parameters import OptionalDay, OptionalId, id_or_none, one_of
 from threefold.crm.pages.rendering import render
-from threefold.crm.pages.staff import only_administrators
+from threefold.crm.pages.staff import require_administrator
 from threefold.crm.records import related, settings
 from threefold.crm.request_context import Connection, CurrentContext, Row
 
@@ -70,7 +70,7 @@ async def audit(
     until: OptionalDay = None,
 ) -> Response:
     """The access log. Its filters are in the URL, so that other pages can link to the entries of a user or a record."""
-    only_administrators(ctx.actor)
+    require_administrator(ctx.actor)
     async with ctx.read() as connection:
         people = await _people(connection, user)
         days = (await settings.read(connection)).audit_days
@@ -93,7 +93,7 @@ async def audit(
 @router.get("/admin/audit/names")
 async def names(ctx: CurrentContext, ids: Annotated[list[str], Query(alias="id", default_factory=list)]) -> Response:
     """The titles of records in the audit log. The query repeats ``id=<record type>:<uuid>``."""
-    only_administrators(ctx.actor)
+    require_administrator(ctx.actor)
     wanted: dict[str, set[UUID]] = {}
     for text in ids[:_MAX_NAMES]:
         kind, _, id_ = text.partition(":")
@@ -117,7 +117,7 @@ async def changes(
     before: str | None = None,
 ) -> Response:
     """Changes to all records. ``since`` and ``until`` are days in the office's time zone; ``until`` is included."""
-    only_administrators(ctx.actor)
+    require_administrator(ctx.actor)
     async with ctx.read() as connection:
         people = await _people(connection, user)
         zone = (await policies.office_of(connection)).zone
@@ -182,7 +182,7 @@ def _row_for_page(row: Row, files: Mapping[UUID, Row]) -> Row:
 async def erasures(
     request: Request, ctx: CurrentContext, after: str | None = None, before: str | None = None
 ) -> Response:
-    only_administrators(ctx.actor)
+    require_administrator(ctx.actor)
     async with ctx.read() as connection:
         found = await admin_queries.erasures(connection, after, before=before)
     context = {"rows": found.rows, **listing.pager("/admin/audit/erasures", [], found.prev, found.next)}

@@ -8,7 +8,7 @@ from threefold.crm.cases import admin_queries
 from threefold.crm.clocks import policies
 from threefold.crm.model.record_types import CASES, PRIORITIES
 from threefold.crm.pages.rendering import render
-from threefold.crm.pages.staff import only_administrators
+from threefold.crm.pages.staff import require_administrator
 from threefold.crm.records import settings
 from threefold.crm.request_context import CurrentContext
 
@@ -17,7 +17,7 @@ router = APIRouter(include_in_schema=False)
 
 @router.get("/admin")
 async def overview(request: Request, ctx: CurrentContext) -> Response:
-    only_administrators(ctx.actor)
+    require_administrator(ctx.actor)
     async with ctx.read() as connection:
         context = {
             "figures": await admin_queries.figures(connection),

@@ -17,8 +17,8 @@ from threefold.crm.pages.staff import (
     error_alert,
     form_of,
     id_of,
-    only_administrators,
-    texts_in,
+    require_administrator,
+    text_fields,
     version_of,
     with_message,
 )
@@ -31,7 +31,7 @@ _USERS = RECORD_TYPES["users"]
 
 @router.get("/admin/people")
 async def people(request: Request, ctx: CurrentContext) -> Response:
-    only_administrators(ctx.actor)
+    require_administrator(ctx.actor)
     async with ctx.read() as connection:
         context = {
             "people": await related.users(connection),
@@ -44,7 +44,7 @@ async def people(request: Request, ctx: CurrentContext) -> Response:
 async def customers(
     request: Request, ctx: CurrentContext, q: str = "", after: str | None = None, before: str | None = None
 ) -> Response:
-    only_administrators(ctx.actor)
+    require_administrator(ctx.actor)
     text = q.strip()[:200]
     async with ctx.read() as connection:
         found = await admin_queries.customers(connection, text, after, before=before)
@@ -59,9 +59,9 @@ async def customers(
 
 @router.get("/admin/people/{record}")
 async def person(request: Request, ctx: CurrentContext, record: str) -> Response:
-    only_administrators(ctx.actor)
+    require_administrator(ctx.actor)
     id_ = id_of(record)
-    ctx.saw("users", id_)
+    ctx.audit_view("users", id_)
     return await _person(request, ctx, id_)
 
 
@@ -96,9 +96,9 @@ async def _person(
 @router.post("/admin/people/{record}")
 async def change(request: Request, ctx: CurrentContext, record: str) -> Response:
     """Change a user. Administrators cannot remove their own role or access, so one administrator always remains."""
-    only_administrators(ctx.actor)
+    require_administrator(ctx.actor)
     id_ = id_of(record)
-    texts = texts_in(await form_of(request))
+    texts = text_fields(await form_of(request))
     try:
         async with ctx.read() as connection:
             row = await records.get(connection, ctx.actor, _USERS, id_)

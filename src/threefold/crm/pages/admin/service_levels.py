@@ -23,8 +23,8 @@ from threefold.crm.pages.staff import (
     error_alert,
     form_of,
     id_of,
-    only_administrators,
-    texts_in,
+    require_administrator,
+    text_fields,
     version_of,
     with_message,
 )
@@ -41,7 +41,7 @@ _TIMES: Final = ("first_response_minutes", "resolution_minutes")
 
 @router.get("/admin/policies")
 async def service_levels(request: Request, ctx: CurrentContext) -> Response:
-    only_administrators(ctx.actor)
+    require_administrator(ctx.actor)
     return await _page(request, ctx)
 
 
@@ -99,8 +99,8 @@ def _line(kind: str, number: int, made: Mapping[tuple[str, int], Row]) -> dict[s
 @router.get("/admin/policies/{kind}/{number}")
 async def line(request: Request, ctx: CurrentContext, kind: str, number: str, edit: str = "") -> Response:
     """One row of the table, for reading or with its edit form."""
-    only_administrators(ctx.actor)
-    return await _one(request, ctx, *_which(kind, number), editing=bool(edit))
+    require_administrator(ctx.actor)
+    return await _one(request, ctx, *_parse_policy_id(kind, number), editing=bool(edit))
 
 
 async def _one(
@@ -130,9 +130,9 @@ async def _one(
 
 @router.post("/admin/policies/{kind}/{number}")
 async def change(request: Request, ctx: CurrentContext, kind: str, number: str) -> Response:
-    only_administrators(ctx.actor)
-    kind, priority = _which(kind, number)
-    texts = texts_in(await form_of(request))
+    require_administrator(ctx.actor)
+    kind, priority = _parse_policy_id(kind, number)
+    texts = text_fields(await form_of(request))
     typed = {
         "texts": {name: texts.get(name, "") for name in _TIMES},
         "office": texts.get("office_hours") == "true",
@@ -161,9 +161,9 @@ async def change(request: Request, ctx: CurrentContext, kind: str, number: str) 
 
 @router.post("/admin/policies/{kind}/{number}/default")
 async def back_to_default(request: Request, ctx: CurrentContext, kind: str, number: str) -> Response:
-    only_administrators(ctx.actor)
-    kind, priority = _which(kind, number)
-    policy = id_of(texts_in(await form_of(request)).get("policy", ""))
+    require_administrator(ctx.actor)
+    kind, priority = _parse_policy_id(kind, number)
+    policy = id_of(text_fields(await form_of(request)).get("policy", ""))
 
     async def work(tx: Tx) -> Reply:
         await records.delete(tx, _POLICIES, policy, None)
@@ -188,7 +188,7 @@ def _values(typed: Mapping[str, Any]) -> dict[str, Any]:
     return {**values, "office_hours": typed["office"], "escalate_to_id": typed["team"]}
 
 
-def _which(kind: str, number: str) -> tuple[str, int]:
+def _parse_policy_id(kind: str, number: str) -> tuple[str, int]:
     if kind not in CASES or number not in {str(each) for each in PRIORITIES}:
         raise NotFound("service level not found", hint="queries and requests have one for each priority")
     return kind, int(number)
@@ -196,7 +196,7 @@ def _which(kind: str, number: str) -> tuple[str, int]:
 
 @router.post("/admin/office")
 async def office(request: Request, ctx: CurrentContext) -> Response:
-    only_administrators(ctx.actor)
+    require_administrator(ctx.actor)
     form = await form_of(request)
     days = sorted({int(str(text)) for text in form.getlist("day") if str(text) in set("0123456")})
     typed = {name: str(form.get(name, "")) for name in ("zone", "opens", "closes")} | {"days": days}

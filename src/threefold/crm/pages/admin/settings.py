@@ -10,7 +10,7 @@ from fastapi import APIRouter, Request, Response
 from threefold.crm.model.errors import Invalid, Stale
 from threefold.crm.pages.formatting import sentence
 from threefold.crm.pages.rendering import render, to_response
-from threefold.crm.pages.staff import error_alert, form_of, only_administrators, texts_in, version_of, with_message
+from threefold.crm.pages.staff import error_alert, form_of, require_administrator, text_fields, version_of, with_message
 from threefold.crm.records import settings
 from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx
 
@@ -20,7 +20,7 @@ _NUMBERS: Final = ("files_per_customer", "mib_per_customer")
 
 @router.get("/admin/settings")
 async def overview(request: Request, ctx: CurrentContext) -> Response:
-    only_administrators(ctx.actor)
+    require_administrator(ctx.actor)
     return await _page(request, ctx)
 
 
@@ -45,8 +45,8 @@ async def _page(
 
 @router.post("/admin/settings")
 async def change(request: Request, ctx: CurrentContext) -> Response:
-    only_administrators(ctx.actor)
-    texts = texts_in(await form_of(request))
+    require_administrator(ctx.actor)
+    texts = text_fields(await form_of(request))
     try:
         values = _values(texts)
 

@@ -7,7 +7,7 @@ from fastapi import APIRouter, Request, Response
 from threefold.crm.model.list_query import ListQuery
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.pages.rendering import render
-from threefold.crm.pages.staff import only_administrators
+from threefold.crm.pages.staff import require_administrator
 from threefold.crm.records import records, related
 from threefold.crm.request_context import CurrentContext
 
@@ -16,7 +16,7 @@ router = APIRouter(include_in_schema=False)
 
 @router.get("/admin/teams")
 async def teams(request: Request, ctx: CurrentContext) -> Response:
-    only_administrators(ctx.actor)
+    require_administrator(ctx.actor)
     async with ctx.read() as connection:
         found = await records.page(connection, ctx.actor, RECORD_TYPES["teams"], ListQuery(sort="name", limit=200))
         staff = await related.staff(connection)

@@ -18,7 +18,7 @@ from threefold.crm.pages import listing
 from threefold.crm.pages.formatting import plural, sentence
 from threefold.crm.pages.query_parameters import one_of
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
-from threefold.crm.pages.staff import error_alert, form_of, id_of, only_administrators, texts_in, with_message
+from threefold.crm.pages.staff import error_alert, form_of, id_of, require_administrator, text_fields, with_message
 from threefold.crm.records import related
 from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx
 
@@ -68,7 +68,7 @@ def _errors(error: Invalid | Conflict | None) -> dict[str, Any]:
 
 @router.get("/admin/webhooks")
 async def overview(request: Request, ctx: CurrentContext) -> Response:
-    only_administrators(ctx.actor)
+    require_administrator(ctx.actor)
     return await _overview(request, ctx)
 
 
@@ -97,9 +97,9 @@ async def _overview(
 @router.post("/admin/webhooks")
 async def subscribe(request: Request, ctx: CurrentContext) -> Response:
     """Create a webhook. Only this response contains its secret."""
-    only_administrators(ctx.actor)
+    require_administrator(ctx.actor)
     form = await form_of(request)
-    texts = texts_in(form)
+    texts = text_fields(form)
     kinds = [str(name) for name in form.getlist("kinds")]
     try:
 
@@ -120,7 +120,7 @@ async def subscribe(request: Request, ctx: CurrentContext) -> Response:
 
 @router.get("/admin/webhooks/{record}")
 async def one(request: Request, ctx: CurrentContext, record: str, listed: _Listed) -> Response:
-    only_administrators(ctx.actor)
+    require_administrator(ctx.actor)
     return await _one(request, ctx, id_of(record), listed)
 
 
@@ -161,10 +161,10 @@ async def _one(request: Request, ctx: RequestContext, id_: UUID, listed: _Delive
 
 @router.post("/admin/webhooks/{record}")
 async def change(request: Request, ctx: CurrentContext, record: str) -> Response:
-    only_administrators(ctx.actor)
+    require_administrator(ctx.actor)
     id_ = id_of(record)
     form = await form_of(request)
-    texts = {name: text.strip() for name, text in texts_in(form).items()}
+    texts = {name: text.strip() for name, text in text_fields(form).items()}
     kinds = [str(name) for name in form.getlist("kinds")]
     changes: dict[str, Any] = {name: texts.get(name, "") for name in ("url", "description")} | {"kinds": kinds}
     if texts.get("signing"):
@@ -184,9 +184,9 @@ async def change(request: Request, ctx: CurrentContext, record: str) -> Response
 
 @router.post("/admin/webhooks/{record}/active")
 async def switch(request: Request, ctx: CurrentContext, record: str, listed: _Listed) -> Response:
-    only_administrators(ctx.actor)
+    require_administrator(ctx.actor)
     id_ = id_of(record)
-    active = texts_in(await form_of(request)).get("active") == "true"
+    active = text_fields(await form_of(request)).get("active") == "true"
 
     async def work(tx: Tx) -> Reply:
         await webhooks.change(tx, id_, {"active": active}, private=_private(request))
@@ -201,7 +201,7 @@ async def switch(request: Request, ctx: CurrentContext, record: str, listed: _Li
 
 @router.post("/admin/webhooks/{record}/secret")
 async def new_secret(request: Request, ctx: CurrentContext, record: str, listed: _Listed) -> Response:
-    only_administrators(ctx.actor)
+    require_administrator(ctx.actor)
     id_ = id_of(record)
     await form_of(request)
 
@@ -217,7 +217,7 @@ async def new_secret(request: Request, ctx: CurrentContext, record: str, listed:
 
 @router.post("/admin/webhooks/{record}/remove")
 async def remove(request: Request, ctx: CurrentContext, record: str) -> Response:
-    only_administrators(ctx.actor)
+    require_administrator(ctx.actor)
     id_ = id_of(record)
     await form_of(request)
 
@@ -231,9 +231,9 @@ async def remove(request: Request, ctx: CurrentContext, record: str) -> Response
 @router.post("/admin/webhooks/{record}/resend")
 async def resend(request: Request, ctx: CurrentContext, record: str, listed: _Listed) -> Response:
     """Send one delivery again, or all dead letters of this webhook if the form has no ``delivery``."""
-    only_administrators(ctx.actor)
+    require_administrator(ctx.actor)
     id_ = id_of(record)
-    delivery = texts_in(await form_of(request)).get("delivery", "")
+    delivery = text_fields(await form_of(request)).get("delivery", "")
 
     async def work(tx: Tx) -> Reply:
         if delivery:

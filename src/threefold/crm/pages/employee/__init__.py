@@ -12,11 +12,11 @@ from threefold.crm.pages.employee import (
     files,
     importing,
     lists,
-    marking,
-    picking,
+    picker,
     queue,
     record,
     recycle,
+    tags_and_tasks,
     views,
 )
 
@@ -24,7 +24,7 @@ router = APIRouter(include_in_schema=False)
 # Routes with fixed paths come before routes with an id in the path, because the first match wins.
 for part in (
     queue,
-    picking,
+    picker,
     board,
     recycle,
     importing,
@@ -33,7 +33,7 @@ for part in (
     lists,
     editing,
     answering,
-    marking,
+    tags_and_tasks,
     files,
     record,
 ):

@@ -16,7 +16,7 @@ from threefold.crm.model import permissions
 from threefold.crm.model.record_types import CASES, RECORD_TYPES, RecordType
 from threefold.crm.pages.employee.record import record_response
 from threefold.crm.pages.rendering import redirect_reply, to_response
-from threefold.crm.pages.staff import case_of, form_of, id_of, kind_of, only_staff, texts_in, with_message
+from threefold.crm.pages.staff import case_of, form_of, id_of, kind_of, require_staff, text_fields, with_message
 from threefold.crm.records import records, related
 from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Row, Tx
 from threefold.kernel.errors import NotFound
@@ -57,8 +57,8 @@ async def answer_it(request: Request, ctx: CurrentContext, kind: str, record: st
     The outbox sends this form and keeps it on the device while the CRM is not reachable. Errors are problem+json.
     """
     of, id_ = kind_of(kind), id_of(record)
-    only_staff(ctx.actor)  # customers answer on their own page (customer.py)
-    texts = texts_in(await form_of(request))
+    require_staff(ctx.actor)  # customers answer on their own page (customer.py)
+    texts = text_fields(await form_of(request))
     body = texts.get("body", "").replace("\r\n", "\n")
     if of.name in CASES:
         permissions.check(ctx.actor, permissions.Permission.WORK, of.name)
@@ -95,7 +95,7 @@ async def _log_conversation(
 @router.post("/records/{kind}/{record}/status")
 async def status(request: Request, ctx: CurrentContext, kind: str, record: str) -> Response:
     case, id_ = case_of(kind), id_of(record)
-    wanted = texts_in(await form_of(request)).get("status", "")
+    wanted = text_fields(await form_of(request)).get("status", "")
 
     async def change(tx: Tx) -> Row:
         return await cases.set_status(tx, case, id_, wanted)
@@ -106,7 +106,7 @@ async def status(request: Request, ctx: CurrentContext, kind: str, record: str) 
 @router.post("/records/{kind}/{record}/assign")
 async def assign(request: Request, ctx: CurrentContext, kind: str, record: str) -> Response:
     case, id_ = case_of(kind), id_of(record)
-    texts = texts_in(await form_of(request))
+    texts = text_fields(await form_of(request))
     given: dict[str, Any] = {
         name: id_of(texts[name]) if texts[name] else None for name in ("assignee_id", "team_id") if name in texts
     }
@@ -122,7 +122,7 @@ async def assign(request: Request, ctx: CurrentContext, kind: str, record: str) 
 @router.post("/records/{kind}/{record}/watch")
 async def watch(request: Request, ctx: CurrentContext, kind: str, record: str) -> Response:
     case, id_ = case_of(kind), id_of(record)
-    watching = texts_in(await form_of(request)).get("watching") == "true"
+    watching = text_fields(await form_of(request)).get("watching") == "true"
 
     async def change(tx: Tx) -> Row:
         return await cases.watch(tx, case, id_, watching=watching)
@@ -136,7 +136,7 @@ async def absorb(request: Request, ctx: CurrentContext, kind: str, record: str) 
     """Merge another case into this one."""
     case, id_ = case_of(kind), id_of(record)
     permissions.check(ctx.actor, permissions.Permission.WORK, case.name)
-    other = id_of(texts_in(await form_of(request)).get("other", ""))
+    other = id_of(text_fields(await form_of(request)).get("other", ""))
 
     async def work(tx: Tx) -> Reply:
         await cases.merge_cases(tx, case, id_, other)

@@ -14,7 +14,7 @@ from threefold.crm.model.record_types import CASES, QUERY_STATES, RECORD_TYPES, 
 from threefold.crm.pages.clocks import database_now, next_clock
 from threefold.crm.pages.query_parameters import Flag
 from threefold.crm.pages.rendering import render, to_response
-from threefold.crm.pages.staff import form_of, id_of, only_staff, texts_in, version_of, with_message
+from threefold.crm.pages.staff import form_of, id_of, require_staff, text_fields, version_of, with_message
 from threefold.crm.records import records, related
 from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Tx
 from threefold.kernel.errors import NotFound
@@ -25,15 +25,15 @@ LANES: Final = {"deals": STAGES, "queries": QUERY_STATES, "requests": REQUEST_ST
 
 @router.get("/board")
 async def board(request: Request, ctx: CurrentContext, kind: str = "deals", mine: Flag = False) -> Response:
-    return await _page(request, ctx, _of(kind), mine=mine)
+    return await _page(request, ctx, _record_type(kind), mine=mine)
 
 
 @router.post("/board/{kind}/{record}/move")
 async def move(request: Request, ctx: CurrentContext, kind: str, record: str, mine: Flag = False) -> Response:
     """Move a card. ``to``: the column. ``version``: the card's version, so that a deal changed by others stays."""
-    of, id_ = _of(kind), id_of(record)
-    only_staff(ctx.actor)
-    texts = texts_in(await form_of(request))
+    of, id_ = _record_type(kind), id_of(record)
+    require_staff(ctx.actor)
+    texts = text_fields(await form_of(request))
     to = texts.get("to", "")
 
     async def work(tx: Tx) -> Reply:
@@ -49,14 +49,14 @@ async def move(request: Request, ctx: CurrentContext, kind: str, record: str, mi
     return with_message(await _page(request, ctx, of, mine=mine), f"“{json.loads(reply.body)['title']}” moved to {to}.")
 
 
-def _of(name: str) -> RecordType:
+def _record_type(name: str) -> RecordType:
     if name not in LANES:
         raise NotFound("board not found", hint="there are boards for deals, queries and requests")
     return RECORD_TYPES[name]
 
 
 async def _page(request: Request, ctx: RequestContext, kind: RecordType, *, mine: bool) -> Response:
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.READ, kind.name)
     async with ctx.read() as connection:
         context = await _context(connection, ctx, kind, mine=mine)
@@ -64,13 +64,13 @@ async def _page(request: Request, ctx: RequestContext, kind: RecordType, *, mine
 
 
 async def _context(connection: Connection, ctx: RequestContext, kind: RecordType, *, mine: bool) -> dict[str, Any]:
-    lanes = [await related.board_column(connection, ctx.actor, kind, value, mine=mine) for value in LANES[kind.name]]
-    rows = [row for column in lanes for row in column.rows]
+    columns = [await related.board_column(connection, ctx.actor, kind, value, mine=mine) for value in LANES[kind.name]]
+    rows = [row for column in columns for row in column.rows]
     now, offices = await database_now(connection), await policies.offices(connection)
     return {
         "kind": kind,
         "boards": [(name, RECORD_TYPES[name].name.capitalize()) for name in LANES],
-        "lanes": lanes,
+        "lanes": columns,
         "mine": mine,
         "titles": await related.titles_in(connection, kind, rows),
         "clocks": {row["id"]: next_clock(kind.name, row, now, offices) for row in rows if not row["resolved_at"]}

@@ -11,7 +11,7 @@ from threefold.crm.model import permissions
 from threefold.crm.model.errors import Invalid
 from threefold.crm.model.record_types import MERGEABLE, RECORD_TYPES, RecordType
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
-from threefold.crm.pages.staff import form_of, id_of, kind_of, only_staff, texts_in
+from threefold.crm.pages.staff import form_of, id_of, kind_of, require_staff, text_fields
 from threefold.crm.records import merge, records, related
 from threefold.crm.request_context import CurrentContext, Reply, Tx
 from threefold.kernel.errors import NotFound
@@ -22,8 +22,8 @@ _MAX_GROUPS: Final = 50
 
 @router.get("/duplicates")
 async def duplicates(request: Request, ctx: CurrentContext, kind: str = "contacts") -> Response:
-    of = _of(kind)
-    only_staff(ctx.actor)
+    of = _record_type(kind)
+    require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.MERGE, of.name)
     async with ctx.read() as connection:
         groups = await merge.duplicates(connection, of, _MAX_GROUPS)
@@ -42,8 +42,8 @@ async def duplicates(request: Request, ctx: CurrentContext, kind: str = "contact
 
 @router.get("/duplicates/{kind}/compare")
 async def compare(request: Request, ctx: CurrentContext, kind: str, a: str = "", b: str = "") -> Response:
-    of = _of(kind)
-    only_staff(ctx.actor)
+    of = _record_type(kind)
+    require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.MERGE, of.name)
     if not a or not b or a == b:
         raise Invalid(
@@ -55,7 +55,7 @@ async def compare(request: Request, ctx: CurrentContext, kind: str, a: str = "",
         rows = [await records.get(connection, ctx.actor, of, id_of(text)) for text in (a, b)]
         titles = await related.titles_in(connection, of, rows)
     for row in rows:
-        ctx.saw(of.name, row["id"])
+        ctx.audit_view(of.name, row["id"])
     fields = [field for field in of.fields if not field.kept]
     context = {
         "kind": of,
@@ -70,10 +70,10 @@ async def compare(request: Request, ctx: CurrentContext, kind: str, a: str = "",
 @router.post("/duplicates/{kind}/merge")
 async def merge_two(request: Request, ctx: CurrentContext, kind: str) -> Response:
     """Merge the records ``a`` and ``b``. ``keep``: the one that stays. ``use.<field>``: the one whose value is used."""
-    of = _of(kind)
-    only_staff(ctx.actor)
+    of = _record_type(kind)
+    require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.MERGE, of.name)
-    texts = texts_in(await form_of(request))
+    texts = text_fields(await form_of(request))
     kept = "b" if texts.get("keep") == "b" else "a"
     keep, drop = id_of(texts.get(kept, "")), id_of(texts.get("a" if kept == "b" else "b", ""))
     choices = {
@@ -93,7 +93,7 @@ async def merge_two(request: Request, ctx: CurrentContext, kind: str) -> Respons
 
 @router.post("/merges/{merge_id}/undo")
 async def undo(request: Request, ctx: CurrentContext, merge_id: str, goto: str = "") -> Response:
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.WORK, "queries")
     id_ = id_of(merge_id)
     await request.body()
@@ -108,7 +108,7 @@ async def undo(request: Request, ctx: CurrentContext, merge_id: str, goto: str =
     return to_response(await ctx.write(work))
 
 
-def _of(name: str) -> RecordType:
+def _record_type(name: str) -> RecordType:
     kind = kind_of(name)
     if name not in MERGEABLE:
         raise NotFound(f"{name} cannot be merged", hint=f"only {' and '.join(MERGEABLE)} can be merged")

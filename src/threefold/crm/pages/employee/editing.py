@@ -19,7 +19,16 @@ from threefold.crm.pages import record_forms
 from threefold.crm.pages.employee.record import record_response
 from threefold.crm.pages.formatting import sentence
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
-from threefold.crm.pages.staff import choices, form_of, id_of, kind_of, only_staff, texts_in, version_of, with_message
+from threefold.crm.pages.staff import (
+    choices,
+    form_of,
+    id_of,
+    kind_of,
+    require_staff,
+    text_fields,
+    version_of,
+    with_message,
+)
 from threefold.crm.records import records, related
 from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
 
@@ -30,7 +39,7 @@ router = APIRouter(include_in_schema=False)
 async def new(request: Request, ctx: CurrentContext, kind: str) -> Response:
     """The form for a new record. The query string fills in fields, for example ``?account_id=...``."""
     of = kind_of(kind)
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.CREATE, of.name)
     fields = record_forms.editable(of, new=True)
     given = {name: text for name, text in request.query_params.items() if of.field(name) is not None}
@@ -42,9 +51,9 @@ async def new(request: Request, ctx: CurrentContext, kind: str) -> Response:
 async def create(request: Request, ctx: CurrentContext, kind: str) -> Response:
     """Create a record. The outbox sends this form with an id that the device generated. Errors are problem+json."""
     of = kind_of(kind)
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.CREATE, of.name)
-    texts = texts_in(await form_of(request))
+    texts = text_fields(await form_of(request))
     values = record_forms.values_of(record_forms.editable(of, new=True), texts, given=True)
     if texts.get("id"):
         values["id"] = texts["id"]
@@ -97,7 +106,7 @@ async def _about(connection: Connection, texts: Mapping[str, str]) -> str:
 @router.get("/records/{kind}/{record}/edit")
 async def edit(request: Request, ctx: CurrentContext, kind: str, record: str) -> Response:
     of, id_ = kind_of(kind), id_of(record)
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.CHANGE, of.name)
     async with ctx.read() as connection:
         row = await records.get(connection, ctx.actor, of, id_)
@@ -109,7 +118,7 @@ async def edit(request: Request, ctx: CurrentContext, kind: str, record: str) ->
 async def facts(request: Request, ctx: CurrentContext, kind: str, record: str) -> Response:
     """The details without the edit form, after Cancel."""
     of, id_ = kind_of(kind), id_of(record)
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.READ, of.name)
     return await record_response(request, ctx, of, id_, part="record-facts", answered=True)
 
@@ -117,9 +126,9 @@ async def facts(request: Request, ctx: CurrentContext, kind: str, record: str) -
 @router.post("/records/{kind}/{record}")
 async def change(request: Request, ctx: CurrentContext, kind: str, record: str) -> Response:
     of, id_ = kind_of(kind), id_of(record)
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.CHANGE, of.name)
-    form = texts_in(await form_of(request))
+    form = text_fields(await form_of(request))
     fields = record_forms.editable(of)
     was = record_forms.unpacked(form.get("was", ""))
     typed = {each.name: form.get(each.name, "") for each in fields}
@@ -228,9 +237,9 @@ def _errors(error: Invalid | Conflict | None) -> dict[str, str]:
 @router.post("/records/{kind}/{record}/delete")
 async def delete(request: Request, ctx: CurrentContext, kind: str, record: str) -> Response:
     of, id_ = kind_of(kind), id_of(record)
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.DELETE, of.name)
-    version = version_of(texts_in(await form_of(request)).get("version", ""))
+    version = version_of(text_fields(await form_of(request)).get("version", ""))
 
     async def work(tx: Tx) -> Reply:
         await records.delete(tx, of, id_, version)
@@ -244,7 +253,7 @@ async def delete(request: Request, ctx: CurrentContext, kind: str, record: str) 
 async def erase(request: Request, ctx: CurrentContext, record: str) -> Response:
     id_ = id_of(record)
     permissions.check(ctx.actor, permissions.Permission.ERASE)
-    texts = texts_in(await form_of(request))
+    texts = text_fields(await form_of(request))
     kind = RECORD_TYPES["contacts"]
     async with ctx.read() as connection:
         row = await records.get(connection, ctx.actor, kind, id_, deleted=True)
@@ -261,5 +270,5 @@ async def erase(request: Request, ctx: CurrentContext, record: str) -> Response:
 
     reply = await ctx.write(work)
     if reply.status < 400:
-        ctx.did("erased", "contacts", id_)
+        ctx.audit_action("erased", "contacts", id_)
     return to_response(reply)

@@ -13,7 +13,7 @@ from threefold.crm.pages.employee.answering import run_change
 from threefold.crm.pages.employee.record import record_response
 from threefold.crm.pages.formatting import sentence
 from threefold.crm.pages.rendering import redirect_reply, to_response
-from threefold.crm.pages.staff import form_of, id_of, kind_of, only_staff, texts_in
+from threefold.crm.pages.staff import form_of, id_of, kind_of, require_staff, text_fields
 from threefold.crm.records import attachments
 from threefold.crm.request_context import CurrentContext, Reply, Row, Tx
 
@@ -23,7 +23,7 @@ router = APIRouter(include_in_schema=False)
 @router.post("/records/{kind}/{record}/files")
 async def put(request: Request, ctx: CurrentContext, kind: str, record: str) -> Response:
     of, id_ = kind_of(kind), id_of(record)
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.ATTACH, of.name)
     file = (await form_of(request)).get("file")
     if not isinstance(file, UploadFile):
@@ -46,7 +46,7 @@ async def fetch(ctx: CurrentContext, attachment: str) -> Response:
     id_ = id_of(attachment)
     async with ctx.read() as connection:
         row, data = await attachments.get(connection, ctx.actor, id_)
-    ctx.saw(row["record_kind"], row["record_id"])
+    ctx.audit_view(row["record_kind"], row["record_id"])
     headers = {
         "Content-Disposition": f"attachment; filename*=UTF-8''{quote(row['name'], safe='')}",
         "X-Content-Type-Options": "nosniff",
@@ -57,8 +57,8 @@ async def fetch(ctx: CurrentContext, attachment: str) -> Response:
 
 @router.post("/files/{attachment}/remove")
 async def remove(request: Request, ctx: CurrentContext, attachment: str) -> Response:
-    only_staff(ctx.actor)
-    texts = texts_in(await form_of(request))
+    require_staff(ctx.actor)
+    texts = text_fields(await form_of(request))
     of, id_ = kind_of(texts.get("kind", "")), id_of(texts.get("record", ""))
     permissions.check(ctx.actor, permissions.Permission.ATTACH, of.name)
     file = id_of(attachment)
@@ -73,8 +73,8 @@ async def remove(request: Request, ctx: CurrentContext, attachment: str) -> Resp
 @router.post("/files/{attachment}/restore")
 async def restore(request: Request, ctx: CurrentContext, attachment: str) -> Response:
     """Restore a file from its record's page, or from the recycle bin (`goto=bin`). The response shows the same page."""
-    only_staff(ctx.actor)
-    texts = texts_in(await form_of(request))
+    require_staff(ctx.actor)
+    texts = text_fields(await form_of(request))
     file = id_of(attachment)
 
     async def change(tx: Tx) -> Row:

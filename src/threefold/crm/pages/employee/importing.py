@@ -14,7 +14,7 @@ from threefold.crm.model import permissions
 from threefold.crm.model.errors import Conflict, Invalid
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
-from threefold.crm.pages.staff import error_alert, form_of, id_of, kind_of, only_staff, texts_in
+from threefold.crm.pages.staff import error_alert, form_of, id_of, kind_of, require_staff, text_fields
 from threefold.crm.records import related
 from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Row, Tx
 from threefold.kernel.errors import ThreefoldError
@@ -36,7 +36,7 @@ async def start(request: Request, ctx: CurrentContext, kind: str = "contacts") -
 
 
 async def _start(request: Request, ctx: RequestContext, kind: str, error: ThreefoldError | None = None) -> Response:
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.BULK)
     async with ctx.read() as connection:
         recent = await imports.imports(connection, ctx.actor, 20)
@@ -55,9 +55,9 @@ async def _start(request: Request, ctx: RequestContext, kind: str, error: Threef
 
 @router.post("/import")
 async def upload(request: Request, ctx: CurrentContext) -> Response:
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     form = await form_of(request)
-    texts, file = texts_in(form), form.get("file")
+    texts, file = text_fields(form), form.get("file")
     kind = kind_of(texts.get("kind", ""))
     permissions.check(ctx.actor, permissions.Permission.BULK, kind.name)
     try:
@@ -77,7 +77,7 @@ async def upload(request: Request, ctx: CurrentContext) -> Response:
 
 @router.get("/import/{record}")
 async def import_page(request: Request, ctx: CurrentContext, record: str, started: int = 0) -> Response:
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     return await _import_page(request, ctx, id_of(record), started=started)
 
 
@@ -125,8 +125,8 @@ async def _import_page(
 async def check(request: Request, ctx: CurrentContext, record: str) -> Response:
     """Check the file without writing. ``map.<number>``: the field for a column; an empty value skips the column."""
     id_ = id_of(record)
-    only_staff(ctx.actor)
-    texts = texts_in(await form_of(request))
+    require_staff(ctx.actor)
+    texts = text_fields(await form_of(request))
     async with ctx.read() as connection:
         row = await imports.get(connection, ctx.actor, id_)
     mapping = {name: texts.get(f"map.{at}", "") for at, name in enumerate(row["header"])}
@@ -145,7 +145,7 @@ async def check(request: Request, ctx: CurrentContext, record: str) -> Response:
 @router.post("/import/{record}/run")
 async def run(request: Request, ctx: CurrentContext, record: str) -> Response:
     id_ = id_of(record)
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     await form_of(request)
     async with ctx.read() as connection:
         row: Row = await imports.get(connection, ctx.actor, id_)
@@ -159,7 +159,7 @@ async def run(request: Request, ctx: CurrentContext, record: str) -> Response:
 @router.post("/import/{record}/cancel")
 async def cancel(request: Request, ctx: CurrentContext, record: str) -> Response:
     id_ = id_of(record)
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     await form_of(request)
 
     async def work(tx: Tx) -> Reply:

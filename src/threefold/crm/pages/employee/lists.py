@@ -13,7 +13,7 @@ from threefold.crm.model import list_query, permissions
 from threefold.crm.model.errors import Conflict, Invalid, Stale
 from threefold.crm.model.record_types import COMMON_FIELDS, LINKABLE, RECORD_TYPES, RecordType
 from threefold.crm.pages import listing, record_forms
-from threefold.crm.pages.employee.marking import tag_named
+from threefold.crm.pages.employee.tags_and_tasks import get_or_create_tag
 from threefold.crm.pages.formatting import plural, sentence
 from threefold.crm.pages.rendering import render, to_response
 from threefold.crm.pages.staff import (
@@ -22,8 +22,8 @@ from threefold.crm.pages.staff import (
     form_of,
     id_of,
     kind_of,
-    only_staff,
-    texts_in,
+    require_staff,
+    text_fields,
     version_of,
     with_message,
 )
@@ -37,7 +37,7 @@ router = APIRouter(include_in_schema=False)
 @router.get("/records/{kind}")
 async def list_page(request: Request, ctx: CurrentContext, kind: str) -> Response:
     of = kind_of(kind)
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.READ, of.name)
     return await _page(request, ctx, of)
 
@@ -141,10 +141,10 @@ def _saved_query(row: Row) -> listing.Pairs:
 async def bulk(request: Request, ctx: CurrentContext, kind: str) -> Response:
     """Change the selected records. ``do``: set:<field>, tag, untag or delete. ``item``: id:version for each record."""
     of = kind_of(kind)
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.BULK, of.name)
     form = await form_of(request)
-    texts = texts_in(form)
+    texts = text_fields(form)
     items = [_item(str(text)) for text in form.getlist("item")]
     action = texts.get("do", "")
     try:
@@ -172,7 +172,7 @@ def _batch(kind: RecordType, action: str, items: list[tuple[UUID, int]], texts: 
         if action == "delete":
             row = await batches.delete(tx, kind, items)
         elif action in ("tag", "untag"):
-            tag = await tag_named(tx, texts.get("tag", ""))
+            tag = await get_or_create_tag(tx, texts.get("tag", ""))
             row = await batches.tag(tx, kind, items, tag, remove=action == "untag")
         else:
             field = next((each for each in listing.settable(kind) if f"set:{each.name}" == action), None)
@@ -193,7 +193,7 @@ def _item(text: str) -> tuple[UUID, int]:
 
 @router.post("/batches/{batch}/undo")
 async def undo(request: Request, ctx: CurrentContext, batch: str) -> Response:
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.BULK)
     id_ = id_of(batch)
     await request.body()

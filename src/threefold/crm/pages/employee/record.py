@@ -21,7 +21,7 @@ from threefold.crm.model.record_types import CASES, CHANNELS, LINKABLE, MERGEABL
 from threefold.crm.pages.clocks import clock_view, database_now
 from threefold.crm.pages.query_parameters import OptionalNumber
 from threefold.crm.pages.rendering import render
-from threefold.crm.pages.staff import id_of, kind_of, only_staff
+from threefold.crm.pages.staff import id_of, kind_of, require_staff
 from threefold.crm.pages.visibility import readable, shown_fields
 from threefold.crm.records import attachments, records, related
 from threefold.crm.request_context import Connection, CurrentContext, RequestContext, Row
@@ -52,7 +52,7 @@ async def record_page(
 ) -> Response:
     """The record now or at a past time (``at``). ``before``: the history starts below this version."""
     of, id_ = kind_of(kind), id_of(record)
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.READ, of.name)
     if at:
         return await _past(request, ctx, of, id_, _moment(at))
@@ -76,7 +76,7 @@ async def record_response(
         row = await records.get(connection, ctx.actor, kind, id_, deleted=True)
         context = await context_of(connection, ctx, kind, row, _PART_DATA.get(part, _ALL_DATA), before)
     if part not in _PART_DATA:
-        ctx.saw(kind.name, id_)
+        ctx.audit_view(kind.name, id_)
     block = part.replace("-", "_") if part in _PART_DATA else ""
     return render(request, "employee/record.html", context | more, status=status, block=block)
 
@@ -216,7 +216,7 @@ async def _past(request: Request, ctx: RequestContext, kind: RecordType, id_: UU
         except NotFound as error:
             row, missing = now, str(error)
         titles = await related.titles_in(connection, kind, [row])
-    ctx.saw(kind.name, id_)
+    ctx.audit_view(kind.name, id_)
     differs = [field.name for field in kind.fields if row[field.name] != now[field.name]]
     context = {
         **_frame(kind, row),

@@ -13,7 +13,7 @@ from threefold.crm.model.list_query import ListQuery
 from threefold.crm.model.record_types import LINKABLE, RECORD_TYPES, RecordType
 from threefold.crm.pages import listing
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
-from threefold.crm.pages.staff import id_of, kind_of, only_staff
+from threefold.crm.pages.staff import id_of, kind_of, require_staff
 from threefold.crm.records import attachments, records, related
 from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx
 
@@ -37,7 +37,7 @@ async def recycle_bin(
     request: Request, ctx: CurrentContext, kind: str = "contacts", after: str | None = None, before: str | None = None
 ) -> Response:
     of = kind_of(kind)
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.HISTORY, of.name)
     async with ctx.read() as connection:
         query = ListQuery(sort="-deleted_at", after=after, before=before, deleted=True)
@@ -59,7 +59,7 @@ async def deleted_files(
     request: Request, ctx: CurrentContext, after: str | None = None, before: str | None = None
 ) -> Response:
     """Deleted files, each with its record, which may be deleted as well."""
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     async with ctx.read() as connection:
         rows, prev, following = await attachments.deleted(connection, ctx.actor, after, before)
         wanted: dict[str, set[UUID]] = {}
@@ -84,7 +84,7 @@ def _kinds(ctx: RequestContext) -> list[RecordType]:
 @router.post("/bin/{kind}/{record}/restore")
 async def restore(request: Request, ctx: CurrentContext, kind: str, record: str, goto: str = "") -> Response:
     of, id_ = kind_of(kind), id_of(record)
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.DELETE, of.name)
     await request.body()
     to = f"/records/{of.name}/{id_}"

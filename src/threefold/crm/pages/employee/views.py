@@ -9,7 +9,7 @@ from fastapi import APIRouter, Request, Response
 from threefold.crm.model import permissions
 from threefold.crm.pages import listing
 from threefold.crm.pages.rendering import redirect_reply, to_response
-from threefold.crm.pages.staff import form_of, id_of, kind_of, only_staff, texts_in
+from threefold.crm.pages.staff import form_of, id_of, kind_of, require_staff, text_fields
 from threefold.crm.records import views
 from threefold.crm.request_context import CurrentContext, Reply, Tx
 
@@ -20,10 +20,10 @@ router = APIRouter(include_in_schema=False)
 async def save(request: Request, ctx: CurrentContext, kind: str) -> Response:
     """Save a view. ``asked``: the URL of the list, whose query string is saved."""
     of = kind_of(kind)
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.VIEW)
     form = await form_of(request)
-    texts = texts_in(form)
+    texts = text_fields(form)
     pairs = listing.pairs_of(parse_qsl(urlsplit(texts.get("asked", "")).query, keep_blank_values=True))
     columns = [str(name) for name in form.getlist("column")]
     asked = urlsplit(listing.address("/", pairs)).query
@@ -39,7 +39,7 @@ async def save(request: Request, ctx: CurrentContext, kind: str) -> Response:
 @router.post("/views/{kind}/{view}/remove")
 async def remove(request: Request, ctx: CurrentContext, kind: str, view: str) -> Response:
     of, id_ = kind_of(kind), id_of(view)
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.VIEW)
     await request.body()
 

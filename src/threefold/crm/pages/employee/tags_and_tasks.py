@@ -13,20 +13,20 @@ from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.pages.employee.answering import run_change
 from threefold.crm.pages.employee.record import record_response
 from threefold.crm.pages.formatting import sentence
-from threefold.crm.pages.staff import form_of, id_of, kind_of, only_staff, texts_in
+from threefold.crm.pages.staff import form_of, id_of, kind_of, require_staff, text_fields
 from threefold.crm.records import records, related
 from threefold.crm.request_context import CurrentContext, Row, Tx
 
 router = APIRouter(include_in_schema=False)
 
 
-async def tag_named(tx: Tx, name: str) -> UUID:
+async def get_or_create_tag(tx: Tx, name: str) -> UUID:
     """The id of the tag with that name. A missing tag is created."""
     wanted = " ".join(name.split())
     if not wanted:
         raise Invalid("the tag has no name", {"name": "is required"}, hint="type a name, or choose a tag")
     tags = RECORD_TYPES["tags"]
-    found = await related.tag_called(tx.connection, wanted)
+    found = await related.find_tag(tx.connection, wanted)
     if found is not None:
         return found
     made: UUID = (await records.create(tx, tags, {"name": wanted}))["id"]
@@ -36,12 +36,12 @@ async def tag_named(tx: Tx, name: str) -> UUID:
 @router.post("/records/{kind}/{record}/tag")
 async def tag(request: Request, ctx: CurrentContext, kind: str, record: str) -> Response:
     of, id_ = kind_of(kind), id_of(record)
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.CHANGE, of.name)
-    name = texts_in(await form_of(request)).get("name", "")
+    name = text_fields(await form_of(request)).get("name", "")
 
     async def change(tx: Tx) -> Row:
-        tag_id = await tag_named(tx, name)
+        tag_id = await get_or_create_tag(tx, name)
         return await records.create(
             tx, RECORD_TYPES["taggings"], {"tag_id": tag_id, "record_kind": of.name, "record_id": id_}
         )
@@ -57,13 +57,13 @@ async def tag(request: Request, ctx: CurrentContext, kind: str, record: str) -> 
 @router.post("/records/{kind}/{record}/untag")
 async def untag(request: Request, ctx: CurrentContext, kind: str, record: str) -> Response:
     of, id_ = kind_of(kind), id_of(record)
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.CHANGE, of.name)
-    tagging = id_of(texts_in(await form_of(request)).get("tagging", ""))
+    tagging = id_of(text_fields(await form_of(request)).get("tagging", ""))
 
     async def change(tx: Tx) -> Row:
-        mine = ListQuery((Filter("record_id", "eq", id_), Filter("id", "eq", tagging)))
-        rows = (await records.page(tx.connection, tx.actor, RECORD_TYPES["taggings"], mine)).rows
+        tagging_query = ListQuery((Filter("record_id", "eq", id_), Filter("id", "eq", tagging)))
+        rows = (await records.page(tx.connection, tx.actor, RECORD_TYPES["taggings"], tagging_query)).rows
         if rows:  # another user may have removed it already
             await records.delete(tx, RECORD_TYPES["taggings"], tagging, None)
         return {}
@@ -74,9 +74,9 @@ async def untag(request: Request, ctx: CurrentContext, kind: str, record: str) -
 @router.post("/records/tasks/{record}/done")
 async def task_done(request: Request, ctx: CurrentContext, record: str) -> Response:
     tasks, id_ = RECORD_TYPES["tasks"], id_of(record)
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.CHANGE, tasks.name)
-    is_done = texts_in(await form_of(request)).get("done") == "true"
+    is_done = text_fields(await form_of(request)).get("done") == "true"
 
     async def change(tx: Tx) -> Row:
         return await records.update(tx, tasks, id_, {"done_at": tx.now if is_done else None}, None)

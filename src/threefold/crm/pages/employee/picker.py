@@ -11,7 +11,7 @@ from threefold.crm.model import permissions
 from threefold.crm.model.list_query import ListQuery
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.pages.rendering import render
-from threefold.crm.pages.staff import kind_of, only_staff
+from threefold.crm.pages.staff import kind_of, require_staff
 from threefold.crm.records import records, related
 from threefold.crm.request_context import CurrentContext
 
@@ -23,7 +23,7 @@ _MAX_TEXT: Final = 200
 
 @router.get("/search")
 async def search(request: Request, ctx: CurrentContext, q: str = "") -> Response:
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     text = q.strip()[:_MAX_TEXT]
     suggests = request.headers.get("hx-target") == "search-found"
     hits = []
@@ -41,7 +41,7 @@ async def search(request: Request, ctx: CurrentContext, q: str = "") -> Response
 async def pick(request: Request, ctx: CurrentContext, kind: str, q: str = "") -> Response:
     """The options of a record picker: matching records, or the last changed ones if no text is typed."""
     of = kind_of(kind)
-    only_staff(ctx.actor)
+    require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.READ, of.name)
     text = q.strip()[:_MAX_TEXT] if of.searched else ""
     async with ctx.read() as connection:
