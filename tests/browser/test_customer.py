@@ -56,6 +56,16 @@ async def test_an_invitation_works_only_once(crm: CrmServer, browser: Browser, c
         await other.check_layout("customer-not-enrolled")
 
 
+async def test_a_refused_password_is_explained_at_its_field(crm: CrmServer, browser: Browser) -> None:
+    token = await crm.invite_customer("Paul Password", "paul@example.com")
+    async with crm.person(browser) as paul:
+        await paul.page.goto(f"/join#{token}")
+        await paul.page.get_by_text("Use a password instead").click()
+        await paul.page.locator("[name=password]").fill("a" * 12)
+        await paul.page.get_by_role("button", name="Continue with a password").click()
+        await expect(paul.page.locator("[data-error=password]")).to_contain_text("more than four different characters")
+
+
 async def test_a_reply_appears_on_the_open_page_of_an_issue(crm: CrmServer, carla: Person) -> None:
     page = carla.page
     await page.goto("/")
@@ -247,9 +257,11 @@ async def test_signing_in_never_redirects_to_another_site(crm: CrmServer, carla:
 async def test_a_page_without_the_service_worker_starts_it_again(carla: Person) -> None:
     page = carla.page
     await page.goto("/products")
-    await page.evaluate("navigator.serviceWorker.getRegistration().then((found) => found.unregister())")
-    await page.goto("/products")  # the page without data starts the worker again, and reloads
-    await expect(page.get_by_role("heading", name="Products")).to_be_visible(timeout=20_000)
+    for _ in range(4):  # more often than the limit for reloads that fail
+        await page.evaluate("navigator.serviceWorker.getRegistration().then((found) => found.unregister())")
+        await page.goto("/products")  # the page without data starts the worker again, and reloads
+        await expect(page.get_by_role("heading", name="Products")).to_be_visible(timeout=20_000)
+        await page.wait_for_load_state()
 
 
 async def test_a_revoked_device_is_signed_out_immediately(crm: CrmServer, carla: Person) -> None:

@@ -134,6 +134,10 @@ class CrmServer:
 _FIND_TRUNCATED_CELLS = (
     "cells => cells.filter(cell => cell.scrollWidth > cell.clientWidth + 1).map(cell => cell.textContent.trim())"
 )
+_FIND_PROTRUDING_BUTTONS = """buttons => buttons.filter(button => {
+    const box = button.getBoundingClientRect(), parent = button.parentElement.getBoundingClientRect();
+    return button.checkVisibility() && parent.width > 0 && box.width > parent.width + 1;
+}).map(button => button.textContent.trim())"""
 _AUTHENTICATOR = {
     "protocol": "ctap2",
     "transport": "internal",
@@ -172,6 +176,8 @@ class Person:
                 await self.page.eval_on_selector_all(".table.stacks td", _FIND_TRUNCATED_CELLS) if width == 360 else []
             )
             assert truncated == [], f"{name} truncates cells at {width} px: {truncated}"
+            protruding = await self.page.eval_on_selector_all(".button", _FIND_PROTRUDING_BUTTONS)
+            assert protruding == [], f"{name} has buttons wider than their place at {width} px: {protruding}"
         if before is not None:
             await self.page.set_viewport_size(before)
 

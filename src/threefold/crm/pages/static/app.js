@@ -3,6 +3,7 @@
 (() => {
   "use strict";
   const threefold = (self.threefold ||= {});
+  sessionStorage.removeItem("threefold-shell"); // this page has loaded, so shell.js counts its reloads from zero
 
   const toast = (text, { bad = false, action = "", href = "" } = {}) => {
     const region = document.getElementById("toasts");

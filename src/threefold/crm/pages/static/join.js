@@ -75,9 +75,9 @@
       await acceptInvitation(method);
     } catch (error) {
       const fields = error.problem?.fields || {};
+      showFormError(passkeys.errorMessage(error), Object.keys(fields)[0]);
       for (const fieldError of form.querySelectorAll("[data-error]"))
         fieldError.textContent = fields[fieldError.dataset.error] || "";
-      showFormError(passkeys.errorMessage(error), Object.keys(fields)[0]);
       if ([404, 410].includes(error.status)) showInvitationError(errorMessage(error));
     } finally {
       form.removeAttribute("aria-busy");
