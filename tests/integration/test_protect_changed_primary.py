@@ -36,8 +36,7 @@ async def test_promoted_primary_with_unlogged_changes_of_the_old_timeline() -> N
         await server.promote()
         again = await env.protect("--take-over")
         await env.primary.sql("INSERT INTO seen VALUES (3)")
-        leader = await env.leader()
-        assert leader is not None
+        leader = await env.whole()  # the beacon of the new epoch can appear after its first commit
         assert leader.timeline == 2
         assert leader.epoch <= 4, again.output  # one epoch for the rest of the old timeline, one for the new one
         await env.same_as_primary()

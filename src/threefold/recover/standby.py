@@ -48,7 +48,7 @@ from threefold.recover.standby_settings import (
     standby_overrides,
 )
 from threefold.recover.standby_status import StandbyPosition, StandbyQueries
-from threefold.recover.start import Promoted, recovery_error
+from threefold.recover.start import Promoted, wait_until_open
 from threefold.recover.upstream import hba_lines, own_conninfo, primary_conninfo
 from threefold.stores.store import ObjectStore
 
@@ -100,9 +100,7 @@ class Standby:
         self._server: Server | None = None
         self._follow: str | None = None
         self._receiver_off = False  # no walreceiver runs, and PostgreSQL starts none
-        self._replayed_timeline = (
-            0  # the timeline that `complete` has reached; the one that PostgreSQL reports lags behind
-        )
+        self._replayed_timeline = 0  # reached by `complete`; the timeline that PostgreSQL reports lags behind
 
     @property
     def server(self) -> Server:
@@ -209,7 +207,7 @@ class Standby:
             await self._run()
         else:
             self.server.reload()
-            await self._wait_until_open()
+            await wait_until_open(self.server, self._clock, _OPEN_TIMEOUT_S, _POLL_S)
 
     async def follow(self, conninfo: str | None) -> None:
         """Follow another primary. None: follow no primary, which ends the walreceiver."""
@@ -351,19 +349,7 @@ class Standby:
         if write and (self.data_dir / "standby.signal").exists():
             await self._write_settings()
         await self.server.start(wait=False)
-        await self._wait_until_open()
-
-    async def _wait_until_open(self) -> None:
-        """Wait until the standby accepts connections. It does so when the restored files are consistent."""
-        until = self._clock.monotonic() + _OPEN_TIMEOUT_S
-        while not self.server.ready():
-            if self.server.pid is None:
-                raise recovery_error(self.server)
-            if self._clock.monotonic() > until:
-                raise Unavailable(
-                    f"the standby accepts no connections after {_OPEN_TIMEOUT_S:g} s: {self.server.log_tail()}"
-                )
-            await self._clock.sleep(_POLL_S)
+        await wait_until_open(self.server, self._clock, _OPEN_TIMEOUT_S, _POLL_S)
 
     async def _stop_receiving(self, *, cancel_queries: bool = False) -> None:
         """End the walreceiver, and keep PostgreSQL from starting another one."""

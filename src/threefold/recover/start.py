@@ -80,6 +80,17 @@ async def start_and_promote(
     return Promoted(history.timeline, begins_at(history), last_commit)
 
 
+async def wait_until_open(server: Server, clock: Clock, timeout_s: float, poll_s: float) -> None:
+    """Wait until a standby accepts connections. It does so when the restored files are consistent."""
+    until = clock.monotonic() + timeout_s
+    while not server.ready():
+        if server.pid is None:
+            raise recovery_error(server)
+        if clock.monotonic() > until:
+            raise Unavailable(f"the standby accepts no connections after {timeout_s:g} s: {server.log_tail()}")
+        await clock.sleep(poll_s)
+
+
 def recovery_error(server: Server) -> ThreefoldError:
     """The error for a server that ended during the recovery."""
     log_tail = server.log_tail() or "its log is empty"
