@@ -34,9 +34,9 @@ DIES = (
     """
 import os
 from threefold.failover.switching import switch
-from threefold.failover.switching.journal import Journal
+from threefold.failover.switching.journal import SwitchJournal
 when, at = os.environ["DIE_AT"].split(":")
-propose, to_serving = Journal.propose, switch.to_serving
+propose, to_serving = SwitchJournal.propose, switch.to_serving
 async def dying(self, about, kind, **facts):
     if (when, at) == ("before", kind.value):
         os.kill(os.getpid(), 9)
@@ -48,7 +48,7 @@ async def ordered(hands, about):
     if (when, at) == ("after", "ordered"):
         os.kill(os.getpid(), 9)
     return await to_serving(hands, about)
-Journal.propose, switch.to_serving = dying, ordered
+SwitchJournal.propose, switch.to_serving = dying, ordered
 """
     + VERB
 )

@@ -1,6 +1,6 @@
 """Starts PostgreSQL on restored files, and waits for the end of the replay and for the promotion.
 
-There is no timeout: the wait lasts as long as the server runs. The outcome is read from the control file, the exit code
+The replay has no timeout: it is awaited while the server runs. The outcome is read from the control file, the exit code
 and the history files. It is not read from PostgreSQL's log, because its language and path depend on the user's
 settings. Error messages quote the end of the log.
 """
