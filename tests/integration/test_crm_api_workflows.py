@@ -11,6 +11,7 @@ from uuid import uuid4
 import pytest
 import pytest_asyncio
 from tests.api_world import Api, api
+from tests.processes import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -373,5 +374,11 @@ async def test_read_only_database_serves_reads_and_refuses_writes_with_503(env: 
             assert int(refused.headers["retry-after"]) > 0
     finally:
         await env.pg.set(default_transaction_read_only="off")
-    assert (await env.ask("POST", "/tags", {"name": "during"}, key="the-same-later")).status == 201
+
+    async def accepted() -> bool:
+        status = (await env.ask("POST", "/tags", {"name": "during"}, key="the-same-later")).status
+        assert status in {201, 503}
+        return status == 201
+
+    await until(accepted, "accepted change", 10)  # the CRM notices the new setting at its next check
     assert (await env.ask("GET", f"/tags/{tag['id']}")).json()["name"] == "before"

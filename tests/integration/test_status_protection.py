@@ -120,8 +120,9 @@ async def protected_site(capsys: pytest.CaptureFixture[str]) -> AsyncIterator[tu
 async def test_settings_and_processes_that_end_protection_are_reported(capsys: pytest.CaptureFixture[str]) -> None:
     async with protected_site(capsys) as (env, protecting, status_command):
         await _run_sql(env, f"CREATE ROLE app LOGIN PASSWORD '{PASSWORD}'", "CREATE DATABASE crm")
-        for done, undone, user in SETTINGS:
+        for count, (done, undone, user) in enumerate(SETTINGS, start=1):
             await _run_sql(env, done)
+            await _until_logged(protecting, "commits no longer wait for the stores", count)
             reasons = await status_command.unprotected_reasons()
             assert "do not wait for the stores" in reasons, (done, reasons)
             protecting.signal(signal.SIGSTOP)
@@ -129,9 +130,9 @@ async def test_settings_and_processes_that_end_protection_are_reported(capsys: p
                 await _commit(env, user)  # succeeds without the DRaaS server, so the statement ended protection
             protecting.signal(signal.SIGCONT)
             await _run_sql(env, undone)
+            await _until_logged(protecting, "commits wait for the stores again", count)
             await status_command.until_protected()
         assert protecting.output.count("commits no longer wait for the stores") == len(SETTINGS)
-        await protecting.wait_for_output("commits wait for the stores again")
 
         protecting.signal(signal.SIGSTOP)
         assert "is suspended" in await status_command.unprotected_reasons()
@@ -141,6 +142,11 @@ async def test_settings_and_processes_that_end_protection_are_reported(capsys: p
         assert "has ended" in await status_command.unprotected_reasons()
         await _lose_slot(env)
         assert "no longer keeps the WAL" in await status_command.unprotected_reasons()
+
+
+async def _until_logged(process: Process, text: str, count: int) -> None:
+    """The DRaaS server queries the primary once a second, so it misses a state that lasts less."""
+    await until(lambda: process.output.count(text) >= count, f"{text!r} {count} times", 30, lambda: process.output)
 
 
 async def _lose_slot(env: Site) -> None:
