@@ -83,6 +83,8 @@ class Terminal:
             cwd=home,
             env=dict(environment),
             start_new_session=True,
+            # A test run in the background ignores SIGINT, and bash cannot trap a signal that it inherits as ignored.
+            preexec_fn=lambda: signal.signal(signal.SIGINT, signal.SIG_DFL),  # noqa: PLW1509
             text=True,
         )
         self._send("set -m")  # a process group for each command in the background, so that it can be interrupted
