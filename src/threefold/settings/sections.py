@@ -28,6 +28,7 @@ from threefold.kernel.errors import BadInput
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.toml_text import parse_toml
 from threefold.settings.cost import Cost
+from threefold.settings.records import Records
 from threefold.settings.retention import Locks, Retention
 from threefold.settings.values import (
     Address,
@@ -344,6 +345,7 @@ class Settings(_File):
     retention: Retention = Retention()
     locks: Locks = Locks()
     cost: Cost = Cost()
+    records: Records = Records()
     crm: Crm | None = None
 
     @model_validator(mode="after")

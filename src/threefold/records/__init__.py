@@ -1,0 +1,1 @@
+"""Takes back one transaction, or restores single records, and keeps newer work (docs/explanation/records.md)."""

@@ -1,0 +1,218 @@
+"""The requests and results of `threefold records`. Their field names are those of the JSON output. Pure.
+
+Values are PostgreSQL's text, shortened for display; None is NULL. A key is written as ``--key`` takes it, and is empty
+for a table without a key.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+from enum import StrEnum
+from typing import Final
+
+
+@dataclass(frozen=True, slots=True)
+class Author:
+    """The person who asks for a write, for the audit. ``user`` and ``device`` are ids in the CRM."""
+
+    name: str
+    user: str = ""
+    device: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class UndoRequest:
+    transaction: int
+    table: str | None = None
+    keys: tuple[str, ...] = ()
+    remove_created: bool = False
+    apply: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class RestoreRequest:
+    table: str
+    keys: tuple[str, ...]
+    to: datetime
+    apply: bool = False
+
+
+class Outcome(StrEnum):
+    """What happens to a row. A row of which only some columns return has several outcomes."""
+
+    UPDATED_BACK = "updated_back"
+    INSERTED_BACK = "inserted_back"
+    REMOVED = "removed"
+    KEPT_NEWER = "kept_newer"
+    DELETED_SINCE = "deleted_since"
+    KEY_TAKEN = "key_taken"
+    PARENT_GONE = "parent_gone"
+    REJECTED = "rejected"
+    ERASED = "erased"
+    CREATED_KEPT = "created_kept"
+    ALREADY_BACK = "already_back"
+
+
+WRITES: Final = (Outcome.UPDATED_BACK, Outcome.INSERTED_BACK, Outcome.REMOVED)
+LABELS: Final = {
+    Outcome.UPDATED_BACK: "set back",
+    Outcome.INSERTED_BACK: "inserted again",
+    Outcome.REMOVED: "removed",
+    Outcome.KEPT_NEWER: "with newer work, which is kept",
+    Outcome.DELETED_SINCE: "skipped: deleted since",
+    Outcome.KEY_TAKEN: "skipped: key or unique value taken",
+    Outcome.PARENT_GONE: "skipped: parent row gone",
+    Outcome.REJECTED: "skipped: rejected by the database",
+    Outcome.ERASED: "skipped: erased on request",
+    Outcome.CREATED_KEPT: "created by the transaction, kept",
+    Outcome.ALREADY_BACK: "already as before",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class ValueChange:
+    """One column: its old value, its value now, and its value after the write."""
+
+    column: str
+    was: str | None
+    now: str | None
+    becomes: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class ExampleRow:
+    """``existed``, ``exists``, ``will_exist``: whether the row is there for ``was``, ``now`` and ``becomes``."""
+
+    key: str
+    outcome: Outcome
+    reason: str  # why it is skipped or kept; may be empty
+    values: tuple[ValueChange, ...]
+    existed: bool = True
+    exists: bool = True
+    will_exist: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class TableReport:
+    """The number of rows with each `Outcome`, and some rows of each."""
+
+    table: str
+    updated_back: int = 0
+    inserted_back: int = 0
+    removed: int = 0
+    kept_newer: int = 0
+    deleted_since: int = 0
+    key_taken: int = 0
+    parent_gone: int = 0
+    rejected: int = 0
+    erased: int = 0
+    created_kept: int = 0
+    already_back: int = 0
+    left_to_triggers: tuple[str, ...] = ()  # columns
+    examples: tuple[ExampleRow, ...] = ()
+
+    def counts(self) -> dict[Outcome, int]:
+        """The outcomes that occur."""
+        return {outcome: number for outcome in Outcome if (number := getattr(self, outcome))}
+
+
+@dataclass(frozen=True, slots=True)
+class WriteReport:
+    """The result of an undo or a restore, or its preview."""
+
+    transaction: int | None  # the one that is taken back; None for a restore
+    at: datetime  # its commit, or the moment that is restored
+    database: str
+    applied: bool
+    new_transaction: int | None  # of the write, which can be taken back in turn; None: nothing was written
+    tables: tuple[TableReport, ...]
+    notes: tuple[str, ...] = ()
+
+    @property
+    def rows_written(self) -> int:
+        return sum(getattr(table, outcome) for table in self.tables for outcome in WRITES)
+
+
+@dataclass(frozen=True, slots=True)
+class Match:
+    """A row that contained the text. ``values``: the columns that did."""
+
+    table: str
+    key: str
+    values: dict[str, str]
+
+
+@dataclass(frozen=True, slots=True)
+class SearchResult:
+    text: str
+    at: datetime
+    database: str
+    rows: tuple[Match, ...]
+    more: bool  # the limit was reached
+    notes: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class RowVersion:
+    """``action``: existed (at the start of the history, without a transaction), inserted, updated or deleted."""
+
+    action: str
+    at: datetime
+    transaction: int | None
+    values: dict[str, str | None]  # the whole row; empty after a delete
+    changed: tuple[str, ...] = ()  # the columns of an update
+
+
+@dataclass(frozen=True, slots=True)
+class RowHistory:
+    table: str
+    key: str
+    database: str
+    since: datetime
+    versions: tuple[RowVersion, ...]  # oldest first
+    notes: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class TableCounts:
+    """``replaced``: the table was truncated, dropped or rewritten, for which the log names no rows."""
+
+    table: str
+    inserted: int = 0
+    updated: int = 0
+    deleted: int = 0
+    replaced: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeSummary:
+    transaction: int
+    at: datetime
+    database: str
+    rows: int
+    tables: tuple[TableCounts, ...]
+    command: str  # shows the preview of its undo
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeList:
+    since: datetime
+    until: datetime | None
+    transactions: tuple[ChangeSummary, ...]  # the largest first, up to the limit
+    total: int  # the number of transactions that match
+    bytes_read: int
+    notes: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class AuditEntry:
+    """An applied write. ``confirmed``: false where the outcome of its commit is unknown."""
+
+    at: datetime
+    by: str
+    database: str
+    action: str  # such as "undo of transaction 812"
+    transaction: int  # of the write
+    rows: int
+    confirmed: bool
