@@ -27,7 +27,9 @@ from threefold.kernel import secret_file, text_file
 from threefold.kernel.errors import BadInput
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.toml_text import parse_toml
+from threefold.settings.alerts import Alerts
 from threefold.settings.cost import Cost
+from threefold.settings.crm import Crm
 from threefold.settings.records import Records
 from threefold.settings.retention import Locks, Retention
 from threefold.settings.values import (
@@ -230,46 +232,6 @@ class Site:
     data_dir: Path | None  # absolute
 
 
-class Crm(Section):
-    """The CRM that comes with Threefold (`threefold crm serve`). The protection does not depend on it."""
-
-    listen: Listen = Field(
-        default="127.0.0.1:8080",
-        description="The address on which the CRM listens. Other machines need a proxy with TLS in front of it.",
-    )
-    public_url: Address = Field(
-        default="http://localhost:8080",
-        description="The URL that users open. Passkeys and devices are bound to its host name, so the recovery site "
-        "has to serve the same one.",
-    )
-    dsn: Dsn = Field(
-        description="The connection string of the CRM's database, for the role that owns it. It may name several "
-        "hosts: the one that takes writes is used."
-    )
-    password: Reference | None = Field(
-        default=None, description="The role's password, by reference. Absent: libpq looks into ~/.pgpass."
-    )
-    site: str = Field(
-        default="", description="The name of the site where this CRM runs, shown in the banner of every page."
-    )
-    connections: int = Field(default=10, ge=2, le=200, description="The maximum number of connections to the database.")
-    trust_proxy: bool = Field(
-        default=False,
-        description="Trust the headers of a proxy: X-Forwarded-For, for rate limits, and X-Forwarded-Host, where it "
-        "does not pass Host on.",
-    )
-    erasures: Path = Field(
-        default=Path("crm/erasures.jsonl"),
-        description="The erasure ledger: ids of customers who were erased on request, with the times. Keep it on "
-        "another disk than the database; it is replayed after every recovery.",
-    )
-    webhooks_to_private: bool = Field(
-        default=False,
-        description="Allow webhooks to private addresses. Every user who may create webhooks can then send requests "
-        "there.",
-    )
-
-
 class _File(BaseSettings):
     """Common to all readers of threefold.toml: the environment overrides the file, secrets are read when needed."""
 
@@ -346,6 +308,7 @@ class Settings(_File):
     locks: Locks = Locks()
     cost: Cost = Cost()
     records: Records = Records()
+    alerts: Alerts = Alerts()
     crm: Crm | None = None
 
     @model_validator(mode="after")
