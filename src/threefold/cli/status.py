@@ -12,7 +12,7 @@ from typing import Annotated, Any
 import typer
 from rich.console import RenderableType
 
-from threefold.cli import status_check, status_sites, status_view
+from threefold.cli import status_alerts, status_check, status_sites, status_view
 from threefold.cli.common import execute
 from threefold.cli.list_points import facts as points_facts
 from threefold.cli.options import KeyOptions, opens_the_stores
@@ -101,6 +101,7 @@ async def _status(settings: Settings, output: Output, opener: Opener | None) -> 
         if not output.as_json:
             output.result({}, *_protection_lines(settings, observed, assessment, now))
         extent, catalogue, trouble = await _read_recovery_points(observation, observed)
+        watcher = await observation.watcher()
     facts: dict[str, Any] = {
         "system": settings.system.name,
         "site": settings.system.site,
@@ -110,8 +111,14 @@ async def _status(settings: Settings, output: Output, opener: Opener | None) -> 
         "trouble": trouble,
         **status_sites.facts(observed.sites, assessment),
         **_protection_facts(observed, assessment, now),
+        **status_alerts.facts(watcher, now),
     }
-    output.result(facts, *_recovery_lines(extent, catalogue, trouble), *status_sites.human(observed.sites))
+    output.result(
+        facts,
+        *_recovery_lines(extent, catalogue, trouble),
+        *status_sites.human(observed.sites),
+        *status_alerts.human(watcher, now),
+    )
 
 
 async def _read_recovery_points(observation: StatusQueries, observed: Observed) -> tuple[Extent | None, Catalogue, str]:

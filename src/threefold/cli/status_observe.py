@@ -15,6 +15,7 @@ from threefold.cli import status_sites
 from threefold.cli.common import ask_opener
 from threefold.cli.list_points import recovery_points
 from threefold.cli.output import Output
+from threefold.cli.status_alerts import WatchSeen
 from threefold.cli.status_facts import commits_seen, leader_seen, stores_seen
 from threefold.cli.status_sites import Sites
 from threefold.cost.traffic_recorder import TrafficRecorder
@@ -29,6 +30,7 @@ from threefold.quorum.driver import Driver
 from threefold.quorum.majority import QUORUM
 from threefold.quorum.membership import INITIAL_MEMBERSHIP, Membership
 from threefold.quorum.recovery_reader import Extent
+from threefold.records.alerts.beacon import read_state
 from threefold.settings.sections import Settings
 from threefold.stores.store import Page, Unknown
 from threefold.vault.chunk_store import Catalogue
@@ -80,13 +82,14 @@ class StatusQueries:
         self._settings = parts.settings
         self._clock = parts.clock
         self._points_task: asyncio.Task[tuple[Extent | None, Catalogue]] | None = None
+        self._watcher_task: asyncio.Task[WatchSeen] | None = None
         self._silent: list[str] = []  # the stores that did not answer, with the reasons
         self._deadline = parts.clock.monotonic() + max(_MIN_TIMEOUT_S, _TOTAL_TIMEOUT_S - time.process_time())
 
     async def run(self, output: Output | None = None) -> Observed:
         """Run the queries. Raises BadInput if the keys are those of another log.
 
-        With ``output``, this also starts to read the recovery points, which `recovery_points` returns.
+        With ``output``, this also starts to read what `recovery_points` and `watcher` return.
         """
         configured_dsn = self._settings.system.dsn
         queries = {configured_dsn: asyncio.create_task(self._query_primary(configured_dsn))}
@@ -102,6 +105,7 @@ class StatusQueries:
         self._silent = [f"{name}: {answer.reason or 'no answer'}" for name, answer in unanswered.items()]
         if output is not None and len(voters) - len(self._silent) >= QUORUM:
             self._points_task = asyncio.create_task(recovery_points(self._parts, output))
+            self._watcher_task = asyncio.create_task(self._read_watcher())
         snapshots = asyncio.create_task(self._before_deadline(self._count_snapshots(), None))
         unknown_sites = Sites(None, Switches(), {}, {}, "too few stores answer")
         # The journal is read only from stores that have just answered. A longer deadline helps slow machines.
@@ -133,6 +137,17 @@ class StatusQueries:
         if points is None:
             raise Unavailable("the stores did not list them in time", hint="run `threefold list`")
         return points
+
+    async def watcher(self) -> WatchSeen:
+        """The beacon of `threefold records watch`."""
+        unknown = Unavailable("too few stores answer")
+        return unknown if self._watcher_task is None else await self._before_deadline(self._watcher_task, unknown)
+
+    async def _read_watcher(self) -> WatchSeen:
+        try:
+            return await read_state(self._parts.stores, self._parts.keyring)
+        except ThreefoldError as error:
+            return error
 
     async def _read_beacons(self) -> dict[str, object]:
         """Each store's copy of the leader's beacon, or the reason why it is missing.

@@ -35,7 +35,7 @@ WARM: Final = "warm standby"
 LOOKS: Final = "looks"
 PROBE: Final = "probe"
 # The commands that run permanently.
-PERMANENT_VERBS: Final = frozenset({"protect", "standby", "sentinel", "crm"})
+PERMANENT_VERBS: Final = frozenset({"protect", "standby", "sentinel", "crm", "watch"})
 # Commands whose requests all have one purpose, independent of the object key.
 _BY_VERB: Final = {
     "recover": RECOVERY,
@@ -47,6 +47,8 @@ _BY_VERB: Final = {
     "check": LOOKS,
     "cost": LOOKS,
     "look": LOOKS,
+    "records": "records",
+    "watch": "alerts",
     "standby": WARM,  # including its beacon, because all these requests are caused by the standby
 }
 _BY_PREFIX: Final = {

@@ -55,6 +55,8 @@ _STATISTICS_OF_RELATION: Final = 2
 _MAGIC_OF_17: Final = 0xD116
 
 _CHECKPOINT_ONLINE: Final = 0x10  # that of a shutdown is 0
+_IMAGE_FOR_HINT: Final = 0xA0
+_IMAGE: Final = 0xB0
 _SMGR_CREATE: Final = 0x10
 _STANDBY_LOCK: Final = 0x00
 _RUNNING_XACTS: Final = 0x10
@@ -106,7 +108,8 @@ class HeapDecoder(WalSplitter):
         self.file: i64 = 0
         self.block: i64 = 0
         self.old_block: i64 = 0
-        self.compressed = False
+        self.compression: i64 = 0  # of block 0's image
+        self.image_bytes: i64 = 0
         self.payload: i64 = 0  # the index of block 0's image and data
         # Set for `on_end`.
         self.subtransactions: tuple[int, ...] = ()
@@ -115,6 +118,9 @@ class HeapDecoder(WalSplitter):
 
     def on_rows(self, xid: i64, operation: i64, data: bytes, at: i64, length: i64) -> None:
         """A record that inserts, deletes or updates."""
+
+    def on_image(self, xid: i64, copied: bool, data: bytes, at: i64, length: i64) -> None:
+        """Another record that may have the image of a table's page. ``copied``: the page is written as a whole."""
 
     def on_end(self, xid: i64, committed: bool, microseconds: i64) -> None:
         """A commit or an abort."""
@@ -128,22 +134,26 @@ class HeapDecoder(WalSplitter):
     def record(self, data: bytes, at: i64, length: i64) -> None:
         manager: i64 = data[at + 17]
         operation: i64 = data[at + 16] & 0x70
-        if manager == _RM_HEAP:
-            if operation <= UPDATE or operation == _HOT_UPDATE:
-                self.on_rows(uint32(data, at + 4), UPDATE if operation == _HOT_UPDATE else operation, data, at, length)
-        elif manager == _RM_HEAP2:
-            if operation == MULTI_INSERT:
-                self.on_rows(uint32(data, at + 4), operation, data, at, length)
+        if manager > _RM_HEAP:
+            return
+        if manager == _RM_HEAP and (operation <= UPDATE or operation == _HOT_UPDATE):
+            self.on_rows(uint32(data, at + 4), UPDATE if operation == _HOT_UPDATE else operation, data, at, length)
+        elif manager == _RM_HEAP2 and operation == MULTI_INSERT:
+            self.on_rows(uint32(data, at + 4), operation, data, at, length)
+        elif manager >= _RM_HEAP2:
+            if data[at + RECORD_HEADER] == 0 and data[at + RECORD_HEADER + 1] & _BLOCK_HAS_IMAGE:
+                self.on_image(0, False, data, at, length)
         elif manager == _RM_XACT:
             if operation in (_COMMIT, _ABORT, _COMMIT_PREPARED, _ABORT_PREPARED):
                 self._parse_end(data, at, self.parse_blocks(data, at, length), operation in (_COMMIT, _COMMIT_PREPARED))
-        elif manager <= _RM_STANDBY:
+        else:
             self._parse_other(manager, data, at, length)
 
     def parse_blocks(self, data: bytes, at: i64, length: i64) -> i64:
-        """Parse the block references of a record that has main data. Returns the index of that data."""
+        """Parse the block references of a record. Returns the index of its main data."""
         index = at + RECORD_HEADER
-        while True:
+        self.payload = at + length
+        while index < self.payload:
             kind: i64 = data[index]
             if kind == _ID_SHORT_DATA:
                 self.payload = index + 2
@@ -157,21 +167,27 @@ class HeapDecoder(WalSplitter):
                 index += 5
             else:
                 index = self._parse_block(kind, data, index)
+        return at + length
 
     def _parse_block(self, number: i64, data: bytes, index: i64) -> i64:
         flags: i64 = data[index + 1]
+        self.payload -= uint16(data, index + 2)
         index += 4
-        compressed = False
+        compression: i64 = 0
+        image_bytes: i64 = 0
         if flags & _BLOCK_HAS_IMAGE:
-            compressed = data[index + 4] & _IMAGE_COMPRESSED != 0
-            index += 7 if compressed and data[index + 4] & _IMAGE_HAS_HOLE else 5
+            image_bytes = uint16(data, index)
+            self.payload -= image_bytes
+            compression = data[index + 4] & _IMAGE_COMPRESSED
+            index += 7 if compression and data[index + 4] & _IMAGE_HAS_HOLE else 5
         if not flags & _BLOCK_SAME_RELATION:
             self.database = uint32(data, index + 4)
             self.file = uint32(data, index + 8)
             index += 12
         if number == 0:
             self.block = self.old_block = uint32(data, index)
-            self.compressed = compressed
+            self.compression = compression
+            self.image_bytes = image_bytes
         elif flags & 0x0F == 0:  # the main fork
             self.old_block = uint32(data, index)
         return index + 4
@@ -204,6 +220,8 @@ class HeapDecoder(WalSplitter):
         if manager == _RM_XLOG and info <= _CHECKPOINT_ONLINE:
             main = self.parse_blocks(data, at, length)
             self.on_mark(XidMark(uint64(data, main), uint32(data, main + 24), 0))
+        elif manager == _RM_XLOG and info in (_IMAGE, _IMAGE_FOR_HINT):
+            self.on_image(xid, info == _IMAGE, data, at, length)
         elif manager == _RM_STANDBY and info == _RUNNING_XACTS:
             main = self.parse_blocks(data, at, length)
             self.on_mark(XidMark(self.start, uint32(data, main + 12), uint32(data, main + 16)))
@@ -240,7 +258,7 @@ class EventReader(HeapDecoder):
         if not self._selects(xid):
             return
         main = self.parse_blocks(data, at, length)
-        whole = data[at : at + length] if self._xids is None and not self.compressed else None
+        whole = data[at : at + length] if self._xids is None and not self.compression else None
         block = self.block << 16
         if operation == INSERT:
             self._add_row(xid, 0, block | uint16(data, main), False, whole)

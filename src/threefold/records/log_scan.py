@@ -9,15 +9,16 @@ from __future__ import annotations
 import asyncio
 from array import array
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
-from contextlib import aclosing
+from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
-from threefold.kernel.errors import Refused
+from threefold.kernel.errors import NotFound, Refused
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
-from threefold.postgres.heap import EventReader, HeapDecoder, PositionFinder, XidMark, precedes, to_microseconds
+from threefold.postgres import wal_readers
+from threefold.postgres.heap import HeapDecoder, PositionFinder, XidMark, precedes, to_datetime, to_microseconds
 from threefold.postgres.heap_events import FileCreated, HeapEvent, LockEvent, RowEvent, TransactionEnd
 from threefold.postgres.wal import PAGE_BYTES
 from threefold.recover.log import OpenLog
@@ -62,32 +63,45 @@ class _CompactRows:
 
 
 class LogScanner:
-    """All methods raise Damaged, Unavailable and NotFound as `OpenLog.read` does."""
+    """All methods raise Damaged, Unavailable and NotFound as `OpenLog.read` does.
+
+    The log's extent includes pruned WAL. So ``start`` moves on when a segment is found missing.
+    """
 
     def __init__(self, log: OpenLog, progress: Progress) -> None:
         self._log = log
         self._progress = progress
-        self._end = log.extent.end
-        self._start = Lsn(min(log.extent.start + -log.extent.start % PAGE_BYTES, self._end))
+        self.end = log.extent.end
+        self.start = Lsn(min(log.extent.start + -log.extent.start % PAGE_BYTES, self.end))
         self._windows: dict[int, PositionFinder] = {}
         self.bytes_read = 0
 
     async def position_at(self, moment: datetime) -> Lsn:
         """The start of the first commit later than ``moment``, or else the end of the last complete record."""
-        time = to_microseconds(moment)
-        window = await self._last_window(lambda found: found.first_time <= time - _COMMIT_DISORDER_US, self._end)
-        finder = PositionFinder(time)
-        async with aclosing(self.feed(finder, window * WINDOW_BYTES, self._end)) as slices:
+        window = await self._window_before(moment)
+        finder = wal_readers.PositionFinder(to_microseconds(moment))
+        async with aclosing(self.feed(finder, window * WINDOW_BYTES, self.end)) as slices:
             async for _ in slices:
                 if finder.first_later_commit:
                     return Lsn(finder.first_later_commit)
         # A switch record ends with its segment, whose zeros may not be in the log yet.
-        return Lsn(max(self._start, finder.end if finder.end <= self._end else finder.start))
+        return Lsn(max(self.start, finder.end if finder.end <= self.end else finder.start))
+
+    async def begins_after(self, moment: datetime) -> datetime | None:
+        """The time of the log's first commit or abort, if that is later than ``moment``."""
+        first = await self._window_before(moment)
+        window = await self._next_with_ends(max(first, self.start // WINDOW_BYTES), self.end // WINDOW_BYTES)
+        time = to_datetime((await self._window(window)).first_time)
+        return time if time > moment else None
+
+    async def skip_pruned(self) -> None:
+        """After a NotFound, move ``start`` past the missing segments, by bisection."""
+        await self._last_window(lambda _: False, self.end)
 
     async def events(self, start: Lsn, end: Lsn | None = None) -> AsyncGenerator[list[HeapEvent], None]:
         """Batches of the events of the records that lie within [start, end), in order. Advances the progress."""
-        reader = EventReader()
-        async with aclosing(self.feed(reader, start, self._end if end is None else end)) as slices:
+        reader = wal_readers.EventReader()
+        async with aclosing(self.feed(reader, start, self.end if end is None else end)) as slices:
             async for size in slices:
                 self._progress.advance(size)
                 if batch := reader.take():
@@ -96,7 +110,7 @@ class LogScanner:
     async def open_since(self, position: Lsn) -> Lsn:
         """An LSN at or before the first record of each transaction that is open at ``position``, or the log's start."""
         mark = await self._last_mark(lambda each: each.oldest_running != 0 and each.position <= position, position)
-        return (await self._before_xid(mark.oldest_running, mark.position) if mark else None) or self._start
+        return (await self._before_xid(mark.oldest_running, mark.position) if mark else None) or self.start
 
     async def transaction(self, xid: int) -> LoggedTransaction | None:
         """Read the top-level transaction with this id of 32 bits. None: the log has no commit of it.
@@ -104,14 +118,14 @@ class LogScanner:
         Raises Refused if the log does not reach back to its first record.
         """
         self._progress.step("find-transaction", "finding the transaction in the log")
-        start = await self._before_xid(xid, self._end)
+        start = await self._before_xid(xid, self.end)
         if start is None:
             raise Refused(
                 "the log does not reach back to the start of the transaction",
                 hint="`threefold records changes` lists the transactions in the log, `threefold list` its range",
             )
         self._progress.step("read-transaction", "reading the transaction")
-        found = await self._collect(xid, {xid}, start, self._end)
+        found = await self._collect(xid, {xid}, start, self.end)
         if found is None or not found.commit.subtransactions:
             return found
         # Only the commit names the subtransactions. A second pass avoids keeping the rows of all transactions.
@@ -121,23 +135,28 @@ class LogScanner:
 
     async def feed(self, decoder: HeapDecoder, start: int, end: int) -> AsyncGenerator[int, None]:
         """Pass the records within [start, end) to the decoder, in a thread. Yields the size of each parsed slice."""
-        start, end = max(start, self._start), min(end, self._end)
+        start, end = max(start, self.start), min(end, self.end)
         if start >= end:
             return
-        chunks = self._log.read(Lsn(decoder.seek(start, self._log.extent.segment_size)), Lsn(end))
+        position = decoder.seek(int(start), self._log.extent.segment_size)
+        chunks = self._log.read(Lsn(position), Lsn(end))
         try:
             async for _, _, chunk in chunks:
                 self.bytes_read += len(chunk)
+                position += len(chunk)
                 for offset in range(0, len(chunk), _SLICE_BYTES):
                     piece = chunk[offset : offset + _SLICE_BYTES]
                     await asyncio.to_thread(decoder.feed, piece)
                     yield len(piece)
+        except NotFound:
+            self.start = Lsn(min((position // WINDOW_BYTES + 1) * WINDOW_BYTES, self.end))
+            raise
         finally:
             if isinstance(chunks, AsyncGenerator):
                 await chunks.aclose()
 
     async def _collect(self, xid: int, xids: set[int], start: int, end: int) -> LoggedTransaction | None:
-        reader, rows = EventReader(xids), _CompactRows()
+        reader, rows = wal_readers.EventReader(xids), _CompactRows()
         locks: list[LockEvent] = []
         created: list[FileCreated] = []
         async with aclosing(self.feed(reader, start, end)) as slices:
@@ -160,25 +179,31 @@ class LogScanner:
         """A position up to ``limit`` before which ``xid`` and later ids have no record. None: the log has none."""
         window = await self._last_window(lambda found: precedes(found.newest_xid, xid), limit)
         mark = await self._last_mark(
-            lambda each: not precedes(xid, each.next_xid) and self._start <= each.position <= limit,
+            lambda each: not precedes(xid, each.next_xid) and self.start <= each.position <= limit,
             await self._next_with_ends(window + 1, limit // WINDOW_BYTES) * WINDOW_BYTES,
         )
         return Lsn(mark.position) if mark else None
 
     async def _last_mark(self, accept: Callable[[XidMark], bool], position: int) -> XidMark | None:
         """The last accepted mark in the window of ``position`` or before it."""
-        for window in range(position // WINDOW_BYTES, self._start // WINDOW_BYTES - 1, -1):
+        for window in range(position // WINDOW_BYTES, self.start // WINDOW_BYTES - 1, -1):
             if marks := [mark for mark in (await self._window(window)).marks if accept(mark)]:
                 return max(marks)
+            if self._is_pruned(window):
+                break
         return None
 
+    async def _window_before(self, moment: datetime) -> int:
+        time = to_microseconds(moment) - _COMMIT_DISORDER_US
+        return await self._last_window(lambda found: found.first_time <= time, self.end)
+
     async def _last_window(self, is_early: Callable[[PositionFinder], bool], limit: int) -> int:
-        """The last window up to ``limit`` in which transactions end and that is early; else the log's first one."""
-        low, high, step = self._start // WINDOW_BYTES, limit // WINDOW_BYTES + 1, 1
+        """The last window up to ``limit`` in which transactions end and that is early, or one before the log."""
+        low, high, step = self.start // WINDOW_BYTES - 1, limit // WINDOW_BYTES + 1, 1
         while high - low > 1:
             middle = max(high - step, (low + high) // 2)
             window = await self._next_with_ends(middle, high)
-            if window < high and is_early(await self._window(window)):
+            if window < high and (self._is_pruned(window) or is_early(await self._window(window))):
                 low = window
             else:
                 high = middle
@@ -186,17 +211,21 @@ class LogScanner:
         return low
 
     async def _next_with_ends(self, first: int, stop: int) -> int:
-        """The first window in [first, stop) in which a transaction ends; else ``stop``."""
+        """The first window in [first, stop) in which a transaction ends, or that is pruned; else ``stop``."""
         for window in range(first, stop):
-            if (await self._window(window)).first_time:
+            if (await self._window(window)).first_time or self._is_pruned(window):
                 return window
         return stop
+
+    def _is_pruned(self, window: int) -> bool:
+        return window < self.start // WINDOW_BYTES
 
     async def _window(self, number: int) -> PositionFinder:
         """Parse a window. A record that crosses its border is missed, so that a search ends at an earlier position."""
         if number not in self._windows:
-            finder = PositionFinder()
-            async for _ in self.feed(finder, number * WINDOW_BYTES, (number + 1) * WINDOW_BYTES):
-                pass
+            finder = wal_readers.PositionFinder()
+            with suppress(NotFound):
+                async for _ in self.feed(finder, number * WINDOW_BYTES, (number + 1) * WINDOW_BYTES):
+                    pass
             self._windows[number] = finder
         return self._windows[number]

@@ -1,0 +1,106 @@
+"""`threefold records changes`: lists the largest transactions of a period."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, replace
+from datetime import datetime, timedelta
+from typing import Annotated, Final
+
+import typer
+from rich.markup import escape
+
+from threefold.bootstrap.components import open_parts
+from threefold.bootstrap.records import live_database
+from threefold.cli.common import ask_opener, execute
+from threefold.cli.options import KeyOptions, opens_the_stores
+from threefold.cli.records_common import Database, command_options, local_moment
+from threefold.cli.words import count
+from threefold.kernel.clock import SystemClock
+from threefold.records.changes import list_changes
+from threefold.records.results import ChangeList, ChangeSummary
+from threefold.records.table_counts import describe_counts
+from threefold.recover.log import open_quorum_log
+
+_DEFAULT_PERIOD: Final = timedelta(hours=1)
+_MAX_TABLES_SHOWN: Final = 6
+
+Since = Annotated[
+    str | None,
+    typer.Option(
+        help="The start of the period: 10m (ago), 14:05, or a date and time. Default: an hour before its end.",
+        metavar="TIME",
+    ),
+]
+Until = Annotated[str | None, typer.Option(help="The end of the period. Default: now.", metavar="TIME")]
+Table = Annotated[str | None, typer.Option(help="Only transactions that changed this table.", metavar="NAME")]
+Limit = Annotated[int, typer.Option(help="The number of transactions to show.", metavar="N", min=1)]
+
+
+@opens_the_stores
+def changes(
+    given: KeyOptions,
+    since: Since = None,
+    until: Until = None,
+    table: Table = None,
+    limit: Limit = 10,
+    database: Database = None,
+) -> None:
+    """List the transactions of the last hour, the largest first, each with the command that takes it back.
+
+    The counts come from the log in the stores, and the names of the tables from the live database. Nothing is changed.
+
+    [bold]Example:[/] threefold records changes --since 15m --table customers
+    """
+    now = SystemClock().now()
+    end = None if until is None else local_moment(until)
+    start = (end or now) - _DEFAULT_PERIOD if since is None else local_moment(since)
+    found = execute(_list(given, start, end, table, limit, database), given.output)
+    options = command_options(given, database)
+    found = replace(
+        found, transactions=tuple(replace(each, command=each.command + options) for each in found.transactions)
+    )
+    given.output.result(asdict(found), *_lines(found, table))
+
+
+async def _list(
+    given: KeyOptions, since: datetime, until: datetime | None, table: str | None, limit: int, database: str | None
+) -> ChangeList:
+    async with open_parts(given.settings(), opener=given.opener(), ask=ask_opener, verb="records") as parts:
+        progress = given.output.progress()
+        try:
+            live = await live_database(parts, database)
+            log = await open_quorum_log(parts.stores, parts.keyring, parts.clock, progress.note)
+            return await list_changes(log, live, progress, since=since, until=until, table=table, limit=limit)
+        finally:
+            given.output.finish(progress)
+
+
+def _lines(found: ChangeList, table: str | None) -> list[str]:
+    period = f"from {_local(found.since)} to {'now' if found.until is None else _local(found.until)}"
+    notes = [f"[yellow]note:[/] {escape(note)}" for note in found.notes]
+    if not found.transactions:
+        subject = "" if table is None else f" of {escape(table)}"
+        return [f"No changes{subject} {period}.", "For a longer period, use --since, such as --since 24h.", *notes]
+    lines = [f"{count(found.total, 'transaction')} {period}:", ""]
+    for transaction in found.transactions:
+        lines += [*_transaction_lines(transaction), ""]
+    if (hidden := found.total - len(found.transactions)) > 0:
+        lines.append(f"{count(hidden, 'more transaction')}, none larger: use --table, --since or --limit.")
+    return [*lines, "`undo` shows a preview, and changes nothing without --apply.", *notes]
+
+
+def _transaction_lines(change: ChangeSummary) -> list[str]:
+    shown, others = change.tables[:_MAX_TABLES_SHOWN], change.tables[_MAX_TABLES_SHOWN:]
+    size = count(change.rows, "row")
+    if any(each.replaced for each in change.tables):
+        size = f"about {size}" if change.rows else "all rows"
+    return [
+        f"[bold]{size}[/] at {_local(change.at)} in {escape(change.database)}",
+        *(f"  {escape(each.table)}: {describe_counts(each)}" for each in shown),
+        *([f"  and {count(len(others), 'more table')}"] if others else []),
+        f"  [cyan]{escape(change.command)}[/]",
+    ]
+
+
+def _local(at: datetime) -> str:
+    return f"{at.astimezone():%Y-%m-%d %H:%M:%S %Z}"

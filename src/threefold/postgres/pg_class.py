@@ -1,0 +1,41 @@
+"""Finds rows of pg_class in WAL data, which name the relations and files that no longer exist. Pure.
+
+A row begins with columns of fixed size (catalog/pg_class.h), so that one pattern finds it in a page image and in the
+data of an insert. Dead rows are found as well; they name a relation's earlier files.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from struct import Struct
+from typing import Final, NamedTuple
+
+_FLAGS: Final = re.compile(rb"[\0\1]\0([put])([rtmiSvcfpI])")  # relhasindex, relisshared, relpersistence, relkind
+_NAME: Final = re.compile(rb"([^\0]+)\0+")
+# oid, relname, relnamespace, relfilenode, reltuples. PostgreSQL 18 adds relallfrozen.
+_COLUMNS: Final = Struct("<I64sI16xI8xf8x")
+_COLUMNS_OF_18: Final = Struct("<I64sI16xI8xf12x")
+_MAGIC_OF_17: Final = 0xD116
+
+
+class ClassRow(NamedTuple):
+    """``is_table``: a logged table, with rows or partitions. ``rows``: an estimate. ``root``: of a partition, or 0."""
+
+    oid: int
+    name: str
+    namespace: int
+    file: int
+    is_table: bool
+    rows: int
+    root: int = 0
+
+
+def class_rows(data: bytes, magic: int) -> Iterator[ClassRow]:
+    """The complete rows in ``data``. ``magic``: that of the WAL's pages."""
+    columns = _COLUMNS_OF_18 if magic > _MAGIC_OF_17 else _COLUMNS
+    for flags in _FLAGS.finditer(data, columns.size):
+        oid, padded, namespace, file, rows = columns.unpack_from(data, flags.start() - columns.size)
+        if (name := _NAME.fullmatch(padded)) and namespace and -1 <= rows < 2**62:
+            is_table = flags[1] == b"p" and flags[2] in b"rp"
+            yield ClassRow(oid, name[1].decode(errors="replace"), namespace, file, is_table, max(int(rows), 0))

@@ -1,0 +1,1 @@
+"""The alert about a mass change: `threefold records watch`."""
