@@ -48,6 +48,7 @@ _VERBS: Final = {
     "storage": ("storage", "app", _EVERY_DAY),
     "store": ("store", "app", _EVERY_DAY),
     "crm": ("crm", "app", _EVERY_DAY),
+    "records": ("records", "app", _DISASTER),
     "list": ("list_points", "list_points", _DISASTER),
     "failover": ("failover", "failover", _DISASTER),
     "failback": ("failback", "failback", _DISASTER),
@@ -60,6 +61,7 @@ _GROUPS: Final = {
     "keys": "Export, split, rotate and verify the master key.",
     "storage": "Run the included storage server: S3 for a plain disk.",
     "store": "Scrub, repair, lock and replace the three stores.",
+    "records": "Take back a wrong change or restore single records, and keep all newer work.",
     "crm": "Run and administer the included CRM.",
 }
 

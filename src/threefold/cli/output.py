@@ -58,7 +58,7 @@ class Output:
         # Output to a pipe or file has no terminal width: use one that fits every table.
         console = Terminal(width=None if sys.stdout.isatty() else _WIDE)
         for part in human:
-            console.print(part, soft_wrap=isinstance(part, str))
+            console.print(part, soft_wrap=getattr(part, "soft_wrap", isinstance(part, str)))
 
     def line(self, kind: str, facts: Mapping[str, Any]) -> None:
         sys.stdout.write(json.dumps(_plain({"type": kind, **facts})) + "\n")

@@ -50,12 +50,19 @@ class _NeededChunk:
 
 
 async def restore(
-    vault: Vault, manifest: Manifest, destination: Destination, progress: Progress, *, resumed: bool, wal_bytes: int
+    vault: Vault,
+    manifest: Manifest,
+    destination: Destination,
+    progress: Progress,
+    *,
+    resumed: bool,
+    wal_bytes: int,
+    sync: bool = True,
 ) -> int:
     """Write all files of the snapshot. Returns the number of bytes fetched, uncompressed.
 
     ``wal_bytes``: what the caller will write afterwards; the disk space is checked for both. Raises Damaged, with the
-    pack's name, where no store has an intact copy of a chunk.
+    pack's name, where no store has an intact copy of a chunk. ``sync``: false for a temporary copy.
     """
     files = [(file, path) for file in manifest.files if (path := destination.path(file.path)) is not None]
     with disk_errors(destination.into):
@@ -86,8 +93,9 @@ async def restore(
     with disk_errors(destination.into):
         await asyncio.to_thread(_create_files, files)
         await _fetch_all(vault, list(adjacent_chunks(sorted(wanted.values(), key=_place), _place)), progress)
-        progress.step("restore-sync", "writing everything to the disk", total=len(files), unit="files")
-        await asyncio.to_thread(_sync, manifest, destination, files)
+        if sync:
+            progress.step("restore-sync", "writing everything to the disk", total=len(files), unit="files")
+            await asyncio.to_thread(_sync, manifest, destination, files)
     return sum(chunk.place.size for chunk in wanted.values())
 
 

@@ -48,6 +48,7 @@ async def erase(tx: Tx, contact_id: UUID, reason: str, ledger: ErasureLedger, ho
     ``reason`` is stored permanently. It may name the request, but must not contain personal data.
     """
     permissions.check(tx.actor, permissions.Permission.ERASE)
+    await tx.connection.execute(_LOCK)
     known = await tx.connection.execute("SELECT id FROM crm.contacts WHERE id = %s FOR UPDATE", [contact_id])
     if await known.fetchone() is None:
         raise NotFound("contact not found")
@@ -77,6 +78,7 @@ async def replay(database: Database, ledger: ErasureLedger, hooks: Sequence[Hook
     missing = [contact for contact in wanted if contact not in done]
     for contact in missing:
         async with database.write(SYSTEM) as tx:
+            await tx.connection.execute(_LOCK)
             erased, records = await _erase(tx, contact, hooks)
             await _record_erasure(tx, erased, "replayed after a recovery", records)
     return missing
@@ -142,6 +144,8 @@ async def _record_erasure(tx: Tx, erased: ErasureResult, reason: str, records: i
     return rows[0]
 
 
+# Taken first: an undo that could bring rows of this person back holds a conflicting lock.
+_LOCK: Final = "LOCK TABLE crm.erasures IN ROW EXCLUSIVE MODE"
 _PERSONS: Final = """
     WITH RECURSIVE persons AS (
         SELECT %(contact)s::uuid AS id

@@ -1,0 +1,95 @@
+"""Builds the components of `threefold records` from the settings: which database it uses, and with which role."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+from threefold.bootstrap.components import Components, active_site_reader
+from threefold.bootstrap.crm_rules import rules_for
+from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.postgres.conninfo import checked_conninfo
+from threefold.records.audit import AuditFile
+from threefold.records.past import Past
+from threefold.records.service import RecordsService
+from threefold.records.session import LiveDatabase
+from threefold.records.transaction import Timeouts
+from threefold.settings.sections import Settings
+
+_ADDRESS: Final = {"host": "", "hostaddr": "", "port": "5432"}
+_LARGE_TEMP: Final = "/var/tmp"  # noqa: S108 - /tmp is often in memory; past_folder.py creates a private folder
+
+
+@asynccontextmanager
+async def open_records(parts: Components, database: str | None = None) -> AsyncIterator[RecordsService]:
+    """The service. Its past copy is removed on exit."""
+    settings, own = parts.settings, parts.settings.records
+    work_dir = settings.path(own.work_dir) if own.work_dir else Path(os.environ.get("TMPDIR") or _LARGE_TEMP)
+    past = Past(parts.stores, parts.keyring, parts.clock, parts.binaries, work_dir)
+    await past.remove_abandoned()
+    try:
+        yield RecordsService(
+            past,
+            partial(live_database, parts, database),
+            partial(rules_for, settings.path(settings.crm.erasures) if settings.crm else None),
+            AuditFile(settings.path(own.audit), parts.clock),
+            Timeouts(own.lock_timeout, own.statement_timeout),
+        )
+    finally:
+        await past.release()
+
+
+async def live_database(parts: Components, database: str | None = None) -> LiveDatabase:
+    """The database at the active site: of [records], else the included CRM's, else of [system]. Raises BadInput."""
+    settings, own = parts.settings, parts.settings.records
+    if own.dsn is None and (crm := await _crm_database(settings, database)):
+        return crm
+    try:
+        dsn = checked_conninfo(own.dsn or settings.system.dsn)
+    except BadInput as error:
+        raise BadInput(f"{'records' if own.dsn else 'system'}.dsn is invalid", hint=error.hint) from None
+    same_role = _parameter(dsn, "user") == _parameter(settings.system.dsn, "user")
+    password = own.password or (settings.system.password if same_role else None)
+    if _address(dsn) == _address(settings.system.dsn):
+        active = await active_site_reader(parts)()
+        if active.switch and active.primary:
+            dsn = make_conninfo(dsn, **_address(active.primary.dsn))
+    return LiveDatabase(_conninfo(settings, dsn, password, database), pinned=bool(database or own.dsn))
+
+
+async def _crm_database(settings: Settings, database: str | None) -> LiveDatabase | None:
+    """The included CRM's database with its own role, unless the user has named another database."""
+    if settings.crm is None:
+        return None
+    if database is None:
+        wanted = _parameter(settings.system.dsn, "dbname") == "postgres"
+    else:
+        wanted = database == _parameter(settings.crm.dsn, "dbname")
+    if not wanted:
+        return None
+    try:
+        live = LiveDatabase(_conninfo(settings, settings.crm.dsn, settings.crm.password, None), pinned=bool(database))
+        async with live.session():
+            return live
+    except ThreefoldError:
+        return None  # `threefold init` writes [crm] also where the CRM is never set up
+
+
+def _conninfo(settings: Settings, dsn: str, password: str | None, database: str | None) -> str:
+    more = {"password": settings.secret(password)} if password else {}
+    more |= {"dbname": database} if database else {}
+    return checked_conninfo(dsn, target_session_attrs="primary", **more)
+
+
+def _parameter(dsn: str, name: str) -> str:
+    return str(conninfo_to_dict(checked_conninfo(dsn)).get(name) or "")
+
+
+def _address(dsn: str) -> dict[str, str]:
+    return {name: _parameter(dsn, name) or default for name, default in _ADDRESS.items()}

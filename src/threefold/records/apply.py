@@ -1,0 +1,114 @@
+"""Applies the rule to staged rows: locks and compares the live rows, finds the triggers' columns, and writes.
+
+A row is locked by the statement that compares it, so no other transaction changes it between comparison and write.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from psycopg import Rollback
+
+from threefold.records import returned_rows, statements
+from threefold.records.live_rows import LiveRows
+from threefold.records.merge import DELETED, INSERTED, NO_COLUMNS, UPDATED, Columns, TablePlan
+from threefold.records.results import Outcome
+from threefold.records.stage import Stage
+from threefold.records.triggers import TriggerEffects, TriggerTrial
+from threefold.records.writer import Writer
+
+_DEFERRABLE_TRIGGERS: Final = """
+    SELECT string_agg(DISTINCT connamespace::regnamespace::text || '.' || quote_ident(conname), ', ') FROM pg_constraint
+    WHERE contype = 't' AND condeferrable AND has_schema_privilege(connamespace, 'USAGE')"""
+
+
+@dataclass(slots=True)
+class MergeResult:
+    plans: dict[Stage, TablePlan]
+    left_to_triggers: dict[Stage, Columns]
+    notes: list[str] = field(default_factory=list)
+
+
+@dataclass(frozen=True, slots=True)
+class _Comparison:
+    states: Mapping[int, str]  # of the updated rows that exist
+    back: set[int]  # deleted rows that exist again as they were
+    unchanged: Mapping[int, bool] | None  # of the created rows that exist; None: they are to be kept
+
+    @property
+    def removable(self) -> set[int]:
+        return {row for row, same in (self.unchanged or {}).items() if same}
+
+
+async def merge(live: LiveRows, stages: Sequence[Stage], removing: Sequence[Stage]) -> MergeResult:
+    """Write the chosen rows in the open transaction. ``removing``: the stages whose created rows are removed."""
+    compared = {stage: await _compare(live, stage, remove=stage in removing) for stage in stages}
+    states = {stage: each.states for stage, each in compared.items()}
+    effects = await TriggerTrial(live, states, {stage: each.removable for stage, each in compared.items()}).run()
+    async with live.session.connection.transaction():
+        plans = await _write(live, compared, effects)
+        restarted = await returned_rows.counters_to_restart(live, plans, effects)
+        if restarted:
+            raise Rollback
+    if restarted:
+        await returned_rows.restart_counters(live, restarted)
+        plans = await _write(live, compared, effects)
+    for stage, plan in reversed(plans.items()):
+        if any(each.table.triggers for each in stages):
+            await returned_rows.write_old_values(live, stage, plan, restarted.get(stage, {}))
+        plan.close()
+    left = {stage: NO_COLUMNS.union(*set(effects.left[stage].values())) & set(stage.changed) for stage in stages}
+    return MergeResult(plans, left, [_restart_note(stage, rows) for stage, rows in restarted.items()])
+
+
+async def _compare(live: LiveRows, stage: Stage, *, remove: bool) -> _Comparison:
+    states = await live.read(stage, stage.chosen(UPDATED), statements.column_states(stage), "NO KEY UPDATE")
+    kept_values = [name for name in stage.writable if name not in stage.insert_values]
+    same = await live.read(stage, stage.chosen(DELETED), statements.equals(stage, kept_values, stage.before))
+    unchanged = None
+    if remove:  # this lock also keeps new references out
+        unchanged = await live.read(stage, stage.chosen(INSERTED), statements.unchanged_since(stage), "UPDATE")
+    return _Comparison(states, {row for row, equal in same.items() if equal}, unchanged)
+
+
+def _plan(stage: Stage, compared: _Comparison, effects: TriggerEffects) -> TablePlan:
+    plan = TablePlan()
+    plan.outcomes[Outcome.ERASED] = stage.erased
+    plan.add_updated(stage.chosen(UPDATED), stage.changed, compared.states, effects.left[stage])
+    plan.add_deleted(stage.chosen(DELETED), compared.back)
+    if compared.unchanged is None:
+        plan.outcomes[Outcome.CREATED_KEPT] = stage.chosen(INSERTED)
+    else:
+        plan.add_created(stage.chosen(INSERTED), compared.unchanged)
+    return plan
+
+
+async def _write(
+    live: LiveRows, compared: Mapping[Stage, _Comparison], effects: TriggerEffects
+) -> dict[Stage, TablePlan]:
+    """Returns the plans, parents first.
+
+    Constraints are checked after each statement, so that a row can be skipped. Deferrable triggers wait for the end:
+    they check conditions over several tables.
+    """
+    plans = {stage: _plan(stage, each, effects) for stage, each in compared.items()}
+    await live.session.run("SET CONSTRAINTS ALL IMMEDIATE")
+    if deferrable := await live.session.value(_DEFERRABLE_TRIGGERS):
+        await live.session.run(f"SET CONSTRAINTS {deferrable} DEFERRED")
+    writer = Writer(live, plans)
+    await writer.run()
+    await live.session.run("SET CONSTRAINTS ALL IMMEDIATE")
+    plans = {stage: plans[stage] for group in writer.groups for stage in group}
+    for stage in plans:
+        await returned_rows.adopt_recreated(live, stage, plans)
+    return plans
+
+
+def _restart_note(stage: Stage, rows: Mapping[int, Columns]) -> str:
+    columns = ", ".join(sorted(NO_COLUMNS.union(*rows.values())))
+    return (
+        f"check {columns} in {len(rows)} of the returned rows of {stage.table.name}: some of their related rows are "
+        "missing or changed, so triggers compute the value again, starting from the column's default"
+    )

@@ -1,0 +1,117 @@
+"""Provides the past of the protected server: its log, and a copy at a position. One copy is kept between questions."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from pathlib import Path
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import BadInput, Refused
+from threefold.kernel.keys import Keyring
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.progress import Progress
+from threefold.kernel.time_text import iso
+from threefold.postgres.binaries import Binaries
+from threefold.records.past_copy import Login, PastCopy
+from threefold.records.past_folder import PastFolder, remove_abandoned
+from threefold.recover.destination import disk_errors
+from threefold.recover.log import OpenLog, open_quorum_log
+from threefold.recover.plan import Plan, choose
+from threefold.recover.targets import Position, RestorePoint
+from threefold.stores.store import ObjectStore
+from threefold.vault.chunk_store import Vault
+from threefold.vault.manifest import Summary
+
+
+@dataclass(frozen=True, slots=True)
+class Stored:
+    """What the stores hold at the time of one question."""
+
+    log: OpenLog
+    vault: Vault
+    snapshots: Sequence[Summary]
+
+    @property
+    def oldest(self) -> Summary:
+        """The oldest usable snapshot, which is the one for a target of unknown position. Raises NotFound."""
+        return choose(self.snapshots, self.log.extent, RestorePoint("")).snapshot
+
+    def check_reaches(self, moment: datetime) -> None:
+        if moment < self.oldest.stopped:
+            raise self._too_early()
+
+    def plan(self, position: int) -> Plan:
+        try:
+            return choose(self.snapshots, self.log.extent, Position(Lsn(position)))
+        except BadInput:
+            raise self._too_early() from None
+
+    def _too_early(self) -> Refused:
+        return Refused(
+            f"the log does not reach back that far: the first recovery point is {iso(self.oldest.stopped)}",
+            hint="`threefold list` shows the recovery points",
+        )
+
+
+class Past:
+    def __init__(
+        self,
+        stores: Mapping[str, ObjectStore],
+        keyring: Keyring,
+        clock: Clock,
+        find_binaries: Callable[[int], Binaries],
+        work_dir: Path,
+    ) -> None:
+        self.clock = clock
+        self._stores = stores
+        self._keyring = keyring
+        self._find_binaries = find_binaries
+        self._work_dir = work_dir
+        self._copy: PastCopy | None = None
+
+    async def open_log(self, progress: Progress) -> OpenLog:
+        return await open_quorum_log(self._stores, self._keyring, self.clock, progress.note)
+
+    async def open(self, progress: Progress) -> Stored:
+        vault = Vault(self._stores, self._keyring, self.clock, note=progress.note)
+        catalogue, log = await asyncio.gather(vault.catalogue(), self.open_log(progress))
+        return Stored(log, vault, catalogue.summaries)
+
+    async def at(self, stored: Stored, position: int, login: Login, progress: Progress) -> PastCopy:
+        """The copy at this position. It is restored anew if it is past it, or if a newer snapshot lies in between."""
+        plan, copy = stored.plan(position), self._copy
+        try:
+            if copy is None or not _continues(copy, stored.log, plan):
+                await self.release()
+                copy = self._copy = self._new_copy(stored, plan)
+                await copy.create(stored.vault, progress)
+            copy.log = stored.log
+            await copy.advance(position, login, progress)
+        except BaseException:
+            await self.release()
+            raise
+        return copy
+
+    def _new_copy(self, stored: Stored, plan: Plan) -> PastCopy:
+        binaries = self._find_binaries(plan.snapshot.major)
+        with disk_errors(self._work_dir):
+            return PastCopy(PastFolder.create(self._work_dir), binaries, plan, stored.log, self.clock)
+
+    async def release(self) -> None:
+        copy, self._copy = self._copy, None
+        if copy:
+            try:
+                await copy.stop()
+            finally:
+                await asyncio.to_thread(copy.folder.remove)
+
+    async def remove_abandoned(self) -> None:
+        await asyncio.to_thread(remove_abandoned, self._work_dir)
+
+
+def _continues(copy: PastCopy, log: OpenLog, plan: Plan) -> bool:
+    same_history = (copy.log.extent.part, copy.log.extent.timeline) == (log.extent.part, log.extent.timeline)
+    return same_history and plan.start <= copy.position <= plan.end

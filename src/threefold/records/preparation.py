@@ -1,0 +1,92 @@
+"""Prepares a write in its transaction: stages the images, chooses rows, and checks privileges and column types."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from threefold.records import selection, staging
+from threefold.records.images import TableImages
+from threefold.records.live_rows import LiveRows
+from threefold.records.merge import DELETED, INSERTED, UPDATED
+from threefold.records.order import parents_first
+from threefold.records.rights import check_rights
+from threefold.records.rules import ApplicationRules
+from threefold.records.stage import Stage, link
+from threefold.records.tables import Catalog, Table
+from threefold.records.trigger_source import is_log
+
+
+@dataclass(frozen=True, slots=True)
+class Scope:
+    """What is to be written. ``catalog`` and ``table`` describe the live database.
+
+    ``restore``: the images are rows of a past moment, and not the changes of a transaction.
+    """
+
+    images: Sequence[TableImages]
+    catalog: Catalog
+    table: Table | None = None
+    keys: Sequence[str] = ()
+    remove_created: bool = False
+    restore: bool = False
+
+    @property
+    def live_tables(self) -> dict[TableImages, Table]:
+        return {each: live for each in self.images if (live := self.catalog.counterpart(each.table))}
+
+
+@dataclass(frozen=True, slots=True)
+class Prepared:
+    """``removing``: the stages whose created rows are removed. ``replaced``: truncated or newly created tables."""
+
+    stages: Sequence[Stage]
+    removing: Sequence[Stage]
+    replaced: Sequence[Stage]
+    notes: Sequence[str]
+
+
+async def prepare(live: LiveRows, scope: Scope, rules: ApplicationRules) -> Prepared:
+    """Raises BadInput if the choice matches no row, Refused if rows cannot be compared or written."""
+    session = live.session
+    sources = {await staging.load(session, images, table): images for images, table in scope.live_tables.items()}
+    link(sources)
+    groups = parents_first(list(sources), lambda stage: (parent for _, parent in stage.parents))
+    stages = [stage for group in groups for stage in group]
+    for stage in stages:
+        await staging.count_rows(session, stage)
+        stage.insert_values = rules.insert_values(stage.table, {name: stage.before(name) for name in stage.places})
+    notes = await selection.choose(session, stages, scope.table, scope.keys) if scope.table else []
+    removing = [stage for stage in stages if scope.remove_created and not is_log(stage.table, scope.catalog)]
+    kinds = {stage: _kinds(stage, remove=stage in removing) for stage in stages}
+    await check_rights(session, {stage.table: each for stage, each in kinds.items()})
+    for stage in stages:
+        if kinds[stage]:
+            staging.check_types(stage, sources[stage].table, whole_rows=kinds[stage] != [UPDATED])
+        if kinds[stage] and not stage.key:
+            await staging.locate_by_values(session, stage)
+        if scope.restore:
+            await selection.take_live_as_after(live, stage)
+            await staging.count_rows(session, stage)
+            await selection.add_newer_children(session, stage)
+        await selection.leave_out_erased(session, stage, rules)
+    replaced = [stage for stage, images in sources.items() if images.emptied or images.table.oid != stage.table.oid]
+    return Prepared(stages, removing, replaced, [*notes, *_notes(scope, stages, removing)])
+
+
+def _kinds(stage: Stage, *, remove: bool) -> list[str]:
+    return [kind for kind in (UPDATED, DELETED, INSERTED) if stage.chosen(kind) and (remove or kind != INSERTED)]
+
+
+def _notes(scope: Scope, stages: Sequence[Stage], removing: Sequence[Stage]) -> Iterator[str]:
+    for images in scope.images:
+        if images.rows and scope.catalog.counterpart(images.table) is None:
+            yield (
+                f"{images.table.name} no longer exists, so its {images.rows} rows are skipped; create it again with "
+                "the same columns, and repeat the command"
+            )
+    for stage in stages if scope.remove_created else ():
+        if stage.chosen(INSERTED) and stage not in removing:
+            yield f"the created rows of {stage.table.name} are kept, because triggers use this table as a log"
+        elif stage.chosen(INSERTED):
+            yield from (key.slow_search for key in stage.table.referrers if not key.indexed)

@@ -1,0 +1,68 @@
+"""Reads records from the past copy, with all rows that referenced them, directly or through other rows."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from pathlib import Path
+
+from threefold.kernel.errors import NotFound
+from threefold.records.images import TableImages, read_heap
+from threefold.records.row_pairs import split_address, tid_text
+from threefold.records.rules import ApplicationRules
+from threefold.records.selection import has_key
+from threefold.records.session import Session
+from threefold.records.tables import Catalog, ForeignKey, Heap, Table
+
+
+class RecordImages:
+    def __init__(self, past: Session, live: Catalog, rules: ApplicationRules, folder: Path) -> None:
+        self.tables: dict[Table, TableImages] = {}
+        self.notes: set[str] = set()
+        self._past = past
+        self._live = live
+        self._rules = rules
+        self._folder = folder
+        self._seen: set[int] = set()
+        self._waiting: list[tuple[Table, Heap, list[int]]] = []
+
+    async def read(self, table: Table, keys: Sequence[str]) -> None:
+        """Raises NotFound if one of the records did not exist."""
+        for typed in keys:
+            if not await self._past.value(f"SELECT true FROM {table.only} t WHERE {has_key(table, typed)}"):
+                raise NotFound(
+                    f"{table.name} had no row with key {typed} at that time",
+                    hint="`threefold records history` shows when it existed",
+                )
+        await self._add(table, " OR ".join(has_key(table, typed) for typed in keys))
+        while self._waiting:
+            parent, heap, tids = self._waiting.pop()
+            for key in parent.referrers:
+                if self._rules.writes(key.child):
+                    self.notes.update([] if key.indexed else [key.slow_search])
+                    await self._add(key.child, _references(key, heap, tids))
+
+    async def _add(self, table: Table, condition: str) -> None:
+        if table not in self.tables:
+            self.tables[table] = TableImages(table, self._live.counterpart(table), self._folder)
+        for heap in table.heaps:
+            tids = []
+            async for address, row in read_heap(self._past, table, heap, condition):
+                if address not in self._seen:
+                    self._seen.add(address)
+                    self.tables[table].add(row, None)
+                    tids.append(split_address(address)[1])
+            if tids:
+                self._waiting.append((table, heap, tids))
+
+    def close(self) -> None:
+        for images in self.tables.values():
+            images.close()
+
+
+def _references(key: ForeignKey, heap: Heap, tids: Sequence[int]) -> str:
+    """The condition that row ``t`` references one of these rows."""
+    same = " AND ".join(
+        key.parent.columns[other].equals(key.child.columns[own].typed(), "p") for own, other in key.columns.items()
+    )
+    wanted = ",".join(f'"{tid_text(tid)}"' for tid in tids)
+    return f"EXISTS (SELECT FROM ONLY {heap.sql} p WHERE p.ctid = ANY ('{{{wanted}}}'::tid[]) AND {same})"

@@ -1,0 +1,55 @@
+"""Finds the staged rows that reference each other."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Callable, Collection
+
+from threefold.records.merge import DELETED
+from threefold.records.session import Session
+from threefold.records.stage import Stage, among
+from threefold.records.tables import ForeignKey
+
+Side = Callable[[Stage, str, str], str]
+
+
+def _references(key: ForeignKey, child: Stage, parent: Stage, side: Side) -> str:
+    return " AND ".join(
+        f"{child.cast(own, side(child, own, 'c'))} = {parent.cast(other, side(parent, other, 'p'))}"
+        for own, other in key.columns.items()
+    )
+
+
+def _neighbours(stage: Stage, rows: Collection[int], side: Side, *, up: bool) -> list[tuple[Stage, str]]:
+    """For each foreign key, the other stage and a query for the parents (``up``) or the children of the rows."""
+    own, wanted = "cp" if up else "pc"
+    queries = []
+    for key, other in stage.parents if up else stage.children:
+        condition = _references(key, stage, other, side) if up else _references(key, other, stage, side)
+        exists = f"EXISTS (SELECT FROM {stage.sql} {own} WHERE {among(rows, own)} AND {condition})"
+        queries.append((other, f"SELECT n FROM {other.sql} {wanted} WHERE {exists}"))
+    return queries
+
+
+async def related(session: Session, source: Stage, rows: Collection[int], target: Stage) -> set[int]:
+    """The parents and children of the rows in another stage; all of its rows if no foreign key connects the two."""
+    queries = [
+        query
+        for side in (Stage.before, Stage.after)
+        for up in (True, False)
+        for other, query in _neighbours(source, rows, side, up=up)
+        if other is target
+    ]
+    return set(await session.column(" UNION ".join(queries))) if queries else target.all_rows
+
+
+async def deleted_relatives(session: Session, stage: Stage, rows: set[int], *, up: bool) -> dict[Stage, set[int]]:
+    """The deleted ancestors (``up``) or descendants that the rows had before the transaction."""
+    found: dict[Stage, set[int]] = defaultdict(set)
+    waiting = [(stage, rows)] if rows else []
+    while waiting:
+        for other, query in _neighbours(*waiting.pop(), Stage.before, up=up):
+            if new := set(await session.column(f"{query} AND kind = '{DELETED}'")) - found[other]:
+                found[other] |= new
+                waiting.append((other, new))
+    return found

@@ -1,0 +1,96 @@
+"""Corrects what triggers do to deleted rows when they return.
+
+A parent returns with its old counter, and the triggers then count its returning children a second time. If all children
+are as they were, the counter is set to its old value again. Otherwise the undo is repeated with the counter at its
+default, so that the triggers count what is there.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping
+from typing import Final
+
+from threefold.records import statements
+from threefold.records.live_rows import LiveRows, old_values
+from threefold.records.merge import DELETED, NEWER, NO_COLUMNS, UPDATED, Columns, TablePlan, by_columns, with_state
+from threefold.records.relatives import deleted_relatives
+from threefold.records.results import Outcome
+from threefold.records.stage import Stage, among
+from threefold.records.triggers import TriggerEffects
+
+Cells = dict[Stage, dict[int, Columns]]
+_DEFAULT: Final = "SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adrelid = $1 AND adnum = $2"
+
+
+async def counters_to_restart(live: LiveRows, plans: Mapping[Stage, TablePlan], effects: TriggerEffects) -> Cells:
+    """The triggers' columns in returned rows of which a descendant is missing or differs."""
+    cells: Cells = defaultdict(dict)
+    for (source, target), columns in effects.columns.items():
+        if returned := plans[target].outcomes[Outcome.INSERTED_BACK]:
+            different = await _not_as_before(live, source, plans[source], effects.left[source])
+            for row in (await deleted_relatives(live.session, source, different, up=True))[target] & returned:
+                cells[target][row] = cells[target].get(row, NO_COLUMNS) | columns
+    return cells
+
+
+async def _not_as_before(live: LiveRows, stage: Stage, plan: TablePlan, left: Mapping[int, Columns]) -> set[int]:
+    found = await _differing(live, stage, stage.chosen(UPDATED))
+    same = {row for row, columns in found.items() if columns <= left.get(row, NO_COLUMNS)}
+    return stage.rows[UPDATED] - same | stage.rows[DELETED] - plan.outcomes[Outcome.INSERTED_BACK]
+
+
+async def _differing(live: LiveRows, stage: Stage, rows: Collection[int]) -> dict[int, Columns]:
+    names = stage.writable
+    states = await live.read(stage, rows, statements.states_against_before(stage))
+    return {row: with_state(names, found, NEWER) for row, found in states.items()}
+
+
+async def restart_counters(live: LiveRows, cells: Cells) -> None:
+    """Replace the staged numbers by the columns' defaults, or by 0."""
+    for stage, rows in cells.items():
+        for name in NO_COLUMNS.union(*rows.values()):
+            column = stage.table.columns[name]
+            if column.category == "N":
+                start = await live.session.value(_DEFAULT, stage.table.oid, column.number) or "0"
+                chosen = among(row for row, columns in rows.items() if name in columns)
+                await live.session.run(
+                    f"UPDATE {stage.sql} s SET b{stage.places[name]} = ({start})::text WHERE {chosen}"
+                )
+
+
+async def adopt_recreated(live: LiveRows, stage: Stage, plans: Mapping[Stage, TablePlan]) -> None:
+    """Count rows as returned that a trigger has created for their returned parent, such as an empty profile.
+
+    No other transaction can have created them: the parent is part of their key, and only this transaction sees it.
+    """
+    plan = plans[stage]
+    for key, parent in stage.parents:
+        returned = plans[parent].outcomes[Outcome.INSERTED_BACK]
+        if (
+            plan.to_insert
+            and returned
+            and parent.table.triggers
+            and key.enforced
+            and key.columns.keys() <= set(stage.key)
+        ):
+            same = " AND ".join(f"{stage.before(c)} = {parent.before(p, 'p')}" for c, p in key.columns.items())
+            has_parent = f"EXISTS (SELECT FROM {parent.sql} p WHERE {among(returned, 'p')} AND {same})"
+            query = f"{statements.select(stage, plan.to_insert, 'true')} AND {has_parent}"
+            plan.mark(await live.session.column(query), Outcome.INSERTED_BACK)
+
+
+async def write_old_values(live: LiveRows, stage: Stage, plan: TablePlan, restarted: Mapping[int, Columns]) -> None:
+    """Set the columns of returned rows that triggers have changed to their old values, where triggers allow it."""
+    differing = await _differing(live, stage, plan.outcomes[Outcome.INSERTED_BACK])
+    own = frozenset(stage.insert_values)
+    wanted = {row: rest for row, each in differing.items() if (rest := each - own - restarted.get(row, NO_COLUMNS))}
+    for columns, rows in by_columns(wanted).items():
+        if accepted := [name for name in columns if await _accepts(live, stage, rows[0], name)]:
+            await live.update(stage, rows, old_values(stage, accepted))
+
+
+async def _accepts(live: LiveRows, stage: Stage, row: int, column: str) -> bool:
+    async with live.trial():
+        await live.attempt(live.update(stage, [row], old_values(stage, [column])))
+        return bool((await live.read(stage, [row], statements.equals(stage, [column], stage.before))).get(row))

@@ -1,0 +1,101 @@
+"""Queries that find, for many rows at once, those that a constraint does not allow. Pure.
+
+For inserts and updates they only save time: PostgreSQL's own checks decide about all other rows. For removals they are
+needed, because ON DELETE CASCADE would delete newer rows without an error.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Mapping
+
+from threefold.records.merge import Columns, Obstacle
+from threefold.records.results import Outcome
+from threefold.records.stage import Batch, Stage, among
+from threefold.records.tables import ForeignKey, Table, Unique
+
+Screen = tuple[str, Obstacle]  # a query for row numbers, and what these rows meet
+
+
+def for_insert(stage: Stage, batch: Batch) -> Iterator[Screen]:
+    def value(name: str) -> str:
+        return stage.cast(name, stage.before(name))
+
+    rows = f"SELECT s.n FROM {stage.sql} s WHERE {among(batch[stage])}"
+    for unique in stage.table.uniques:
+        if stage.has(unique.columns):
+            yield f"{rows} AND {_exists(stage.table, {c: value(c) for c in unique.columns})}", _taken(unique)
+    returning = {key: parent for key, parent in stage.parents if batch.get(parent)}
+    for key in filter(_can_check, stage.table.references):
+        if stage.has(key.columns):
+            query = f"{rows} AND {_lacks_parent(key, value)}"
+            if parent := returning.get(key):
+                same = " AND ".join(
+                    f"{parent.cast(p, parent.before(p, 'p'))} = {value(c)}" for c, p in key.columns.items()
+                )
+                query += f" AND NOT EXISTS (SELECT FROM {parent.sql} p WHERE {among(batch[parent], 'p')} AND {same})"
+            yield query, _parent_gone(key)
+
+
+def for_update(columns: Columns, stage: Stage, batch: Batch) -> Iterator[Screen]:
+    def value(name: str) -> str:
+        return stage.cast(name, stage.before(name)) if name in columns else stage.table.columns[name].typed()
+
+    rows = f"SELECT s.n FROM {stage.joined} WHERE {among(batch[stage])}"
+    for unique in stage.table.uniques:
+        if not columns.isdisjoint(unique.columns):
+            other = "(o.tableoid <> t.tableoid OR o.ctid <> t.ctid)"
+            yield f"{rows} AND {_exists(stage.table, {c: value(c) for c in unique.columns}, other)}", _taken(unique)
+    for key in filter(_can_check, stage.table.references):
+        own_key_changes = key.parent is stage.table and not columns.isdisjoint(key.columns.values())
+        if not columns.isdisjoint(key.columns) and not own_key_changes:
+            yield f"{rows} AND {_lacks_parent(key, value)}", _parent_gone(key)
+
+
+def for_key_change(columns: Columns, stage: Stage, batch: Batch) -> Iterator[Screen]:
+    """Rows whose update would overwrite references to them, by ON UPDATE SET NULL or SET DEFAULT."""
+    for key in stage.table.referrers:
+        if key.on_update in "nd" and not columns.isdisjoint(key.columns.values()):
+            yield _referenced(stage, batch, key, "true")
+
+
+def for_removal(stage: Stage, batch: Batch) -> Iterator[Screen]:
+    """Rows that are referenced by a row that stays."""
+    leaving = {each.table: each for each in batch}
+    for key in stage.table.referrers:
+        stays = "true"
+        if child := leaving.get(key.child):
+            stays = (
+                f"NOT EXISTS (SELECT FROM {child.sql} c WHERE {among(batch[child], 'c')} AND {child.match('o', 'c')})"
+            )
+        yield _referenced(stage, batch, key, stays)
+
+
+def _referenced(stage: Stage, batch: Batch, key: ForeignKey, condition: str) -> Screen:
+    values = {own: stage.table.columns[other].typed() for own, other in key.columns.items()}
+    query = f"SELECT s.n FROM {stage.joined} WHERE {among(batch[stage])} AND {_exists(key.child, values, condition)}"
+    reason = f"a row of {key.child.name} references it"
+    return query, Obstacle(Outcome.KEPT_NEWER, reason, frozenset(key.columns.values()))
+
+
+def _exists(table: Table, values: Mapping[str, str], condition: str = "true") -> str:
+    same = " AND ".join(table.columns[name].equals(value, "o") for name, value in values.items())
+    return f"EXISTS (SELECT FROM {table.only} o WHERE {same} AND {condition})"
+
+
+def _can_check(key: ForeignKey) -> bool:
+    return key.enforced and key.parent.readable
+
+
+def _lacks_parent(key: ForeignKey, value: Callable[[str], str]) -> str:
+    given = " AND ".join(f"{value(name)} IS NOT NULL" for name in key.columns)
+    return f"{given} AND NOT {_exists(key.parent, {other: value(own) for own, other in key.columns.items()})}"
+
+
+def _taken(unique: Unique) -> Obstacle:
+    reason = f"another row has this {', '.join(unique.columns)} now"
+    return Obstacle(Outcome.KEY_TAKEN, reason, frozenset(unique.columns))
+
+
+def _parent_gone(key: ForeignKey) -> Obstacle:
+    reason = f"{', '.join(key.columns)} references a row of {key.parent.name} that does not exist"
+    return Obstacle(Outcome.PARENT_GONE, reason, frozenset(key.columns))

@@ -1,0 +1,122 @@
+"""Chooses the staged rows that a command writes: by table and key, and without erased records."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import psycopg
+
+from threefold.kernel.errors import BadInput
+from threefold.kernel.sql_text import literal
+from threefold.records import statements
+from threefold.records.live_rows import LiveRows
+from threefold.records.merge import DELETED, INSERTED, UNTOUCHED, UPDATED
+from threefold.records.names import parse_key
+from threefold.records.relatives import deleted_relatives
+from threefold.records.rules import ApplicationRules
+from threefold.records.session import Session, error_text
+from threefold.records.stage import Stage, among
+from threefold.records.tables import Table
+
+_CHANGES_HINT: Final = "without --table and --key, the preview shows what the transaction changed"
+
+
+def key_values(table: Table, typed: str) -> str:
+    """A key as an SQL list of typed values. Raises BadInput."""
+    values = zip(table.key, parse_key(typed, table.name, table.key), strict=True)
+    return ", ".join(f"{literal(value)}::{table.columns[name].type}" for name, value in values)
+
+
+def has_key(table: Table, typed: str, names: Sequence[str] = ()) -> str:
+    """The condition that row ``t`` has this key. ``names``: its columns, if they are not the table's key."""
+    columns = [table.columns[name] for name in names or table.key]
+    values = zip(columns, parse_key(typed, table.name, names or table.key), strict=True)
+    return " AND ".join(column.equals(f"{literal(value)}::{column.type}") for column, value in values)
+
+
+async def check_keys(session: Session, table: Table, keys: Sequence[str]) -> None:
+    """Raise BadInput for a key that the table cannot have."""
+    for typed in keys:
+        try:
+            await session.run(f"SELECT {key_values(table, typed)}")
+        except psycopg.DataError as error:
+            raise BadInput(
+                f"invalid key {typed!r} of {table.name}: {error_text(error)}",
+                hint=f"its key is {','.join(table.key)}; `threefold records find` shows the key for a name",
+            ) from None
+
+
+async def choose(session: Session, stages: Sequence[Stage], table: Table, keys: Sequence[str]) -> list[str]:
+    """Choose a table's rows, or those with these keys, and the rows that were deleted with them. Returns notes."""
+    stage = next((each for each in stages if each.table is table and each.all_rows), None)
+    if stage is None:
+        raise BadInput(f"the transaction changed no row of {table.name}", hint=_CHANGES_HINT)
+    found = await _with_keys(session, stage, keys) if keys else []
+    rows = {row for row, _ in found} if keys else stage.all_rows
+    matched = {place for _, place in found}
+    unknown = ", ".join(key for place, key in enumerate(keys) if place not in matched)
+    missing = f"the transaction changed no row of {table.name} with key {unknown}"
+    if not rows:
+        raise BadInput(missing, hint="`threefold records history` shows which transactions changed a row")
+    chosen = await deleted_relatives(session, stage, rows & stage.rows[DELETED], up=False)
+    chosen[stage] |= rows
+    for each in stages:
+        each.unchosen = each.all_rows - chosen[each]
+    return [missing] if unknown else []
+
+
+async def _with_keys(session: Session, stage: Stage, keys: Sequence[str]) -> list[tuple[int, ...]]:
+    """(row, the key's place) of the rows that had one of the keys before or after the transaction."""
+    table = stage.table
+    if not stage.has(table.key):
+        return []
+    names = ", ".join(f"v{place}" for place in range(len(table.key)))
+    wanted = ", ".join(f"({place}, {key_values(table, key)})" for place, key in enumerate(keys))
+
+    def query(side: Callable[[str], str]) -> str:
+        own = ", ".join(stage.cast(name, side(name)) for name in table.key)
+        return f"SELECT n, place FROM {stage.sql} s JOIN wanted ON ({own}) = ({names}) WHERE kind <> '{UNTOUCHED}'"
+
+    return await session.rows(
+        f"WITH wanted (place, {names}) AS (VALUES {wanted}) {query(stage.before)} UNION {query(stage.after)}"
+    )
+
+
+async def leave_out_erased(session: Session, stage: Stage, rules: ApplicationRules) -> None:
+    for side in (stage.before, stage.after):
+        if condition := rules.erased({name: side(name) for name in stage.places}):
+            found = await session.column(f"SELECT n FROM {stage.sql} s WHERE kind <> '{UNTOUCHED}' AND ({condition})")
+            stage.erased |= set(found) - stage.unchosen
+    stage.unchosen |= stage.erased
+
+
+async def take_live_as_after(live: LiveRows, stage: Stage) -> None:
+    """Turn a restore into an undo: a staged row that exists counts as updated from its old values to the live ones."""
+    if stage.key and (present := await live.read(stage, stage.rows[DELETED], "true", "NO KEY UPDATE")):
+        values = ", ".join(f"a{place} = {stage.live(name)}" for name, place in stage.places.items())
+        await live.session.run(
+            f"""UPDATE {stage.sql} s SET kind = '{UPDATED}', {values} FROM {stage.table.only} t
+            WHERE {among(present)} AND {stage.match()}
+              AND NOT ({statements.equals(stage, stage.writable, stage.before)})"""
+        )
+
+
+async def add_newer_children(session: Session, stage: Stage) -> None:
+    """For a restore, stage newer rows that reference the restored ones, because triggers may have counted them."""
+    if not (stage.table.triggers and stage.table.readable):
+        return
+    targets = ", ".join(f"a{place}" for place in stage.places.values())
+    for key, parent in stage.parents:
+        same = " AND ".join(
+            f"{stage.table.columns[own].typed()} = {parent.cast(other, parent.original(other, 'p'))}"
+            for own, other in key.columns.items()
+        )
+        added = await session.column(f"""
+            INSERT INTO {stage.sql} (n, kind, rel, tid, {targets})
+            SELECT (SELECT coalesce(max(n), 0) FROM {stage.sql}) + row_number() OVER (), '{INSERTED}', t.tableoid,
+                   t.ctid, {stage.table.texts(list(stage.places))}
+            FROM {stage.table.only} t WHERE EXISTS (SELECT FROM {parent.sql} p WHERE {same})
+                AND NOT EXISTS (SELECT FROM {stage.sql} s WHERE {stage.match()}) RETURNING n""")
+        stage.rows[INSERTED].update(added)
+        stage.unchosen.update(added)

@@ -1,0 +1,39 @@
+"""Moves sequences past the returned rows. After TRUNCATE ... RESTART IDENTITY they would repeat their numbers."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from typing import Final
+
+from threefold.kernel.sql_text import literal
+from threefold.records.session import Session
+from threefold.records.stage import Stage, among
+from threefold.records.tables import INTEGERS
+
+_SEQUENCES: Final = """
+    SELECT attname, seqrelid::regclass::text, seqmax, has_sequence_privilege(seqrelid, 'UPDATE'),
+           CASE WHEN has_sequence_privilege(seqrelid, 'SELECT, USAGE')
+                THEN coalesce(pg_sequence_last_value(seqrelid), 0) END
+    FROM pg_depend JOIN pg_sequence ON seqrelid = objid
+    JOIN pg_attribute ON attrelid = refobjid AND attnum = refobjsubid
+    WHERE classid = 'pg_class'::regclass AND refobjid = $1 AND seqincrement > 0"""
+
+
+async def advance_sequences(session: Session, stage: Stage, rows: Collection[int], *, apply: bool) -> list[str]:
+    """Returns notes. A sequence is not rolled back, so a preview leaves it as it is."""
+    notes = []
+    for name, sequence, limit, may_set, last in await session.rows(_SEQUENCES, stage.table.oid) if rows else ():
+        if name not in stage.places or stage.table.columns[name].type not in INTEGERS:
+            continue
+        highest = await session.value(f"SELECT max({stage.before(name)}::int8) FROM {stage.sql} s WHERE {among(rows)}")
+        if highest is None or not (last or 0) < highest <= limit:
+            continue
+        statement = f"SELECT setval({literal(sequence)}, greatest({highest}, nextval({literal(sequence)})))"
+        if may_set and apply:
+            await session.run(statement)
+        notes.append(
+            f"the sequence {sequence} is moved past {highest}, the highest returned number"
+            if may_set
+            else f"the sequence {sequence} may repeat the numbers of returned rows; run as its owner: {statement};"
+        )
+    return notes

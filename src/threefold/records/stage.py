@@ -1,0 +1,108 @@
+"""A stage: the temporary table in the live database that holds the images of one table, and SQL for its values. Pure.
+
+Its columns are ``n`` (the row's number), ``kind``, ``b0``, ``b1``, ... (BEFORE) and ``a0``, ``a1``, ... (AFTER), all as
+text. The live row is found by its key, with ``k0``, ``k1``, ... once the undo has changed that; or, without a key, by
+``rel`` and ``tid``. In all statements, ``s`` is the stage and ``t`` the live table.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass, field
+
+from threefold.records.merge import DELETED, INSERTED, UPDATED
+from threefold.records.tables import ForeignKey, Table
+
+
+@dataclass(eq=False, slots=True)
+class Stage:
+    table: Table  # as it is now
+    sql: str
+    places: dict[str, int]  # of the columns that existed then and exist now
+    key: tuple[str, ...] = ()
+    changed: tuple[str, ...] = ()  # the writable columns that differ in some updated row
+    rows: dict[str, set[int]] = field(default_factory=lambda: {UPDATED: set(), DELETED: set(), INSERTED: set()})
+    unchosen: set[int] = field(default_factory=set)  # not written: the user chose other rows, or they are erased
+    erased: set[int] = field(default_factory=set)
+    insert_values: dict[str, str] = field(default_factory=dict)
+    parents: list[tuple[ForeignKey, Stage]] = field(default_factory=list, repr=False)
+    children: list[tuple[ForeignKey, Stage]] = field(default_factory=list, repr=False)
+
+    @property
+    def writable(self) -> tuple[str, ...]:
+        return tuple(name for name in self.places if not self.table.columns[name].generated)
+
+    @property
+    def all_rows(self) -> set[int]:
+        return set().union(*self.rows.values())
+
+    def chosen(self, kind: str) -> set[int]:
+        return self.rows[kind] - self.unchosen
+
+    def has(self, columns: Iterable[str]) -> bool:
+        return all(name in self.places for name in columns)
+
+    def before(self, name: str, alias: str = "s") -> str:
+        return f"{alias}.b{self.places[name]}"
+
+    def after(self, name: str, alias: str = "s") -> str:
+        return f"{alias}.a{self.places[name]}"
+
+    def live(self, name: str) -> str:
+        return self.table.columns[name].text()
+
+    def cast(self, name: str, text: str) -> str:
+        return f"({text})::{self.table.columns[name].type}"
+
+    def original(self, name: str, alias: str = "s") -> str:
+        """A key column's value before the transaction; for a created row, after it."""
+        return f"coalesce({self.before(name, alias)}, {self.after(name, alias)})"
+
+    def current(self, name: str, alias: str = "s") -> str:
+        """The value that a column of a unique index has in the live row, unless newer work has changed it."""
+        return f"coalesce({alias}.k{self.places[name]}, {self.after(name, alias)}, {self.before(name, alias)})"
+
+    def match(self, live: str = "t", alias: str = "s") -> str:
+        """The condition that joins a staged row to its live row."""
+        if not self.key:
+            return f"{live}.tableoid = {alias}.rel AND {live}.ctid = {alias}.tid"
+        columns = self.table.columns
+        return " AND ".join(columns[c].equals(self.cast(c, self.current(c, alias)), live) for c in self.key)
+
+    @property
+    def joined(self) -> str:
+        return f"{self.sql} s JOIN {self.table.only} t ON {self.match()}"
+
+
+Batch = dict[Stage, list[int]]
+
+
+def among(rows: Iterable[int], alias: str = "s") -> str:
+    """The condition that selects staged rows by their numbers."""
+    numbers = sorted(rows)
+    if numbers and numbers[-1] - numbers[0] == len(numbers) - 1:
+        return f"{alias}.n BETWEEN {numbers[0]} AND {numbers[-1]}"
+    return f"{alias}.n = ANY ('{{{','.join(map(str, numbers))}}}'::int[])"
+
+
+def link(stages: Iterable[Stage]) -> None:
+    """Connect the stages along the foreign keys whose columns both have."""
+    by_table = {stage.table: stage for stage in stages}
+    for child in by_table.values():
+        for key in child.table.references:
+            parent = by_table.get(key.parent)
+            if parent and child.has(key.columns) and parent.has(key.columns.values()):
+                child.parents.append((key, parent))
+                parent.children.append((key, child))
+
+
+def cascades(stage: Stage) -> Iterator[tuple[Stage, Mapping[str, str]]]:
+    """The stages that ON UPDATE CASCADE reaches from this one, each with its columns → this one's."""
+    waiting = [(child, key.columns, {key}) for key, child in stage.children if key.on_update == "c"]
+    while waiting:
+        child, columns, path = waiting.pop()
+        yield child, columns
+        for key, grandchild in child.children:
+            if key.on_update == "c" and key not in path and columns.keys() <= set(key.columns.values()):
+                carried = {own: columns[other] for own, other in key.columns.items() if other in columns}
+                waiting.append((grandchild, carried, path | {key}))

@@ -1,0 +1,230 @@
+"""Finds the columns that triggers write, by trying the undo's writes in a savepoint and comparing the rows.
+
+Triggers stay on, so such a column is left to them. Otherwise a returning child would be counted twice, and a created
+row that stays would not be counted. The trial also covers rows that the undo itself will not write.
+"""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import cache
+from typing import Final
+
+from threefold.records import statements
+from threefold.records.live_rows import Action, LiveRows, old_values
+from threefold.records.merge import (
+    AS_AFTER,
+    AS_BEFORE,
+    DELETED,
+    INSERTED,
+    NEWER,
+    NO_COLUMNS,
+    UPDATED,
+    Columns,
+    TablePlan,
+    with_state,
+)
+from threefold.records.relatives import related
+from threefold.records.stage import Batch, Stage
+from threefold.records.trigger_source import written_columns
+from threefold.records.writer import Writer
+
+_SAMPLE_ROWS: Final = 50  # of each pattern of changed columns
+_MAX_SAMPLE_ROWS: Final = 1000
+
+Hashes = dict[Stage, dict[int, str]]
+
+
+@dataclass(slots=True)
+class TriggerEffects:
+    """``left``: for each updated row, the columns that are left to triggers.
+
+    ``columns``: (table with the trigger, table that it writes) → columns.
+    """
+
+    left: dict[Stage, dict[int, Columns]] = field(default_factory=lambda: defaultdict(dict))
+    columns: dict[tuple[Stage, Stage], Columns] = field(default_factory=dict)
+
+    def leave(self, stage: Stage, rows: Collection[int], columns: Columns) -> None:
+        left, extended = self.left[stage], cache(columns.union)
+        for row in stage.rows[UPDATED].intersection(rows) if columns else ():
+            left[row] = extended(left.get(row, NO_COLUMNS))
+
+
+@dataclass(frozen=True, slots=True)
+class _Finding:
+    """Writing ``rows`` of the source changes columns of the target. ``seen``: the target's rows that changed."""
+
+    source: Stage
+    rows: set[int]
+    target: Stage
+    columns: Columns
+    seen: set[int]
+
+
+class TriggerTrial:
+    """``states``: of the chosen updated rows. ``removable``: the created rows that the undo is to remove."""
+
+    def __init__(
+        self, live: LiveRows, states: Mapping[Stage, Mapping[int, str]], removable: Mapping[Stage, set[int]]
+    ) -> None:
+        self._live = live
+        self._states = states
+        self._removable = removable
+        self._stages = list(states)
+        self._findings: list[_Finding] = []
+        self._effects = TriggerEffects()
+
+    async def run(self) -> TriggerEffects:
+        sources = [stage for stage in self._stages if stage.table.triggers and stage.all_rows]
+        if not sources:
+            return self._effects
+        async with self._live.trial():
+            await self._live.session.run("SET CONSTRAINTS ALL IMMEDIATE")
+            await self._try_inserts(sources)
+            for source in sources:
+                await self._try_updates(source)
+                await self._try_deletes(source)
+        for finding in self._findings:
+            await self._adopt(finding)
+        return self._effects
+
+    async def _try_inserts(self, sources: Sequence[Stage]) -> None:
+        """The rows stay for the other trials, which may need them as parents."""
+        if not any(self._watched(source) or source.rows[UPDATED] for source in sources):
+            return
+        plans = {stage: TablePlan(to_insert=stage.chosen(DELETED)) for stage in self._stages}
+        writer = Writer(self._live, plans, lenient=True)
+        for group in writer.groups:
+            before = {each: await self._hashes(each) for each in group if each in sources and plans[each].to_insert}
+            await writer.insert(group)
+            for source, hashes in before.items():
+                await self._compare(source, hashes)
+        for source in sources:
+            untried = source.rows[DELETED] & source.unchosen
+            await self._try(source, _spread(untried), self._live.insert)
+            self._read_source(source, DELETED, plans[source].to_insert | untried)
+
+    async def _try_updates(self, source: Stage) -> None:
+        if not source.changed:
+            return
+        states = self._states[source]
+        sample = _by_pattern(states) + _spread(source.rows[UPDATED] & source.unchosen)
+        overridden: set[str] = set()
+
+        async def write(batch: Batch) -> None:
+            written = await self._live.update(source, batch[source], old_values(source, source.changed))
+            for found in (await self._live.read(source, written, statements.column_states(source))).values():
+                overridden.update(with_state(source.changed, found, AS_AFTER + NEWER))
+
+        failed = await self._try(source, sample, write, overwrites=True)
+        stamps = await self._stamps(source, [row for row in sample if row not in failed], sorted(overridden))
+        self._effects.leave(source, source.rows[UPDATED], stamps)
+        whole = {row for row, found in states.items() if with_state(source.changed, found, AS_BEFORE + NEWER) <= stamps}
+        self._read_source(source, UPDATED, source.rows[UPDATED] - whole | failed)
+
+    async def _stamps(self, source: Stage, sample: list[int], overridden: Sequence[str]) -> Columns:
+        """Those of the overridden columns that also change without being written, such as ``updated_at``.
+
+        A column whose value a trigger only normalises is not among them: it has to be written.
+        """
+        if not overridden:
+            return NO_COLUMNS
+        values = old_values(source, set(source.changed).difference(overridden))
+        values = values or {overridden[0]: source.live(overridden[0])}
+        async with self._live.trial():
+            before = await self._live.read(source, sample, _hashes_of(source, overridden))
+            await self._live.isolate(
+                {source: sample}, lambda b: self._live.update(source, b[source], values), lenient=True
+            )
+            after = await self._live.read(source, sample, _hashes_of(source, overridden))
+        return _differences(overridden, before, after)[0]
+
+    async def _try_deletes(self, source: Stage) -> None:
+        created = source.rows[INSERTED]
+        if created and self._watched(source):
+            failed = await self._try(source, _spread(created), self._live.delete)
+            self._read_source(source, INSERTED, created - self._removable[source] | failed)
+
+    async def _try(self, source: Stage, sample: list[int], action: Action, *, overwrites: bool = False) -> set[int]:
+        """Write the sample, note the effects, and roll back. Returns the rows that could not be written."""
+        if not sample:
+            return set()
+        async with self._live.trial():
+            before = await self._hashes(source)
+            for row in sample if overwrites and source in before else ():
+                before[source].pop(row, None)  # the trial's own writes are no effect
+            failures = await self._live.isolate({source: sample}, action, lenient=True)
+            await self._compare(source, before)
+        return {row for _, row, _ in failures}
+
+    def _watched(self, source: Stage) -> dict[Stage, tuple[str, ...]]:
+        """The columns in which an effect of the source's triggers matters."""
+        watched = {}
+        for stage in self._stages:
+            names = stage.writable if stage.chosen(DELETED) else stage.changed if stage.chosen(UPDATED) else ()
+            # A foreign key's action changes these columns when the trial deletes or renames the parent.
+            actions = {name for key in stage.table.references for name in key.columns}
+            names = tuple(name for name in names if name not in actions)
+            if names and (stage is not source or any(parent is stage for _, parent in stage.parents)):
+                watched[stage] = names
+        return watched
+
+    async def _hashes(self, source: Stage) -> Hashes:
+        return {
+            stage: await self._live.read(stage, stage.chosen(UPDATED) | stage.chosen(DELETED), _hashes_of(stage, names))
+            for stage, names in self._watched(source).items()
+        }
+
+    async def _compare(self, source: Stage, before: Hashes) -> None:
+        after = await self._hashes(source)
+        for target, names in self._watched(source).items():
+            columns, seen = _differences(names, before[target], after[target])
+            if columns:
+                self._findings.append(_Finding(source, source.all_rows, target, columns, seen))
+
+    def _read_source(self, source: Stage, kind: str, rows: set[int]) -> None:
+        """Use the triggers' source for rows whose change is not reversed completely: its effect has to stay."""
+        for target, names in self._watched(source).items() if rows else ():
+            for trigger in source.table.triggers:
+                if kind in trigger.events and (columns := written_columns(trigger, target.table) & set(names)):
+                    self._findings.append(_Finding(source, rows, target, columns, set()))
+
+    async def _adopt(self, finding: _Finding) -> None:
+        source, target, columns = finding.source, finding.target, finding.columns
+        if any((other.source, other.target) == (target, source) for other in self._findings):
+            # The triggers may copy a value in both directions, so one side has to be written. Counters are numbers.
+            columns = frozenset(name for name in columns if target.table.columns[name].category == "N")
+        rows = await related(self._live.session, source, finding.rows, target)
+        self._effects.leave(target, rows if finding.seen <= rows else target.rows[UPDATED], columns)
+        self._effects.columns[source, target] = self._effects.columns.get((source, target), NO_COLUMNS) | columns
+
+
+def _hashes_of(stage: Stage, names: Sequence[str]) -> str:
+    return f"ARRAY[{', '.join(f'hashtext({stage.live(name)})' for name in names)}]::text"
+
+
+def _differences(names: Sequence[str], before: Mapping[int, str], after: Mapping[int, str]) -> tuple[Columns, set[int]]:
+    """The columns and the rows that differ, of the rows that exist on both sides."""
+    rows = {row for row, hashes in before.items() if after.get(row, hashes) != hashes}
+    columns = frozenset(
+        name
+        for row in rows
+        for name, old, new in zip(names, before[row].split(","), after[row].split(","), strict=True)
+        if old != new
+    )
+    return columns, rows
+
+
+def _spread(rows: Collection[int], count: int = _SAMPLE_ROWS) -> list[int]:
+    return sorted(rows)[:: len(rows) // count + 1]
+
+
+def _by_pattern(states: Mapping[int, str]) -> list[int]:
+    """A sample with rows of each pattern, because a trigger may react to one column only."""
+    patterns = defaultdict(list)
+    for row, found in states.items():
+        patterns[found].append(row)
+    return _spread([row for rows in patterns.values() for row in _spread(rows)], _MAX_SAMPLE_ROWS)
