@@ -13,7 +13,7 @@ BY_FILE := --dist loadfile --no-loadscope-reorder
 # Without compiled modules, each process of the tests and of the demo would compile the source anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv demo test test-long nightly scenarios lint format soak chaos weather torture bench lock clean
+.PHONY: help venv compile demo test test-long nightly scenarios lint format soak chaos weather torture bench lock clean
 
 help:  ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
@@ -35,6 +35,9 @@ $(STAMP): requirements.lock pyproject.toml
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --require-hashes --no-deps -r requirements.lock
 	@$(BIN)/python -m pip install --quiet --disable-pip-version-check --no-build-isolation --no-deps --editable .
 	@touch $@
+
+compile: $(STAMP)  ## compile the WAL readers again after a change; until then they run as Python
+	@$(BIN)/python hatch_build.py
 
 demo: $(STAMP)  ## protect a sample database, destroy it and recover it, in about two minutes
 	@$(BIN)/threefold demo $(ARGS)
@@ -91,4 +94,4 @@ lock: $(STAMP)  ## pin the newest versions that pyproject.toml allows
 	  --no-emit-index-url --no-emit-find-links --no-emit-trusted-host --output-file requirements.lock pyproject.toml $(VENV)/dev.in
 
 clean:  ## remove the virtual environment and caches
-	rm -rf $(VENV) .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis dist build
+	rm -rf $(VENV) .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis dist build src/threefold/postgres/_wal_readers_*

@@ -16,6 +16,7 @@ from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.records_common import Database, command_options, local_moment
 from threefold.cli.words import count
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.malloc import keep_large_blocks
 from threefold.records.changes import list_changes
 from threefold.records.results import ChangeList, ChangeSummary
 from threefold.records.table_counts import describe_counts
@@ -54,6 +55,7 @@ def changes(
     now = SystemClock().now()
     end = None if until is None else local_moment(until)
     start = (end or now) - _DEFAULT_PERIOD if since is None else local_moment(since)
+    keep_large_blocks()
     found = execute(_list(given, start, end, table, limit, database), given.output)
     options = command_options(given, database)
     found = replace(

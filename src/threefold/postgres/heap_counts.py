@@ -134,7 +134,7 @@ class ChangeCounter(HeapDecoder):
         super().__init__()
         self.min_rows: i64 = min_rows
         self._first_commit: i64 = first_commit
-        self._files: dict[int, dict[int, RelationFile]] = {}
+        self._files: dict[int, RelationFile] = {}
         self._open: dict[int, CountedTransaction] = {}
         self._batch = CountedBatch()
         # Consecutive records often have the same file or transaction.
@@ -148,11 +148,11 @@ class ChangeCounter(HeapDecoder):
 
     def file_of(self, database: i64, number: i64) -> RelationFile:
         if self._last_file.number != number or self._last_file.database != database:
-            files = self._files.setdefault(database, {})
-            file = files.get(number)
+            key = database << 32 | number
+            file = self._files.get(key)
             if file is None:
                 file = RelationFile(database, number)
-                files[number] = file
+                self._files[key] = file
             self._last_file = file
         return self._last_file
 

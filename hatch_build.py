@@ -1,0 +1,56 @@
+"""A build hook that compiles the WAL readers with mypyc. If that fails, the package uses the same source as Python.
+
+`make compile` runs this file to rebuild the module after a change of its source.
+"""
+
+from __future__ import annotations
+
+import os
+import runpy
+import shutil
+import subprocess
+import sys
+import sysconfig
+import tempfile
+from pathlib import Path
+from typing import Any
+
+from hatchling.builders.hooks.plugin.interface import BuildHookInterface
+
+_SOURCES = Path(__file__).resolve().parent / "src"
+_PACKAGE = _SOURCES / "threefold" / "postgres"
+
+
+def compile_readers() -> Path | None:
+    """Put the compiled module into the package, and remove those of other source. None: it cannot be compiled."""
+    readers = runpy.run_path(str(_PACKAGE / "compiled_source.py"))
+    name = readers["module_name"]()
+    for old in _PACKAGE.glob(f"{readers['PREFIX']}*"):
+        if not old.name.startswith(name):
+            old.unlink()
+    module = _PACKAGE / f"{name}{sysconfig.get_config_var('EXT_SUFFIX')}"
+    if module.exists():
+        return module
+    with tempfile.TemporaryDirectory() as folder:
+        Path(folder, f"{name}.py").write_text(readers["source"](), encoding="utf-8")
+        command = [sys.executable, "-m", "mypyc", f"{name}.py"]
+        environment = {**os.environ, "MYPYPATH": str(_SOURCES), "MYPYC_DEBUG_LEVEL": "0"}
+        done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, errors="replace", check=False)
+        if done.returncode != 0:
+            sys.stderr.write(f"{done.stdout}{done.stderr}warning: cannot compile the WAL readers; they run as Python\n")
+            return None
+        partial = module.with_suffix(".partial")
+        shutil.copy(Path(folder, module.name), partial)
+        return partial.replace(module)
+
+
+class CompileReaders(BuildHookInterface):
+    def initialize(self, version: str, build_data: dict[str, Any]) -> None:
+        module = compile_readers()
+        if module is not None and version != "editable":
+            build_data["force_include"][str(module)] = module.relative_to(_SOURCES).as_posix()
+            build_data |= {"pure_python": False, "infer_tag": True}
+
+
+if __name__ == "__main__":
+    sys.exit(compile_readers() is None)
