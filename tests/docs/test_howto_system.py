@@ -59,7 +59,12 @@ async def _monitor(system: System) -> None:
         return (await system.shell.run("threefold status --check")).code == 0
 
     await until(protected, "protection")
-    await system.guide("docs/howto/monitor-the-protection.md").rest()
+    guide = system.guide("docs/howto/monitor-the-protection.md")
+    for _ in range(2):
+        await guide.run()
+    watcher = await guide.start("watching for mass changes")
+    assert await watcher.interrupt() == 0
+    await guide.rest()
     guide = system.guide("docs/howto/run-a-sentinel.md")
     for _ in range(2):
         sentinel = await guide.start("PostgreSQL at this-machine")

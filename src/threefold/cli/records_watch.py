@@ -17,6 +17,7 @@ from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.records_common import Database, command_options
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
+from threefold.kernel.malloc import return_large_blocks
 from threefold.records.alerts.rules import AlertRules
 from threefold.records.alerts.watcher import WatchSetup, watch_log
 from threefold.records.alerts.webhook import AlertWebhook
@@ -39,6 +40,7 @@ def watch(given: KeyOptions, database: Database = None) -> None:
     """
     settings = given.settings()
     os.nice(_NICENESS)
+    return_large_blocks()
     execute(_watch_until_signal(given, settings, database), given.output, logs=True)
     given.output.result({"stopped": True}, "stopped")
 

@@ -63,7 +63,7 @@ class LogFollower:
         extent = await read_extent(self._stores, self._keyring, self._clock, hurried=True, part=part)
         return _FollowedLog(self._stores, self._keyring, self._clock, extent)
 
-    def forget(self) -> None:
+    def reset(self) -> None:
         """Open the log again next time, with the stores that answer then."""
         self._extent = None
 

@@ -105,7 +105,7 @@ class _Watcher:
 
     def _fail(self, error: ThreefoldError, *, temporary: bool) -> None:
         self._detector.restart()
-        self._follower.forget()
+        self._follower.reset()
         if error.message != self._state.trouble:
             self._state.trouble, self._watching = error.message, False
             self._report(
@@ -130,23 +130,26 @@ class _Watcher:
     async def _scan(self, log: OpenLog, *, newest: bool) -> None:
         self._enter(log.extent)
         scanner = LogScanner(log, NoProgress())
+        unchecked = max(self._state.position, scanner.start)
         while True:
             start = scanner.start
             try:
-                async with aclosing(self._detector.scan(scanner, self._state.position)) as steps:
-                    async for position, found in steps:
-                        for each in found:
-                            self._raise(self._alert(each, log.extent, newest=newest))
-                        self._state.position = position
-                return
+                await self._raise_alerts(scanner, log.extent, newest=newest)
+                break
             except NotFound:
                 if scanner.start == start:
                     raise
                 self._detector.restart()
                 await scanner.skip_pruned()
-                self._report(
-                    "some changes are not checked: their log is pruned", level="warning", until=str(scanner.start)
-                )
+        if scanner.start > unchecked:
+            self._report("some changes are not checked: their log is pruned", level="warning", until=str(scanner.start))
+
+    async def _raise_alerts(self, scanner: LogScanner, extent: LogExtent, *, newest: bool) -> None:
+        async with aclosing(self._detector.scan(scanner, self._state.position)) as steps:
+            async for position, found in steps:
+                for each in found:
+                    self._raise(self._alert(each, extent, newest=newest))
+                self._state.position = position
 
     def _enter(self, extent: LogExtent) -> None:
         """Continue at the start of a new part, or at the fork of a new timeline if that is earlier."""
