@@ -30,6 +30,7 @@ from threefold.crm.exchange import imports
 from threefold.crm.exchange.webhook_delivery import DeliveryWorker
 from threefold.crm.exchange.webhook_sending import WebhookClient
 from threefold.crm.model.actor import SYSTEM
+from threefold.crm.pages.admin.records_client import RecordsClient
 from threefold.crm.pages.rendering import STATIC
 from threefold.crm.sample.company import Company, load_company
 from threefold.crm.sql.database import Database
@@ -197,9 +198,16 @@ def application(
                 "erase": partial(erasure.erase, ledger=ledger_of(settings), hooks=(edge_erasure.erase_from_edge,)),
                 "run_import": partial(imports.run_in_own_transaction, database, clock),
                 "webhooks_private": crm.webhooks_to_private,
+                "records": _records_client(settings),
             },
         )
     )
+
+
+def _records_client(settings: CrmSettings) -> RecordsClient | None:
+    """The token is read for each request, so the CRM also starts where it is missing."""
+    url, token = settings.crm.records_url, settings.crm.records_token
+    return RecordsClient(url, partial(settings.secret, token)) if url and token else None
 
 
 async def read_only(settings: CrmSettings) -> ReadOnlyState:

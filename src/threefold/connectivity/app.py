@@ -32,6 +32,7 @@ from threefold.crm.sql.database import Database
 from threefold.crm.sql.migrate import Migration, read_set
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
+from threefold.webui import assets
 
 _READY_TIMEOUT_SECONDS: Final = 3.0
 _READY_CACHE_SECONDS: Final = 0.5
@@ -140,7 +141,7 @@ def create_app(parts: AppDeps) -> FastAPI:
     app.include_router(_health(edge))
     if parts.pages is not None:
         edge.shell, edge.problem_page = parts.pages.shell, parts.pages.problem_page
-        app.mount("/static", _Static(directory=parts.pages.static), name="static")
+        app.mount("/static", _Static(directory=parts.pages.static, packages=[assets.STATIC_PACKAGE]), name="static")
         app.include_router(parts.pages.router)
     app.add_middleware(EdgeMiddleware, edge=edge)
     return app

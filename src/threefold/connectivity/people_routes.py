@@ -110,7 +110,7 @@ async def read_audit(
     edge: AnEdge,
     after: Annotated[int | None, Query(ge=1, le=2**62)] = None,
     user: UUID | None = None,
-    what: Annotated[str, Query(max_length=60, pattern=r"^[a-z-]*$")] = "",
+    what: Annotated[str, Query(max_length=60, pattern=r"^[a-z.-]*$")] = "",
     record: UUID | None = None,
     since: AwareDatetime | None = None,
     until: AwareDatetime | None = None,

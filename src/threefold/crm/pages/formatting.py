@@ -10,6 +10,7 @@ from datetime import UTC, date, datetime
 from typing import Any, Final
 
 from threefold.crm.model.record_types import PRIORITIES
+from threefold.webui.text import plural, sentence
 
 _SIGNS: Final = {"EUR": "€", "USD": "$", "GBP": "£", "JPY": "¥", "INR": "₹"}
 _TONES: Final = {
@@ -105,16 +106,6 @@ def initials(name: str | None) -> str:
 def colour_of(name: str | None) -> str:
     """The colour of a name. It is the same on every page."""
     return _COLOURS[zlib.crc32(str(name or "").encode()) % len(_COLOURS)]
-
-
-def plural(number: int, one: str, many: str = "") -> str:
-    """``1 issue``, ``2 issues``."""
-    return f"{number:,} {one if number == 1 else many or one + 's'}"
-
-
-def sentence(text: str) -> str:
-    """Turn an error message into a sentence: messages are lower case and have no full stop."""
-    return text[:1].upper() + text[1:] + ("" if not text or text.endswith((".", "?", "!")) else ".")
 
 
 def bytes_size(size: int) -> str:

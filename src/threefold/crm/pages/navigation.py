@@ -72,6 +72,7 @@ _ADMINISTRATOR = (
             MenuItem("Webhooks", "/admin/webhooks", "hook"),
             MenuItem("Settings", "/admin/settings", "settings"),
             MenuItem("Audit", "/admin/audit", "shield"),
+            MenuItem("Take back", "/admin/take-back", "undo"),
             MenuItem("Read-only", "/admin/read-only", "eye"),
         ),
     ),

@@ -33,6 +33,7 @@ from threefold.crm.pages.formatting import FILTERS
 from threefold.crm.pages.navigation import menu_groups
 from threefold.crm.pages.site import ServingSite
 from threefold.crm.request_context import Reply, RequestContext
+from threefold.webui import assets
 
 _FOLDER: Final = Path(__file__).parent
 STATIC: Final = _FOLDER / "static"
@@ -65,7 +66,8 @@ _ANONYMOUS: Final = Actor(Role.CUSTOMER, name="")
 @cache
 def static(name: str) -> str:
     """The URL of a static file, with a digest of its content."""
-    digest = hashlib.sha256((STATIC / name).read_bytes()).hexdigest()[:12]
+    folder = STATIC if (STATIC / name).exists() else assets.STATIC
+    digest = hashlib.sha256((folder / name).read_bytes()).hexdigest()[:12]
     return f"/static/{name}?v={digest}"
 
 
@@ -80,7 +82,7 @@ def here(context: Context, **changes: Any) -> str:
 
 def _environment() -> Environment:
     made = Environment(
-        loader=FileSystemLoader(_FOLDER / "templates"),
+        loader=FileSystemLoader([_FOLDER / "templates", assets.TEMPLATES]),
         autoescape=True,
         undefined=StrictUndefined,
         trim_blocks=True,

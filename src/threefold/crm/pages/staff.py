@@ -17,11 +17,11 @@ from starlette.datastructures import FormData, UploadFile
 from threefold.crm.model.actor import Actor
 from threefold.crm.model.errors import Forbidden, Invalid
 from threefold.crm.model.record_types import CASES, RECORD_TYPES, RecordType
-from threefold.crm.pages.formatting import sentence
 from threefold.crm.pages.query_parameters import id_or_none
 from threefold.crm.records import related
 from threefold.crm.request_context import Connection
 from threefold.kernel.errors import NotFound
+from threefold.webui.text import sentence
 
 _SHORT_LISTS: Final = ("teams", "tags")  # few enough for a plain select field
 

@@ -30,6 +30,8 @@ _ACCESS_LABELS: Final = {
     "saw": "Viewed a record",
     "exported": "Exported a list",
     "erased": "Erased a person",
+    "records.view": "Viewed past data",
+    "records.apply": "Took back a change",
     "signin": "Signed in",
     "signin-failed": "Failed to sign in",
     "signout": "Signed out",

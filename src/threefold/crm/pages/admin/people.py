@@ -11,7 +11,6 @@ from threefold.crm.cases import admin_queries
 from threefold.crm.model.errors import Conflict, Invalid, Stale
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.pages import listing
-from threefold.crm.pages.formatting import sentence
 from threefold.crm.pages.rendering import render, to_response
 from threefold.crm.pages.staff import (
     error_alert,
@@ -24,6 +23,7 @@ from threefold.crm.pages.staff import (
 )
 from threefold.crm.records import records, related
 from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx
+from threefold.webui.text import sentence
 
 router = APIRouter(include_in_schema=False)
 _USERS = RECORD_TYPES["users"]

@@ -17,7 +17,6 @@ from threefold.crm.model.errors import Conflict, Invalid, Stale
 from threefold.crm.model.list_query import ListQuery
 from threefold.crm.model.record_types import CASES, PRIORITIES, RECORD_TYPES
 from threefold.crm.pages.durations import minutes_of, span
-from threefold.crm.pages.formatting import sentence
 from threefold.crm.pages.rendering import render, to_response
 from threefold.crm.pages.staff import (
     error_alert,
@@ -32,6 +31,7 @@ from threefold.crm.records import records, related
 from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.time_text import read_clock
+from threefold.webui.text import sentence
 
 router = APIRouter(include_in_schema=False)
 _POLICIES: Final = RECORD_TYPES["policies"]

@@ -8,11 +8,11 @@ from typing import Any, Final
 from fastapi import APIRouter, Request, Response
 
 from threefold.crm.model.errors import Invalid, Stale
-from threefold.crm.pages.formatting import sentence
 from threefold.crm.pages.rendering import render, to_response
 from threefold.crm.pages.staff import error_alert, form_of, require_administrator, text_fields, version_of, with_message
 from threefold.crm.records import settings
 from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx
+from threefold.webui.text import sentence
 
 router = APIRouter(include_in_schema=False)
 _NUMBERS: Final = ("files_per_customer", "mib_per_customer")

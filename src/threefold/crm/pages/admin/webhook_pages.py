@@ -15,12 +15,12 @@ from threefold.crm.exchange.webhook_rules import ATTEMPTS, SIGNINGS
 from threefold.crm.model.errors import Conflict, Invalid
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.pages import listing
-from threefold.crm.pages.formatting import plural, sentence
 from threefold.crm.pages.query_parameters import one_of
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
 from threefold.crm.pages.staff import error_alert, form_of, id_of, require_administrator, text_fields, with_message
 from threefold.crm.records import related
 from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx
+from threefold.webui.text import plural, sentence
 
 router = APIRouter(include_in_schema=False)
 _KIND_NAMES: Final = tuple(name for name in RECORD_TYPES if name != "taggings")

@@ -17,7 +17,6 @@ from threefold.crm.model.errors import Conflict, Invalid, Stale
 from threefold.crm.model.record_types import RECORD_TYPES, RecordType
 from threefold.crm.pages import record_forms
 from threefold.crm.pages.employee.record import record_response
-from threefold.crm.pages.formatting import sentence
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
 from threefold.crm.pages.staff import (
     choices,
@@ -31,6 +30,7 @@ from threefold.crm.pages.staff import (
 )
 from threefold.crm.records import records, related
 from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
+from threefold.webui.text import sentence
 
 router = APIRouter(include_in_schema=False)
 

@@ -11,11 +11,11 @@ from threefold.crm.model import permissions
 from threefold.crm.model.errors import Invalid
 from threefold.crm.pages.employee.answering import run_change
 from threefold.crm.pages.employee.record import record_response
-from threefold.crm.pages.formatting import sentence
 from threefold.crm.pages.rendering import redirect_reply, to_response
 from threefold.crm.pages.staff import form_of, id_of, kind_of, require_staff, text_fields
 from threefold.crm.records import attachments
 from threefold.crm.request_context import CurrentContext, Reply, Row, Tx
+from threefold.webui.text import sentence
 
 router = APIRouter(include_in_schema=False)
 

@@ -14,7 +14,6 @@ from threefold.crm.model.errors import Conflict, Invalid, Stale
 from threefold.crm.model.record_types import COMMON_FIELDS, LINKABLE, RECORD_TYPES, RecordType
 from threefold.crm.pages import listing, record_forms
 from threefold.crm.pages.employee.tags_and_tasks import get_or_create_tag
-from threefold.crm.pages.formatting import plural, sentence
 from threefold.crm.pages.rendering import render, to_response
 from threefold.crm.pages.staff import (
     choices,
@@ -30,6 +29,7 @@ from threefold.crm.pages.staff import (
 from threefold.crm.records import batches, records, related, views
 from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
 from threefold.kernel.errors import BadInput
+from threefold.webui.text import plural, sentence
 
 router = APIRouter(include_in_schema=False)
 

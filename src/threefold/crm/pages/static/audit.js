@@ -24,9 +24,17 @@
   };
   // Users have a page under /admin/people, other records under /records. Devices have no page.
   const recordUrl = ({ kind, record_id: record }) => (kind === "users" ? `/admin/people/${record}` : `/records/${kind}/${record}`);
+  const describeApply = ({ action, rows: count, transaction }) => {
+    const container = element("span", "bin-words");
+    const link = element("a", "", action[0].toUpperCase() + action.slice(1));
+    link.href = "/admin/take-back/applied";
+    container.append(link, element("span", "muted small", `${count} ${Number(count) === 1 ? "row" : "rows"}, saved as transaction ${transaction}`));
+    return container;
+  };
   const describeRecord = (entry, names) => {
     const { kind, record_id: record } = entry;
     const kindLabel = kindLabels[kind] || kind;
+    if (entry.what === "records.apply") return [describeApply(entry.detail)];
     if (!record) return kindLabel ? [kindLabel] : [];
     const container = element("span", "bin-words");
     if (kind === "devices") {
@@ -45,7 +53,7 @@
     if (entry.device) deviceInfo.append(element("span", "cut", entry.device));
     if (entry.address) deviceInfo.append(element("span", "muted small", entry.address));
     row.append(
-      createCell("", entry.name || (entry.user_id || entry.what === "signin-failed" ? "Unknown user" : "The system")),
+      createCell("", entry.name || (entry.what === "records.apply" && entry.detail.by) || (entry.user_id || entry.what === "signin-failed" ? "Unknown user" : "The system")),
       createCell("Action", actionLabels[entry.what] || entry.what),
       createCell("Record", ...describeRecord(entry, names)),
       createCell("Time", edge.time(entry.at, "full")),
