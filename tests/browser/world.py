@@ -16,12 +16,13 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
 
 from playwright.async_api import Browser, BrowserContext, Page
+from playwright.async_api import TimeoutError as PlaywrightTimeout
 from psycopg.conninfo import make_conninfo
 
 from tests.forked import Forked
@@ -112,23 +113,27 @@ class CrmServer:
         async with self.database() as database, database.write(SYSTEM) as tx:
             return (await invitations.invite_new(tx, values)).token
 
-    @asynccontextmanager
-    async def person(self, browser: Browser, token: str = "", **options: Any) -> AsyncIterator[Person]:
-        """A user with a separate browser context and an authenticator that accepts every request."""
-        settings: dict[str, Any] = {"viewport": {"width": 1280, "height": 800}, "reduced_motion": "reduce", **options}
-        context = await browser.new_context(base_url=self.origin, **settings)
-        context.set_default_timeout(15_000)
-        page = await context.new_page()
-        person = Person(self, context, page, token)
-        page.on("console", lambda message: person.console.append(f"{message.type}: {message.text}"))
-        page.on("pageerror", lambda error: person.console.append(f"pageerror: {error}"))
-        try:
-            devtools = await context.new_cdp_session(page)
-            await devtools.send("WebAuthn.enable")
-            await devtools.send("WebAuthn.addVirtualAuthenticator", {"options": _AUTHENTICATOR})
-            yield person
-        finally:
-            await context.close()
+    def person(self, browser: Browser, token: str = "", **options: Any) -> AbstractAsyncContextManager[Person]:
+        return browser_user(browser, self.origin, token, **options)
+
+
+@asynccontextmanager
+async def browser_user(browser: Browser, origin: str, token: str = "", **options: Any) -> AsyncIterator[Person]:
+    """A user with a separate browser context and an authenticator that accepts every request."""
+    settings: dict[str, Any] = {"viewport": {"width": 1280, "height": 800}, "reduced_motion": "reduce", **options}
+    context = await browser.new_context(base_url=origin, **settings)
+    context.set_default_timeout(15_000)
+    page = await context.new_page()
+    person = Person(context, page, token)
+    page.on("console", lambda message: person.console.append(f"{message.type}: {message.text}"))
+    page.on("pageerror", lambda error: person.console.append(f"pageerror: {error}"))
+    try:
+        devtools = await context.new_cdp_session(page)
+        await devtools.send("WebAuthn.enable")
+        await devtools.send("WebAuthn.addVirtualAuthenticator", {"options": _AUTHENTICATOR})
+        yield person
+    finally:
+        await context.close()
 
 
 _FIND_TRUNCATED_CELLS = (
@@ -150,7 +155,6 @@ _AUTHENTICATOR = {
 
 @dataclass
 class Person:
-    crm: CrmServer
     context: BrowserContext
     page: Page
     token: str
@@ -162,6 +166,17 @@ class Person:
         await self.page.get_by_role("button", name="Continue with a passkey").click()
         await self.page.wait_for_url(lambda url: "/join" not in url)
         await self.page.wait_for_selector(".frame")
+
+    async def press(self, button: str) -> None:
+        await self.page.get_by_role("button", name=button).first.click()
+
+    async def sees_heading(self, text: str) -> None:
+        """Wait for a page with this heading, which may follow a progress page."""
+        try:
+            await self.page.get_by_role("heading", name=text).first.wait_for(timeout=_TIMEOUT_S * 1000)
+        except PlaywrightTimeout:
+            raise AssertionError(f"no heading {text!r} in: {await self.page.inner_text('body')}") from None
+        await self.page.wait_for_load_state()
 
     async def check_layout(self, name: str) -> None:
         """Check that the page fits both widths. With SCREENSHOTS=1, also save pictures of it in both themes."""

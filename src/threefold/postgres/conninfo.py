@@ -47,3 +47,9 @@ def _malformed() -> BadInput:
         hint='write one like "host=db.example user=threefold dbname=postgres"; values with spaces need single quotes, '
         "and in a URI the characters @ : / % of a password are percent-encoded",
     )
+
+
+def database_name(dsn: str) -> str:
+    """The database of a connection string, by default the name of its role; "" without either. Raises BadInput."""
+    parameters = conninfo_to_dict(checked_conninfo(dsn))
+    return str(parameters.get("dbname") or parameters.get("user") or "")

@@ -1,0 +1,1 @@
+"""`threefold records serve`: the pages and the JSON API of the records service."""
