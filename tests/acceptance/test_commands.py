@@ -194,9 +194,9 @@ def test_up_starts_and_stops_all_processes(place: Path) -> None:
         assert wrong.returncode == 2
         assert "does not open the master key" in wrong.stderr
         pids = [int(file.read_text()) for file in (home / "run").iterdir()]
-        assert len(pids) == 6
+        assert len(pids) == 8
         down = last_line(threefold("down", "--json", cwd=place))  # finds the only folder
-        assert sorted(down["stopped"]) == ["S1", "S2", "S3", "crm", "primary", "protect"]
+        assert sorted(down["stopped"]) == ["S1", "S2", "S3", "alerts", "crm", "primary", "protect", "records"]
         assert last_line(threefold("down", str(home), "--json"))["stopped"] == []
     finally:
         up.send_signal(signal.SIGINT)

@@ -24,8 +24,8 @@ def init(
     port: Annotated[
         int | None,
         typer.Option(
-            help="The CRM's port; PostgreSQL and the storage servers get the next free ones. Without it: 8080, 5440, "
-            "9101, 9201 and 9301, or the next free ones.",
+            help="The CRM's port; the other servers get the next free ones. Without it: 8080, 5440, "
+            "9101, 9201, 9301 and 8090, or the next free ones.",
             metavar="PORT",
         ),
     ] = None,
@@ -47,6 +47,7 @@ def init(
         "primary_port": home.ports.primary,
         "stores": home.ports.stores,
         "crm_port": home.ports.crm,
+        "records_port": home.ports.records,
     }
     name = escape(str(home.folder))
     human = [

@@ -37,7 +37,8 @@ def up(
     """Run all servers of DIR on this machine: PostgreSQL, three storage servers, the DRaaS server, the CRM.
 
     Ports, folders and files are checked before anything is started. An empty CRM gets a sample company. Each start
-    prints new links to enrol a device of an administrator and of a customer.
+    prints new links to enrol a device of an administrator and of a customer. If the settings ask for them, as those of
+    `threefold init` do, `threefold records serve` and `threefold records watch` run too, and are restarted if they end.
 
     Each server is a separate process, with its process id in DIR/run. To simulate a failure, end a storage server with
     kill -9, or suspend it with kill -STOP. A storage server that ends is restarted, and the others keep running. If

@@ -93,6 +93,7 @@ async def _run_servers(stack: Stack, output: Output, *, recover: bool, new_store
         output.note("taking the first snapshot")
         await stack.run("snapshot")
     people = await _start_crm(stack, output)
+    await stack.start_records(reports)
     home = stack.home
     port = home.primary_port
     facts = {

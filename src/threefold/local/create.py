@@ -61,6 +61,13 @@ listen = "127.0.0.1:{recovery_port}"
 [failover]
 policy = "{policy}"                # "automatic": the recovery site takes over by itself; "manual": it only reports
 
+[records]                         # `threefold records serve`, with which the CRM takes back a wrong change
+listen = "127.0.0.1:{records_port}"
+token = "file:secrets/records.token"
+
+[alerts]                          # `threefold records watch` reports mass changes
+ignore = ["edge.*", "crm.deliveries"]   # the CRM cleans these tables up regularly
+
 [crm]                             # the CRM of Threefold; any other CRM on PostgreSQL needs no such section
 listen = "127.0.0.1:{crm_port}"
 public_url = "http://localhost:{crm_port}"   # passkeys are bound to this host name
@@ -68,6 +75,8 @@ public_url = "http://localhost:{crm_port}"   # passkeys are bound to this host n
 dsn = "host=127.0.0.1,127.0.0.1 port={primary_port},{recovery_port} user={crm_user} dbname={crm_user}"
 password = "file:secrets/crm.password"
 site = "this-machine"
+records_url = "http://127.0.0.1:{records_port}"
+records_token = "file:secrets/records.token"
 """
 _STORE_TOML = """
 [[store]]
@@ -89,6 +98,7 @@ class Ports:
     stores: tuple[int, int, int]
     crm: int
     recovery: int
+    records: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -152,6 +162,7 @@ def _fill(folder: Path, passphrase: str, ports: Ports, standby: str, policy: str
     _write(folder / "keys/master.wrapped", wrapped.decode())
     for user in ("postgres", REPLICATION_USER, CRM_USER):
         _write(folder / f"secrets/{user}.password", secrets.token_urlsafe(24))
+    _write(folder / "secrets/records.token", secrets.token_urlsafe(32))
     for name in STORES:
         create_bucket(folder / "storage" / name, BUCKET)
         _write(folder / f"secrets/{name}.key", f"{name}{secrets.token_hex(8)}")
@@ -166,6 +177,7 @@ def _fill(folder: Path, passphrase: str, ports: Ports, standby: str, policy: str
             crm_user=CRM_USER,
             crm_port=ports.crm,
             recovery_port=ports.recovery,
+            records_port=ports.records,
             standby=standby,
             policy=policy,
             stores=stores.lstrip(),
@@ -195,11 +207,13 @@ def new_passphrase() -> str:
 
 def default_ports() -> Ports:
     """The usual ports, or the next free ones."""
+    crm = _free_from(_CRM_PORT)
     return Ports(
         _free_from(5440),
         (_free_from(9101), _free_from(9201), _free_from(9301)),
-        _free_from(_CRM_PORT),
+        crm,
         _free_from(5540),
+        _free_from(max(8090, crm + 1)),
     )
 
 
@@ -214,13 +228,13 @@ def ports_with(crm: int) -> Ports:
     if crm < _FIRST_USER_PORT:  # PostgreSQL never runs as root, so it could not listen on the ports that follow
         return replace(default_ports(), crm=crm)
     found: list[int] = []
-    for _ in range(5):
+    for _ in range(6):
         port = _free_from(max([crm, *found]) + 1)
         if port > _LAST_PORT:
-            raise BadInput(f"there are no five free ports above {crm}", hint=f"choose a lower one: --port {_CRM_PORT}")
+            raise BadInput(f"there are no six free ports above {crm}", hint=f"choose a lower one: --port {_CRM_PORT}")
         found.append(port)
-    primary, first, second, third, recovery = found
-    return Ports(primary, (first, second, third), crm, recovery)
+    primary, first, second, third, recovery, records = found
+    return Ports(primary, (first, second, third), crm, recovery, records)
 
 
 def _suggested(port: int) -> int:
@@ -230,8 +244,8 @@ def _suggested(port: int) -> int:
 
 def random_ports() -> Ports:
     """Random free ports, for a temporary folder."""
-    primary, first, second, third, crm, recovery = free_ports(6)
-    return Ports(primary, (first, second, third), crm, recovery)
+    primary, first, second, third, crm, recovery, records = free_ports(7)
+    return Ports(primary, (first, second, third), crm, recovery, records)
 
 
 def free_ports(count: int) -> list[int]:

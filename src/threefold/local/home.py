@@ -5,7 +5,7 @@
     threefold.toml          the settings, which name all other files
     keys/master.key         encrypts everything that leaves this machine (base64, 32 bytes)
     keys/master.wrapped     the same key, encrypted with the passphrase; a copy goes into every store
-    secrets/                passwords and storage keys, one in each file
+    secrets/                passwords, storage keys and the token of the records service, one in each file
     storage/S1 S2 S3        the disks of the three storage servers
     primary/                PostgreSQL's data folder
     crm/                    the CRM's erasure ledger, which must be outside of the database

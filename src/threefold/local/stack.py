@@ -33,6 +33,7 @@ from threefold.local.processes import (
     start,
     wait_until_ready,
 )
+from threefold.local.records_commands import ALERTS, RECORDS, records_commands
 from threefold.local.restarts import RestartCallbacks, keep_running
 from threefold.local.shutdown import names_folder
 from threefold.postgres.binaries import find_binaries, major_of
@@ -66,7 +67,7 @@ class Stack:
         self._on_line = on_line
         self._noted: set[str] = set()  # the processes whose id is in run/
         self._logs_to_files = logs_to_files
-        self._restarts: dict[str, asyncio.Task[None]] = {}  # by store name
+        self._restarts: dict[str, asyncio.Task[None]] = {}  # by process name
 
     async def start_stores(self, *, but: str | None = None) -> None:
         """Start the storage servers.
@@ -226,6 +227,21 @@ class Stack:
         child = await self._start(CRM, [CRM, "serve", "--config", str(self.home.config)], environment)
         await wait_until_ready(accepts_connections(crm.listen), child, f"it served {crm.listen}", within=_CRM_TIMEOUT_S)
 
+    async def start_records(self, reports: RestartCallbacks) -> None:
+        """Start `records serve` and `records watch`, and restart them whenever they end.
+
+        Returns immediately: the protection and the CRM work without them.
+        """
+        for name, arguments in records_commands(self.home.settings).items():
+            again = partial(self._start, name, [*arguments, "--config", str(self.home.config)])
+            self._restarts[name] = asyncio.create_task(keep_running(await again(), again, reports, self._clock))
+
+    async def _stop_records(self, name: str) -> None:
+        if task := self._restarts.get(name):
+            task.cancel()
+            await asyncio.wait({task})
+            await self.children[name].stop()
+
     async def run(
         self,
         verb: str,
@@ -267,7 +283,7 @@ class Stack:
 
     async def wait_for_failure(self) -> str:
         """Wait until a process that `up` needs has ended. Returns its name, exit code and last output."""
-        others = {STANDBY, *self._restarts}  # the DRaaS server and `restart_stores` restart these
+        others = {STANDBY, *self._restarts}  # these are restarted
         watched = {
             asyncio.create_task(child.ended()): name for name, child in self.children.items() if name not in others
         }
@@ -289,11 +305,12 @@ class Stack:
         return [*(["PostgreSQL"] if self.primary.pid is not None else []), *self.children]
 
     async def stop(self) -> None:
-        """Stop the CRM, PostgreSQL, the DRaaS server and the stores, in this order.
+        """Stop the `records` processes, the CRM, PostgreSQL, the DRaaS server and the stores, in this order.
 
         PostgreSQL stops while the DRaaS server can still receive its last changes. Only processes that were started
         here are stopped; those of another `threefold up` on the same folder keep running.
         """
+        await asyncio.gather(self._stop_records(RECORDS), self._stop_records(ALERTS))
         if CRM in self.children:
             await self.children[CRM].stop()
         await self.primary.stop()

@@ -15,6 +15,7 @@ from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.local.home import SUPERUSER, Home
 from threefold.local.ports import localhost_problem, port_problem
 from threefold.local.preflight import Listener, Obstacle, port_obstacles, running_obstacle
+from threefold.local.records_commands import RECORDS, records_commands
 from threefold.local.shutdown import RunningServer as Running
 from threefold.local.shutdown import servers
 from threefold.postgres.binaries import find_binaries, major_of
@@ -50,13 +51,15 @@ def _listeners(home: Home, running: list[Running]) -> Iterator[Listener]:
         addresses.append(("standby's PostgreSQL", settings.recovery.listen, "listen in [recovery]"))
     if settings.crm is not None:
         addresses.append(("crm", settings.crm.listen, "listen and public_url in [crm]"))
+    if RECORDS in records_commands(settings):
+        addresses.append((RECORDS, settings.records.listen, "listen in [records] and records_url in [crm]"))
     for name, address, setting in addresses:
         host, _, port = address.rpartition(":")
         problem = "" if name in names else port_problem(host, int(port) if port.isdecimal() else 0)
         if name == "crm" and settings.crm is not None and not problem and name not in names:
             shown = urlsplit(settings.crm.public_url)
             problem = localhost_problem(int(port)) if shown.hostname == "localhost" and host == "127.0.0.1" else ""
-        called = {"primary": "PostgreSQL", "crm": "the CRM"}.get(name, name)
+        called = {"primary": "PostgreSQL", "crm": "the CRM", RECORDS: "the records service"}.get(name, name)
         yield Listener(called, address, setting, problem)
 
 
@@ -77,6 +80,7 @@ def _files(home: Home) -> Iterator[Obstacle]:
     settings = home.settings
     references = [each for store in settings.store for each in (store.access_key_id, store.secret_access_key)]
     references += [settings.system.password, settings.crm.password if settings.crm else None]
+    references.append(settings.records.token if RECORDS in records_commands(settings) else None)
     references.append(f"file:secrets/{SUPERUSER}.password")
     if not any(os.environ.get(name) for name in ("THREEFOLD_PASSPHRASE", "THREEFOLD_SHARE_FILES")):
         references.append(settings.keys.master)

@@ -1,0 +1,42 @@
+"""`threefold up` runs the `records` processes for a new folder, and starts a folder of release 0.1 without them."""
+
+from __future__ import annotations
+
+import re
+import socket
+from pathlib import Path
+
+import pytest
+
+from threefold.kernel.errors import BadInput
+from threefold.local.create import create_home, random_ports
+from threefold.local.home import Home
+from threefold.local.records_commands import records_commands
+from threefold.local.survey import obstacles
+
+
+def test_the_settings_decide_which_records_processes_run(tmp_path: Path) -> None:
+    created = create_home(tmp_path / "crm", ports=random_ports())
+    home = Home.at(created.folder)
+    assert records_commands(home.settings) == {
+        "records": ["records", "serve", "--api-only", "--database", "crm"],
+        "alerts": ["records", "watch"],
+    }
+    (home.folder / "secrets/records.token").unlink()
+    with socket.create_server(("127.0.0.1", created.ports.records)):
+        assert len(_records_obstacles(home)) == 2
+        _remove(home, r"^records_url.*\n")
+        with pytest.raises(BadInput, match="required together"):
+            Home.at(home.folder)
+        _remove(home, r"^records_token.*\n|^\[(records|alerts)\].*\n(.+\n)+")
+        old = Home.at(home.folder)
+        assert records_commands(old.settings) == {}
+        assert _records_obstacles(old) == []
+
+
+def _remove(home: Home, pattern: str) -> None:
+    home.config.write_text(re.sub(pattern, "", home.config.read_text(), flags=re.MULTILINE))
+
+
+def _records_obstacles(home: Home) -> list[str]:
+    return [each.text for each in obstacles(home) if re.search(r"records service|records\.token", each.text)]
