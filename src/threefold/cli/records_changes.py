@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import asdict, replace
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from typing import Annotated, Final
 
 import typer
@@ -16,6 +16,7 @@ from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.records_common import Database, command_options, local_moment
 from threefold.cli.words import count
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import BadInput
 from threefold.kernel.malloc import keep_large_blocks
 from threefold.records.changes import list_changes
 from threefold.records.results import ChangeList, ChangeSummary
@@ -53,8 +54,8 @@ def changes(
     [bold]Example:[/] threefold records changes --since 15m --table customers
     """
     now = SystemClock().now()
-    end = None if until is None else local_moment(until)
-    start = (end or now) - _DEFAULT_PERIOD if since is None else local_moment(since)
+    end = None if until is None else _utc_moment(until)
+    start = (end or now) - _DEFAULT_PERIOD if since is None else _utc_moment(since)
     keep_large_blocks()
     found = execute(_list(given, start, end, table, limit, database), given.output)
     options = command_options(given, database)
@@ -62,6 +63,13 @@ def changes(
         found, transactions=tuple(replace(each, command=each.command + options) for each in found.transactions)
     )
     given.output.result(asdict(found), *_lines(found, table))
+
+
+def _utc_moment(text: str) -> datetime:
+    moment = local_moment(text)
+    if not 1900 <= moment.year < 9999:
+        raise BadInput(f"invalid time {text!r}: the year is out of range", hint="write it like 2026-03-01 14:05")
+    return moment.astimezone(UTC)
 
 
 async def _list(
