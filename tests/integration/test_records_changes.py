@@ -93,7 +93,7 @@ async def test_counts_order_and_filters(major) -> None:
         *(pytest.param(15, each, marks=OLD) for each in ("lz4", "zstd")),
     ],
 )
-async def test_replaced_files_keep_their_names(major, compression, monkeypatch) -> None:
+async def test_replaced_files_keep_their_names(major, compression) -> None:
     setup = (
         _table("kept", 10),
         _table("emptied", 500),
@@ -141,8 +141,17 @@ async def test_replaced_files_keep_their_names(major, compression, monkeypatch) 
         assert [each.rows for each in found.transactions] == [507, 200, 7, 3, 2, 1]
         assert _counts(await listed(until=middle)) == updates
         assert _counts(await listed(table="dropped")) == [expected[1], updates[0]]
-        monkeypatch.setattr(changes, "_MAX_DEFERRED", 2)
-        assert _counts(await listed(until=middle)) == updates
+
+
+async def test_name_from_a_rewrite_after_the_period(monkeypatch) -> None:
+    monkeypatch.setattr(changes, "_MAX_DEFERRED", 2)
+    setup = ("CREATE TABLE t (id int)", "VACUUM FULL t", "VACUUM FREEZE pg_class")
+    async with _server(18, *setup, full_page_writes="off") as (primary, listed):
+        xids = [await commit(primary, "INSERT INTO t VALUES (1)") for _ in range(4)]
+        until = datetime.now(UTC)
+        await commit(primary, "INSERT INTO t VALUES (2)")
+        await primary.sql("VACUUM FULL t")
+        assert _counts(await listed(until=until)) == [(xid, ("public.t", 1, 0, 0, False)) for xid in reversed(xids)]
 
 
 async def test_name_from_before_the_period() -> None:

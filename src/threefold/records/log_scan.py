@@ -12,6 +12,7 @@ from collections.abc import AsyncGenerator, Callable, Iterable, Iterator
 from contextlib import aclosing, suppress
 from dataclasses import dataclass
 from datetime import datetime
+from itertools import pairwise
 from typing import Final
 
 from threefold.kernel.errors import NotFound, Refused
@@ -24,6 +25,7 @@ from threefold.postgres.wal import PAGE_BYTES
 from threefold.recover.log import OpenLog
 
 WINDOW_BYTES: Final = 16 * 2**20  # a segment of the log, which the stores return as a whole
+_SINGLE_WINDOWS: Final = 16
 _SLICE_BYTES: Final = 2**20  # parsed in one call; it limits the size of a batch and the delay of other tasks
 _COMMIT_DISORDER_US: Final = 1_000_000  # a commit takes its time before its position in the log
 
@@ -80,7 +82,7 @@ class LogScanner:
         """The start of the first commit later than ``moment``, or else the end of the last complete record."""
         window = await self._window_before(moment)
         finder = wal_readers.PositionFinder(to_microseconds(moment))
-        async with aclosing(self.feed(finder, window * WINDOW_BYTES, self.end)) as slices:
+        async with aclosing(self.feed(finder, window * WINDOW_BYTES, self.end, searching=True)) as slices:
             async for _ in slices:
                 if finder.first_later_commit:
                     return Lsn(finder.first_later_commit)
@@ -133,15 +135,20 @@ class LogScanner:
         self._progress.step("read-subtransactions", "reading its subtransactions", total=commit.end - start)
         return await self._collect(xid, {xid, *commit.subtransactions}, start, commit.end)
 
-    async def feed(self, decoder: HeapDecoder, start: int, end: int) -> AsyncGenerator[int, None]:
-        """Pass the records within [start, end) to the decoder, in a thread. Yields the size of each parsed slice."""
+    async def feed(
+        self, decoder: HeapDecoder, start: int, end: int, *, searching: bool = False
+    ) -> AsyncGenerator[int, None]:
+        """Pass the records within [start, end) to the decoder, in a thread. Yields the size of each parsed slice.
+
+        ``searching``: the caller probably stops early, so the first windows are read without reading ahead.
+        """
         start, end = max(start, self.start), min(end, self.end)
         if start >= end:
             return
         position = decoder.seek(int(start), self._log.extent.segment_size)
-        chunks = self._log.read(Lsn(position), Lsn(end))
+        chunks = self._read(position, end, _SINGLE_WINDOWS if searching else 0)
         try:
-            async for _, _, chunk in chunks:
+            async for chunk in chunks:
                 self.bytes_read += len(chunk)
                 position += len(chunk)
                 for offset in range(0, len(chunk), _SLICE_BYTES):
@@ -152,14 +159,24 @@ class LogScanner:
             self.start = Lsn(min((position // WINDOW_BYTES + 1) * WINDOW_BYTES, self.end))
             raise
         finally:
-            if isinstance(chunks, AsyncGenerator):
-                await chunks.aclose()
+            await chunks.aclose()
+
+    async def _read(self, start: int, end: int, single_windows: int) -> AsyncGenerator[bytes, None]:
+        borders = range(start - start % WINDOW_BYTES + WINDOW_BYTES, end, WINDOW_BYTES)[:single_windows]
+        for first, stop in pairwise([start, *borders, end]):
+            chunks = self._log.read(Lsn(first), Lsn(stop))
+            try:
+                async for _, _, chunk in chunks:
+                    yield chunk
+            finally:
+                if isinstance(chunks, AsyncGenerator):
+                    await chunks.aclose()
 
     async def _collect(self, xid: int, xids: set[int], start: int, end: int) -> LoggedTransaction | None:
         reader, rows = wal_readers.EventReader(xids), _CompactRows()
         locks: list[LockEvent] = []
         created: list[FileCreated] = []
-        async with aclosing(self.feed(reader, start, end)) as slices:
+        async with aclosing(self.feed(reader, start, end, searching=True)) as slices:
             async for size in slices:
                 self._progress.advance(size)
                 for event in reader.take():
