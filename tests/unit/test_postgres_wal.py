@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.lsn import Lsn
+from threefold.postgres.tablespace_records import keep_tablespaces_inside
 from threefold.postgres.wal import (
     Record,
     check_segment_size,
@@ -228,3 +229,18 @@ def test_a_record_continues_only_on_a_page_with_matching_fields(field: range) ->
         data = bytearray(log.data)
         data[PAGE + byte] ^= 1
         assert walk(bytes(data)) == []
+
+
+@pytest.mark.parametrize("prefix", [b"\xff\x0e", b"\xfd\x01\x00\xfe\x0e\x00\x00\x00"])
+def test_the_path_of_a_tablespace_is_emptied_wherever_a_page_ends(prefix: bytes) -> None:
+    def log(filler: int, path: bytes) -> bytearray:
+        written = Log()
+        written.record(bytes(filler))
+        written.record(prefix + b"oid." + path, manager=5)
+        written.record(b"\x00\x05\x00\x00crc.\xff\x0eoid./srv/data\0")  # a row that looks like such a record
+        return written.data
+
+    for filler in range(PAGE - 160, PAGE + 40, 8):
+        data = log(filler, b"/srv/fast\0")
+        keep_tablespaces_inside(data, start=BASE, segment_size=MB)
+        assert data == log(filler, b"\0srv/fast\0")

@@ -7,7 +7,7 @@ import shlex
 import textwrap
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import Final
 
 from rich.console import Console, ConsoleOptions, RenderableType
@@ -190,4 +190,4 @@ def _command(words: Sequence[str], options: str) -> _Line:
 
 
 def _time(at: datetime) -> str:
-    return f"{at.astimezone(UTC):%Y-%m-%d %H:%M:%S} UTC"
+    return f"{at.astimezone():%Y-%m-%d %H:%M:%S %Z}"

@@ -16,9 +16,10 @@ from threefold.records.live_rows import LiveRows
 from threefold.records.merge import DELETED, INSERTED, NO_COLUMNS, UPDATED, Columns, TablePlan
 from threefold.records.results import Outcome
 from threefold.records.stage import Stage
-from threefold.records.triggers import TriggerEffects, TriggerTrial
+from threefold.records.triggers import TriggerEffects, TriggerTrial, log_note
 from threefold.records.writer import Writer
 
+_CHECK_NOW: Final = "SET CONSTRAINTS ALL IMMEDIATE"
 _DEFERRABLE_TRIGGERS: Final = """
     SELECT string_agg(DISTINCT connamespace::regnamespace::text || '.' || quote_ident(conname), ', ') FROM pg_constraint
     WHERE contype = 't' AND condeferrable AND has_schema_privilege(connamespace, 'USAGE')"""
@@ -58,27 +59,36 @@ async def merge(live: LiveRows, stages: Sequence[Stage], removing: Sequence[Stag
     for stage, plan in reversed(plans.items()):
         if any(each.table.triggers for each in stages):
             await returned_rows.write_old_values(live, stage, plan, restarted.get(stage, {}))
+        plan.add_deleted(plan.to_insert, await _as_before(live, stage, plan.to_insert))
         plan.close()
     left = {stage: NO_COLUMNS.union(*set(effects.left[stage].values())) & set(stage.changed) for stage in stages}
-    return MergeResult(plans, left, [_restart_note(stage, rows) for stage, rows in restarted.items()])
+    notes = [_restart_note(stage, rows) for stage, rows in restarted.items()]
+    return MergeResult(plans, left, [*notes, *map(log_note, effects.logs)])
 
 
 async def _compare(live: LiveRows, stage: Stage, *, remove: bool) -> _Comparison:
     states = await live.read(stage, stage.chosen(UPDATED), statements.column_states(stage), "NO KEY UPDATE")
-    kept_values = [name for name in stage.writable if name not in stage.insert_values]
-    same = await live.read(stage, stage.chosen(DELETED), statements.equals(stage, kept_values, stage.before))
+    # Where keys were changed, the row under a deleted row's key may still move away.
+    back = set() if stage.key_changed else await _as_before(live, stage, stage.chosen(DELETED))
     unchanged = None
     if remove:  # this lock also keeps new references out
         unchanged = await live.read(stage, stage.chosen(INSERTED), statements.unchanged_since(stage), "UPDATE")
-    return _Comparison(states, {row for row, equal in same.items() if equal}, unchanged)
+    return _Comparison(states, back, unchanged)
+
+
+async def _as_before(live: LiveRows, stage: Stage, deleted: set[int]) -> set[int]:
+    columns = [name for name in stage.writable if name not in stage.insert_values]
+    found = await live.read(stage, deleted, statements.equals(stage, columns, stage.before))
+    return {row for row, equal in found.items() if equal}
 
 
 def _plan(stage: Stage, compared: _Comparison, effects: TriggerEffects) -> TablePlan:
     plan = TablePlan()
     plan.outcomes[Outcome.ERASED] = stage.erased
+    plan.outcomes[Outcome.ALREADY_BACK] |= stage.back
     plan.add_updated(stage.chosen(UPDATED), stage.changed, compared.states, effects.left[stage])
     plan.add_deleted(stage.chosen(DELETED), compared.back)
-    if compared.unchanged is None:
+    if compared.unchanged is None or stage in effects.logs:
         plan.outcomes[Outcome.CREATED_KEPT] = stage.chosen(INSERTED)
     else:
         plan.add_created(stage.chosen(INSERTED), compared.unchanged)
@@ -91,18 +101,22 @@ async def _write(
     """Returns the plans, parents first.
 
     Constraints are checked after each statement, so that a row can be skipped. Deferrable triggers wait for the end:
-    they check conditions over several tables.
+    they check conditions over several tables. If one fails there, the write is repeated without deferring, which finds
+    the row.
     """
-    plans = {stage: _plan(stage, each, effects) for stage, each in compared.items()}
-    await live.session.run("SET CONSTRAINTS ALL IMMEDIATE")
-    if deferrable := await live.session.value(_DEFERRABLE_TRIGGERS):
-        await live.session.run(f"SET CONSTRAINTS {deferrable} DEFERRED")
-    writer = Writer(live, plans)
-    await writer.run()
-    await live.session.run("SET CONSTRAINTS ALL IMMEDIATE")
+    for deferrable in (await live.session.value(_DEFERRABLE_TRIGGERS), None):
+        plans = {stage: _plan(stage, each, effects) for stage, each in compared.items()}
+        writer = Writer(live, plans)
+        async with live.session.connection.transaction():
+            await live.session.run(_CHECK_NOW + (f"; SET CONSTRAINTS {deferrable} DEFERRED" if deferrable else ""))
+            await writer.run()
+            if deferrable and await live.attempt(live.session.run(_CHECK_NOW)):
+                raise Rollback
+            break
     plans = {stage: plans[stage] for group in writer.groups for stage in group}
     for stage in plans:
-        await returned_rows.adopt_recreated(live, stage, plans)
+        if await returned_rows.adopt_recreated(live, stage, plans):
+            await writer.run()  # their children can return now
     return plans
 
 

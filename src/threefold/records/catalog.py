@@ -36,16 +36,20 @@ _HEAPS: Final = f"""
     WHERE c.relkind = 'r' AND c.relpersistence = 'p' AND {_root("c.oid")} = ANY ($1::oid[]) ORDER BY c.oid"""
 _COLUMNS: Final = """
     WITH RECURSIVE a AS (
-        SELECT attrelid, attnum, attname, atttypid, atttypmod, attnotnull, attgenerated, attmissingval::text AS missing
+        SELECT attrelid, attnum, attname, atttypid, atttypmod, attnotnull, attgenerated, attcollation,
+               attmissingval::text AS missing
         FROM pg_attribute WHERE attrelid = ANY ($1::oid[]) AND attnum > 0 AND NOT attisdropped AND attgenerated <> 'v'
         UNION ALL
-        SELECT attrelid, attnum, attname, typbasetype, typtypmod, attnotnull OR typnotnull, attgenerated, missing
+        SELECT attrelid, attnum, attname, typbasetype, typtypmod, attnotnull OR typnotnull, attgenerated, attcollation,
+               missing
         FROM a JOIN pg_type t ON t.oid = atttypid AND typtype = 'd')
     SELECT attrelid, attnum, attname, typnamespace::regnamespace::text || '.' || quote_ident(typname), t.oid, atttypmod,
            typcategory, attnotnull, attgenerated <> '',
            coalesce((SELECT 'OPERATOR(' || oprnamespace::regnamespace::text || '.=)' FROM pg_operator
                      WHERE t.oid >= 16384 AND oprname = '=' AND oprleft = t.oid AND oprright = t.oid
                        AND oprnamespace = typnamespace), '='),
+           coalesce((SELECT ' COLLATE ' || collnamespace::regnamespace::text || '.' || quote_ident(collname)
+                     FROM pg_collation WHERE oid = attcollation), ''),
            missing
     FROM a JOIN pg_type t ON t.oid = atttypid AND typtype <> 'd' ORDER BY 1, 2"""
 _UNIQUES: Final = f"""

@@ -19,6 +19,7 @@ from threefold.records.tables import Heap, Table
 
 WHOLE_RECOVERY_HINT: Final = "recover a copy with `threefold recover --to TIME`, and take the values from there"
 _NULL: Final = b"\\N"
+_WIDE_COLUMNS: Final = 150  # two short texts for each still fit into a page; an array can be stored outside of it
 _BATCH_ROWS: Final = 10_000
 _BLOCK_BYTES: Final = 256 * 1024
 
@@ -27,29 +28,31 @@ class TableImages:
     """The changed rows of one table in COPY's text format: a number, the kind, BEFORE's values, AFTER's values.
 
     In an updated row, a value that did not change is NULL on both sides, unless it is needed: as part of a key or a
-    foreign key, to find a row without a key, or to see what triggers do.
+    foreign key, to find a row without a key or with a changed one, or to see what triggers do.
     """
 
     def __init__(self, table: Table, live: Table | None, folder: Path | None) -> None:
         self.table = table
         self.rows = 0
+        self.wide = len(table.columns) > _WIDE_COLUMNS
         self.emptied = False  # by TRUNCATE, DROP or a rewrite
         self.by_values = not all(_has_strict_key(each) for each in (table, live or table))
         self._file = tempfile.TemporaryFile(dir=folder)  # noqa: SIM115 - closed by `close`
         self._absent = b"\t".join([_NULL] * len(table.columns))
         self._digests: set[bytes] = set()
+        self._key = [list(table.columns).index(name) for name in table.key]
         linked = _linked(table) | _linked(live or table)
         whole = self.by_values or (live is not None and (live.triggers or live.oid != table.oid))
         self._optional = [] if whole else [at for at, c in enumerate(table.columns.values()) if c.number not in linked]
 
     def add(self, before: bytes | None, after: bytes | None) -> None:
         if self.by_values:
-            self._digests.add(_digest((before or b"") if after is None else after))
+            self._digests.update(_digest(side) for side in (before, after) if side is not None)
         if before is None or after is None:
             self._write(DELETED if after is None else INSERTED, before, after)
         elif before != after:
             old, new = before.split(b"\t"), after.split(b"\t")
-            for at in self._optional:
+            for at in self._optional if all(old[at] == new[at] for at in self._key) else ():
                 if old[at] == new[at]:
                     old[at] = new[at] = _NULL
             self._write(UPDATED, b"\t".join(old), b"\t".join(new))
@@ -64,7 +67,9 @@ class TableImages:
     def _write(self, kind: str, before: bytes | None, after: bytes | None) -> None:
         self.rows += 1
         sides = (self._absent if before is None else before, self._absent if after is None else after)
-        self._file.write(b"%d\t%b\t%b\t%b\n" % (self.rows, kind.encode(), *sides))
+        self._file.write(
+            b"%d\t%b\t%b\t%b\n" % (self.rows, kind.encode(), *(map(_as_array, sides) if self.wide else sides))
+        )
 
     def blocks(self) -> Iterator[bytes]:
         self._file.seek(0)
@@ -73,6 +78,12 @@ class TableImages:
 
     def close(self) -> None:
         self._file.close()
+
+
+def _as_array(row: bytes) -> bytes:
+    """Values in COPY's format as one array in that format."""
+    values = row.replace(rb"\\", rb"\\\\").replace(b'"', rb'\\"').split(b"\t")
+    return b"{%b}" % b",".join(b"NULL" if value == _NULL else b'"%b"' % value for value in values)
 
 
 def _digest(row: bytes) -> bytes:

@@ -76,6 +76,9 @@ class LiveRows:
 
     async def insert(self, batch: Batch) -> None:
         await self.write_all([statements.insert(stage, rows) for stage, rows in batch.items()], size(batch))
+        for stage, rows in batch.items():
+            if stage.table.triggers and stage.key and len(await self.read(stage, rows, "true")) < len(rows):
+                raise SuppressedError("a trigger gives each inserted row a new key")
 
     async def delete(self, batch: Batch) -> None:
         await self.follow(batch)
@@ -83,7 +86,7 @@ class LiveRows:
 
     async def write_all(self, parts: Sequence[str], rows: int) -> None:
         if await self.session.run(statements.together(parts)) != rows:
-            raise SuppressedError
+            raise SuppressedError(SUPPRESSED.reason)
 
     async def attempt(self, work: Awaitable[object]) -> psycopg.Error | None:
         """Run work in a savepoint. Returns its error, unless that concerns the whole transaction."""
@@ -125,8 +128,6 @@ class LiveRows:
         return [(stage, row, await self._obstacle(stage, error))]
 
     async def _obstacle(self, stage: Stage, error: psycopg.Error) -> Obstacle:
-        if isinstance(error, SuppressedError):
-            return SUPPRESSED
         outcome = _BY_SQLSTATE.get(error.sqlstate or "", Outcome.REJECTED)
         name, columns = error.diag.constraint_name, NO_COLUMNS
         if name:

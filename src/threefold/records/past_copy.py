@@ -39,6 +39,7 @@ _POLL_S: Final = 0.005
 _STALL_S: Final = 600.0
 _SETTINGS: Final = {
     "hot_standby": "on",
+    "allow_in_place_tablespaces": "on",
     "max_logical_replication_workers": "0",
     "max_standby_archive_delay": "0",
     "wal_retrieve_retry_interval": "100ms",

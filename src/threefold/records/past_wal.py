@@ -9,8 +9,9 @@ from pathlib import Path
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
 from threefold.postgres.binaries import Account
+from threefold.postgres.tablespace_records import keep_tablespaces_inside
 from threefold.postgres.timeline import History, timeline_at
-from threefold.postgres.wal import segment_name
+from threefold.postgres.wal import PAGE_BYTES, segment_name
 from threefold.quorum.object_keys import SEGMENT_BYTES
 from threefold.recover.log import OpenLog
 from threefold.recover.wal_files import UNNAMED
@@ -23,26 +24,39 @@ class PastWal:
         self._size = segment_size
         self._history = history
         self._owner = owner
-        self._ahead = bytearray()  # read, but not written yet: the stores return whole segments
+        self._buffer = bytearray()  # from the page of `end` on; the stores return whole segments
+        self._buffer_start = int(start)
 
     async def extend(self, log: OpenLog, position: int, progress: Progress) -> None:
-        progress.advance(await asyncio.to_thread(self._write, position))
-        if self.end < position:
-            until = min(position + -position % SEGMENT_BYTES, log.extent.end)
-            async for _, _, data in log.read(Lsn(self.end), Lsn(until)):
-                self._ahead += data
-                progress.advance(await asyncio.to_thread(self._write, position))
+        """``position``: the start or the end of a record."""
+        read = self._buffer_start + len(self._buffer)
+        if read >= position:
+            progress.advance(await asyncio.to_thread(self._write, position))
+            return
+        until = min(position + -position % SEGMENT_BYTES, log.extent.end)
+        async for _, _, data in log.read(Lsn(read), Lsn(until)):
+            progress.advance(await asyncio.to_thread(self._receive, data, position))
 
-    def _write(self, position: int) -> int:
+    def _receive(self, data: bytes, position: int) -> int:
+        """The last page is held back, because a record in it may have to be rewritten when it is complete."""
+        self._buffer += data
+        keep_tablespaces_inside(self._buffer, start=self._buffer_start, segment_size=self._size)
+        read = self._buffer_start + len(self._buffer)
+        complete = read + -read % 8 >= position  # the log may lack the padding of its last record
+        return self._write(min(position, read) if complete else read - PAGE_BYTES)
+
+    def _write(self, until: int) -> int:
         began = self.end
-        while self._ahead and self.end < position:
+        while self.end < until:
             number, offset = divmod(self.end, self._size)
-            count = min(len(self._ahead), position - self.end, self._size - offset)
+            count = min(until - self.end, self._size - offset)
             with self._segment(number).open("r+b") as file:
                 file.seek(offset)
-                file.write(memoryview(self._ahead)[:count])
-            del self._ahead[:count]
+                file.write(memoryview(self._buffer)[self.end - self._buffer_start :][:count])
             self.end += count
+        page = self.end - self.end % PAGE_BYTES
+        del self._buffer[: page - self._buffer_start]
+        self._buffer_start = page
         return self.end - began
 
     def _segment(self, number: int) -> Path:

@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from threefold.records import selection, staging
 from threefold.records.images import TableImages
 from threefold.records.live_rows import LiveRows
+from threefold.records.locating import locate
 from threefold.records.merge import DELETED, INSERTED, UPDATED
 from threefold.records.order import parents_first
 from threefold.records.rights import check_rights
@@ -15,6 +16,7 @@ from threefold.records.rules import ApplicationRules
 from threefold.records.stage import Stage, link
 from threefold.records.tables import Catalog, Table
 from threefold.records.trigger_source import is_log
+from threefold.records.triggers import log_note
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,14 +59,14 @@ async def prepare(live: LiveRows, scope: Scope, rules: ApplicationRules) -> Prep
         await staging.count_rows(session, stage)
         stage.insert_values = rules.insert_values(stage.table, {name: stage.before(name) for name in stage.places})
     notes = await selection.choose(session, stages, scope.table, scope.keys) if scope.table else []
-    removing = [stage for stage in stages if scope.remove_created and not is_log(stage.table, scope.catalog)]
+    changed = [stage.table for stage in stages]
+    removing = [stage for stage in stages if scope.remove_created and not is_log(stage.table, changed)]
     kinds = {stage: _kinds(stage, remove=stage in removing) for stage in stages}
     await check_rights(session, {stage.table: each for stage, each in kinds.items()})
     for stage in stages:
         if kinds[stage]:
             staging.check_types(stage, sources[stage].table, whole_rows=kinds[stage] != [UPDATED])
-        if kinds[stage] and not stage.key:
-            await staging.locate_by_values(session, stage)
+            await locate(session, stage)
         if scope.restore:
             await selection.take_live_as_after(live, stage)
             await staging.count_rows(session, stage)
@@ -87,6 +89,6 @@ def _notes(scope: Scope, stages: Sequence[Stage], removing: Sequence[Stage]) -> 
             )
     for stage in stages if scope.remove_created else ():
         if stage.chosen(INSERTED) and stage not in removing:
-            yield f"the created rows of {stage.table.name} are kept, because triggers use this table as a log"
+            yield log_note(stage)
         elif stage.chosen(INSERTED):
             yield from (key.slow_search for key in stage.table.referrers if not key.indexed)

@@ -61,8 +61,6 @@ class RecordImages:
 
 def _references(key: ForeignKey, heap: Heap, tids: Sequence[int]) -> str:
     """The condition that row ``t`` references one of these rows."""
-    same = " AND ".join(
-        key.parent.columns[other].equals(key.child.columns[own].typed(), "p") for own, other in key.columns.items()
-    )
+    same = key.joins("t", "p")
     wanted = ",".join(f'"{tid_text(tid)}"' for tid in tids)
     return f"EXISTS (SELECT FROM ONLY {heap.sql} p WHERE p.ctid = ANY ('{{{wanted}}}'::tid[]) AND {same})"

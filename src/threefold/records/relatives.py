@@ -13,9 +13,10 @@ from threefold.records.tables import ForeignKey
 Side = Callable[[Stage, str, str], str]
 
 
-def _references(key: ForeignKey, child: Stage, parent: Stage, side: Side) -> str:
+def references(key: ForeignKey, child: Stage, parent: Stage, side: Side) -> str:
     return " AND ".join(
         f"{child.cast(own, side(child, own, 'c'))} = {parent.cast(other, side(parent, other, 'p'))}"
+        + parent.table.columns[other].collate
         for own, other in key.columns.items()
     )
 
@@ -25,7 +26,7 @@ def _neighbours(stage: Stage, rows: Collection[int], side: Side, *, up: bool) ->
     own, wanted = "cp" if up else "pc"
     queries = []
     for key, other in stage.parents if up else stage.children:
-        condition = _references(key, stage, other, side) if up else _references(key, other, stage, side)
+        condition = references(key, stage, other, side) if up else references(key, other, stage, side)
         exists = f"EXISTS (SELECT FROM {stage.sql} {own} WHERE {among(rows, own)} AND {condition})"
         queries.append((other, f"SELECT n FROM {other.sql} {wanted} WHERE {exists}"))
     return queries

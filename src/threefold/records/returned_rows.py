@@ -9,12 +9,13 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Collection, Mapping
+from itertools import product
 from typing import Final
 
 from threefold.records import statements
 from threefold.records.live_rows import LiveRows, old_values
 from threefold.records.merge import DELETED, NEWER, NO_COLUMNS, UPDATED, Columns, TablePlan, by_columns, with_state
-from threefold.records.relatives import deleted_relatives
+from threefold.records.relatives import deleted_relatives, references
 from threefold.records.results import Outcome
 from threefold.records.stage import Stage, among
 from threefold.records.triggers import TriggerEffects
@@ -55,29 +56,36 @@ async def restart_counters(live: LiveRows, cells: Cells) -> None:
                 start = await live.session.value(_DEFAULT, stage.table.oid, column.number) or "0"
                 chosen = among(row for row, columns in rows.items() if name in columns)
                 await live.session.run(
-                    f"UPDATE {stage.sql} s SET b{stage.places[name]} = ({start})::text WHERE {chosen}"
+                    f"UPDATE {stage.sql} s SET {stage.slot('b', name)} = ({start})::text WHERE {chosen}"
                 )
 
 
-async def adopt_recreated(live: LiveRows, stage: Stage, plans: Mapping[Stage, TablePlan]) -> None:
+async def adopt_recreated(live: LiveRows, stage: Stage, plans: Mapping[Stage, TablePlan]) -> bool:
     """Count rows as returned that a trigger has created for their returned parent, such as an empty profile.
 
-    No other transaction can have created them: the parent is part of their key, and only this transaction sees it.
+    No other transaction can have created them, because only this one sees the parent. Returns whether there were any.
     """
-    plan = plans[stage]
-    for key, parent in stage.parents:
-        returned = plans[parent].outcomes[Outcome.INSERTED_BACK]
+    plan, adopted = plans[stage], False
+    for (key, parent), unique in product(stage.parents, stage.table.uniques):
+        returned = plans[parent].outcomes[Outcome.INSERTED_BACK] if parent.table.triggers and key.enforced else ()
         if (
             plan.to_insert
             and returned
-            and parent.table.triggers
-            and key.enforced
-            and key.columns.keys() <= set(stage.key)
+            and stage.key
+            and key.columns.keys() <= set(unique.columns) <= stage.places.keys()
         ):
-            same = " AND ".join(f"{stage.before(c)} = {parent.before(p, 'p')}" for c, p in key.columns.items())
-            has_parent = f"EXISTS (SELECT FROM {parent.sql} p WHERE {among(returned, 'p')} AND {same})"
-            query = f"{statements.select(stage, plan.to_insert, 'true')} AND {has_parent}"
-            plan.mark(await live.session.column(query), Outcome.INSERTED_BACK)
+            same = " AND ".join(
+                stage.table.columns[c].equals(stage.cast(c, stage.before(c, "c"))) for c in unique.columns
+            )
+            rows = await live.session.column(f"""
+                UPDATE {stage.sql} c SET {", ".join(f"k{stage.places[c]} = {stage.live(c)}" for c in stage.key)}
+                FROM {stage.table.only} t, {parent.sql} p WHERE {among(plan.to_insert, "c")} AND {same}
+                    AND {among(returned, "p")} AND {references(key, stage, parent, Stage.before)} RETURNING c.n""")
+            plan.mark(rows, Outcome.INSERTED_BACK)
+            other_key = f"NOT ({statements.equals(stage, stage.key, stage.before)})"
+            await live.attempt(live.update(stage, rows, old_values(stage, stage.key), other_key))
+            adopted |= bool(rows)
+    return adopted
 
 
 async def write_old_values(live: LiveRows, stage: Stage, plan: TablePlan, restarted: Mapping[int, Columns]) -> None:

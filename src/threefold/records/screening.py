@@ -71,8 +71,8 @@ def for_removal(stage: Stage, batch: Batch) -> Iterator[Screen]:
 
 
 def _referenced(stage: Stage, batch: Batch, key: ForeignKey, condition: str) -> Screen:
-    values = {own: stage.table.columns[other].typed() for own, other in key.columns.items()}
-    query = f"SELECT s.n FROM {stage.joined} WHERE {among(batch[stage])} AND {_exists(key.child, values, condition)}"
+    exists = f"EXISTS (SELECT FROM {key.child.only} o WHERE {key.joins('o', 't')} AND {condition})"
+    query = f"SELECT s.n FROM {stage.joined} WHERE {among(batch[stage])} AND {exists}"
     reason = f"a row of {key.child.name} references it"
     return query, Obstacle(Outcome.KEPT_NEWER, reason, frozenset(key.columns.values()))
 

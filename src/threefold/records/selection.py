@@ -94,7 +94,7 @@ async def leave_out_erased(session: Session, stage: Stage, rules: ApplicationRul
 async def take_live_as_after(live: LiveRows, stage: Stage) -> None:
     """Turn a restore into an undo: a staged row that exists counts as updated from its old values to the live ones."""
     if stage.key and (present := await live.read(stage, stage.rows[DELETED], "true", "NO KEY UPDATE")):
-        values = ", ".join(f"a{place} = {stage.live(name)}" for name, place in stage.places.items())
+        values = ", ".join(f"{stage.slot('a', name)} = {stage.live(name)}" for name in stage.places)
         await live.session.run(
             f"""UPDATE {stage.sql} s SET kind = '{UPDATED}', {values} FROM {stage.table.only} t
             WHERE {among(present)} AND {stage.match()}
@@ -106,7 +106,7 @@ async def add_newer_children(session: Session, stage: Stage) -> None:
     """For a restore, stage newer rows that reference the restored ones, because triggers may have counted them."""
     if not (stage.table.triggers and stage.table.readable):
         return
-    targets = ", ".join(f"a{place}" for place in stage.places.values())
+    targets = ", ".join(stage.slot("a", name) for name in stage.places)
     for key, parent in stage.parents:
         same = " AND ".join(
             f"{stage.table.columns[own].typed()} = {parent.cast(other, parent.original(other, 'p'))}"

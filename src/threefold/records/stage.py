@@ -19,11 +19,13 @@ class Stage:
     table: Table  # as it is now
     sql: str
     places: dict[str, int]  # of the columns that existed then and exist now
+    wide: bool  # the values are in the arrays ``b`` and ``a``
     key: tuple[str, ...] = ()
     changed: tuple[str, ...] = ()  # the writable columns that differ in some updated row
     rows: dict[str, set[int]] = field(default_factory=lambda: {UPDATED: set(), DELETED: set(), INSERTED: set()})
-    unchosen: set[int] = field(default_factory=set)  # not written: the user chose other rows, or they are erased
+    unchosen: set[int] = field(default_factory=set)  # not written: not chosen by the user, `erased`, or `back`
     erased: set[int] = field(default_factory=set)
+    back: set[int] = field(default_factory=set)  # as before already (locating.py)
     insert_values: dict[str, str] = field(default_factory=dict)
     parents: list[tuple[ForeignKey, Stage]] = field(default_factory=list, repr=False)
     children: list[tuple[ForeignKey, Stage]] = field(default_factory=list, repr=False)
@@ -31,6 +33,10 @@ class Stage:
     @property
     def writable(self) -> tuple[str, ...]:
         return tuple(name for name in self.places if not self.table.columns[name].generated)
+
+    @property
+    def key_changed(self) -> bool:
+        return not set(self.key).isdisjoint(self.changed)
 
     @property
     def all_rows(self) -> set[int]:
@@ -42,17 +48,20 @@ class Stage:
     def has(self, columns: Iterable[str]) -> bool:
         return all(name in self.places for name in columns)
 
+    def slot(self, side: str, name: str) -> str:
+        return f"{side}[{self.places[name] + 1}]" if self.wide else f"{side}{self.places[name]}"
+
     def before(self, name: str, alias: str = "s") -> str:
-        return f"{alias}.b{self.places[name]}"
+        return f"{alias}.{self.slot('b', name)}"
 
     def after(self, name: str, alias: str = "s") -> str:
-        return f"{alias}.a{self.places[name]}"
+        return f"{alias}.{self.slot('a', name)}"
 
     def live(self, name: str) -> str:
         return self.table.columns[name].text()
 
     def cast(self, name: str, text: str) -> str:
-        return f"({text})::{self.table.columns[name].type}"
+        return self.table.columns[name].parsed(text)
 
     def original(self, name: str, alias: str = "s") -> str:
         """A key column's value before the transaction; for a created row, after it."""

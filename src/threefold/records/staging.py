@@ -1,30 +1,26 @@
-"""Loads images into stages (stage.py) in the live database, and finds the live rows of tables without a key."""
+"""Loads images into stages (stage.py) in the live database."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
-from typing import Final
+from collections.abc import Callable
 
 from threefold.kernel.errors import Refused
 from threefold.records.images import WHOLE_RECOVERY_HINT, TableImages
 from threefold.records.merge import DELETED, INSERTED, UNTOUCHED, UPDATED
 from threefold.records.session import Session
 from threefold.records.stage import Stage
+from threefold.records.statements import digest, numbered, text_array
 from threefold.records.tables import Table, same_columns
-
-MAX_COLUMNS: Final = 750  # a stage has two for each, and PostgreSQL allows 1600
 
 
 async def load(session: Session, images: TableImages, live: Table) -> Stage:
-    """Create the stage, which ends with the transaction. Raises Refused for a table with too many columns."""
+    """Create the stage, which ends with the transaction."""
     names = list(images.table.columns)
-    if len(names) > MAX_COLUMNS:
-        raise Refused(f"{live.name} has more than {MAX_COLUMNS} columns", hint=WHOLE_RECOVERY_HINT)
     places = {name: names.index(past.name) for name, past in same_columns(images.table, live).items()}
-    stage = Stage(live, f"pg_temp.threefold_{images.table.oid}", places)
-    values = [f"{side}{place}" for side in "ba" for place in range(len(names))]
+    stage = Stage(live, f"pg_temp.threefold_{images.table.oid}", places, images.wide)
+    values = ["b", "a"] if images.wide else [f"{side}{place}" for side in "ba" for place in range(len(names))]
     keys = sorted({f"k{places[name]}" for unique in live.uniques for name in unique.columns if name in places})
-    columns = "".join(f", {name} text" for name in values + keys)
+    columns = "".join(f", {name} {'text[]' if name in {'b', 'a'} else 'text'}" for name in values + keys)
     await session.run(f"CREATE TABLE {stage.sql} (n int, kind text, rel oid, tid tid{columns}) ON COMMIT DROP")
     await session.copy_in(f"{stage.sql} ({', '.join(['n', 'kind', *values])})", images.blocks())
     await session.run(f"CREATE UNIQUE INDEX ON {stage.sql} (n); ANALYZE {stage.sql} (n, kind)")
@@ -53,8 +49,9 @@ async def _usable_key(session: Session, stage: Stage, images: TableImages) -> tu
 def _pair_by_key(stage: Stage) -> str:
     """A row that was deleted and inserted again with the same key is an updated row."""
     same = " AND ".join(f"{stage.cast(c, stage.before(c))} = {stage.cast(c, stage.after(c, 'i'))}" for c in stage.key)
-    assignments = ", ".join(f"a{place} = i.a{place}" for place in stage.places.values())
-    equal = f"{_array(stage.before(c) for c in stage.places)} = {_array(stage.after(c, 'i') for c in stage.places)}"
+    assignments = ", ".join(f"{stage.slot('a', name)} = {stage.after(name, 'i')}" for name in stage.places)
+    old, new = text_array(map(stage.before, stage.places)), text_array(stage.after(c, "i") for c in stage.places)
+    equal = f"{old} = {new}"
     return f"""
         WITH paired AS (
             UPDATE {stage.sql} s SET kind = CASE WHEN {equal} THEN '{UNTOUCHED}' ELSE '{UPDATED}' END, {assignments}
@@ -65,12 +62,12 @@ def _pair_by_key(stage: Stage) -> str:
 def _cancel_equal_rows(stage: Stage) -> str:
     """Without a key, a deleted row and an equal inserted one are one untouched row."""
 
-    def numbered(kind: str, side: Callable[[str], str]) -> str:
-        return _numbered("n", _digest(map(side, stage.places)), f"{stage.sql} s WHERE kind = '{kind}'", "n")
+    def copies(kind: str, side: Callable[[str], str]) -> str:
+        return numbered("n", digest(map(side, stage.places)), f"{stage.sql} s WHERE kind = '{kind}'", "n")
 
     return f"""
-        WITH pairs AS (SELECT d.n AS deleted, i.n AS inserted FROM {numbered(DELETED, stage.before)} d
-                       JOIN {numbered(INSERTED, stage.after)} i USING (digest, copy)),
+        WITH pairs AS (SELECT d.n AS deleted, i.n AS inserted FROM {copies(DELETED, stage.before)} d
+                       JOIN {copies(INSERTED, stage.after)} i USING (digest, copy)),
              gone AS (DELETE FROM {stage.sql} USING pairs WHERE n = deleted)
         UPDATE {stage.sql} SET kind = '{UNTOUCHED}' FROM pairs WHERE n = inserted"""
 
@@ -95,36 +92,3 @@ def check_types(stage: Stage, past: Table, *, whole_rows: bool) -> None:
                 f"the type of column {name} of {stage.table.name} has changed since, so its values cannot be compared",
                 hint=WHOLE_RECOVERY_HINT,
             )
-
-
-async def locate_by_values(session: Session, stage: Stage) -> None:
-    """Find and lock the live rows of a table without a key.
-
-    Equal rows are counted. The untouched ones are matched first and the deleted ones last, so a second undo of the same
-    transaction finds nothing to do.
-    """
-    before, after = (_digest(map(side, stage.places)) for side in (stage.before, stage.after))
-    order = f"strpos('{UNTOUCHED}{UPDATED}{INSERTED}{DELETED}', kind), n"
-    staged = _numbered("n, kind", f"CASE kind WHEN '{DELETED}' THEN {before} ELSE {after} END", f"{stage.sql} s", order)
-    digest = _digest(map(stage.live, stage.places))
-    await session.run(f"""
-        WITH staged AS {staged},
-             locked AS (SELECT t.tableoid AS rel, t.ctid AS tid, {digest} AS found FROM {stage.table.only} t
-                        WHERE {digest} IN (SELECT digest FROM staged) FOR NO KEY UPDATE OF t)
-        UPDATE {stage.sql} s SET rel = live.rel, tid = live.tid
-        FROM staged JOIN {_numbered("rel, tid", "found", "locked", "rel, tid")} live USING (digest, copy)
-        WHERE s.n = staged.n""")
-
-
-def _array(texts: Iterable[str]) -> str:
-    return f"ARRAY[{', '.join(texts)}]::text[]"
-
-
-def _digest(texts: Iterable[str]) -> str:
-    return f"sha256(array_send({_array(texts)}))"
-
-
-def _numbered(columns: str, digest: str, source: str, order: str) -> str:
-    """A subquery that numbers the rows with the same digest."""
-    return f"""(SELECT *, row_number() OVER (PARTITION BY digest ORDER BY {order}) AS copy
-        FROM (SELECT {columns}, {digest} AS digest FROM {source}) digested)"""

@@ -40,7 +40,13 @@ def equals(stage: Stage, columns: Iterable[str], side: Callable[[str], str]) -> 
 def unchanged_since(stage: Stage) -> str:
     """The condition that a created row has no newer values, also in columns that were added since."""
     added = [c for name, c in stage.table.columns.items() if name not in stage.places and not c.generated]
-    unset = [f"ARRAY[{each.text()}]::text = {literal(each.missing_value or '{NULL}')}" for each in added]
+    unset = [
+        f"""num_nulls({each.sql()}) = 0
+            AND concat({each.sql()}) COLLATE "C" = ({literal(each.missing_value)}::text[])[1]"""
+        if each.missing_value
+        else f"{each.text()} IS NULL"
+        for each in added
+    ]
     return " AND ".join([equals(stage, stage.writable, stage.after), *unset])
 
 
@@ -99,3 +105,17 @@ def follow_addresses(stage: Stage, rows: Iterable[int]) -> str:
     """Record the addresses of rows without a key after updates. currtid2 follows a row to its newest version."""
     newest = "currtid2(rel::regclass::text, tid)"
     return f"UPDATE {stage.sql} s SET tid = {newest} WHERE {among(rows)} AND tid <> {newest}"
+
+
+def text_array(texts: Iterable[str]) -> str:
+    return f"ARRAY[{', '.join(texts)}]::text[]"
+
+
+def digest(texts: Iterable[str]) -> str:
+    return f"sha256(array_send({text_array(texts)}))"
+
+
+def numbered(columns: str, row_digest: str, source: str, order: str) -> str:
+    """A subquery that numbers the rows with the same digest."""
+    return f"""(SELECT *, row_number() OVER (PARTITION BY digest ORDER BY {order}) AS copy
+        FROM (SELECT {columns}, {row_digest} AS digest FROM {source}) digested)"""

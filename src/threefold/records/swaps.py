@@ -5,6 +5,7 @@ PostgreSQL checks a unique index row by row, so the rows first get temporary val
 
 from __future__ import annotations
 
+from itertools import product
 from typing import Final
 
 from psycopg import Rollback
@@ -48,16 +49,16 @@ async def _write_in_two_steps(live: LiveRows, stage: Stage, columns: Columns, ro
     written: list[int] = []
     parked: list[int] = []
 
-    async def park(name: str) -> None:
-        value = await _temporary_value(live, stage, name)
+    async def park(name: str, null: bool) -> None:
+        value = await _temporary_value(live, stage, name, null=null)
         parked.extend(await live.update(stage, rows, {name: value}, statements.guard(stage, columns)))
 
     async def write(batch: Batch) -> None:
         written.extend(await live.update(stage, batch[stage], old_values(stage, columns)))
 
     async with live.session.connection.transaction():
-        for name in sorted(columns):
-            if not await live.attempt(park(name)):
+        for name, null in product(sorted(columns), (True, False)):
+            if not await live.attempt(park(name, null)):
                 break
         await live.isolate({stage: parked}, write, lenient=True)
         if len(written) < len(rows):
@@ -65,11 +66,11 @@ async def _write_in_two_steps(live: LiveRows, stage: Stage, columns: Columns, ro
     return written
 
 
-async def _temporary_value(live: LiveRows, stage: Stage, name: str) -> str:
-    """An expression for a value that no other row is likely to have."""
+async def _temporary_value(live: LiveRows, stage: Stage, name: str, *, null: bool) -> str:
+    """An expression for a value that no other row is likely to have. ``null``: prefer NULL."""
     table, column = stage.table, stage.table.columns[name]
     referenced = any(name in key.columns.values() for key in table.referrers)
-    if not (column.not_null or referenced or name in stage.key):
+    if null and not (column.not_null or referenced or name in stage.key):
         return "NULL"
     if column.category == "N":
         highest = await live.session.value(

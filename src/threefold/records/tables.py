@@ -28,6 +28,7 @@ class Column:
     not_null: bool
     generated: bool
     equal: str  # the operator; that of an extension may be outside of the search_path
+    collate: str  # the COLLATE clause, or empty
     missing_value: str | None  # as an array: the value in rows that are older than the column
 
     def sql(self, alias: str = "t") -> str:
@@ -39,18 +40,29 @@ class Column:
 
     def equals(self, value: str, alias: str = "t") -> str:
         """The comparison that keys use, which an index can answer."""
-        return f"{self.typed(alias)} {self.equal} {value}"
+        return f"{self.typed(alias)}{self.collate} {self.equal} {value}"
 
     def text(self, alias: str = "t") -> str:
         """The value as text that is compared byte by byte: json has no equality, and citext's ignores the case."""
         value = self.sql(alias)
-        if self.type.startswith(("pg_catalog.reg", "pg_catalog._reg")):  # their names depend on the search_path
-            text = f"{value}::oid{'[]' if self.category == 'A' else ''}::text"
+        if self._as_oid:
+            text = f"{value}{self._as_oid}::text"
         elif self.type in _EXACT_CASTS:
             text = f"{value}::text"
         else:  # concat calls the output function; IS NULL would be true for a row value of NULLs
             text = f"CASE WHEN pg_catalog.num_nulls({value}) = 0 THEN pg_catalog.concat({value}) END"
         return f'({text} COLLATE "C")'
+
+    def parsed(self, text: str) -> str:
+        """The inverse of `text`."""
+        return f"({text}){self._as_oid}::{self.type}"
+
+    @property
+    def _as_oid(self) -> str:
+        """The cast for regclass and its relatives, whose own text depends on the search_path."""
+        if self.type.startswith(("pg_catalog.reg", "pg_catalog._reg")):
+            return "::oid[]" if self.category == "A" else "::oid"
+        return ""
 
     def has_text_of(self, other: Column) -> bool:
         """Whether a value has the same text in both columns."""
@@ -162,6 +174,11 @@ class ForeignKey:
             f"{self.child.name} has no index on {', '.join(self.columns)}, so finding the rows that reference "
             f"{self.parent.name} reads the whole table"
         )
+
+    def joins(self, child: str, parent: str) -> str:
+        """The condition that one row references another, given their aliases."""
+        pairs = ((self.child.columns[own], self.parent.columns[other]) for own, other in self.columns.items())
+        return " AND ".join(other.equals(own.typed(child), parent) for own, other in pairs)
 
     def attach(self) -> None:
         self.child.references.append(self)

@@ -22,9 +22,10 @@ from threefold.records.rules import ApplicationRules
 from threefold.records.sequences import advance_sequences
 from threefold.records.session import Session, error_text
 
-_DEADLOCK_ATTEMPTS: Final = 4
+_ATTEMPTS: Final = 6  # after a deadlock, or when a row has moved to another partition during the wait for its lock
 # The application's search_path, which triggers rely on: the one that is set for this session's role, for the tables'
-# owner or for the database; then the tables' schemas; then the default; then those of other roles.
+# owner or for the database; then the tables' schemas; then the default; then those of other roles. The schemas of
+# extensions come last, for the operators of their types.
 _SEARCH_PATH: Final = """
     WITH tables AS (
         SELECT relowner, relnamespace::regnamespace::text AS schema FROM pg_class WHERE oid = ANY ($1::oid[]))
@@ -37,6 +38,8 @@ _SEARCH_PATH: Final = """
               WHERE starts_with(line, 'search_path=')
                 AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
         UNION SELECT 5, schema FROM tables WHERE schema <> 'public'
+        UNION SELECT 8, extnamespace::regnamespace::text FROM pg_extension
+              WHERE extnamespace <> 'pg_catalog'::regnamespace
     ) paths (rank, path) WHERE path <> ''"""
 
 
@@ -72,14 +75,14 @@ class WriteTransaction:
 
     async def run(self, order: WriteOrder) -> WriteReport:
         """Nothing has changed if this raises, unless the message says that the commit is not confirmed."""
-        attempts = _DEADLOCK_ATTEMPTS
+        attempts = _ATTEMPTS
         while True:
             attempts -= 1
             try:
                 report = await self._write(order)
                 return await self._commit(order, report) if order.apply and report.rows_written else report
             except psycopg.Error as error:
-                if not (attempts and isinstance(error, errors.DeadlockDetected)):
+                if not (attempts and isinstance(error, errors.DeadlockDetected | errors.SerializationFailure)):
                     raise _failure(order.scope, error) from error
             finally:
                 with suppress(psycopg.Error):

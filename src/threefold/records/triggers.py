@@ -33,6 +33,10 @@ from threefold.records.writer import Writer
 
 _SAMPLE_ROWS: Final = 50  # of each pattern of changed columns
 _MAX_SAMPLE_ROWS: Final = 1000
+_STATISTICS: Final = """
+    SELECT sum(pg_stat_get_xact_tuples_inserted(oid)),
+           sum(pg_stat_get_xact_tuples_updated(oid) + pg_stat_get_xact_tuples_deleted(oid))
+    FROM unnest($1::oid[]) oid"""
 
 Hashes = dict[Stage, dict[int, str]]
 
@@ -41,11 +45,13 @@ Hashes = dict[Stage, dict[int, str]]
 class TriggerEffects:
     """``left``: for each updated row, the columns that are left to triggers.
 
-    ``columns``: (table with the trigger, table that it writes) → columns.
+    ``columns``: (table with the trigger, table that it writes) → columns. ``logs``: tables to which triggers add
+    rows when a change is taken back; their created rows are kept.
     """
 
     left: dict[Stage, dict[int, Columns]] = field(default_factory=lambda: defaultdict(dict))
     columns: dict[tuple[Stage, Stage], Columns] = field(default_factory=dict)
+    logs: set[Stage] = field(default_factory=set)
 
     def leave(self, stage: Stage, rows: Collection[int], columns: Columns) -> None:
         left, extended = self.left[stage], cache(columns.union)
@@ -83,17 +89,29 @@ class TriggerTrial:
             return self._effects
         async with self._live.trial():
             await self._live.session.run("SET CONSTRAINTS ALL IMMEDIATE")
+            before = await self._row_statistics()
             await self._try_inserts(sources)
             for source in sources:
                 await self._try_updates(source)
                 await self._try_deletes(source)
+            for stage, (inserted, others) in (await self._row_statistics()).items():
+                if inserted > before[stage][0] and others == before[stage][1]:
+                    self._effects.logs.add(stage)
         for finding in self._findings:
             await self._adopt(finding)
         return self._effects
 
+    async def _row_statistics(self) -> dict[Stage, tuple[int, ...]]:
+        """(inserted, updated or deleted) in this transaction, of the tables that may be logs."""
+        return {
+            stage: (await self._live.session.rows(_STATISTICS, [heap.oid for heap in stage.table.heaps]))[0]
+            for stage, rows in self._removable.items()
+            if rows and not (stage.parents or stage.rows[UPDATED] or stage.rows[DELETED])
+        }
+
     async def _try_inserts(self, sources: Sequence[Stage]) -> None:
         """The rows stay for the other trials, which may need them as parents."""
-        if not any(self._watched(source) or source.rows[UPDATED] for source in sources):
+        if not any(self._removable.values()) and not any(self._watched(each) or each.changed for each in sources):
             return
         plans = {stage: TablePlan(to_insert=stage.chosen(DELETED)) for stage in self._stages}
         writer = Writer(self._live, plans, lenient=True)
@@ -105,7 +123,13 @@ class TriggerTrial:
         for source in sources:
             untried = source.rows[DELETED] & source.unchosen
             await self._try(source, _spread(untried), self._live.insert)
+            await self._try(source, _spread(plans[source].to_insert), self._overwrite, overwrites=True)
             self._read_source(source, DELETED, plans[source].to_insert | untried)
+
+    async def _overwrite(self, batch: Batch) -> None:
+        """Put deleted rows in the place of those that have taken their keys."""
+        await self._live.delete(batch)
+        await self._live.insert(batch)
 
     async def _try_updates(self, source: Stage) -> None:
         if not source.changed:
@@ -144,7 +168,7 @@ class TriggerTrial:
 
     async def _try_deletes(self, source: Stage) -> None:
         created = source.rows[INSERTED]
-        if created and self._watched(source):
+        if created and (self._watched(source) or self._removable[source]):
             failed = await self._try(source, _spread(created), self._live.delete)
             self._read_source(source, INSERTED, created - self._removable[source] | failed)
 
@@ -200,6 +224,10 @@ class TriggerTrial:
         rows = await related(self._live.session, source, finding.rows, target)
         self._effects.leave(target, rows if finding.seen <= rows else target.rows[UPDATED], columns)
         self._effects.columns[source, target] = self._effects.columns.get((source, target), NO_COLUMNS) | columns
+
+
+def log_note(stage: Stage) -> str:
+    return f"the created rows of {stage.table.name} are kept, because triggers use this table as a log"
 
 
 def _hashes_of(stage: Stage, names: Sequence[str]) -> str:

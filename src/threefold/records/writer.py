@@ -11,6 +11,7 @@ from dataclasses import replace
 from functools import partial
 
 from threefold.records import screening, statements
+from threefold.records.linked_updates import write_linked
 from threefold.records.live_rows import SUPPRESSED, Action, LiveRows, old_values, size
 from threefold.records.merge import AS_AFTER, AS_BEFORE, Columns, Obstacle, TablePlan, by_columns, with_state
 from threefold.records.order import parents_first
@@ -101,23 +102,13 @@ class Writer:
         await self._isolate({stage: sorted(self._plans[stage].to_remove) for stage in group}, write)
 
     async def _update_together(self) -> None:
-        """Write a key and the references to it in one statement: without a cascade, neither can change alone."""
-        parts = []
+        batch: Batch = {stage: [] for stage in self._plans}
         for stage, plan in self._plans.items():
             blocked = self._blocked(stage, Outcome.PARENT_GONE, Outcome.KEPT_NEWER) & plan.to_update.keys()
             for columns, rows in by_columns({row: plan.to_update[row] for row in blocked}).items():
-                if batch := await self._screen({stage: rows}, partial(screening.for_key_change, columns)):
-                    parts.append((stage, columns, batch[stage]))
-        updates = [
-            statements.update(stage, rows, old_values(stage, columns), statements.guard(stage, columns))
-            for stage, columns, rows in parts
-        ]
-        if len(parts) > 1 and not await self._live.attempt(
-            self._live.write_all(updates, sum(len(p[2]) for p in parts))
-        ):
-            for stage, columns, rows in parts:
-                await self._live.follow_keys(stage, rows, old_values(stage, columns))
-                self._plans[stage].mark_updated(rows, columns)
+                allowed = await self._screen({stage: rows}, partial(screening.for_key_change, columns))
+                batch[stage] += allowed.get(stage, [])
+        await write_linked(self._live, self._plans, batch)
 
     async def _update_other_columns(self) -> None:
         """Write the columns of blocked rows that meet no obstacle."""

@@ -1,0 +1,54 @@
+"""Sets back a key and the references to it in one statement: without a cascade, neither can change alone."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+
+from threefold.records import statements
+from threefold.records.live_rows import LiveRows, old_values
+from threefold.records.merge import TablePlan
+from threefold.records.order import reachable
+from threefold.records.relatives import references
+from threefold.records.stage import Batch, Stage, among
+
+Family = frozenset[tuple[Stage, int]]  # rows that are connected by references
+
+
+async def write_linked(live: LiveRows, plans: Mapping[Stage, TablePlan], blocked: Batch) -> None:
+    if families := await _families(live, blocked):
+        await _write(live, plans, families)
+
+
+async def _families(live: LiveRows, blocked: Batch) -> list[Family]:
+    links = defaultdict(list)
+    for child, rows in blocked.items():
+        for key, parent in child.parents:
+            if rows and blocked.get(parent):
+                query = f"""SELECT c.n, p.n FROM {child.sql} c, {parent.sql} p WHERE {among(rows, "c")}
+                    AND {among(blocked[parent], "p")} AND {references(key, child, parent, Stage.before)}"""
+                for own, other in await live.session.rows(query):
+                    links[child, own].append((parent, other))
+                    links[parent, other].append((child, own))
+    families = []
+    while links:
+        families.append(reachable(next(iter(links)), links.pop))
+    return families
+
+
+async def _write(live: LiveRows, plans: Mapping[Stage, TablePlan], families: Sequence[Family]) -> None:
+    """A family that fails, for example because a newer row references its key, is found by halving."""
+    parts = defaultdict(list)
+    for stage, row in (member for family in families for member in family):
+        parts[stage, plans[stage].to_update[row]].append(row)
+    updates = [
+        statements.update(stage, rows, old_values(stage, columns), statements.guard(stage, columns))
+        for (stage, columns), rows in parts.items()
+    ]
+    if not await live.attempt(live.write_all(updates, sum(map(len, families)))):
+        for (stage, columns), rows in parts.items():
+            await live.follow_keys(stage, rows, old_values(stage, columns))
+            plans[stage].mark_updated(rows, columns)
+    elif middle := len(families) // 2:
+        await _write(live, plans, families[:middle])
+        await _write(live, plans, families[middle:])

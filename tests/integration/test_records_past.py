@@ -1,0 +1,149 @@
+"""The past copy: its isolation and removal, the logs that it can follow, and `find` and `history`."""
+
+from __future__ import annotations
+
+import os
+import signal
+
+import psutil
+import psycopg
+import pytest
+import pytest_asyncio
+from tests.pg import BOTH, BOTH_AT_NIGHT, SUPERUSER
+from tests.processes import until
+from tests.records_site import SILENT, records_site, transaction_id
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+
+def own_folder(site, name):
+    path, account = site.home / name, site.primary.server.account
+    path.mkdir()
+    os.chown(path, account.uid, account.gid)
+    return path
+
+
+async def reach_outside(site):
+    """Settings that a standby would act on, and a tablespace."""
+    space = own_folder(site, "space")
+    await site.primary.sql(f"CREATE TABLESPACE space LOCATION '{space}'")
+    await site.primary.set(restore_command=f"touch {space}/reached; false", primary_conninfo=f"host={space}")
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module", params=BOTH)
+async def here(request):
+    async with records_site(request.param, prepare=reach_outside, wal_segment_size=2**20) as running:
+        yield running
+
+
+def postmaster(copy):
+    return psutil.Process(int((copy / "data/postmaster.pid").read_text().split()[0]))
+
+
+def has_ended(process):
+    return not process.is_running() or process.status() == psutil.STATUS_ZOMBIE
+
+
+async def test_the_copy_is_a_private_standby_that_reaches_nothing(here):
+    await here.sql("CREATE TABLE far (v text) TABLESPACE space; INSERT INTO far VALUES ('far away')")
+    assert (await here.records.find(SILENT, "far away", await here.now())).rows
+    (copy,) = here.copies()
+    server = postmaster(copy)
+    assert [each for process in (server, *server.children()) for each in process.net_connections("inet")] == []
+    assert (copy / "data").stat().st_mode & 0o077 == 0
+    assert all(link.resolve().is_relative_to(copy) for link in copy.glob("data/pg_tblspc/*"))
+    with psycopg.connect(host=str(copy / "data"), user=SUPERUSER, dbname="postgres") as past:
+        assert past.execute("SELECT pg_is_in_recovery(), current_setting('primary_conninfo')").fetchone() == (True, "")
+    assert not (here.site.home / "space/reached").exists()
+    await here.records.release()
+    assert (here.copies(), has_ended(server)) == ([], True)
+
+
+async def test_a_tablespace_that_is_newer_than_the_snapshot_stays_untouched(here):
+    space = own_folder(here.site, "newer")
+    await here.sql(f"CREATE TABLESPACE newer LOCATION '{space}'")
+    await here.sql("CREATE TABLE moved (id int PRIMARY KEY) TABLESPACE newer; INSERT INTO moved VALUES (1)")
+    wrong = await here.commit("DELETE FROM moved")
+    await here.undo(wrong)
+    (copy,) = here.copies()
+    assert all(link.resolve().is_relative_to(copy) for link in copy.glob("data/pg_tblspc/*"))
+    assert await here.sql("TABLE moved") == [(1,)]
+
+
+@pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
+async def test_a_killed_command_changes_nothing_and_its_copy_is_removed(here, number):
+    await here.records.release()
+    await here.sql("DROP TABLE IF EXISTS k; CREATE TABLE k (id int PRIMARY KEY); INSERT INTO k VALUES (1), (2)")
+    wrong = await here.commit("DELETE FROM k")
+    async with await here.connect() as other:
+        await other.execute("INSERT INTO k VALUES (2)")
+        process = here.start("undo", wrong, "--apply", THREEFOLD_RECORDS__LOCK_TIMEOUT="5m")
+        await until(
+            lambda: here.sql("SELECT 1 FROM pg_locks WHERE NOT granted"), "the write", 60, lambda: process.output
+        )
+        await here.json("changes")  # leaves the copy of a running command alone
+        server = postmaster(*here.copies())
+        process.signal(number)
+        await process.ended()
+        await other.rollback()
+    if number == signal.SIGKILL:
+        assert here.copies()
+        await here.json("changes")
+    assert (here.copies(), has_ended(server), await here.sql("TABLE k")) == ([], True, [])
+
+
+async def test_find_gives_the_key_of_a_row_that_is_gone(here):
+    await here.sql("""CREATE TABLE "Люди" (land text, id int, first text, last text, PRIMARY KEY (id, land));
+        INSERT INTO "Люди" VALUES ('D,E', 7, 'Özlem', 'O''Neil (50%)'), ('FR', 8, 'Özlem', 'Other')""")
+    moment = await here.now()
+    wrong = await here.commit('DELETE FROM "Люди"')
+    for text in ("o'neil özlem", "(50%)", "O\u0308ZLEM neil"):
+        (match,) = (await here.records.find(SILENT, text, moment)).rows
+        assert (match.table, match.key) == ("public.Люди", '7,"D,E"')
+    assert (await here.records.find(SILENT, "özlem", moment, limit=1)).more
+    assert (await here.records.find(SILENT, "ö.lem", moment)).rows == ()
+    await here.undo(wrong, table=match.table, keys=(match.key,))
+    assert await here.sql('SELECT id FROM "Люди"') == [(7,)]
+
+
+@pytest.mark.parametrize(("kind", "key", "other"), [("int", "70001", "70002"), ("date", "2026-01-02", "2026-01-03")])
+async def test_history_has_each_version_with_its_transaction(here, kind, key, other):
+    await here.sql("DROP TABLE IF EXISTS h")
+    since, expected = await here.now(), []
+    for statement, action, value in [
+        (f"CREATE TABLE h (id {kind} PRIMARY KEY, v text); INSERT INTO h VALUES ('{other}', 'z')", None, None),
+        (f"INSERT INTO h VALUES ('{key}', 'a')", "inserted", "a"),
+        ("SAVEPOINT s; DELETE FROM h; ROLLBACK TO s; UPDATE h SET v = v", None, None),
+        ("SAVEPOINT s; UPDATE h SET v = 'b'; RELEASE s", "updated", "b"),
+        ("CLUSTER h USING h_pkey", None, None),
+        ("UPDATE h SET v = 'c'", "updated", "c"),
+        (f"DELETE FROM h WHERE id = '{key}'", "deleted", None),
+        (f"INSERT INTO h VALUES ('{key}', 'd')", "inserted", "d"),
+        ("TRUNCATE h", "deleted", None),
+    ]:
+        number = await here.commit(statement)
+        expected += [(action, number, value)] if action else []
+    versions = (await here.records.history(SILENT, "h", key, since)).versions
+    assert [(each.action, each.transaction, each.values.get("v")) for each in versions] == expected
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("major", BOTH_AT_NIGHT)
+async def test_undo_across_a_snapshot_higher_limits_and_a_recovery_with_one_store_lost(major):
+    async with records_site(major) as here:
+        site = here.site
+        await here.sql("CREATE TABLE t (id int PRIMARY KEY, a int, b int); INSERT INTO t VALUES (1, 1, 1)")
+        async with await here.connect() as connection:
+            await connection.execute("UPDATE t SET a = 0")
+            await site.done("snapshot")
+            first = await transaction_id(connection)
+        site.processes[0].kill()
+        site.destroy_primary()
+        await site.recover("--set", "max_connections=120")
+        await site.protect()
+        await site.sync()
+        second = await here.commit("UPDATE t SET b = 0")
+        site.stores["S2"].kill()
+        for wrong in (second, first):
+            await here.undo(wrong)
+        assert await here.sql("TABLE t") == [(1, 1, 1)]
