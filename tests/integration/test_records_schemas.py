@@ -1,0 +1,77 @@
+"""Undo and restore on awkward schemas, against hand-written rows and counts (tests/records/cases)."""
+
+from __future__ import annotations
+
+import pytest
+import pytest_asyncio
+from tests.pg import BOTH, cluster
+from tests.records.counter_cases import counter_cases
+from tests.records.engine import SETTINGS, Choice, open_engine
+from tests.records.schema_cases import Case, all_rows, create_database, empty_database, play, read_cases
+from tests.records.type_samples import built_in_types
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+CASES = [
+    *read_cases("rule", "constraints", "triggers", "values"),
+    *counter_cases(quick=True),
+    *(pytest.param(case, marks=pytest.mark.long) for case in counter_cases(quick=False)),
+]
+EACH_KIND = {"t": "updated_back=1 inserted_back=1 removed=1"}
+KEYS = pytest.mark.parametrize("key", ["PRIMARY KEY", ""], ids=["key", "keyless"])
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module", params=BOTH)
+async def engine(request):
+    async with cluster(request.param, settings=SETTINGS, all_databases=True) as primary, open_engine(primary) as opened:
+        yield opened
+
+
+@pytest.mark.parametrize("case", CASES, ids=lambda case: case.name)
+async def test_case(engine, case) -> None:
+    if case.database or case.settings:
+        create_database(engine.client, case)
+        async with open_engine(engine.primary, case.name) as own:
+            await play(own, case)
+    else:
+        await play(engine, case)
+
+
+def _case_with_columns(columns: list[tuple[str, str]], key: str, wrong_value: str = "NULL") -> Case:
+    """Updates, deletes and creates one row. ``columns``: (type, an expression of its value)."""
+    definitions = ", ".join(f"c{place} {kind} DEFAULT {value}" for place, (kind, value) in enumerate(columns))
+    damage = ", ".join(f"c{place} = {wrong_value}" for place in range(len(columns)))
+    return Case(
+        "columns",
+        f"CREATE TABLE t (id int {key}, {definitions}); INSERT INTO t VALUES (1), (2)",
+        f"DELETE FROM t WHERE id = 1; UPDATE t SET {damage}; INSERT INTO t VALUES (3)",
+        EACH_KIND,
+        choice=Choice(remove_created=True),
+    )
+
+
+@KEYS
+async def test_every_built_in_type_and_its_array(engine, key) -> None:
+    await play(engine, _case_with_columns(built_in_types(engine.client), key))
+
+
+@pytest.mark.long
+@KEYS
+@pytest.mark.parametrize("width", [250, 700])
+async def test_wide_table(engine, key, width) -> None:
+    await play(engine, _case_with_columns([("timestamptz", "'2020-01-01'")] * width, key, "'2021-01-01'"))
+
+
+async def test_undo_can_be_undone(engine) -> None:
+    client, choice = engine.client, Choice(remove_created=True)
+    empty_database(client)
+    client.execute("CREATE TABLE t (id int PRIMARY KEY, a text); INSERT INTO t VALUES (1, 'a'), (2, 'b')")
+    engine.schema_changed()
+    async with engine.recording():
+        client.execute("DELETE FROM t WHERE id = 1; UPDATE t SET a = 'bad'; INSERT INTO t VALUES (3, 'c')")
+    async with open_engine(engine.primary) as second:
+        async with second.recording():
+            await engine.write(choice)
+        assert all_rows(client) == {"t": ["1,a", "2,b"]}
+        await second.write(choice)
+    assert all_rows(client) == {"t": ["2,bad", "3,c"]}
