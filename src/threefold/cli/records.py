@@ -22,6 +22,7 @@ from threefold.cli.records_changes import changes
 from threefold.cli.records_common import Database, command_options, local_moment
 from threefold.cli.records_serve import serve
 from threefold.cli.records_watch import watch
+from threefold.kernel.malloc import return_all_buffers
 from threefold.kernel.progress import Progress
 from threefold.kernel.time_text import iso
 from threefold.records.results import Author, RestoreRequest, UndoRequest
@@ -153,11 +154,12 @@ def _ask(given: KeyOptions, database: str | None, question: Callable[[RecordsSer
             if signal.getsignal(number) is not signal.SIG_IGN and (task := asyncio.current_task()):
                 asyncio.get_running_loop().add_signal_handler(number, task.cancel)
         async with (
-            open_parts(settings, opener=opener, ask=ask_opener) as parts,
+            open_parts(settings, opener=opener, ask=ask_opener, verb="records") as parts,
             open_records(parts, database) as records,
         ):
             return await question(records, progress)
 
+    return_all_buffers()
     try:
         return execute(run(), given.output)
     except asyncio.CancelledError:

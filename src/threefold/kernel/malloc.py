@@ -25,6 +25,7 @@ _M_TRIM_THRESHOLD: Final = -1
 _M_MMAP_THRESHOLD: Final = -3
 _MMAP_THRESHOLD_BYTES: Final = 4 * 1024 * 1024
 _TRIM_THRESHOLD_BYTES: Final = 16 * 1024 * 1024
+_BUFFER_BYTES: Final = 128 * 1024
 _MAX_MMAP_THRESHOLD_BYTES: Final = 32 * 1024 * 1024  # the maximum of older versions of glibc
 _LARGE_TRIM_THRESHOLD_BYTES: Final = 128 * 1024 * 1024
 
@@ -33,6 +34,11 @@ def return_large_blocks() -> None:
     """Return large freed blocks to the system, for the rest of this process."""
     _mallopt(_M_MMAP_THRESHOLD, _MMAP_THRESHOLD_BYTES)
     _mallopt(_M_TRIM_THRESHOLD, _TRIM_THRESHOLD_BYTES)
+
+
+def return_all_buffers() -> None:
+    """Also return chunks and entries, in a process whose later phases cannot reuse the heaps of other threads."""
+    _mallopt(_M_MMAP_THRESHOLD, _BUFFER_BYTES)
 
 
 def keep_large_blocks() -> None:

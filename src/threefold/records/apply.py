@@ -14,6 +14,7 @@ from psycopg import Rollback
 from threefold.records import returned_rows, statements
 from threefold.records.live_rows import LiveRows
 from threefold.records.merge import DELETED, INSERTED, NO_COLUMNS, UPDATED, Columns, TablePlan
+from threefold.records.relatives import deleted_relatives
 from threefold.records.results import Outcome
 from threefold.records.stage import Stage
 from threefold.records.triggers import TriggerEffects, TriggerTrial, log_note
@@ -56,6 +57,7 @@ async def merge(live: LiveRows, stages: Sequence[Stage], removing: Sequence[Stag
     if restarted:
         await returned_rows.restart_counters(live, restarted)
         plans = await _write(live, compared, effects)
+    await returned_rows.write_own_values(live, plans, effects, states)
     for stage, plan in reversed(plans.items()):
         if any(each.table.triggers for each in stages):
             await returned_rows.write_old_values(live, stage, plan, restarted.get(stage, {}))
@@ -63,7 +65,7 @@ async def merge(live: LiveRows, stages: Sequence[Stage], removing: Sequence[Stag
         plan.close()
     left = {stage: NO_COLUMNS.union(*set(effects.left[stage].values())) & set(stage.changed) for stage in stages}
     notes = [_restart_note(stage, rows) for stage, rows in restarted.items()]
-    return MergeResult(plans, left, [*notes, *map(log_note, effects.logs)])
+    return MergeResult(plans, left, [*notes, *map(log_note, effects.logs), *await _new_parent_notes(live, plans)])
 
 
 async def _compare(live: LiveRows, stage: Stage, *, remove: bool) -> _Comparison:
@@ -118,6 +120,19 @@ async def _write(
         if await returned_rows.adopt_recreated(live, stage, plans):
             await writer.run()  # their children can return now
     return plans
+
+
+async def _new_parent_notes(live: LiveRows, plans: Mapping[Stage, TablePlan]) -> list[str]:
+    notes = []
+    for stage, plan in plans.items():
+        taken = plan.outcomes[Outcome.KEY_TAKEN] & stage.rows[DELETED]
+        for child, rows in (await deleted_relatives(live.session, stage, taken, up=False)).items():
+            if moved := rows & plans[child].outcomes[Outcome.INSERTED_BACK]:
+                notes.append(
+                    f"check {len(moved)} of the returned rows of {child.table.name}: they now belong to the row of "
+                    f"{stage.table.name} that has taken their parent's key"
+                )
+    return notes
 
 
 def _restart_note(stage: Stage, rows: Mapping[int, Columns]) -> str:

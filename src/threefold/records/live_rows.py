@@ -23,13 +23,18 @@ Action = Callable[[Batch], Awaitable[object]]
 Failures = list[tuple[Stage, int, Obstacle]]
 
 SUPPRESSED: Final = Obstacle(Outcome.REJECTED, "a trigger or a rule cancelled the write")
+_READ_ROWS: Final = 25_000
 _BY_SQLSTATE: Final = {"23503": Outcome.PARENT_GONE, "23505": Outcome.KEY_TAKEN, "23P01": Outcome.KEY_TAKEN}
 # Invalid values, violated constraints, and an identity column that accepts no value.
 _ROW_ERRORS: Final = ("22", "23", "428C9")
 
 
 class SuppressedError(psycopg.IntegrityError):
-    """A statement wrote fewer rows than it was given."""
+    """A trigger has prevented a write, or has done something else than was intended."""
+
+    def __init__(self, reason: str, outcome: Outcome = Outcome.REJECTED) -> None:
+        super().__init__(reason)
+        self.obstacle = Obstacle(outcome, reason)
 
 
 class LiveRows:
@@ -44,15 +49,20 @@ class LiveRows:
     async def read(self, stage: Stage, rows: Collection[int], expression: str, lock: str = "") -> dict[int, Any]:
         """The value of an expression for each of the rows that exists."""
         found: dict[int, Any] = {}
+        shared: dict[Any, Any] = {}  # most rows have the same value
 
         async def select(batch: Batch) -> None:
             await self.follow(batch)
-            found.update(await self.session.rows(statements.select(stage, batch[stage], expression, lock)))
+            values = dict(await self.session.rows(statements.select(stage, batch[stage], expression, lock)))
+            found.update((row, shared.setdefault(values[row], values[row])) for row in batch[stage] if row in values)
 
-        if rows and not lock:
-            await select({stage: list(rows)})
-        elif failures := await self.isolate({stage: list(rows)}, select):
-            raise ThreefoldError(f"cannot read {await self._name(*failures[0][:2])}: {failures[0][2].reason}")
+        ordered = sorted(rows)
+        for start in range(0, len(ordered), _READ_ROWS):
+            batch = {stage: ordered[start : start + _READ_ROWS]}
+            if not lock:
+                await select(batch)
+            elif failures := await self.isolate(batch, select):
+                raise ThreefoldError(f"cannot read {await self._name(*failures[0][:2])}: {failures[0][2].reason}")
         return found
 
     async def follow(self, batch: Batch) -> None:
@@ -68,7 +78,7 @@ class LiveRows:
         await self.follow({stage: rows})
         written = await self.session.column(statements.update(stage, rows, values, condition))
         await self.follow_keys(stage, written, values)
-        return written
+        return rows if len(written) == len(rows) else written
 
     async def follow_keys(self, stage: Stage, rows: Sequence[int], values: Mapping[str, str]) -> None:
         for statement in statements.follow_keys(stage, rows, values):
@@ -128,6 +138,8 @@ class LiveRows:
         return [(stage, row, await self._obstacle(stage, error))]
 
     async def _obstacle(self, stage: Stage, error: psycopg.Error) -> Obstacle:
+        if isinstance(error, SuppressedError):
+            return error.obstacle
         outcome = _BY_SQLSTATE.get(error.sqlstate or "", Outcome.REJECTED)
         name, columns = error.diag.constraint_name, NO_COLUMNS
         if name:

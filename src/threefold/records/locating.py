@@ -11,7 +11,7 @@ from collections.abc import Callable
 from threefold.records.merge import DELETED, INSERTED, UNTOUCHED, UPDATED
 from threefold.records.session import Session
 from threefold.records.stage import Stage
-from threefold.records.statements import digest, numbered
+from threefold.records.statements import digest, equals, numbered
 
 
 async def locate(session: Session, stage: Stage) -> None:
@@ -56,21 +56,26 @@ def _has_all_old_rows(stage: Stage) -> str:
 
 
 def _at_old_key(stage: Stage) -> str:
-    """The rows that are under their old key and not under their new one, judged by their unchanged columns."""
+    """The rows that are under their old key and not under their new one, judged by their unchanged columns.
 
-    def found(side: Callable[[str], str]) -> str:
+    These are all rows if each has all of its old values under its old key.
+    """
+
+    def found(side: Callable[[str], str], *more: str) -> str:
         same = [stage.table.columns[name].equals(stage.cast(name, side(name))) for name in stage.key]
         same += [
             f"({stage.before(name)} IS DISTINCT FROM {stage.after(name)} "
             f"OR {stage.live(name)} IS NOT DISTINCT FROM {stage.before(name)})"
             for name in stage.writable
         ]
-        return f"EXISTS (SELECT FROM {stage.table.only} t WHERE {' AND '.join(same)})"
+        return f"EXISTS (SELECT FROM {stage.table.only} t WHERE {' AND '.join([*same, *more])})"
 
     old, new = (digest(map(side, stage.key)) for side in (stage.before, stage.after))
     return f"""
         WITH moved AS (SELECT n, {old} AS old, {new} AS new, {found(stage.before)} AS at_old,
-                              {found(stage.after)} AS at_new
+                              {found(stage.after)} AS at_new,
+                              {found(stage.before, equals(stage, stage.changed, stage.before))} AS whole
                        FROM {stage.sql} s WHERE kind = '{UPDATED}' AND {old} <> {new})
         SELECT n FROM moved m
-        WHERE at_old AND NOT at_new AND NOT EXISTS (SELECT FROM moved o WHERE o.new = m.old AND o.at_new)"""
+        WHERE at_old AND NOT at_new AND NOT EXISTS (SELECT FROM moved o WHERE o.new = m.old AND o.at_new)
+        UNION SELECT n FROM moved WHERE (SELECT bool_and(whole) AND NOT bool_and(at_new) FROM moved)"""

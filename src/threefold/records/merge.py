@@ -101,6 +101,7 @@ class TablePlan:
 
     def close(self) -> None:
         """Give each row that remains the outcome of its obstacle."""
+        self.to_update = dict(self.to_update.items())  # a dict keeps the memory of removed keys
         self.outcomes[Outcome.UPDATED_BACK] = set(self.written)
         self.obstacles = {row: self.obstacles[row] for row in (*self.to_update, *self.to_insert, *self.to_remove)}
         for row, obstacle in self.obstacles.items():

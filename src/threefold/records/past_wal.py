@@ -16,6 +16,8 @@ from threefold.quorum.object_keys import SEGMENT_BYTES
 from threefold.recover.log import OpenLog
 from threefold.recover.wal_files import UNNAMED
 
+_READ_BYTES = 2 * SEGMENT_BYTES
+
 
 class PastWal:
     def __init__(self, pg_wal: Path, segment_size: int, history: History, owner: Account, start: Lsn) -> None:
@@ -34,8 +36,10 @@ class PastWal:
             progress.advance(await asyncio.to_thread(self._write, position))
             return
         until = min(position + -position % SEGMENT_BYTES, log.extent.end)
-        async for _, _, data in log.read(Lsn(read), Lsn(until)):
-            progress.advance(await asyncio.to_thread(self._receive, data, position))
+        # A longer read would fetch more segments at once, each with its memory.
+        for begin in range(read - read % SEGMENT_BYTES, until, _READ_BYTES):
+            async for _, _, data in log.read(Lsn(max(begin, read)), Lsn(min(begin + _READ_BYTES, until))):
+                progress.advance(await asyncio.to_thread(self._receive, data, position))
 
     def _receive(self, data: bytes, position: int) -> int:
         """The last page is held back, because a record in it may have to be rewritten when it is complete."""

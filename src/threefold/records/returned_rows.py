@@ -1,4 +1,4 @@
-"""Corrects what triggers do to deleted rows when they return.
+"""Corrects what triggers do to rows whose old values return.
 
 A parent returns with its old counter, and the triggers then count its returning children a second time. If all children
 are as they were, the counter is set to its old value again. Otherwise the undo is repeated with the counter at its
@@ -14,8 +14,18 @@ from typing import Final
 
 from threefold.records import statements
 from threefold.records.live_rows import LiveRows, old_values
-from threefold.records.merge import DELETED, NEWER, NO_COLUMNS, UPDATED, Columns, TablePlan, by_columns, with_state
-from threefold.records.relatives import deleted_relatives, references
+from threefold.records.merge import (
+    AS_AFTER,
+    DELETED,
+    NEWER,
+    NO_COLUMNS,
+    UPDATED,
+    Columns,
+    TablePlan,
+    by_columns,
+    with_state,
+)
+from threefold.records.relatives import deleted_relatives, references, related
 from threefold.records.results import Outcome
 from threefold.records.stage import Stage, among
 from threefold.records.triggers import TriggerEffects
@@ -96,6 +106,26 @@ async def write_old_values(live: LiveRows, stage: Stage, plan: TablePlan, restar
     for columns, rows in by_columns(wanted).items():
         if accepted := [name for name in columns if await _accepts(live, stage, rows[0], name)]:
             await live.update(stage, rows, old_values(stage, accepted))
+
+
+async def write_own_values(
+    live: LiveRows, plans: Mapping[Stage, TablePlan], effects: TriggerEffects, states: Mapping[Stage, Mapping[int, str]]
+) -> None:
+    """Where a trigger has copied a parent's old value to its children, give them their own old values."""
+    for (source, target), columns in effects.columns.items():
+        if source is target or all(child is not target for _, child in source.children):
+            continue
+        children = await related(live.session, source, plans[source].written, target) & states[target].keys()
+        now = await live.read(target, children, statements.column_states(target))
+        names = target.changed
+        wanted = {
+            row: columns & with_state(names, states[target][row], AS_AFTER) & with_state(names, found, NEWER)
+            for row, found in now.items()
+        }
+        for differing, rows in by_columns(wanted).items():
+            own = frozenset(name for name in differing if target.table.columns[name].category != "D")  # no time stamps
+            if own and not await live.attempt(live.update(target, rows, old_values(target, own))):
+                plans[target].mark_updated(rows, own)
 
 
 async def _accepts(live: LiveRows, stage: Stage, row: int, column: str) -> bool:

@@ -10,6 +10,7 @@ from typing import Any, Final
 import psycopg
 from psycopg.abc import Buffer
 from psycopg.adapt import Loader
+from psycopg.rows import scalar_row
 
 from threefold.kernel.errors import Unavailable
 from threefold.postgres import server_errors
@@ -68,7 +69,8 @@ class Session:
         return await (await self.connection.execute(query.encode(), params or None)).fetchall()
 
     async def column(self, query: str, *params: object) -> list[Any]:
-        return [row[0] for row in await self.rows(query, *params)]
+        cursor = self.connection.cursor(row_factory=scalar_row)
+        return await (await cursor.execute(query.encode(), params or None)).fetchall()
 
     async def value(self, query: str, *params: object) -> Any:
         """The first value of the first row; None without a row."""

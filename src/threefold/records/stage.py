@@ -43,7 +43,8 @@ class Stage:
         return set().union(*self.rows.values())
 
     def chosen(self, kind: str) -> set[int]:
-        return self.rows[kind] - self.unchosen
+        """The caller must not change the set."""
+        return self.rows[kind] - self.unchosen if self.unchosen else self.rows[kind]
 
     def has(self, columns: Iterable[str]) -> bool:
         return all(name in self.places for name in columns)
@@ -64,7 +65,7 @@ class Stage:
         return self.table.columns[name].parsed(text)
 
     def original(self, name: str, alias: str = "s") -> str:
-        """A key column's value before the transaction; for a created row, after it."""
+        """The old key of an updated row, or any value of a deleted or a created row."""
         return f"coalesce({self.before(name, alias)}, {self.after(name, alias)})"
 
     def current(self, name: str, alias: str = "s") -> str:

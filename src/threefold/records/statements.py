@@ -68,7 +68,8 @@ def update(stage: Stage, rows: Iterable[int], values: Mapping[str, str], conditi
 
 
 def insert(stage: Stage, rows: Iterable[int]) -> str:
-    values = {name: stage.cast(name, stage.before(name)) for name in stage.writable} | stage.insert_values
+    """Insert deleted rows, or in a trial created ones."""
+    values = {name: stage.cast(name, stage.original(name)) for name in stage.writable} | stage.insert_values
     return f"""INSERT INTO {stage.table.sql} ({", ".join(map(identifier, values))}) OVERRIDING SYSTEM VALUE
         SELECT {", ".join(values.values())} FROM {stage.sql} s WHERE {among(rows)} ORDER BY s.n RETURNING 0 AS n"""
 

@@ -21,8 +21,9 @@ _ATTEMPTS: Final = 5  # each leaves out the rows that failed in the one before
 
 
 async def write_swapped(live: LiveRows, stage: Stage, plan: TablePlan) -> None:
+    indexes = [frozenset(unique.columns) for unique in stage.table.uniques if set(unique.columns) <= set(stage.changed)]
     taken = {
-        row: columns & obstacle.columns
+        row: obstacle.columns if obstacle.columns in indexes else columns & obstacle.columns
         for row, columns in plan.to_update.items()
         if (obstacle := plan.obstacles.get(row)) and obstacle.outcome is Outcome.KEY_TAKEN
     }
@@ -33,7 +34,8 @@ async def write_swapped(live: LiveRows, stage: Stage, plan: TablePlan) -> None:
                 break
             written = await _write_in_two_steps(live, stage, columns, rows)
             if len(written) == len(rows):
-                plan.mark_updated(rows, columns)
+                for row in rows:
+                    plan.mark_updated([row], columns & plan.to_update[row])
                 break
             rows = written
 

@@ -15,6 +15,7 @@ from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.records.apply import MergeResult, merge
 from threefold.records.audit import AuditFile
 from threefold.records.live_rows import LiveRows
+from threefold.records.merge import UPDATED
 from threefold.records.preparation import Prepared, Scope, prepare
 from threefold.records.report import table_report
 from threefold.records.results import AuditEntry, Author, Outcome, WriteReport
@@ -106,7 +107,7 @@ class WriteTransaction:
         for stage, plan in merged.plans.items():
             left = merged.left_to_triggers[stage]
             table = await table_report(live, stage, plan, left, values=self.rules.shows(stage.table))
-            if table.counts() or (left and stage.all_rows - stage.unchosen):
+            if table.counts() or (left and stage.chosen(UPDATED)):
                 tables.append(table)
             if stage in prepared.replaced:
                 returned = plan.outcomes[Outcome.INSERTED_BACK]

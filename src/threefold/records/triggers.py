@@ -31,6 +31,7 @@ from threefold.records.stage import Batch, Stage
 from threefold.records.trigger_source import written_columns
 from threefold.records.writer import Writer
 
+_LOCK: Final = "NO KEY UPDATE"
 _SAMPLE_ROWS: Final = 50  # of each pattern of changed columns
 _MAX_SAMPLE_ROWS: Final = 1000
 _STATISTICS: Final = """
@@ -55,8 +56,9 @@ class TriggerEffects:
 
     def leave(self, stage: Stage, rows: Collection[int], columns: Columns) -> None:
         left, extended = self.left[stage], cache(columns.union)
-        for row in stage.rows[UPDATED].intersection(rows) if columns else ():
-            left[row] = extended(left.get(row, NO_COLUMNS))
+        for row in rows:
+            if columns and row in stage.rows[UPDATED]:
+                left[row] = extended(left.get(row, NO_COLUMNS))
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +82,11 @@ class TriggerTrial:
         self._states = states
         self._removable = removable
         self._stages = list(states)
+        self._possible_logs = [
+            stage
+            for stage, rows in removable.items()
+            if rows and not (stage.parents or stage.all_rows - stage.rows[INSERTED])
+        ]
         self._findings: list[_Finding] = []
         self._effects = TriggerEffects()
 
@@ -105,15 +112,14 @@ class TriggerTrial:
         """(inserted, updated or deleted) in this transaction, of the tables that may be logs."""
         return {
             stage: (await self._live.session.rows(_STATISTICS, [heap.oid for heap in stage.table.heaps]))[0]
-            for stage, rows in self._removable.items()
-            if rows and not (stage.parents or stage.rows[UPDATED] or stage.rows[DELETED])
+            for stage in self._possible_logs
         }
 
     async def _try_inserts(self, sources: Sequence[Stage]) -> None:
         """The rows stay for the other trials, which may need them as parents."""
         if not any(self._removable.values()) and not any(self._watched(each) or each.changed for each in sources):
             return
-        plans = {stage: TablePlan(to_insert=stage.chosen(DELETED)) for stage in self._stages}
+        plans = {stage: TablePlan(to_insert=set(stage.chosen(DELETED))) for stage in self._stages}
         writer = Writer(self._live, plans, lenient=True)
         for group in writer.groups:
             before = {each: await self._hashes(each) for each in group if each in sources and plans[each].to_insert}
@@ -145,21 +151,24 @@ class TriggerTrial:
 
         failed = await self._try(source, sample, write, overwrites=True)
         stamps = await self._stamps(source, [row for row in sample if row not in failed], sorted(overridden))
+        stamps |= await self._stamps(source, list(failed & states.keys()), source.changed)
         self._effects.leave(source, source.rows[UPDATED], stamps)
-        whole = {row for row, found in states.items() if with_state(source.changed, found, AS_BEFORE + NEWER) <= stamps}
-        self._read_source(source, UPDATED, source.rows[UPDATED] - whole | failed)
+        whole = {found for found in states.values() if with_state(source.changed, found, AS_BEFORE + NEWER) <= stamps}
+        self._read_source(
+            source, UPDATED, {row for row in source.rows[UPDATED] if states.get(row) not in whole} | failed
+        )
 
     async def _stamps(self, source: Stage, sample: list[int], overridden: Sequence[str]) -> Columns:
         """Those of the overridden columns that also change without being written, such as ``updated_at``.
 
         A column whose value a trigger only normalises is not among them: it has to be written.
         """
-        if not overridden:
+        if not (overridden and sample):
             return NO_COLUMNS
         values = old_values(source, set(source.changed).difference(overridden))
         values = values or {overridden[0]: source.live(overridden[0])}
         async with self._live.trial():
-            before = await self._live.read(source, sample, _hashes_of(source, overridden))
+            before = await self._live.read(source, sample, _hashes_of(source, overridden), _LOCK)
             await self._live.isolate(
                 {source: sample}, lambda b: self._live.update(source, b[source], values), lenient=True
             )
@@ -168,8 +177,10 @@ class TriggerTrial:
 
     async def _try_deletes(self, source: Stage) -> None:
         created = source.rows[INSERTED]
-        if created and (self._watched(source) or self._removable[source]):
+        if created and (self._watched(source) or any(self._removable.values())):
             failed = await self._try(source, _spread(created), self._live.delete)
+            if source not in self._possible_logs:
+                await self._try(source, list(failed), self._live.insert)  # those that were deleted since
             self._read_source(source, INSERTED, created - self._removable[source] | failed)
 
     async def _try(self, source: Stage, sample: list[int], action: Action, *, overwrites: bool = False) -> set[int]:
@@ -197,8 +208,11 @@ class TriggerTrial:
         return watched
 
     async def _hashes(self, source: Stage) -> Hashes:
+        """Locks the rows: a commit of another transaction would look like a trigger's effect."""
         return {
-            stage: await self._live.read(stage, stage.chosen(UPDATED) | stage.chosen(DELETED), _hashes_of(stage, names))
+            stage: await self._live.read(
+                stage, stage.chosen(UPDATED) | stage.chosen(DELETED), _hashes_of(stage, names), _LOCK
+            )
             for stage, names in self._watched(source).items()
         }
 

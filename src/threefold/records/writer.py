@@ -13,8 +13,18 @@ from functools import partial
 from threefold.records import screening, statements
 from threefold.records.linked_updates import write_linked
 from threefold.records.live_rows import SUPPRESSED, Action, LiveRows, old_values, size
-from threefold.records.merge import AS_AFTER, AS_BEFORE, Columns, Obstacle, TablePlan, by_columns, with_state
+from threefold.records.merge import (
+    AS_AFTER,
+    AS_BEFORE,
+    NO_COLUMNS,
+    Columns,
+    Obstacle,
+    TablePlan,
+    by_columns,
+    with_state,
+)
 from threefold.records.order import parents_first
+from threefold.records.removal import remove_created
 from threefold.records.results import Outcome
 from threefold.records.stage import Batch, Stage
 from threefold.records.swaps import write_swapped
@@ -43,14 +53,24 @@ class Writer:
         return sum(plan.remaining for plan in plans), sum(len(plan.obstacles) for plan in plans)
 
     async def _round(self) -> None:
+        """Referenced keys come first, so that rows return to the right parent.
+
+        Other updates take children before parents, which their triggers may write.
+        """
+        stages = [stage for group in self.groups for stage in group]
+        for stage in filter(_changes_referenced_key, stages):
+            await self._update_table(stage)
         for group in self.groups:
             await self.insert(group)
-        for stage in _update_order(self.groups):
-            for columns, rows in by_columns(self._plans[stage].to_update).items():
-                await self._update(stage, columns, rows)
-            await write_swapped(self._live, stage, self._plans[stage])
+        for stage in reversed(stages):
+            await self._update_table(stage)
         for group in reversed(self.groups):
             await self._remove(group)
+
+    async def _update_table(self, stage: Stage) -> None:
+        for columns, rows in by_columns(self._plans[stage].to_update).items():
+            await self._update(stage, columns, rows)
+        await write_swapped(self._live, stage, self._plans[stage])
 
     async def insert(self, group: Sequence[Stage]) -> None:
         """Rows with an obstacle of their own are tried apart, so that the others can reference each other."""
@@ -64,20 +84,26 @@ class Writer:
             batch = {stage: sorted(choose(self._plans[stage].to_insert, apart[stage])) for stage in group}
             await self._write(batch, write, screening.for_insert)
 
-    async def _update(self, stage: Stage, columns: Columns, rows: list[int]) -> None:
+    async def _update(self, stage: Stage, columns: Columns, rows: list[int], unguarded: Columns = NO_COLUMNS) -> None:
         missed: set[int] = set()
 
         async def write(batch: Batch) -> None:
-            guard = statements.guard(stage, columns)
+            guard = statements.guard(stage, columns - unguarded)
             written = await self._live.update(stage, batch[stage], old_values(stage, columns), guard)
             self._plans[stage].mark_updated(written, columns)
-            missed.update(set(batch[stage]).difference(written))
+            if len(written) < len(batch[stage]):
+                missed.update(set(batch[stage]).difference(written))
 
         batch = await self._screen({stage: rows}, partial(screening.for_key_change, columns))
         await self._write(batch, write, partial(screening.for_update, columns))
-        await self._compare_again(stage, missed)
+        cascaded = NO_COLUMNS if unguarded else _cascaded_columns(stage) & columns
+        await self._compare_again(stage, missed, cascaded)
+        if cascaded:  # the undo's own cascade has carried these references to a third value
+            pending = self._plans[stage].to_update
+            for rest, again in by_columns({row: pending[row] & columns for row in missed if row in pending}).items():
+                await self._update(stage, rest, again, cascaded)
 
-    async def _compare_again(self, stage: Stage, rows: set[int]) -> None:
+    async def _compare_again(self, stage: Stage, rows: set[int], cascaded: Columns) -> None:
         """Handle rows that an UPDATE did not match. They are locked, so a cascade or a trigger has changed them."""
         plan = self._plans[stage]
         states = await self._live.read(stage, rows, statements.column_states(stage))
@@ -87,12 +113,12 @@ class Writer:
             if row in states:
                 if back := wanted & with_state(stage.changed, states[row], AS_BEFORE):
                     plan.mark_updated([row], back)
-                plan.cancel(row, wanted - with_state(stage.changed, states[row], AS_AFTER))
+                plan.cancel(row, wanted - cascaded - with_state(stage.changed, states[row], AS_AFTER))
 
     async def _remove(self, group: Sequence[Stage]) -> None:
         async def write(batch: Batch) -> None:
             if unreferenced := await self._screen(dict(batch), screening.for_removal):
-                await self._live.delete(unreferenced)
+                await remove_created(self._live, unreferenced, self._plans)
                 self._mark(unreferenced, Outcome.REMOVED)
 
         for stage in group:  # a trigger may have removed some already
@@ -169,8 +195,10 @@ class Writer:
             self._plans[stage].mark(rows, outcome)
 
 
-def _update_order(groups: Sequence[Sequence[Stage]]) -> list[Stage]:
-    """Referenced keys first, for their cascades. Then children before parents, which their triggers may write."""
-    stages = [stage for group in groups for stage in group]
-    first = [s for s in stages if any(set(key.columns.values()) & set(s.changed) for key in s.table.referrers)]
-    return first + [stage for stage in reversed(stages) if stage not in first]
+def _changes_referenced_key(stage: Stage) -> bool:
+    return any(name in stage.changed for key in stage.table.referrers for name in key.columns.values())
+
+
+def _cascaded_columns(stage: Stage) -> Columns:
+    keys = [(key, parent) for key, parent in stage.parents if key.on_update == "c"]
+    return frozenset(own for key, parent in keys for own, other in key.columns.items() if other in parent.changed)
