@@ -79,7 +79,7 @@ def _service(given: KeyOptions, database: str | None) -> OnDemandService:
     @asynccontextmanager
     async def open_service() -> AsyncIterator[RecordsService]:
         async with (
-            open_parts(load(given.config), opener=opener, ask=ask_once) as parts,
+            open_parts(load(given.config), opener=opener, ask=ask_once, verb="records") as parts,
             open_records(parts, database=database) as records,
         ):
             yield records
