@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import os
+
 import psycopg
 import pytest
-from tests.pg import PASSWORD, SUPERUSER, folder
+from tests.pg import PASSWORD, SUPERUSER, Cluster, folder
 from tests.ports import free_port
 from tests.protect_process import site
 
@@ -38,3 +40,21 @@ async def test_subscriptions_are_disabled_in_a_drill_and_enabled_after_a_disaste
                 assert await (await connection.execute(ENABLED)).fetchall() == [(not isolated,)]
                 workers = await (await connection.execute("SHOW max_logical_replication_workers")).fetchone()
                 assert workers == ("4",)  # as on the old server: the subscription can be enabled without a restart
+
+
+@pytest.mark.long
+async def test_a_drill_does_not_write_into_a_tablespace_that_is_newer_than_the_snapshot() -> None:
+    async with site() as env:
+        await env.protect()
+        await env.done("snapshot")
+        space, owner = env.home / "space", env.primary.server.account
+        space.mkdir()
+        os.chown(space, owner.uid, owner.gid)
+        await env.primary.sql(f"CREATE TABLESPACE space LOCATION '{space}'")
+        await env.primary.sql("CREATE TABLE t TABLESPACE space AS SELECT 7")
+        home = folder("tf-drill-")
+        copy = Cluster(Server(find_binaries(18), home / "data", free_port()), home)
+        env.servers.append(copy.server)
+        await env.done("recover", "--into", home / "data", "--start", "--port", str(copy.server.port))
+        ((value, file),) = await copy.sql("SELECT *, pg_relation_filepath('t') FROM t")
+        assert (value, (home / "data" / file).resolve().is_relative_to(home)) == (7, True)

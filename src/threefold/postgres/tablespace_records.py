@@ -21,14 +21,17 @@ _PREFIX_BYTES: Final = {252: 5, 253: 3, 254: 5, 255: 2}  # by XLR_BLOCK_ID_*; th
 _OID_BYTES: Final = 4
 
 
-def keep_tablespaces_inside(wal: bytearray, *, start: int, segment_size: int) -> None:
-    """Rewrite the complete records in ``wal``, which begins with the page at ``start``. None is longer than a page."""
+def keep_tablespaces_inside(wal: bytearray, *, start: int, segment_size: int) -> bool:
+    """Rewrite the complete records in ``wal``, which begins with the page at ``start``. True: there are some."""
+    found = False
     for page in sorted(set(_candidate_pages(wal))):
         data, at = bytes(wal[page : page + 2 * PAGE_BYTES]), Lsn(start + page)
         if (first := first_boundary(data, start=at)) is not None:
             for record in records(data, start=at, at=first, segment_size=segment_size):
                 if record.resource_manager == _RM_TABLESPACE and record.info == 0:
                     _empty_path(wal, [position - start for position in _positions(record, segment_size)])
+                    found = True
+    return found
 
 
 def _candidate_pages(wal: bytearray) -> Iterator[int]:

@@ -37,7 +37,7 @@ from threefold.recover.start import Promoted, start_and_promote
 from threefold.recover.stop_point import StopPoint, cut, find_stop_point, shown
 from threefold.recover.targets import Immediate, Position, RestorePoint, Target, Time
 from threefold.recover.timelines import restore_command
-from threefold.recover.wal_files import place_wal
+from threefold.recover.wal_files import isolate_new_tablespaces, place_wal
 from threefold.stores.store import ObjectStore
 from threefold.vault.chunk_store import Vault
 from threefold.vault.manifest import Manifest, Summary
@@ -263,6 +263,8 @@ class _Work:
             self.stop = await asyncio.to_thread(find_stop_point, pg_wal, plan, history)
             await asyncio.to_thread(cut, pg_wal, plan, self.stop)
             await self.connections.decided()
+            if self.connections.isolated:
+                await asyncio.to_thread(isolate_new_tablespaces, pg_wal, plan.snapshot.segment_size)
             self.files = ServerFiles(
                 destination.into,
                 self.progress_log,

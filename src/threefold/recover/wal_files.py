@@ -16,8 +16,9 @@ from typing import BinaryIO, Final
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
+from threefold.postgres.tablespace_records import keep_tablespaces_inside
 from threefold.postgres.timeline import history_name
-from threefold.postgres.wal import segment_name, segment_no
+from threefold.postgres.wal import PAGE_BYTES, parse_segment_name, segment_name, segment_no
 from threefold.recover.destination import sync_folder
 from threefold.recover.log import OpenLog
 from threefold.recover.plan import segment_begin
@@ -84,6 +85,24 @@ def write_histories(pg_wal: Path, history_files: Mapping[int, bytes]) -> None:
             file.write(content)
             file.flush()
             os.fsync(file.fileno())
+
+
+def isolate_new_tablespaces(pg_wal: Path, segment_size: int) -> None:
+    """Make the replay create tablespaces inside the copy, and not in the folders of the server that still works."""
+    paths = sorted(pg_wal.glob("[0-9A-F]" * 24), key=lambda path: path.name[8:])
+    for place, path in enumerate(paths):
+        parts = list(zip(paths[place : place + 2], (segment_size, PAGE_BYTES), strict=False))  # a record may span both
+        wal = bytearray()
+        for part, size in parts:
+            with part.open("rb") as file:
+                wal += file.read(size)
+        start = parse_segment_name(path.name, segment_size)[1] * segment_size
+        for part, size in parts if keep_tablespaces_inside(wal, start=start, segment_size=segment_size) else ():
+            with part.open("r+b") as file:
+                file.write(wal[:size])
+                file.flush()
+                os.fsync(file.fileno())
+            del wal[:size]
 
 
 async def place_wal(
