@@ -24,6 +24,24 @@ async def locate(session: Session, stage: Stage) -> None:
     stage.unchosen |= stage.back
 
 
+async def reused_key_notes(session: Session, stage: Stage) -> list[str]:
+    """A reference that was pointed at the row with its old key looks unchanged, and the cascade takes it along."""
+    notes = []
+    for key in stage.table.referrers if stage.chosen(UPDATED) else ():
+        columns = list(key.columns.values())
+        if key.on_update == "c" and stage.has(columns) and set(columns) & set(stage.changed):
+            old, new = (digest(map(side, columns)) for side in (stage.before, stage.after))
+            changed = f"FROM {stage.sql} s WHERE {old} <> {new}"
+            if await session.value(
+                f"SELECT {old} {changed} INTERSECT SELECT {new} {changed} AND kind = '{UPDATED}' LIMIT 1"
+            ):
+                notes.append(
+                    f"the transaction gave keys of {stage.table.name} to other rows; if it also assigned "
+                    f"{', '.join(key.columns)} of {key.child.name}, check these references"
+                )
+    return notes
+
+
 def _digests(stage: Stage) -> list[str]:
     return [digest(map(side, stage.places)) for side in (stage.before, stage.after, stage.live)]
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from threefold.records import selection, staging
 from threefold.records.images import TableImages
 from threefold.records.live_rows import LiveRows
-from threefold.records.locating import locate
+from threefold.records.locating import locate, reused_key_notes
 from threefold.records.merge import DELETED, INSERTED, UPDATED
 from threefold.records.order import parents_first
 from threefold.records.rights import check_rights
@@ -67,6 +67,7 @@ async def prepare(live: LiveRows, scope: Scope, rules: ApplicationRules) -> Prep
         if kinds[stage]:
             staging.check_types(stage, sources[stage].table, whole_rows=kinds[stage] != [UPDATED])
             await locate(session, stage)
+            notes += await reused_key_notes(session, stage)
         if scope.restore:
             await selection.take_live_as_after(live, stage)
             await staging.count_rows(session, stage)

@@ -59,7 +59,9 @@ class Writer:
         """
         stages = [stage for group in self.groups for stage in group]
         for stage in filter(_changes_referenced_key, stages):
-            await self._update_table(stage)
+            remaining = 0
+            while remaining != (remaining := self._plans[stage].remaining):
+                await self._update_table(stage)
         for group in self.groups:
             await self.insert(group)
         for stage in reversed(stages):
