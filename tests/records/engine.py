@@ -6,8 +6,8 @@ cannot show the rows of a truncated table: such cases need the whole command (wh
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
+from contextlib import AsyncExitStack, ExitStack, asynccontextmanager, closing, contextmanager, nullcontext
 from dataclasses import asdict, dataclass
 from datetime import UTC, datetime, timedelta
 from functools import partial
@@ -58,18 +58,17 @@ class Choice:
     restore: bool = False
 
 
-class _InterceptedSession(Session):
-    """Passes each statement, and a function that runs it, to an interceptor."""
+@contextmanager
+def _intercepted(connection: psycopg.AsyncConnection, interceptor: Interceptor) -> Iterator[None]:
+    """Passes each statement, and a function that runs it, to the interceptor."""
 
-    def __init__(self, session: Session, interceptor: Interceptor) -> None:
-        super().__init__(session.connection)
-        self._interceptor = interceptor
+    class Cursor(connection.cursor_factory):
+        async def execute(self, query, *params, **options):
+            return await interceptor(query.decode(), partial(super().execute, query, *params, **options))
 
-    async def run(self, statement, *params):
-        return await self._interceptor(statement, partial(super().run, statement, *params))
-
-    async def rows(self, query, *params):
-        return await self._interceptor(query, partial(super().rows, query, *params))
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(connection, "cursor_factory", Cursor)
+        yield
 
 
 class _Snapshots:
@@ -127,10 +126,10 @@ class Engine:
         else:
             table = catalog.named(choice.table) if choice.table else None
             scope = Scope(images, catalog, table, choice.keys, choice.remove_created)
-        session = _InterceptedSession(self._live, interceptor) if interceptor else self._live
         audit = AuditFile(self.primary.folder / "audit.jsonl", SystemClock())
         order = WriteOrder(scope, "test", Author("test"), apply, None, datetime.now(UTC))
-        return asdict(await WriteTransaction(session, _RULES, audit, _TIMEOUTS).run(order))
+        with _intercepted(self._live.connection, interceptor) if interceptor else nullcontext():
+            return asdict(await WriteTransaction(self._live, _RULES, audit, _TIMEOUTS).run(order))
 
     def close(self) -> None:
         self._files.close()

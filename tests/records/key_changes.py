@@ -57,5 +57,10 @@ async def play_key_changes(engine: Engine, seed: int) -> bool:
     result = KEY_SCHEMA.read(client)
     wrong = {name: [tuple(row.values()) for row in rows] for name, rows in result.items() if rows != original[name]}
     reported = any(table[outcome] for table in report["tables"] for outcome in _SKIPPED)
+    if any("gave keys of" in note for note in report["notes"]):
+        # A documented limit: a reference that was assigned the row which now has its old key looks unchanged.
+        reported |= all(
+            any(each.startswith((f"UPDATE {name} SET book", f"INSERT INTO {name}")) for each in log) for name in wrong
+        )
     check_invariant(reported or not wrong, f"seed {seed}: {'; '.join(log)} ends as {wrong} with {counts_of(report)}")
     return not wrong

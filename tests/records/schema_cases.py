@@ -26,7 +26,8 @@ class Case:
     ``rows``: table → its rows at the end, as PostgreSQL writes them without parentheses, separated by " | ". A table
     that is neither here nor in ``unchecked`` must be as it was before the wrong transaction.
     ``counts``: table → all numbers of the report that are not 0. ``true``: conditions that hold at the end.
-    ``error``: the undo fails with this message, and changes nothing.
+    ``error``: the undo fails with this message, and changes nothing. ``note``: the report has this text.
+    ``limit``: the documented limit because of which the engine does not meet the expectation.
     ``database``: options of CREATE DATABASE. ``settings``: of that database.
 
     In a file, ``uses`` names entries of its section ``shared``, which run ahead of ``before``.
@@ -42,6 +43,8 @@ class Case:
     unchecked: Sequence[str] = ()
     true: Sequence[str] = ()
     error: str = ""
+    note: str = ""
+    limit: str = ""
     min_major: int = 15
     database: str = ""
     settings: Sequence[str] = ()
@@ -120,6 +123,7 @@ async def play(engine, case: Case) -> None:
         assert client.execute(f"SELECT {condition}").fetchall() == [(True,)], f"not true: {condition}"
     _expect("counts", counts_of(report), {table: set(numbers.split()) for table, numbers in case.counts.items()})
     _expect("counts of the preview", counts_of(preview), counts_of(report))
+    assert case.note in " ".join(report["notes"]), f"notes: {report['notes']}"
 
     again = await engine.write(case.choice)
     _expect("rows after a second run", all_rows(client), result)
