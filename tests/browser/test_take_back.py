@@ -38,7 +38,7 @@ class RunningHome:
             return connection.execute(query).fetchall()
 
     async def wait_for_records(self) -> None:
-        await until(accepts_connections(self.home.settings.records.listen), "the records service")
+        await until(accepts_connections(self.home.settings.records_listen), "the records service")
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

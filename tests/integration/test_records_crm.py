@@ -109,7 +109,10 @@ async def test_data_log_audit_search_and_counters(here, crm, damage):
 
 async def test_a_later_edit_of_another_field_is_no_conflict(here, crm):
     contact = await customer(crm, "Hopper")
-    wrong = await here.commit("UPDATE crm.contacts SET full_name = 'x'")
+    since, wrong = await here.now(), await here.commit("UPDATE crm.contacts SET full_name = 'x'")
+    await here.sql("INSERT INTO edge.audit (what) VALUES ('internal')")
+    listed = (await here.records.changes(SILENT, since=since)).transactions
+    assert [(each.transaction, each.rows) for each in listed] == [(wrong, 1)]
     await crm.update("contacts", await crm.get("contacts", contact), EMPLOYEE, role="newer")
     assert counts(await here.undo(wrong)) == {"crm.contacts": {"updated_back": 1}}
     assert await here.sql("SELECT full_name, role FROM crm.contacts") == [("Hopper", "newer")]

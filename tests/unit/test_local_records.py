@@ -28,7 +28,7 @@ def test_the_settings_decide_which_records_processes_run(tmp_path: Path) -> None
         _remove(home, r"^records_url.*\n")
         with pytest.raises(BadInput, match="required together"):
             Home.at(home.folder)
-        _remove(home, r"^records_token.*\n|^\[(records|alerts)\].*\n(.+\n)+")
+        _remove(home, r"^records_token.*\n")
         old = Home.at(home.folder)
         assert records_commands(old.settings) == {}
         assert _records_obstacles(old) == []

@@ -40,7 +40,7 @@ TABLES = ["public.orders", "sales.orders", "public.Order", "public.order", 'Bür
     ],
 )
 def test_moments(text, utc):
-    assert f"{parse_moment(text, NOW, BERLIN).astimezone(UTC):%d %H:%M}" == utc
+    assert f"{parse_moment(text, NOW, BERLIN):%d %H:%M}" == utc
 
 
 @pytest.mark.parametrize("text", ["", "10", "3 months ago", "03/04/2026 10:00", "soon", "9" * 30 + "d"])

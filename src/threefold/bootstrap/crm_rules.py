@@ -26,6 +26,9 @@ _IS_CRM: Final = """
     WHERE nspname = 'crm' AND relname = 'erasures' AND proname = 'write_log'"""
 # Besides logs and queues, these hold copies of personal data that no id connects to a person.
 _INTERNAL: Final = {"log", "erasures", "migrations", "deliveries", "webhook_feed", "imports", "batches", "views"}
+INTERNAL_TABLES: Final = f"""
+    SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE EXISTS ({_IS_CRM})
+    AND (nspname = 'edge' OR nspname = 'crm' AND relname = ANY ('{{{",".join(sorted(_INTERNAL))}}}'))"""
 _HIDDEN: Final = {"blobs", "webhooks", "merges", "deletions"}
 _WITH_RECORD_ID: Final = ("tasks", "taggings", "attachments")
 _OWNERS: Final = ("contact_id", "query_id", "request_id", "record_id")

@@ -12,7 +12,7 @@ from typing import Final
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.bootstrap.components import Components, active_site_reader
-from threefold.bootstrap.crm_rules import rules_for
+from threefold.bootstrap.crm_rules import INTERNAL_TABLES, rules_for
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.records.audit import AuditFile
@@ -36,7 +36,7 @@ async def open_records(parts: Components, database: str | None = None) -> AsyncI
     try:
         yield RecordsService(
             past,
-            partial(live_database, parts, database),
+            lambda other: live_database(parts, other or database),
             partial(rules_for, settings.path(settings.crm.erasures) if settings.crm else None),
             AuditFile(settings.path(own.audit), parts.clock),
             Timeouts(own.lock_timeout, own.statement_timeout),
@@ -60,7 +60,7 @@ async def live_database(parts: Components, database: str | None = None) -> LiveD
         active = await active_site_reader(parts)()
         if active.switch and active.primary:
             dsn = make_conninfo(dsn, **_address(active.primary.dsn))
-    return LiveDatabase(_conninfo(settings, dsn, password, database), pinned=bool(database or own.dsn))
+    return LiveDatabase(_conninfo(settings, dsn, password, database), bool(database or own.dsn), INTERNAL_TABLES)
 
 
 async def _crm_database(settings: Settings, database: str | None) -> LiveDatabase | None:
@@ -74,7 +74,9 @@ async def _crm_database(settings: Settings, database: str | None) -> LiveDatabas
     if not wanted:
         return None
     try:
-        live = LiveDatabase(_conninfo(settings, settings.crm.dsn, settings.crm.password, None), pinned=bool(database))
+        live = LiveDatabase(
+            _conninfo(settings, settings.crm.dsn, settings.crm.password, None), bool(database), INTERNAL_TABLES
+        )
         async with live.session():
             return live
     except ThreefoldError:

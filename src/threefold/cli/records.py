@@ -2,33 +2,24 @@
 
 from __future__ import annotations
 
-import asyncio
 import getpass
 import os
-import signal
 import socket
-from collections.abc import Awaitable, Callable
 from dataclasses import asdict
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import typer
 
-from threefold.bootstrap.components import open_parts
-from threefold.bootstrap.records import open_records
 from threefold.cli import records_view
-from threefold.cli.common import ask_opener, execute
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.records_changes import changes
-from threefold.cli.records_common import Database, command_options, local_moment
+from threefold.cli.records_common import Database, ask, command_options, local_moment
 from threefold.cli.records_serve import serve
 from threefold.cli.records_watch import watch
 from threefold.kernel.malloc import return_all_buffers
-from threefold.kernel.progress import Progress
 from threefold.kernel.time_text import iso
 from threefold.records.results import Author, RestoreRequest, UndoRequest
-from threefold.records.service import RecordsService
 
-T = TypeVar("T")
 _MOMENT = "a time ago (10m, 2h, 3d), a time of day, or a date and time"
 _KEY = "The values of a composite key are separated by commas: 7,DE."
 
@@ -71,7 +62,8 @@ def undo(
     threefold records undo 7421 --table customers --key 17 --apply
     """
     request = UndoRequest(transaction, table, tuple(key or ()), remove_created, apply)
-    report = _ask(given, database, lambda records, progress: records.undo(progress, request, _author()))
+    return_all_buffers()
+    report = ask(given, database, lambda records, progress: records.undo(progress, request, _author()))
     words = ["undo", str(transaction), *(["--table", table] if table else [])]
     words += [word for each in request.keys for word in ("--key", each)] + ["--remove-created"] * remove_created
     given.output.result(asdict(report), *records_view.write_report(report, words, command_options(given, database)))
@@ -94,7 +86,7 @@ def find(
     threefold records find "Ada Lovelace" --at 2h
     """
     moment = local_moment(at)
-    found = _ask(given, database, lambda records, progress: records.find(progress, text, moment, table, limit))
+    found = ask(given, database, lambda records, progress: records.find(progress, text, moment, table, limit))
     given.output.result(asdict(found), *records_view.search_result(found, command_options(given, database)))
 
 
@@ -114,7 +106,7 @@ def history(
     threefold records history customers 17 --since 3d
     """
     moment = local_moment(since)
-    found = _ask(given, database, lambda records, progress: records.history(progress, table, key, moment))
+    found = ask(given, database, lambda records, progress: records.history(progress, table, key, moment))
     given.output.result(asdict(found), *records_view.row_history(found, command_options(given, database)))
 
 
@@ -137,35 +129,14 @@ def restore(
     threefold records restore customers 17 --to "yesterday 17:00"
     """
     request = RestoreRequest(table, tuple(keys), local_moment(to), apply)
-    report = _ask(given, database, lambda records, progress: records.restore(progress, request, _author()))
+    return_all_buffers()
+    report = ask(given, database, lambda records, progress: records.restore(progress, request, _author()))
     words = ["restore", table, *keys, "--to", iso(request.to)]
     given.output.result(asdict(report), *records_view.write_report(report, words, command_options(given, database)))
 
 
 app.command()(serve)
 app.command()(watch)
-
-
-def _ask(given: KeyOptions, database: str | None, question: Callable[[RecordsService, Progress], Awaitable[T]]) -> T:
-    settings, opener, progress = given.settings(), given.opener(), given.output.progress()
-
-    async def run() -> T:
-        for number in (signal.SIGTERM, signal.SIGHUP):  # like Ctrl-C, so that the past copy is removed
-            if signal.getsignal(number) is not signal.SIG_IGN and (task := asyncio.current_task()):
-                asyncio.get_running_loop().add_signal_handler(number, task.cancel)
-        async with (
-            open_parts(settings, opener=opener, ask=ask_opener, verb="records") as parts,
-            open_records(parts, database) as records,
-        ):
-            return await question(records, progress)
-
-    return_all_buffers()
-    try:
-        return execute(run(), given.output)
-    except asyncio.CancelledError:
-        raise typer.Abort from None
-    finally:
-        given.output.finish(progress)
 
 
 def _author() -> Author:

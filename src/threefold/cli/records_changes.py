@@ -4,24 +4,21 @@ from __future__ import annotations
 
 from dataclasses import asdict, replace
 from datetime import UTC, datetime, timedelta
+from functools import partial
 from typing import Annotated, Final
 
 import typer
 from rich.markup import escape
 
-from threefold.bootstrap.components import open_parts
-from threefold.bootstrap.records import live_database
-from threefold.cli.common import ask_opener, execute
 from threefold.cli.options import KeyOptions, opens_the_stores
-from threefold.cli.records_common import Database, command_options, local_moment
+from threefold.cli.records_common import Database, ask, command_options, local_moment
 from threefold.cli.words import count
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.malloc import keep_large_blocks
-from threefold.records.changes import list_changes
 from threefold.records.results import ChangeList, ChangeSummary
+from threefold.records.service import RecordsService
 from threefold.records.table_counts import describe_counts
-from threefold.recover.log import open_quorum_log
 
 _DEFAULT_PERIOD: Final = timedelta(hours=1)
 _MAX_TABLES_SHOWN: Final = 6
@@ -57,7 +54,7 @@ def changes(
     end = None if until is None else _utc_moment(until)
     start = (end or now) - _DEFAULT_PERIOD if since is None else _utc_moment(since)
     keep_large_blocks()
-    found = execute(_list(given, start, end, table, limit, database), given.output)
+    found = ask(given, database, partial(RecordsService.changes, since=start, until=end, table=table, limit=limit))
     options = command_options(given, database)
     found = replace(
         found, transactions=tuple(replace(each, command=each.command + options) for each in found.transactions)
@@ -70,19 +67,6 @@ def _utc_moment(text: str) -> datetime:
     if not 1900 <= moment.year < 9999:
         raise BadInput(f"invalid time {text!r}: the year is out of range", hint="write it like 2026-03-01 14:05")
     return moment.astimezone(UTC)
-
-
-async def _list(
-    given: KeyOptions, since: datetime, until: datetime | None, table: str | None, limit: int, database: str | None
-) -> ChangeList:
-    async with open_parts(given.settings(), opener=given.opener(), ask=ask_opener, verb="records") as parts:
-        progress = given.output.progress()
-        try:
-            live = await live_database(parts, database)
-            log = await open_quorum_log(parts.stores, parts.keyring, parts.clock, progress.note)
-            return await list_changes(log, live, progress, since=since, until=until, table=table, limit=limit)
-        finally:
-            given.output.finish(progress)
 
 
 def _lines(found: ChangeList, table: str | None) -> list[str]:

@@ -1,26 +1,56 @@
-"""What the verbs of `threefold records` share: the database option, moments, and options for printed commands."""
+"""What the verbs of `threefold records` share: running a question, moments, and options for printed commands."""
 
 from __future__ import annotations
 
+import asyncio
 import os
 import shlex
+import signal
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import datetime, tzinfo
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, TypeVar
 from zoneinfo import ZoneInfo
 
 import typer
 
+from threefold.bootstrap.components import open_parts
+from threefold.bootstrap.records import open_records
+from threefold.cli.common import ask_opener, execute
 from threefold.cli.find_settings import find_settings
 from threefold.cli.options import KeyOptions
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
+from threefold.kernel.progress import Progress
 from threefold.records.moments import parse_moment
+from threefold.records.service import RecordsService
 
+T = TypeVar("T")
 Database = Annotated[
     str | None, typer.Option(help="The application's database. Default: the one in the settings.", metavar="NAME")
 ]
+
+
+def ask(given: KeyOptions, database: str | None, question: Callable[[RecordsService, Progress], Awaitable[T]]) -> T:
+    settings, opener, progress = given.settings(), given.opener(), given.output.progress()
+
+    async def run() -> T:
+        for number in (signal.SIGTERM, signal.SIGHUP):  # like Ctrl-C, so that the past copy is removed
+            if signal.getsignal(number) is not signal.SIG_IGN and (task := asyncio.current_task()):
+                asyncio.get_running_loop().add_signal_handler(number, task.cancel)
+        async with (
+            open_parts(settings, opener=opener, ask=ask_opener, verb="records") as parts,
+            open_records(parts, database) as records,
+        ):
+            return await question(records, progress)
+
+    try:
+        return execute(run(), given.output)
+    except asyncio.CancelledError:
+        raise typer.Abort from None
+    finally:
+        given.output.finish(progress)
 
 
 def local_moment(text: str) -> datetime:

@@ -64,7 +64,7 @@ async def _serve(given: KeyOptions, listen: str | None, database: str | None, *,
     operator = f"{psutil.Process().username()}@{socket.gethostname()} (pages)"
     application = app.create_app(runner, keys, system=settings.system.name, operator=operator)
     any_port = listen is None and keys.api_token is None  # `threefold up` may use the configured one
-    with server.listen_on_loopback(listen or settings.records.listen, or_free_port=any_port) as listener:
+    with server.listen_on_loopback(listen or settings.records_listen, or_free_port=any_port) as listener:
         url = server.url_of(listener)
         try:
             await service.get()  # reports invalid keys, and prompts for the passphrase, at the start
@@ -89,7 +89,7 @@ def _service(given: KeyOptions, database: str | None) -> OnDemandService:
 
 def _api_token(settings: Settings, database: str | None, output: Output, *, required: bool) -> str | None:
     """None turns the API off. The API needs one database, so that the CRM's administrators reach no other one."""
-    reference = settings.records.token
+    reference = settings.records_token
     if reference is None:
         if required:
             raise BadInput("[records] token is required for --api-only", hint="see docs/reference/records-api.md")

@@ -16,7 +16,7 @@ from threefold.records.alerts.beacon import BEACON_INTERVAL_S, Alert, WatchState
 
 _SHOWN_FOR: Final = timedelta(hours=24)
 _MAX_SHOWN: Final = 3
-_MAX_AGE_S: Final = 2.5 * BEACON_INTERVAL_S
+_MAX_AGE_INTERVALS: Final = 2.5
 
 WatchSeen = WatchState | ThreefoldError | None  # None: no watcher has run
 
@@ -76,11 +76,15 @@ def _condition(seen: WatchSeen, now: datetime) -> tuple[str, str]:
         return "unknown", seen.message
     if seen.stopped or _has_ended(seen):
         return "stopped", "the watcher has ended"
-    if (age := _age_s(seen.at, now)) > _MAX_AGE_S:
+    if (age := _age_s(seen.at, now)) > _MAX_AGE_INTERVALS * BEACON_INTERVAL_S:
         return "stopped", f"the watcher last reported {span(age)} ago"
-    if age < -_MAX_AGE_S:
+    if age < -_MAX_AGE_INTERVALS * BEACON_INTERVAL_S:
         return "unknown", "the watcher's clock is ahead of this machine's"
-    if seen.trouble or not seen.checked_at or _age_s(seen.checked_at, now) > _MAX_AGE_S + seen.interval_s:
+    if (
+        seen.trouble
+        or not seen.checked_at
+        or _age_s(seen.checked_at, now) > _MAX_AGE_INTERVALS * BEACON_INTERVAL_S + seen.interval_s
+    ):
         return "behind", seen.trouble or "the watcher has not reached the end of the log"
     return "watching", ""
 

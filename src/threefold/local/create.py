@@ -61,13 +61,6 @@ listen = "127.0.0.1:{recovery_port}"
 [failover]
 policy = "{policy}"                # "automatic": the recovery site takes over by itself; "manual": it only reports
 
-[records]                         # `threefold records serve`, with which the CRM takes back a wrong change
-listen = "127.0.0.1:{records_port}"
-token = "file:secrets/records.token"
-
-[alerts]                          # `threefold records watch` reports mass changes
-ignore = ["edge.*", "crm.deliveries"]   # the CRM cleans these tables up regularly
-
 [crm]                             # the CRM of Threefold; any other CRM on PostgreSQL needs no such section
 listen = "127.0.0.1:{crm_port}"
 public_url = "http://localhost:{crm_port}"   # passkeys are bound to this host name
@@ -75,7 +68,7 @@ public_url = "http://localhost:{crm_port}"   # passkeys are bound to this host n
 dsn = "host=127.0.0.1,127.0.0.1 port={primary_port},{recovery_port} user={crm_user} dbname={crm_user}"
 password = "file:secrets/crm.password"
 site = "this-machine"
-records_url = "http://127.0.0.1:{records_port}"
+records_url = "http://127.0.0.1:{records_port}"   # `threefold records serve`, which takes back a wrong change
 records_token = "file:secrets/records.token"
 """
 _STORE_TOML = """

@@ -12,10 +12,10 @@ ALERTS: Final = "alerts"
 
 
 def records_commands(settings: Settings) -> dict[str, list[str]]:
-    """Arguments by process name. The CRM's service needs a token, and the alert needs an [alerts] section."""
+    """Arguments by process name. The CRM's service needs a token; the alert runs with it, or with [alerts]."""
     commands = {}
-    if settings.crm is not None and settings.records.token is not None:
+    if settings.crm is not None and settings.records_token is not None:
         commands[RECORDS] = ["records", "serve", "--api-only", "--database", database_name(settings.crm.dsn)]
-    if "alerts" in settings.model_fields_set:
+    if commands or "alerts" in settings.model_fields_set:
         commands[ALERTS] = ["records", "watch"]
     return commands

@@ -52,7 +52,7 @@ def _listeners(home: Home, running: list[Running]) -> Iterator[Listener]:
     if settings.crm is not None:
         addresses.append(("crm", settings.crm.listen, "listen and public_url in [crm]"))
     if RECORDS in records_commands(settings):
-        addresses.append((RECORDS, settings.records.listen, "listen in [records] and records_url in [crm]"))
+        addresses.append((RECORDS, settings.records_listen, "records_url in [crm]"))
     for name, address, setting in addresses:
         host, _, port = address.rpartition(":")
         problem = "" if name in names else port_problem(host, int(port) if port.isdecimal() else 0)
@@ -80,7 +80,7 @@ def _files(home: Home) -> Iterator[Obstacle]:
     settings = home.settings
     references = [each for store in settings.store for each in (store.access_key_id, store.secret_access_key)]
     references += [settings.system.password, settings.crm.password if settings.crm else None]
-    references.append(settings.records.token if RECORDS in records_commands(settings) else None)
+    references.append(settings.records_token if RECORDS in records_commands(settings) else None)
     references.append(f"file:secrets/{SUPERUSER}.password")
     if not any(os.environ.get(name) for name in ("THREEFOLD_PASSPHRASE", "THREEFOLD_SHARE_FILES")):
         references.append(settings.keys.master)

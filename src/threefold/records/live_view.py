@@ -9,7 +9,7 @@ from typing import Final
 
 from threefold.kernel.errors import NotFound, Refused
 from threefold.kernel.progress import Progress
-from threefold.records.log_scan import LoggedTransaction, LogScanner
+from threefold.records.log_scan import LoggedTransaction
 from threefold.records.merge import DELETED, INSERTED, UPDATED
 from threefold.records.past import Past, Stored
 from threefold.records.past_copy import Login
@@ -77,7 +77,7 @@ async def find_transaction(
         await past.clock.sleep(_LOG_PAUSE_S if attempt else 0)
         stored = await past.open(progress)
         await check_same_server(live, stored)
-        if logged := await LogScanner(stored.log, progress).transaction(number % 2**32):
+        if logged := await stored.scanner.transaction(number % 2**32):
             return stored, logged
     raise NotFound(
         f"the log has no commit of transaction {number}: it is a subtransaction, or has not reached the stores",

@@ -24,6 +24,13 @@ _HINT: Final = f'write it like 10m, "2 hours ago", 14:05, "yesterday 17:00" or {
 
 def parse_moment(text: str, now: datetime, zone: tzinfo | None = None) -> datetime:
     """``zone`` applies to a time without one; without it, a date and time needs its own. Raises BadInput."""
+    try:
+        return _parse(text, now, zone).astimezone(UTC)
+    except OverflowError:
+        raise BadInput(f"not a time: {text!r}", hint=_HINT) from None
+
+
+def _parse(text: str, now: datetime, zone: tzinfo | None) -> datetime:
     plain = time_text.clean(text)
     word, _, rest = plain.partition(" ")
     if plain.lower() in {"now", "yesterday"}:

@@ -15,6 +15,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
 from threefold.kernel.time_text import iso
 from threefold.postgres.binaries import Binaries
+from threefold.records.log_scan import LogScanner
 from threefold.records.past_copy import Login, PastCopy
 from threefold.records.past_folder import PastFolder, remove_abandoned
 from threefold.recover.destination import disk_errors
@@ -33,26 +34,38 @@ class Stored:
     log: OpenLog
     vault: Vault
     snapshots: Sequence[Summary]
+    scanner: LogScanner
 
-    @property
-    def oldest(self) -> Summary:
-        """The oldest usable snapshot, which is the one for a target of unknown position. Raises NotFound."""
-        return choose(self.snapshots, self.log.extent, RestorePoint("")).snapshot
+    async def first_moment(self, wanted: datetime) -> datetime:
+        """``wanted``, or the earliest moment after it that a copy can have."""
+        await self.scanner.begins_after(wanted)  # finds out whether that part of the log is pruned
+        return max(wanted, self._oldest().stopped)
 
-    def check_reaches(self, moment: datetime) -> None:
-        if moment < self.oldest.stopped:
+    async def position_at(self, moment: datetime) -> int:
+        """Raises Refused."""
+        if await self.first_moment(moment) > moment:
             raise self._too_early()
+        return max(await self.scanner.position_at(moment), self._oldest().stop)
 
     def plan(self, position: int) -> Plan:
+        """Raises Refused."""
         try:
-            return choose(self.snapshots, self.log.extent, Position(Lsn(position)))
+            return choose(self._with_log(), self.log.extent, Position(Lsn(position)))
         except BadInput:
             raise self._too_early() from None
 
+    def _with_log(self) -> list[Summary]:
+        """Retention keeps old snapshots longer than the log after them."""
+        return [each for each in self.snapshots if each.start >= self.scanner.start]
+
+    def _oldest(self) -> Summary:
+        """The oldest usable snapshot, which is the one for a target of unknown position. Raises NotFound."""
+        return choose(self._with_log(), self.log.extent, RestorePoint("")).snapshot
+
     def _too_early(self) -> Refused:
         return Refused(
-            f"the log does not reach back that far: the first recovery point is {iso(self.oldest.stopped)}",
-            hint="`threefold list` shows the recovery points",
+            f"the log does not reach back that far: the earliest moment is {iso(self._oldest().stopped)}",
+            hint="name a later time; `threefold list` shows the recovery points",
         )
 
 
@@ -78,7 +91,7 @@ class Past:
     async def open(self, progress: Progress) -> Stored:
         vault = Vault(self._stores, self._keyring, self.clock, note=progress.note)
         catalogue, log = await asyncio.gather(vault.catalogue(), self.open_log(progress))
-        return Stored(log, vault, catalogue.summaries)
+        return Stored(log, vault, catalogue.summaries, LogScanner(log, progress))
 
     async def at(self, stored: Stored, position: int, login: Login, progress: Progress) -> PastCopy:
         """The copy at this position. It is restored anew if it is past it, or if a newer snapshot lies in between."""

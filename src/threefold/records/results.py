@@ -176,7 +176,7 @@ class RowHistory:
 
 @dataclass(frozen=True, slots=True)
 class TableCounts:
-    """``replaced``: the table was truncated, dropped or rewritten, for which the log names no rows."""
+    """``replaced``: the table was truncated or dropped, for which the log names no rows."""
 
     table: str
     inserted: int = 0

@@ -32,7 +32,7 @@ SELECT oid, datname, datname = current_database(), datistemplate FROM pg_databas
 """
 _RELATIONS: Final = """
 SELECT oid, relname, relnamespace, coalesce(pg_relation_filenode(oid), 0),
-       relkind IN ('r', 'p') AND relpersistence = 'p',
+       relkind IN ('r', 'p') AND relpersistence = 'p' AND oid NOT IN ({internal}),
        CASE relkind WHEN 'r' THEN greatest(reltuples::bigint, pg_stat_get_live_tuples(oid)) ELSE 0 END,
        CASE WHEN relispartition THEN coalesce(pg_partition_root(oid)::oid, 0) ELSE 0 END
 FROM pg_class
@@ -60,7 +60,7 @@ class ServerNames:
                     continue
                 if is_current:
                     self._only_database = oid if live.pinned else 0
-                    await self._read_catalog(session, oid)
+                    await self._read_catalog(live, session, oid)
                 elif not live.pinned and not is_template:  # a connection to a template delays CREATE DATABASE
                     await self._read_other(live, oid, name)
 
@@ -117,12 +117,13 @@ class ServerNames:
     async def _read_other(self, live: LiveDatabase, oid: int, name: str) -> None:
         try:
             async with live.session(name) as session:
-                await self._read_catalog(session, oid)
+                await self._read_catalog(live, session, oid)
         except ThreefoldError as error:
             self.unreadable[name] = error.message
 
-    async def _read_catalog(self, session: Session, oid: int) -> None:
+    async def _read_catalog(self, live: LiveDatabase, session: Session, oid: int) -> None:
         await session.configure(_SETTINGS)
         schemas = dict(await session.rows("SELECT oid, nspname FROM pg_namespace"))
-        self.of(oid).add_catalog(schemas, [ClassRow(*row) for row in await session.rows(_RELATIONS)])
+        relations = await session.rows(_RELATIONS.format(internal=live.internal_tables))
+        self.of(oid).add_catalog(schemas, [ClassRow(*row) for row in relations])
         self._pg_class_files[oid] = await session.value("SELECT pg_relation_filenode('pg_class')")

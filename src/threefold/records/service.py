@@ -53,7 +53,7 @@ class RecordsService:
     def __init__(
         self,
         past: Past,
-        find_live: Callable[[], Awaitable[LiveDatabase]],
+        find_live: Callable[[str | None], Awaitable[LiveDatabase]],
         find_rules: Callable[[Session], Awaitable[ApplicationRules]],
         audit: AuditFile,
         timeouts: Timeouts,
@@ -75,15 +75,15 @@ class RecordsService:
         table: str | None = None,
         limit: int = 20,
     ) -> ChangeList:
-        log, live = await self._past.open_log(progress), await self._find_live()
+        log, live = await self._past.open_log(progress), await self._find_live(None)
         return await list_changes(log, live, progress, since=since, until=until, table=table, limit=limit)
 
     async def find(
         self, progress: Progress, text: str, at: datetime, table: str | None = None, limit: int = 50
     ) -> SearchResult:
         words = search_words(text)
-        async with self._lock, self._view(await self._find_live()) as view:
-            copy = await self._copy_at(view, await self._past.open(progress), at, progress)
+        async with self._lock, self._view() as view:
+            copy = await self._copy_at(view, at, progress)
             async with copy.session(view.login) as past:
                 catalog = await read_catalog(past)
                 view.rules.add_references(catalog, owned_only=True)
@@ -92,18 +92,19 @@ class RecordsService:
         return SearchResult(text, at, view.login.database, tuple(rows[:limit]), len(rows) > limit, tuple(notes))
 
     async def history(self, progress: Progress, table: str, key: str, since: datetime | None = None) -> RowHistory:
-        async with self._lock, self._view(await self._find_live()) as view:
-            chosen, stored = view.table(table), await self._past.open(progress)
+        async with self._lock, self._view() as view:
+            chosen = view.table(table)
             if not view.rules.shows(chosen):
                 raise Refused(f"the values of {chosen.name} are not shown", hint="name a table with records")
             await check_keys(view.session, chosen, [key])
-            since = max(since or self._past.clock.now() - _DEFAULT_HISTORY, stored.oldest.stopped)
-            copy = await self._copy_at(view, stored, since, progress)
+            wanted = since or self._past.clock.now() - _DEFAULT_HISTORY
+            since = await (await self._past.open(progress)).first_moment(wanted)
+            copy = await self._copy_at(view, since, progress)
             reader = HistoryReader(copy, view.login, view.rules, chosen, key, await live_view.next_xid(view.session))
-            await reader.read(LogScanner(stored.log, progress), since, progress)
+            await reader.read(LogScanner(copy.log, progress), since, progress)
         if reader.erased:
             raise Refused("this record was erased on request", hint="its earlier versions are not shown or restored")
-        notes = ["the history begins at the first recovery point"] if since == stored.oldest.stopped else []
+        notes = ["the history begins at the first recovery point"] if since > wanted else []
         if len(reader.versions) >= MAX_VERSIONS:
             notes.append(f"only the first {MAX_VERSIONS} versions are listed; name a later time with --since")
         return RowHistory(chosen.name, key, view.login.database, since, tuple(reader.versions), tuple(notes))
@@ -112,9 +113,9 @@ class RecordsService:
         if request.apply:
             self._audit.check()
         async with self._lock:
-            live = await self._find_live()
+            live = await self._find_live(None)
             stored, logged, database = await self._locate(live, request.transaction, progress)
-            async with self._view(live, database) as view:
+            async with self._view(database) as view:
                 table = await _check_undo(view, logged, request)
                 images = await self._images(view, stored, logged, progress)
                 scope = Scope(list(images.tables.values()), view.catalog, table, request.keys, request.remove_created)
@@ -128,9 +129,9 @@ class RecordsService:
     async def restore(self, progress: Progress, request: RestoreRequest, author: Author) -> WriteReport:
         if request.apply:
             self._audit.check()
-        async with self._lock, self._view(await self._find_live()) as view:
+        async with self._lock, self._view() as view:
             table = await _check_restore(view, request)
-            copy = await self._copy_at(view, await self._past.open(progress), request.to, progress)
+            copy = await self._copy_at(view, request.to, progress)
             async with copy.session(view.login) as past:
                 catalog = await read_catalog(past)
                 view.rules.add_references(catalog, owned_only=True)
@@ -154,22 +155,21 @@ class RecordsService:
             await self._past.release()
 
     @asynccontextmanager
-    async def _view(self, live: LiveDatabase, database: str | None = None) -> AsyncIterator[LiveView]:
-        async with live.session(database) as session:
+    async def _view(self, database: str | None = None) -> AsyncIterator[LiveView]:
+        async with (await self._find_live(database)).session() as session:
             catalog, rules = await read_catalog(session), await self._find_rules(session)
             rules.add_references(catalog)
             yield LiveView(session, await live_view.read_login(session), catalog, rules)
 
-    async def _copy_at(self, view: LiveView, stored: Stored, moment: datetime, progress: Progress) -> PastCopy:
+    async def _copy_at(self, view: LiveView, moment: datetime, progress: Progress) -> PastCopy:
         now = max(self._past.clock.now(), await view.session.value("SELECT now()"))
         if moment > now + _CLOCK_SKEW:
             raise BadInput(
                 f"{iso(moment)} is in the future", hint="check the time zone, or write a time ago, such as 10m"
             )
+        stored = await self._past.open(progress)
         await live_view.check_same_server(view.session, stored)
-        stored.check_reaches(moment)
-        position = await LogScanner(stored.log, progress).position_at(moment)
-        return await self._past.at(stored, max(position, stored.oldest.stop), view.login, progress)
+        return await self._past.at(stored, await stored.position_at(moment), view.login, progress)
 
     async def _locate(
         self, live: LiveDatabase, number: int, progress: Progress

@@ -101,11 +101,12 @@ class LiveDatabase:
     """The database that the application uses.
 
     ``pinned``: the user has named the database. Otherwise it is only the default, and the server's other databases may
-    be used.
+    be used. ``internal_tables``: a query for the OIDs of tables whose changes are neither listed nor reported.
     """
 
     conninfo: str
     pinned: bool = False
+    internal_tables: str = "SELECT 0::oid"
 
     @asynccontextmanager
     async def session(self, database: str | None = None) -> AsyncIterator[Session]:

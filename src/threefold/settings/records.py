@@ -37,11 +37,13 @@ class Records(Section):
     statement_timeout: Duration = Field(
         default=timedelta(minutes=10), description="The time limit of one statement in the live database. A duration."
     )
-    listen: Listen = Field(
-        default="127.0.0.1:8090", description="The loopback address on which `threefold records serve` listens."
+    listen: Listen | None = Field(
+        default=None,
+        description="The loopback address on which `threefold records serve` listens. Absent: 127.0.0.1 with the port "
+        "of [crm] records_url, else 8090.",
     )
     token: Reference | None = Field(
         default=None,
-        description="The token with which the CRM calls `threefold records serve`, by reference. Absent: only its own "
-        "pages are served.",
+        description="The token with which the CRM calls `threefold records serve`, by reference. Absent: [crm] "
+        "records_token; without both, only its own pages are served.",
     )

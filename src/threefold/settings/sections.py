@@ -17,6 +17,7 @@ from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
 from typing import Annotated, Any, Literal, TypeVar, get_args
+from urllib.parse import urlsplit
 
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 from pydantic import AfterValidator, BaseModel, BeforeValidator, Field, ValidationError, model_validator
@@ -340,6 +341,17 @@ class Settings(_File):
     def locked_stores(self) -> tuple[str, ...]:
         """The names of the stores that have retention locks."""
         return tuple(store.name for store in self.store if store.lock) if self.locks.period else ()
+
+    @property
+    def records_token(self) -> str | None:
+        """The reference to the token of `threefold records serve`."""
+        return self.records.token or (self.crm.records_token if self.crm else None)
+
+    @property
+    def records_listen(self) -> str:
+        """The address of `threefold records serve`."""
+        port = urlsplit(self.crm.records_url).port if self.crm and self.crm.records_url else None
+        return self.records.listen or f"127.0.0.1:{port or 8090}"
 
     def sites(self) -> tuple[Site, Site]:
         """The primary's site and the recovery site. Raises BadInput where both have the same name."""
