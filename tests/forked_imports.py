@@ -3,7 +3,8 @@
 import gc
 from importlib import import_module
 
-_COMMANDS = "check crm eject failover keys list_points protect recover sentinel snapshot standby status store verify"
+_COMMANDS = """check crm eject failover keys list_points protect records recover sentinel snapshot standby status store
+    verify"""
 
 gc.disable()
 for command in _COMMANDS.split():

@@ -52,7 +52,7 @@ async def test_the_readme_protects_and_recovers_a_database() -> None:
 
 def _check_out(shell: Terminal) -> None:
     """What `make` and `pip install .` need."""
-    for name in ("Makefile", "pyproject.toml", "requirements.lock", "README.md", "LICENSE"):
+    for name in ("Makefile", "pyproject.toml", "hatch_build.py", "requirements.lock", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, shell.home)
     shutil.copytree(ROOT / "src", shell.home / "src", ignore=shutil.ignore_patterns("__pycache__"))
 

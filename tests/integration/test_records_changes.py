@@ -14,7 +14,7 @@ from tests.wal_log import KEEP_WAL, begin_log, commit, wal_log
 
 from threefold.kernel.errors import BadInput
 from threefold.kernel.progress import NoProgress
-from threefold.records import changes
+from threefold.records.log import changes
 from threefold.records.session import LiveDatabase
 
 OLD = [pytest.mark.postgres15, pytest.mark.long]

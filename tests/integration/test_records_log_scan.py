@@ -12,9 +12,9 @@ from tests.wal_log import KEEP_WAL, begin_log, commit, flushed, wal_log
 from threefold.kernel.errors import Refused
 from threefold.kernel.progress import NoProgress
 from threefold.postgres.heap_events import TransactionEnd
-from threefold.records import log_scan
-from threefold.records.changes import list_changes
-from threefold.records.log_scan import LogScanner, full_xid
+from threefold.records.log import scanner as log_scan
+from threefold.records.log.changes import list_changes
+from threefold.records.log.scanner import LogScanner, full_xid
 from threefold.records.session import LiveDatabase
 
 SEGMENT = 2**20

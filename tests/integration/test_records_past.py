@@ -13,9 +13,6 @@ from tests.pg import BOTH, BOTH_AT_NIGHT, SUPERUSER
 from tests.processes import until
 from tests.records_site import SILENT, records_site, transaction_id
 
-from threefold.kernel.errors import Refused
-from threefold.quorum import object_keys
-
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 
@@ -150,23 +147,3 @@ async def test_undo_across_a_snapshot_higher_limits_and_a_recovery_with_one_stor
         for wrong in (second, first):
             await here.undo(wrong)
         assert await here.sql("TABLE t") == [(1, 1, 1)]
-
-
-@pytest.mark.long
-async def test_a_moment_in_the_pruned_log_is_refused_although_an_older_snapshot_is_kept():
-    async with records_site() as here:
-        await here.sql("CREATE TABLE t (id int PRIMARY KEY, v text); INSERT INTO t VALUES (1, 'a')")
-        await here.sql("SELECT pg_switch_wal()")
-        wrong = await here.commit("UPDATE t SET v = 'b'")
-        ((moment, number),) = await here.sql("SELECT now(), div(pg_current_wal_lsn() - '0/0', 16777216)::int")
-        for value in "cdef":
-            await here.sql(f"UPDATE t SET v = '{value}'; SELECT pg_switch_wal()")
-        await here.site.done("snapshot")
-        async with here.site.parts() as parts:
-            for store in parts.stores.values():
-                await store.delete([object_keys.segment_key(1, number)])
-        for question in (here.restore("t", 1, moment), here.undo(wrong)):
-            with pytest.raises(Refused, match="does not reach back"):
-                await question
-        history = await here.records.history(SILENT, "t", "1", moment)
-        assert [each.values["v"] for each in history.versions] == ["f"]

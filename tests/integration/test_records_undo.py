@@ -6,6 +6,7 @@ import asyncio
 import re
 import signal
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -228,3 +229,20 @@ async def test_another_server_is_refused(here):
         dsn = f"host=127.0.0.1 port={other.server.port} user=admin dbname=postgres"
         error = await here.json("undo", 700, "--apply", THREEFOLD_RECORDS__DSN=dsn)
     assert "another server" in error["error"]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("encoding", ["LATIN1", "SQL_ASCII"])
+async def test_another_database_with_its_own_encoding_and_formats(here, encoding):
+    name = encoding.lower()
+    sql = partial(here.site.primary.sql, dbname=name)
+    await here.sql(f"CREATE DATABASE {name} ENCODING {encoding} LOCALE_PROVIDER libc LOCALE 'C' TEMPLATE template0")
+    await sql(r"""CREATE TABLE t (id int PRIMARY KEY, v text, at timestamptz, span interval);
+        INSERT INTO t VALUES (1, E'M\374ller', '2026-03-04 10:00+00', '-1 day +2 hours');
+        CREATE TABLE old AS TABLE t""")
+    damage = "UPDATE t SET v = v || 'x', at = at + '1 h', span = span * 2 RETURNING pg_current_xact_id()::text::int"
+    ((wrong,),) = await sql(damage)
+    for setting in ("TimeZone = 'Asia/Kolkata'", "DateStyle = 'German'", "IntervalStyle = 'sql_standard'"):
+        await here.sql(f"ALTER DATABASE {name} SET {setting}")
+    assert (await here.undo(wrong)).database == name
+    assert await sql("SELECT count(*) FROM t NATURAL JOIN old") == [(1,)]

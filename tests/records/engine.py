@@ -23,21 +23,21 @@ from threefold.kernel.progress import NoProgress
 from threefold.postgres import wal_readers
 from threefold.postgres.heap_events import FileCreated, LockEvent, RowEvent, TransactionEnd
 from threefold.postgres.wal import segment_name
-from threefold.records import screening, statements
-from threefold.records.audit import AuditFile
 from threefold.records.catalog import read_catalog
 from threefold.records.live_view import read_login
-from threefold.records.log_scan import LoggedTransaction
+from threefold.records.log.scanner import LoggedTransaction
 from threefold.records.merge import AS_AFTER
-from threefold.records.preparation import Scope
-from threefold.records.record_images import RecordImages
+from threefold.records.past.record_images import RecordImages
+from threefold.records.past.transaction_images import TransactionImages
 from threefold.records.results import Author
 from threefold.records.rules import ApplicationRules
 from threefold.records.session import Session
 from threefold.records.tables import Catalog
-from threefold.records.transaction import Timeouts, WriteOrder, WriteTransaction
-from threefold.records.transaction_images import TransactionImages
-from threefold.records.triggers import TriggerEffects, TriggerTrial
+from threefold.records.write import screening, statements
+from threefold.records.write.audit import AuditFile
+from threefold.records.write.preparation import Scope
+from threefold.records.write.transaction import Timeouts, WriteOrder, WriteTransaction
+from threefold.records.write.triggers import TriggerEffects, TriggerTrial
 
 SETTINGS = {"wal_keep_size": "64MB", "autovacuum": "off", "jit": "off"}
 _SEGMENT_BYTES = 16 * 2**20

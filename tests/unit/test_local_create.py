@@ -6,16 +6,17 @@ import socket
 from pathlib import Path
 
 import pytest
+from tests.ports import free_port
 
 from threefold.kernel.errors import BadInput, Refused
-from threefold.local.create import create_home, free_ports, ports_with
+from threefold.local.create import create_home, ports_with
 from threefold.local.home import Home
 
 
 def test_the_other_ports_follow_the_crms_and_skip_used_ones(tmp_path: Path) -> None:
-    (crm,) = free_ports(1)
+    crm = free_port(10)
     with socket.socket() as other:
-        other.bind(("127.0.0.1", 0 if crm == 65535 else crm + 1))
+        other.bind(("127.0.0.1", crm + 1))
         other.listen()
         ports = ports_with(crm)
         taken = other.getsockname()[1]

@@ -15,15 +15,15 @@ from threefold.bootstrap.components import Components, active_site_reader
 from threefold.bootstrap.crm_rules import INTERNAL_TABLES, rules_for
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.postgres.conninfo import checked_conninfo
-from threefold.records.audit import AuditFile
-from threefold.records.past import Past
+from threefold.records.past.provider import Past
 from threefold.records.service import RecordsService
 from threefold.records.session import LiveDatabase
-from threefold.records.transaction import Timeouts
+from threefold.records.write.audit import AuditFile
+from threefold.records.write.transaction import Timeouts
 from threefold.settings.sections import Settings
 
 _ADDRESS: Final = {"host": "", "hostaddr": "", "port": "5432"}
-_LARGE_TEMP: Final = "/var/tmp"  # noqa: S108 - /tmp is often in memory; past_folder.py creates a private folder
+_LARGE_TEMP: Final = "/var/tmp"  # noqa: S108 - /tmp is often in memory; past/folder.py creates a private folder
 
 
 @asynccontextmanager

@@ -16,9 +16,9 @@ from threefold.cli.words import count
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.malloc import keep_large_blocks
+from threefold.records.log.table_counts import describe_counts
 from threefold.records.results import ChangeList, ChangeSummary
 from threefold.records.service import RecordsService
-from threefold.records.table_counts import describe_counts
 
 _DEFAULT_PERIOD: Final = timedelta(hours=1)
 _MAX_TABLES_SHOWN: Final = 6

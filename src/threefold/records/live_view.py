@@ -9,10 +9,10 @@ from typing import Final
 
 from threefold.kernel.errors import NotFound, Refused
 from threefold.kernel.progress import Progress
-from threefold.records.log_scan import LoggedTransaction
+from threefold.records.log.scanner import LoggedTransaction
 from threefold.records.merge import DELETED, INSERTED, UPDATED
-from threefold.records.past import Past, Stored
-from threefold.records.past_copy import Login
+from threefold.records.past.copy import Login
+from threefold.records.past.provider import Past, Stored
 from threefold.records.rules import ApplicationRules
 from threefold.records.session import Session
 from threefold.records.tables import Catalog, Table

@@ -12,18 +12,19 @@ from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.progress import Progress
 from threefold.kernel.time_text import iso
 from threefold.records import live_view
-from threefold.records.audit import AuditFile
 from threefold.records.catalog import read_catalog
-from threefold.records.changes import list_changes
-from threefold.records.history import MAX_VERSIONS, HistoryReader
+from threefold.records.keys import check_keys
 from threefold.records.live_view import LiveView
-from threefold.records.log_scan import LoggedTransaction, LogScanner
+from threefold.records.log.changes import list_changes
+from threefold.records.log.scanner import LoggedTransaction, LogScanner
 from threefold.records.merge import DELETED, INSERTED
 from threefold.records.order import reachable
-from threefold.records.past import Past, Stored
-from threefold.records.past_copy import PastCopy
-from threefold.records.preparation import Scope
-from threefold.records.record_images import RecordImages
+from threefold.records.past.copy import PastCopy
+from threefold.records.past.history import MAX_VERSIONS, HistoryReader
+from threefold.records.past.provider import Past, Stored
+from threefold.records.past.record_images import RecordImages
+from threefold.records.past.search import search, search_words
+from threefold.records.past.transaction_images import TransactionImages
 from threefold.records.results import (
     AuditEntry,
     Author,
@@ -34,14 +35,13 @@ from threefold.records.results import (
     UndoRequest,
     WriteReport,
 )
-from threefold.records.rights import check_rights
 from threefold.records.rules import ApplicationRules
-from threefold.records.search import search, search_words
-from threefold.records.selection import check_keys
 from threefold.records.session import LiveDatabase, Session
 from threefold.records.tables import Table
-from threefold.records.transaction import Timeouts, WriteOrder, WriteTransaction
-from threefold.records.transaction_images import TransactionImages
+from threefold.records.write.audit import AuditFile
+from threefold.records.write.preparation import Scope
+from threefold.records.write.rights import check_rights
+from threefold.records.write.transaction import Timeouts, WriteOrder, WriteTransaction
 
 _DEFAULT_HISTORY: Final = timedelta(days=1)
 _CLOCK_SKEW: Final = timedelta(minutes=1)
@@ -98,7 +98,7 @@ class RecordsService:
                 raise Refused(f"the values of {chosen.name} are not shown", hint="name a table with records")
             await check_keys(view.session, chosen, [key])
             wanted = since or self._past.clock.now() - _DEFAULT_HISTORY
-            since = await (await self._past.open(progress)).first_moment(wanted)
+            since = max(wanted, (await self._past.open(progress)).first_moment)
             copy = await self._copy_at(view, since, progress)
             reader = HistoryReader(copy, view.login, view.rules, chosen, key, await live_view.next_xid(view.session))
             await reader.read(LogScanner(copy.log, progress), since, progress)

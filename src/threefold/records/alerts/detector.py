@@ -10,10 +10,10 @@ from threefold.kernel.lsn import Lsn
 from threefold.postgres import wal_readers
 from threefold.postgres.heap_counts import ChangeCounter, CountedTransaction
 from threefold.records.alerts.rules import AlertRules
-from threefold.records.log_scan import LogScanner
-from threefold.records.name_search import search_names
+from threefold.records.log.name_search import search_names
+from threefold.records.log.scanner import LogScanner
+from threefold.records.log.server_names import ServerNames
 from threefold.records.results import ChangeSummary
-from threefold.records.server_names import ServerNames
 from threefold.records.session import LiveDatabase
 
 _MAX_NEW_NAMES: Final = 200_000  # temporary tables add names without end

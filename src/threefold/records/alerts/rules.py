@@ -7,8 +7,8 @@ from dataclasses import dataclass
 from fnmatch import fnmatchcase
 from typing import Final
 
+from threefold.records.log.table_counts import describe_counts
 from threefold.records.results import ChangeSummary, TableCounts
-from threefold.records.table_counts import describe_counts
 
 _MAX_TABLES_NAMED: Final = 3
 

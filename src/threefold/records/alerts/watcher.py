@@ -27,7 +27,7 @@ from threefold.records.alerts.detector import MassChange, MassChangeDetector
 from threefold.records.alerts.follower import LogFollower
 from threefold.records.alerts.rules import AlertRules, describe_change
 from threefold.records.alerts.webhook import AlertWebhook
-from threefold.records.log_scan import LogScanner
+from threefold.records.log.scanner import LogScanner
 from threefold.records.session import LiveDatabase
 from threefold.recover.log import LogExtent, OpenLog
 from threefold.stores.store import ObjectStore

@@ -14,8 +14,8 @@ from threefold.kernel.progress import Progress
 from threefold.postgres.heap_events import LockEvent
 from threefold.records.catalog import read_catalog
 from threefold.records.images import WHOLE_RECOVERY_HINT, TableImages, read_heap, read_pairs
-from threefold.records.log_scan import LoggedTransaction
-from threefold.records.past_copy import Login, PastCopy
+from threefold.records.log.scanner import LoggedTransaction
+from threefold.records.past.copy import Login, PastCopy
 from threefold.records.row_pairs import RowPairs, pair_rows
 from threefold.records.rules import ApplicationRules
 from threefold.records.session import Session

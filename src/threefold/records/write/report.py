@@ -5,12 +5,12 @@ from __future__ import annotations
 import heapq
 from typing import Final
 
-from threefold.records.live_rows import LiveRows
 from threefold.records.merge import DELETED, INSERTED, NO_COLUMNS, UPDATED, Columns, TablePlan
 from threefold.records.names import key_text
 from threefold.records.results import WRITES, ExampleRow, Outcome, TableReport, ValueChange
-from threefold.records.stage import Stage
 from threefold.records.tables import shortened
+from threefold.records.write.live_rows import LiveRows
+from threefold.records.write.stage import Stage
 
 _WRITTEN_EXAMPLES: Final = 3
 _SKIPPED_EXAMPLES: Final = 20

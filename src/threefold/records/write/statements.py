@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from threefold.kernel.sql_text import identifier, literal
 from threefold.records.merge import AS_AFTER, AS_BEFORE, DELETED, NEWER, UNCHANGED
-from threefold.records.stage import Stage, among, cascades
+from threefold.records.write.stage import Stage, among, cascades
 
 
 def column_states(stage: Stage) -> str:
@@ -67,11 +67,11 @@ def update(stage: Stage, rows: Iterable[int], values: Mapping[str, str], conditi
         WHERE {among(rows)} AND {stage.match()} AND {condition} RETURNING s.n"""
 
 
-def insert(stage: Stage, rows: Iterable[int]) -> str:
+def insert(stage: Stage, rows: Iterable[int], returning: str = "0 AS n") -> str:
     """Insert deleted rows, or in a trial created ones."""
     values = {name: stage.cast(name, stage.original(name)) for name in stage.writable} | stage.insert_values
     return f"""INSERT INTO {stage.table.sql} ({", ".join(map(identifier, values))}) OVERRIDING SYSTEM VALUE
-        SELECT {", ".join(values.values())} FROM {stage.sql} s WHERE {among(rows)} ORDER BY s.n RETURNING 0 AS n"""
+        SELECT {", ".join(values.values())} FROM {stage.sql} s WHERE {among(rows)} ORDER BY s.n RETURNING {returning}"""
 
 
 def delete(stage: Stage, rows: Iterable[int]) -> str:

@@ -13,8 +13,8 @@ from typing import Final
 from threefold.kernel.errors import NotFound
 from threefold.postgres import wal_readers
 from threefold.postgres.wal import PAGE_BYTES
-from threefold.records.log_scan import WINDOW_BYTES, LogScanner
-from threefold.records.server_names import ServerNames
+from threefold.records.log.scanner import WINDOW_BYTES, LogScanner
+from threefold.records.log.server_names import ServerNames
 
 _MAX_SEARCH_BYTES: Final = 2**30  # in each direction; the default of max_wal_size
 _STEP_BYTES: Final = 4 * WINDOW_BYTES

@@ -7,9 +7,9 @@ from pathlib import Path
 
 from threefold.kernel.errors import NotFound
 from threefold.records.images import TableImages, read_heap
+from threefold.records.keys import has_key
 from threefold.records.row_pairs import split_address, tid_text
 from threefold.records.rules import ApplicationRules
-from threefold.records.selection import has_key
 from threefold.records.session import Session
 from threefold.records.tables import Catalog, ForeignKey, Heap, Table
 

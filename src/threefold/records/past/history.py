@@ -20,13 +20,13 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
 from threefold.postgres.heap_events import FileCreated, HeapEvent, RowEvent, TransactionEnd
 from threefold.records.catalog import read_catalog
-from threefold.records.log_scan import LogScanner, full_xid
+from threefold.records.keys import has_key
+from threefold.records.log.scanner import LogScanner, full_xid
 from threefold.records.names import parse_key
-from threefold.records.past_copy import Login, PastCopy
+from threefold.records.past.copy import Login, PastCopy
 from threefold.records.results import RowVersion
 from threefold.records.row_pairs import parse_tid
 from threefold.records.rules import ApplicationRules
-from threefold.records.selection import has_key
 from threefold.records.session import Session
 from threefold.records.tables import INTEGERS, TEXTS, Table, same_columns, shortened
 

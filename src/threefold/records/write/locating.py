@@ -10,8 +10,8 @@ from collections.abc import Callable
 
 from threefold.records.merge import DELETED, INSERTED, UNTOUCHED, UPDATED
 from threefold.records.session import Session
-from threefold.records.stage import Stage
-from threefold.records.statements import digest, equals, numbered
+from threefold.records.write.stage import Stage
+from threefold.records.write.statements import digest, equals, numbered
 
 
 async def locate(session: Session, stage: Stage) -> None:

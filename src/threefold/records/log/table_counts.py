@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from threefold.postgres.heap_counts import CountedTransaction, FileCounts, SchemaSteps
-from threefold.records.file_names import FileNames
+from threefold.records.log.file_names import FileNames
 from threefold.records.results import TableCounts
 
 _ASSUMED_ROWS: Final = 1000  # ranks a truncated or dropped table without an estimate

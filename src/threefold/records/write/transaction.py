@@ -12,16 +12,16 @@ import psycopg
 from psycopg import errors
 
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
-from threefold.records.apply import MergeResult, merge
-from threefold.records.audit import AuditFile
-from threefold.records.live_rows import LiveRows
 from threefold.records.merge import UPDATED
-from threefold.records.preparation import Prepared, Scope, prepare
-from threefold.records.report import table_report
 from threefold.records.results import AuditEntry, Author, Outcome, WriteReport
 from threefold.records.rules import ApplicationRules
-from threefold.records.sequences import advance_sequences
 from threefold.records.session import Session, error_text
+from threefold.records.write.apply import MergeResult, merge
+from threefold.records.write.audit import AuditFile
+from threefold.records.write.live_rows import LiveRows
+from threefold.records.write.preparation import Prepared, Scope, prepare
+from threefold.records.write.report import table_report
+from threefold.records.write.sequences import advance_sequences
 
 _ATTEMPTS: Final = 6  # after a deadlock, or when a row has moved to another partition during the wait for its lock
 # The application's search_path, which triggers rely on: the one that is set for this session's role, for the tables'

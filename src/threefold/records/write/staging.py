@@ -8,9 +8,9 @@ from threefold.kernel.errors import Refused
 from threefold.records.images import WHOLE_RECOVERY_HINT, TableImages
 from threefold.records.merge import DELETED, INSERTED, UNTOUCHED, UPDATED
 from threefold.records.session import Session
-from threefold.records.stage import Stage
-from threefold.records.statements import digest, numbered, text_array
 from threefold.records.tables import Table, same_columns
+from threefold.records.write.stage import Stage
+from threefold.records.write.statements import digest, numbered, text_array
 
 
 async def load(session: Session, images: TableImages, live: Table) -> Stage:

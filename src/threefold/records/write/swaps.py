@@ -11,11 +11,11 @@ from typing import Final
 from psycopg import Rollback
 
 from threefold.kernel.sql_text import identifier
-from threefold.records import statements
-from threefold.records.live_rows import LiveRows, old_values
 from threefold.records.merge import Columns, TablePlan, by_columns
 from threefold.records.results import Outcome
-from threefold.records.stage import Batch, Stage, among
+from threefold.records.write import statements
+from threefold.records.write.live_rows import LiveRows, old_values
+from threefold.records.write.stage import Batch, Stage, among
 
 _ATTEMPTS: Final = 5  # each leaves out the rows that failed in the one before
 

@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
-from threefold.records import selection, staging
 from threefold.records.images import TableImages
-from threefold.records.live_rows import LiveRows
-from threefold.records.locating import locate, reused_key_notes
 from threefold.records.merge import DELETED, INSERTED, UPDATED
 from threefold.records.order import parents_first
-from threefold.records.rights import check_rights
 from threefold.records.rules import ApplicationRules
-from threefold.records.stage import Stage, link
 from threefold.records.tables import Catalog, Table
-from threefold.records.trigger_source import is_log
-from threefold.records.triggers import log_note
+from threefold.records.write import selection, staging
+from threefold.records.write.live_rows import LiveRows
+from threefold.records.write.locating import locate, reused_key_notes
+from threefold.records.write.rights import check_rights
+from threefold.records.write.stage import Stage, link
+from threefold.records.write.trigger_source import is_log
+from threefold.records.write.triggers import log_note
 
 
 @dataclass(frozen=True, slots=True)

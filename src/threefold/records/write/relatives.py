@@ -7,8 +7,8 @@ from collections.abc import Callable, Collection
 
 from threefold.records.merge import DELETED
 from threefold.records.session import Session
-from threefold.records.stage import Stage, among
 from threefold.records.tables import ForeignKey
+from threefold.records.write.stage import Stage, among
 
 Side = Callable[[Stage, str, str], str]
 

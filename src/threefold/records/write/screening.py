@@ -10,8 +10,8 @@ from collections.abc import Callable, Iterator, Mapping
 
 from threefold.records.merge import Columns, Obstacle
 from threefold.records.results import Outcome
-from threefold.records.stage import Batch, Stage, among
 from threefold.records.tables import ForeignKey, Table, Unique
+from threefold.records.write.stage import Batch, Stage, among
 
 Screen = tuple[str, Obstacle]  # a query for row numbers, and what these rows meet
 

@@ -23,8 +23,8 @@ from threefold.postgres.server import Server
 from threefold.postgres.timeline import parse_history
 from threefold.postgres.wal import PAGE_BYTES
 from threefold.records.images import WHOLE_RECOVERY_HINT
-from threefold.records.past_folder import WORK_DIR_HINT, PastFolder
-from threefold.records.past_wal import PastWal
+from threefold.records.past.folder import WORK_DIR_HINT, PastFolder
+from threefold.records.past.wal_feed import PastWal
 from threefold.records.session import Session, error_text
 from threefold.recover.destination import Destination, disk_errors
 from threefold.recover.log import OpenLog

@@ -21,11 +21,11 @@ from threefold.postgres.heap_counts import (
 )
 from threefold.postgres.page_images import decompress_image
 from threefold.postgres.pg_class import ClassRow, class_rows
-from threefold.records.file_names import FileNames
-from threefold.records.log_scan import full_xid
+from threefold.records.log.file_names import FileNames
+from threefold.records.log.scanner import full_xid
+from threefold.records.log.table_counts import NamedCounts, name_counts
 from threefold.records.results import ChangeSummary
 from threefold.records.session import LiveDatabase, Session
-from threefold.records.table_counts import NamedCounts, name_counts
 
 _DATABASES: Final = """
 SELECT oid, datname, datname = current_database(), datistemplate FROM pg_database WHERE datallowconn

@@ -11,14 +11,14 @@ from typing import Final
 
 from psycopg import Rollback
 
-from threefold.records import returned_rows, statements
-from threefold.records.live_rows import LiveRows
 from threefold.records.merge import DELETED, INSERTED, NO_COLUMNS, UPDATED, Columns, TablePlan
-from threefold.records.relatives import deleted_relatives
 from threefold.records.results import Outcome
-from threefold.records.stage import Stage
-from threefold.records.triggers import TriggerEffects, TriggerTrial, log_note
-from threefold.records.writer import Writer
+from threefold.records.write import returned_rows, statements
+from threefold.records.write.live_rows import LiveRows
+from threefold.records.write.relatives import deleted_relatives
+from threefold.records.write.stage import Stage
+from threefold.records.write.triggers import TriggerEffects, TriggerTrial, log_note
+from threefold.records.write.writer import Writer
 
 _CHECK_NOW: Final = "SET CONSTRAINTS ALL IMMEDIATE"
 _DEFERRABLE_TRIGGERS: Final = """

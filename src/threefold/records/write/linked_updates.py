@@ -5,12 +5,12 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
 
-from threefold.records import statements
-from threefold.records.live_rows import LiveRows, old_values
 from threefold.records.merge import TablePlan
 from threefold.records.order import reachable
-from threefold.records.relatives import references
-from threefold.records.stage import Batch, Stage, among
+from threefold.records.write import statements
+from threefold.records.write.live_rows import LiveRows, old_values
+from threefold.records.write.relatives import references
+from threefold.records.write.stage import Batch, Stage, among
 
 Family = frozenset[tuple[Stage, int]]  # rows that are connected by references
 

@@ -12,8 +12,6 @@ from collections.abc import Collection, Mapping
 from itertools import product
 from typing import Final
 
-from threefold.records import statements
-from threefold.records.live_rows import LiveRows, old_values
 from threefold.records.merge import (
     AS_AFTER,
     DELETED,
@@ -25,10 +23,12 @@ from threefold.records.merge import (
     by_columns,
     with_state,
 )
-from threefold.records.relatives import deleted_relatives, references, related
 from threefold.records.results import Outcome
-from threefold.records.stage import Stage, among
-from threefold.records.triggers import TriggerEffects
+from threefold.records.write import statements
+from threefold.records.write.live_rows import LiveRows, old_values
+from threefold.records.write.relatives import deleted_relatives, references, related
+from threefold.records.write.stage import Stage, among
+from threefold.records.write.triggers import TriggerEffects
 
 Cells = dict[Stage, dict[int, Columns]]
 _DEFAULT: Final = "SELECT pg_get_expr(adbin, adrelid) FROM pg_attrdef WHERE adrelid = $1 AND adnum = $2"

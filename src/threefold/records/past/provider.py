@@ -15,9 +15,9 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
 from threefold.kernel.time_text import iso
 from threefold.postgres.binaries import Binaries
-from threefold.records.log_scan import LogScanner
-from threefold.records.past_copy import Login, PastCopy
-from threefold.records.past_folder import PastFolder, remove_abandoned
+from threefold.records.log.scanner import LogScanner
+from threefold.records.past.copy import Login, PastCopy
+from threefold.records.past.folder import PastFolder, remove_abandoned
 from threefold.recover.destination import disk_errors
 from threefold.recover.log import OpenLog, open_quorum_log
 from threefold.recover.plan import Plan, choose
@@ -36,35 +36,31 @@ class Stored:
     snapshots: Sequence[Summary]
     scanner: LogScanner
 
-    async def first_moment(self, wanted: datetime) -> datetime:
-        """``wanted``, or the earliest moment after it that a copy can have."""
-        await self.scanner.begins_after(wanted)  # finds out whether that part of the log is pruned
-        return max(wanted, self._oldest().stopped)
+    @property
+    def first_moment(self) -> datetime:
+        """The log is kept from the oldest snapshot on."""
+        return self._oldest().stopped
 
     async def position_at(self, moment: datetime) -> int:
         """Raises Refused."""
-        if await self.first_moment(moment) > moment:
+        if moment < self.first_moment:
             raise self._too_early()
         return max(await self.scanner.position_at(moment), self._oldest().stop)
 
     def plan(self, position: int) -> Plan:
         """Raises Refused."""
         try:
-            return choose(self._with_log(), self.log.extent, Position(Lsn(position)))
+            return choose(self.snapshots, self.log.extent, Position(Lsn(position)))
         except BadInput:
             raise self._too_early() from None
 
-    def _with_log(self) -> list[Summary]:
-        """Retention keeps old snapshots longer than the log after them."""
-        return [each for each in self.snapshots if each.start >= self.scanner.start]
-
     def _oldest(self) -> Summary:
         """The oldest usable snapshot, which is the one for a target of unknown position. Raises NotFound."""
-        return choose(self._with_log(), self.log.extent, RestorePoint("")).snapshot
+        return choose(self.snapshots, self.log.extent, RestorePoint("")).snapshot
 
     def _too_early(self) -> Refused:
         return Refused(
-            f"the log does not reach back that far: the earliest moment is {iso(self._oldest().stopped)}",
+            f"the log does not reach back that far: the earliest moment is {iso(self.first_moment)}",
             hint="name a later time; `threefold list` shows the recovery points",
         )
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Collection
 from typing import Final
 
-from threefold.records.live_rows import LiveRows, SuppressedError
 from threefold.records.merge import INSERTED
 from threefold.records.results import Outcome
-from threefold.records.stage import Batch, Stage
+from threefold.records.write.live_rows import LiveRows, SuppressedError
+from threefold.records.write.stage import Batch, Stage
 
 _SHRINKAGE: Final = """
     SELECT coalesce(pg_partition_root(oid)::oid, oid),

@@ -7,8 +7,8 @@ from typing import Final
 
 from threefold.kernel.sql_text import literal
 from threefold.records.session import Session
-from threefold.records.stage import Stage, among
 from threefold.records.tables import INTEGERS
+from threefold.records.write.stage import Stage, among
 
 _SEQUENCES: Final = """
     SELECT attname, seqrelid::regclass::text, seqmax, has_sequence_privilege(seqrelid, 'UPDATE'),

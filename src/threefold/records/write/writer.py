@@ -10,9 +10,6 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 
-from threefold.records import screening, statements
-from threefold.records.linked_updates import write_linked
-from threefold.records.live_rows import SUPPRESSED, Action, LiveRows, old_values, size
 from threefold.records.merge import (
     AS_AFTER,
     AS_BEFORE,
@@ -24,10 +21,13 @@ from threefold.records.merge import (
     with_state,
 )
 from threefold.records.order import parents_first
-from threefold.records.removal import remove_created
 from threefold.records.results import Outcome
-from threefold.records.stage import Batch, Stage
-from threefold.records.swaps import write_swapped
+from threefold.records.write import screening, statements
+from threefold.records.write.linked_updates import write_linked
+from threefold.records.write.live_rows import SUPPRESSED, Action, LiveRows, old_values, size
+from threefold.records.write.removal import remove_created
+from threefold.records.write.stage import Batch, Stage
+from threefold.records.write.swaps import write_swapped
 
 Screens = Callable[[Stage, Batch], Iterable[screening.Screen]]
 

@@ -10,14 +10,14 @@ import psycopg
 from psycopg import errors
 
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.records import statements
 from threefold.records.catalog import constraint_columns
 from threefold.records.merge import NO_COLUMNS, Columns, Obstacle
 from threefold.records.names import key_text
 from threefold.records.results import Outcome
 from threefold.records.session import Session, error_text
-from threefold.records.stage import Batch, Stage
 from threefold.records.tables import shortened
+from threefold.records.write import statements
+from threefold.records.write.stage import Batch, Stage
 
 Action = Callable[[Batch], Awaitable[object]]
 Failures = list[tuple[Stage, int, Obstacle]]
@@ -84,7 +84,20 @@ class LiveRows:
         for statement in statements.follow_keys(stage, rows, values):
             await self.session.run(statement)
 
+    async def _insert_with_addresses(self, stage: Stage, rows: list[int]) -> None:
+        """Without a key, a row that a trigger alters can only be found by its address."""
+        addresses = await self.session.rows(statements.insert(stage, rows, "tableoid, ctid::text"))
+        if len(addresses) != len(rows):
+            raise SuppressedError(SUPPRESSED.reason)
+        record = f"""UPDATE {stage.sql} s SET rel = w.rel, tid = w.tid
+            FROM unnest($1::int[], $2::oid[], $3::text[]::tid[]) w (n, rel, tid) WHERE s.n = w.n"""
+        await self.session.run(record, sorted(rows), *map(list, zip(*addresses, strict=True)))
+
     async def insert(self, batch: Batch) -> None:
+        first, *others = batch
+        if first.table.triggers and not (first.key or others):
+            await self._insert_with_addresses(first, batch[first])
+            return
         await self.write_all([statements.insert(stage, rows) for stage, rows in batch.items()], size(batch))
         for stage, rows in batch.items():
             if stage.table.triggers and stage.key and len(await self.read(stage, rows, "true")) < len(rows):

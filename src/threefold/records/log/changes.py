@@ -17,13 +17,13 @@ from threefold.kernel.progress import Progress
 from threefold.kernel.time_text import iso
 from threefold.postgres import wal_readers
 from threefold.postgres.heap_counts import CountedTransaction
-from threefold.records.log_scan import LogScanner
-from threefold.records.name_search import search_names
+from threefold.records.log.name_search import search_names
+from threefold.records.log.scanner import LogScanner
+from threefold.records.log.server_names import ServerNames
+from threefold.records.log.table_counts import NamedCounts
 from threefold.records.names import choose_table
 from threefold.records.results import ChangeList
-from threefold.records.server_names import ServerNames
 from threefold.records.session import LiveDatabase
-from threefold.records.table_counts import NamedCounts
 from threefold.recover.log import OpenLog
 
 _MAX_DEFERRED: Final = 20_000

@@ -12,8 +12,6 @@ from dataclasses import dataclass, field
 from functools import cache
 from typing import Final
 
-from threefold.records import statements
-from threefold.records.live_rows import Action, LiveRows, old_values
 from threefold.records.merge import (
     AS_AFTER,
     AS_BEFORE,
@@ -26,10 +24,12 @@ from threefold.records.merge import (
     TablePlan,
     with_state,
 )
-from threefold.records.relatives import related
-from threefold.records.stage import Batch, Stage
-from threefold.records.trigger_source import written_columns
-from threefold.records.writer import Writer
+from threefold.records.write import statements
+from threefold.records.write.live_rows import Action, LiveRows, old_values
+from threefold.records.write.relatives import related
+from threefold.records.write.stage import Batch, Stage
+from threefold.records.write.trigger_source import written_columns
+from threefold.records.write.writer import Writer
 
 _LOCK: Final = "NO KEY UPDATE"
 _SAMPLE_ROWS: Final = 50  # of each pattern of changed columns

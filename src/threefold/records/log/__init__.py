@@ -1,0 +1,1 @@
+"""Reads the log: transactions, their counts, and the names of their tables."""
