@@ -28,7 +28,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused
 from threefold.records.results import Author
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
 CONTACTS, QUERIES = RECORD_TYPES["contacts"], RECORD_TYPES["queries"]
 DELETE_CASES = ";".join(
     f"DELETE FROM crm.{name}" for name in ("attachments", "blobs", "tasks", "interactions", "queries")
@@ -128,10 +128,12 @@ async def test_restore_brings_the_cases_of_a_contact(here, crm):
 
 async def test_recycle_bin_and_merges_work_after_an_undo(here, crm, ledger):
     one, other = await customer(crm, "Meitner"), await customer(crm, "Franklin")
-    await here.undo(await write(crm, records.delete, CONTACTS, one, None))
+    report = await here.undo(await write(crm, records.delete, CONTACTS, one, None))
+    assert (counts(report), report.notes) == ({"crm.contacts": {"updated_back": 1}}, ())
     await crm.delete("contacts", one)
     await crm.restore("contacts", one)
-    await here.undo(await write(crm, merge.merge, CONTACTS, one, other))
+    await here.undo(await write(crm, merge.merge, CONTACTS, one, other), table="contacts", keys=(str(other),))
+    assert await here.sql("SELECT subject FROM crm.queries WHERE contact_id = %s", [other]) == [("Franklin",)]
     await write(crm, erasure.erase, one, "asked", ledger)
     assert (await crm.get("contacts", other))["full_name"] == "Franklin"
 

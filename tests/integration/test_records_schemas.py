@@ -18,7 +18,7 @@ from tests.records.type_samples import built_in_types
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 CASES = [
-    *read_cases("rule", "constraints", "triggers", "values"),
+    *read_cases("rule", "constraints", "triggers", "side_effects", "values"),
     *counter_cases(quick=True),
     *(pytest.param(case, marks=pytest.mark.long) for case in counter_cases(quick=False)),
 ]

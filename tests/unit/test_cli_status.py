@@ -35,7 +35,7 @@ def test_an_unreadable_log_is_reported_as_trouble(
 
     @asynccontextmanager
     async def observing(*_: Any, **__: Any) -> AsyncIterator[Any]:
-        yield SimpleNamespace(run=look, recovery_points=fails)
+        yield SimpleNamespace(run=look, recovery_points=fails, watcher=lambda: asyncio.sleep(0))
 
     monkeypatch.setattr(status, "observing", observing)
     create_home(tmp_path / "crm")

@@ -71,6 +71,8 @@ async def rules_for(ledger: Path | None, session: Session) -> ApplicationRules:
 
 
 class CrmRules(ApplicationRules):
+    deletion_mark = "deleted_at"
+
     def __init__(self, ledger: ErasureLedger | None) -> None:
         self._ledger = ledger
         self._erased = ""  # ids with commas

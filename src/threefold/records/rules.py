@@ -13,6 +13,8 @@ from threefold.records.tables import Catalog, Table
 class ApplicationRules:
     """``values``: for each column of a row, an SQL expression of its text."""
 
+    deletion_mark = ""  # the column whose update deletes a row
+
     def add_references(self, catalog: Catalog, *, owned_only: bool = False) -> None:
         """Add the references that have no foreign key. ``owned_only``: those by which a row belongs to another."""
 

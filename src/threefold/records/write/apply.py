@@ -6,14 +6,14 @@ A row is locked by the statement that compares it, so no other transaction chang
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import Final
 
 from psycopg import Rollback
 
 from threefold.records.merge import DELETED, INSERTED, NO_COLUMNS, UPDATED, Columns, TablePlan
 from threefold.records.results import Outcome
-from threefold.records.write import returned_rows, statements
+from threefold.records.write import returned_rows, side_effects, statements
 from threefold.records.write.live_rows import LiveRows
 from threefold.records.write.relatives import deleted_relatives
 from threefold.records.write.stage import Stage
@@ -30,7 +30,8 @@ _DEFERRABLE_TRIGGERS: Final = """
 class MergeResult:
     plans: dict[Stage, TablePlan]
     left_to_triggers: dict[Stage, Columns]
-    notes: list[str] = field(default_factory=list)
+    notes: list[str]
+    unplanned: dict[int, list[str]]  # a table's OID → what triggers have done in it
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,8 +50,10 @@ async def merge(live: LiveRows, stages: Sequence[Stage], removing: Sequence[Stag
     compared = {stage: await _compare(live, stage, remove=stage in removing) for stage in stages}
     states = {stage: each.states for stage, each in compared.items()}
     effects = await TriggerTrial(live, states, {stage: each.removable for stage, each in compared.items()}).run()
+    before = await side_effects.row_statistics(live.session)
     async with live.session.connection.transaction():
         plans = await _write(live, compared, effects)
+        unplanned = dict(side_effects.unplanned_writes(await side_effects.row_statistics(live.session, before), plans))
         restarted = await returned_rows.counters_to_restart(live, plans, effects)
         if restarted:
             raise Rollback
@@ -58,14 +61,27 @@ async def merge(live: LiveRows, stages: Sequence[Stage], removing: Sequence[Stag
         await returned_rows.restart_counters(live, restarted)
         plans = await _write(live, compared, effects)
     await returned_rows.write_own_values(live, plans, effects, states)
+    notes = [*(_restart_note(stage, rows) for stage, rows in restarted.items()), *map(log_note, effects.logs)]
+    has_triggers = any(each.table.triggers for each in stages)
     for stage, plan in reversed(plans.items()):
-        if any(each.table.triggers for each in stages):
-            await returned_rows.write_old_values(live, stage, plan, restarted.get(stage, {}))
-        plan.add_deleted(plan.to_insert, await _as_before(live, stage, plan.to_insert))
+        if has_triggers:
+            notes += await _correct(live, stage, plan, restarted.get(stage, {}))
+        # A trigger has inserted these, or they were there, under a key that might have moved.
+        found = Outcome.INSERTED_BACK if has_triggers and not stage.key_changed else Outcome.ALREADY_BACK
+        plan.mark(list(await _as_before(live, stage, plan.to_insert)), found)
         plan.close()
     left = {stage: NO_COLUMNS.union(*set(effects.left[stage].values())) & set(stage.changed) for stage in stages}
-    notes = [_restart_note(stage, rows) for stage, rows in restarted.items()]
-    return MergeResult(plans, left, [*notes, *map(log_note, effects.logs), *await _new_parent_notes(live, plans)])
+    return MergeResult(plans, left, [*notes, *await _new_parent_notes(live, plans)], unplanned if has_triggers else {})
+
+
+async def _correct(live: LiveRows, stage: Stage, plan: TablePlan, restarted: Mapping[int, Columns]) -> list[str]:
+    """Compare the written rows with their old values. Returns a note if triggers insist on others."""
+    altered = await returned_rows.write_old_values(live, stage, plan, restarted)
+    altered |= await side_effects.read_back(live, stage, plan)
+    if not altered:
+        return []
+    columns, example = ", ".join(sorted(NO_COLUMNS.union(*altered.values()))), await live.name(stage, min(altered))
+    return [f"triggers replace the old value of {columns} in {len(altered)} of the written rows, such as {example}"]
 
 
 async def _compare(live: LiveRows, stage: Stage, *, remove: bool) -> _Comparison:

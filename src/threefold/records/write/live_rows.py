@@ -62,7 +62,7 @@ class LiveRows:
             if not lock:
                 await select(batch)
             elif failures := await self.isolate(batch, select):
-                raise ThreefoldError(f"cannot read {await self._name(*failures[0][:2])}: {failures[0][2].reason}")
+                raise ThreefoldError(f"cannot read {await self.name(*failures[0][:2])}: {failures[0][2].reason}")
         return found
 
     async def follow(self, batch: Batch) -> None:
@@ -75,6 +75,7 @@ class LiveRows:
         self, stage: Stage, rows: list[int], values: Mapping[str, str], condition: str = "true"
     ) -> list[int]:
         """Returns the rows that were written."""
+        await self._use_path(stage)
         await self.follow({stage: rows})
         written = await self.session.column(statements.update(stage, rows, values, condition))
         await self.follow_keys(stage, written, values)
@@ -95,6 +96,7 @@ class LiveRows:
 
     async def insert(self, batch: Batch) -> None:
         first, *others = batch
+        await self._use_path(first)
         if first.table.triggers and not (first.key or others):
             await self._insert_with_addresses(first, batch[first])
             return
@@ -103,7 +105,12 @@ class LiveRows:
             if stage.table.triggers and stage.key and len(await self.read(stage, rows, "true")) < len(rows):
                 raise SuppressedError("a trigger gives each inserted row a new key")
 
+    async def _use_path(self, stage: Stage) -> None:
+        if stage.search_path:
+            await self.session.configure({"search_path": stage.search_path}, local=True)
+
     async def delete(self, batch: Batch) -> None:
+        await self._use_path(next(iter(batch)))
         await self.follow(batch)
         await self.write_all([statements.delete(stage, rows) for stage, rows in batch.items()], size(batch))
 
@@ -140,12 +147,12 @@ class LiveRows:
         ((stage, (row,)),) = batch.items()
         if isinstance(error, errors.LockNotAvailable):
             raise Unavailable(
-                f"cannot write {await self._name(stage, row)}: another transaction holds a lock (lock timeout)",
+                f"cannot write {await self.name(stage, row)}: another transaction holds a lock (lock timeout)",
                 hint="nothing was changed; try again when it has ended (see pg_stat_activity)",
             )
         if not (lenient or _concerns_row(error)):
             raise ThreefoldError(
-                f"cannot write {await self._name(stage, row)}: {error_text(error)}",
+                f"cannot write {await self.name(stage, row)}: {error_text(error)}",
                 hint="nothing was changed; remove the cause, or choose other records with --table and --key",
             )
         return [(stage, row, await self._obstacle(stage, error))]
@@ -163,7 +170,7 @@ class LiveRows:
             outcome = Outcome.KEPT_NEWER  # other rows reference the value that it has now
         return Obstacle(outcome, error_text(error), columns)
 
-    async def _name(self, stage: Stage, row: int) -> str:
+    async def name(self, stage: Stage, row: int) -> str:
         values = ", ".join(shortened(stage.original(name)) for name in stage.key or stage.writable[:3])
         (found,) = await self.session.rows(f"SELECT {values} FROM {stage.sql} s WHERE n = {row}")
         return f"{stage.table.name}, {'key' if stage.key else 'row'} {key_text(found)}"

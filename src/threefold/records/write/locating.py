@@ -20,7 +20,8 @@ async def locate(session: Session, stage: Stage) -> None:
         if stage.rows[UPDATED] and await session.value(_has_all_old_rows(stage)):
             stage.back = stage.chosen(UPDATED) | stage.chosen(DELETED)
     elif stage.key_changed:
-        stage.back = set(await session.column(_at_old_key(stage))) - stage.unchosen
+        old_key = ", ".join(f"k{stage.places[name]} = {stage.before(name)}" for name in stage.key)
+        await session.run(f"UPDATE {stage.sql} s SET {old_key} WHERE n IN ({_at_old_key(stage)})")
     stage.unchosen |= stage.back
 
 

@@ -5,16 +5,17 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
+from threefold.kernel.sql_text import identifier
 from threefold.records.images import TableImages
 from threefold.records.merge import DELETED, INSERTED, UPDATED
-from threefold.records.order import parents_first
 from threefold.records.rules import ApplicationRules
-from threefold.records.tables import Catalog, Table
+from threefold.records.session import Session
+from threefold.records.tables import Catalog, Table, same_columns
 from threefold.records.write import selection, staging
 from threefold.records.write.live_rows import LiveRows
 from threefold.records.write.locating import locate, reused_key_notes
 from threefold.records.write.rights import check_rights
-from threefold.records.write.stage import Stage, link
+from threefold.records.write.stage import Stage, in_order, link
 from threefold.records.write.trigger_source import is_log
 from threefold.records.write.triggers import log_note
 
@@ -53,12 +54,12 @@ async def prepare(live: LiveRows, scope: Scope, rules: ApplicationRules) -> Prep
     session = live.session
     sources = {await staging.load(session, images, table): images for images, table in scope.live_tables.items()}
     link(sources)
-    groups = parents_first(list(sources), lambda stage: (parent for _, parent in stage.parents))
-    stages = [stage for group in groups for stage in group]
+    stages = [stage for group in in_order(list(sources)) for stage in group]
+    await _separate_tenants(session, stages)
     for stage in stages:
         await staging.count_rows(session, stage)
         stage.insert_values = rules.insert_values(stage.table, {name: stage.before(name) for name in stage.places})
-    notes = await selection.choose(session, stages, scope.table, scope.keys) if scope.table else []
+    notes = await selection.choose(session, stages, scope.table, scope.keys, rules) if scope.table else []
     changed = [stage.table for stage in stages]
     removing = [stage for stage in stages if scope.remove_created and not is_log(stage.table, changed)]
     kinds = {stage: _kinds(stage, remove=stage in removing) for stage in stages}
@@ -77,6 +78,14 @@ async def prepare(live: LiveRows, scope: Scope, rules: ApplicationRules) -> Prep
     return Prepared(stages, removing, replaced, [*notes, *_notes(scope, stages, removing)])
 
 
+async def _separate_tenants(session: Session, stages: Sequence[Stage]) -> None:
+    """Where several schemas have tables of the same name, each table's triggers search its own schema first."""
+    if len({stage.table.relation for stage in stages}) < len(stages):
+        path = await session.value("SHOW search_path")
+        for stage in stages:
+            stage.search_path = f"{identifier(stage.table.schema)}, {path}"
+
+
 def _kinds(stage: Stage, *, remove: bool) -> list[str]:
     return [kind for kind in (UPDATED, DELETED, INSERTED) if stage.chosen(kind) and (remove or kind != INSERTED)]
 
@@ -88,6 +97,12 @@ def _notes(scope: Scope, stages: Sequence[Stage], removing: Sequence[Stage]) -> 
                 f"{images.table.name} no longer exists, so its {images.rows} rows are skipped; create it again with "
                 "the same columns, and repeat the command"
             )
+    for images, table in scope.live_tables.items():
+        kept = {column.name for column in same_columns(images.table, table).values()}
+        if images.rows and (gone := [name for name in images.table.columns if name not in kept]):
+            yield f"columns of {table.name} that were dropped or replaced since are left out: {', '.join(gone)}"
+        if images.emptied and images.rows and table.triggers:
+            yield f"emptying {table.name} fired no row triggers, but its returning rows do: check what they count"
     for stage in stages if scope.remove_created else ():
         if stage.chosen(INSERTED) and stage not in removing:
             yield log_note(stage)

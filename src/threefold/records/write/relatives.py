@@ -44,13 +44,18 @@ async def related(session: Session, source: Stage, rows: Collection[int], target
     return set(await session.column(" UNION ".join(queries))) if queries else target.all_rows
 
 
-async def deleted_relatives(session: Session, stage: Stage, rows: set[int], *, up: bool) -> dict[Stage, set[int]]:
-    """The deleted ancestors (``up``) or descendants that the rows had before the transaction."""
+async def deleted_relatives(
+    session: Session, stage: Stage, rows: set[int], *, up: bool, kinds: str = DELETED
+) -> dict[Stage, set[int]]:
+    """The deleted ancestors (``up``) or descendants that the rows had before the transaction.
+
+    ``kinds``: the kinds of rows to follow, if these are more than the deleted ones.
+    """
     found: dict[Stage, set[int]] = defaultdict(set)
     waiting = [(stage, rows)] if rows else []
     while waiting:
         for other, query in _neighbours(*waiting.pop(), Stage.before, up=up):
-            if new := set(await session.column(f"{query} AND kind = '{DELETED}'")) - found[other]:
+            if new := set(await session.column(f"{query} AND strpos('{kinds}', kind) > 0")) - found[other]:
                 found[other] |= new
                 waiting.append((other, new))
     return found

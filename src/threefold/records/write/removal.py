@@ -3,17 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Collection
-from typing import Final
 
 from threefold.records.merge import INSERTED
 from threefold.records.results import Outcome
 from threefold.records.write.live_rows import LiveRows, SuppressedError
+from threefold.records.write.side_effects import row_statistics
 from threefold.records.write.stage import Batch, Stage
-
-_SHRINKAGE: Final = """
-    SELECT coalesce(pg_partition_root(oid)::oid, oid),
-           sum(pg_stat_get_xact_tuples_deleted(oid) - pg_stat_get_xact_tuples_inserted(oid))::int8
-    FROM pg_class WHERE relkind = 'r' AND relpersistence = 'p' AND oid >= 16384 GROUP BY 1"""
 
 
 async def remove_created(live: LiveRows, batch: Batch, stages: Collection[Stage]) -> None:
@@ -29,7 +24,7 @@ async def remove_created(live: LiveRows, batch: Batch, stages: Collection[Stage]
 
 async def _other_rows_deleted(live: LiveRows, stages: Collection[Stage]) -> dict[int, int]:
     """For each table, a number that grows when this transaction deletes a row other than a created one."""
-    counts = dict(await live.session.rows(_SHRINKAGE))
+    counts = {oid: deleted - inserted for oid, (inserted, _, deleted) in (await row_statistics(live.session)).items()}
     for stage in stages:
         if stage.rows[INSERTED] and stage.table.readable and stage.table.oid in counts:
             await live.follow({stage: list(stage.rows[INSERTED])})

@@ -98,14 +98,21 @@ async def adopt_recreated(live: LiveRows, stage: Stage, plans: Mapping[Stage, Ta
     return adopted
 
 
-async def write_old_values(live: LiveRows, stage: Stage, plan: TablePlan, restarted: Mapping[int, Columns]) -> None:
-    """Set the columns of returned rows that triggers have changed to their old values, where triggers allow it."""
+async def write_old_values(
+    live: LiveRows, stage: Stage, plan: TablePlan, restarted: Mapping[int, Columns]
+) -> dict[int, Columns]:
+    """Set the columns of returned rows that triggers have changed to their old values.
+
+    Returns those for which triggers do not allow it.
+    """
     differing = await _differing(live, stage, plan.outcomes[Outcome.INSERTED_BACK])
     own = frozenset(stage.insert_values)
     wanted = {row: rest for row, each in differing.items() if (rest := each - own - restarted.get(row, NO_COLUMNS))}
     for columns, rows in by_columns(wanted).items():
         if accepted := [name for name in columns if await _accepts(live, stage, rows[0], name)]:
             await live.update(stage, rows, old_values(stage, accepted))
+            wanted |= dict.fromkeys(rows, columns.difference(accepted))
+    return {row: columns for row, columns in wanted.items() if columns}
 
 
 async def write_own_values(

@@ -19,7 +19,9 @@ from threefold.records.write.stage import Stage, among
 _CHANGES_HINT: Final = "without --table and --key, the preview shows what the transaction changed"
 
 
-async def choose(session: Session, stages: Sequence[Stage], table: Table, keys: Sequence[str]) -> list[str]:
+async def choose(
+    session: Session, stages: Sequence[Stage], table: Table, keys: Sequence[str], rules: ApplicationRules
+) -> list[str]:
     """Choose a table's rows, or those with these keys, and the rows that were deleted with them. Returns notes."""
     stage = next((each for each in stages if each.table is table and each.all_rows), None)
     if stage is None:
@@ -31,11 +33,20 @@ async def choose(session: Session, stages: Sequence[Stage], table: Table, keys: 
     missing = f"the transaction changed no row of {table.name} with key {unknown}"
     if not rows:
         raise BadInput(missing, hint="`threefold records history` shows which transactions changed a row")
-    chosen = await deleted_relatives(session, stage, rows & stage.rows[DELETED], up=False)
+    deleted = rows & stage.rows[DELETED]
+    if rules.deletion_mark in stage.changed:
+        marked = f"{stage.before(rules.deletion_mark)} IS DISTINCT FROM {stage.after(rules.deletion_mark)}"
+        deleted.update(await session.column(f"SELECT n FROM {stage.sql} s WHERE {among(rows)} AND {marked}"))
+    affected = await deleted_relatives(session, stage, deleted, up=False, kinds=DELETED + UPDATED)
+    chosen = affected if rules.deletion_mark else await deleted_relatives(session, stage, deleted, up=False)
     chosen[stage] |= rows
     for each in stages:
         each.unchosen = each.all_rows - chosen[each]
-    return [missing] if unknown else []
+    return ([missing] if unknown else []) + [
+        f"the transaction also changed related rows of {each.table.name}; to set them back, undo it for that table"
+        for each in stages
+        if affected[each] & each.unchosen
+    ]
 
 
 async def _with_keys(session: Session, stage: Stage, keys: Sequence[str]) -> list[tuple[int, ...]]:
@@ -61,6 +72,9 @@ async def leave_out_erased(session: Session, stage: Stage, rules: ApplicationRul
             found = await session.column(f"SELECT n FROM {stage.sql} s WHERE kind <> '{UNTOUCHED}' AND ({condition})")
             stage.erased |= set(found) - stage.unchosen
     stage.unchosen |= stage.erased
+    for child, rows in (await deleted_relatives(session, stage, stage.erased, up=False)).items():
+        child.erased |= rows - child.unchosen
+        child.unchosen |= rows
 
 
 async def take_live_as_after(live: LiveRows, stage: Stage) -> None:

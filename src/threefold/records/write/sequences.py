@@ -16,14 +16,16 @@ _SEQUENCES: Final = """
                 THEN coalesce(pg_sequence_last_value(seqrelid), 0) END
     FROM pg_depend JOIN pg_sequence ON seqrelid = objid
     JOIN pg_attribute ON attrelid = refobjid AND attnum = refobjsubid
-    WHERE classid = 'pg_class'::regclass AND refobjid = $1 AND seqincrement > 0"""
+    WHERE classid = 'pg_class'::regclass AND refobjid = $1 AND seqincrement > 0 AND NOT seqcycle"""
 
 
-async def advance_sequences(session: Session, stage: Stage, rows: Collection[int], *, apply: bool) -> list[str]:
+async def advance_sequences(
+    session: Session, stage: Stage, rows: Collection[int], *, emptied: bool, apply: bool
+) -> list[str]:
     """Returns notes. A sequence is not rolled back, so a preview leaves it as it is."""
     notes = []
     for name, sequence, limit, may_set, last in await session.rows(_SEQUENCES, stage.table.oid) if rows else ():
-        if name not in stage.places or stage.table.columns[name].type not in INTEGERS:
+        if name not in stage.places or stage.table.columns[name].type not in INTEGERS or (last is None and not emptied):
             continue
         highest = await session.value(f"SELECT max({stage.before(name)}::int8) FROM {stage.sql} s WHERE {among(rows)}")
         if highest is None or not (last or 0) < highest <= limit:
@@ -34,6 +36,6 @@ async def advance_sequences(session: Session, stage: Stage, rows: Collection[int
         notes.append(
             f"the sequence {sequence} is moved past {highest}, the highest returned number"
             if may_set
-            else f"the sequence {sequence} may repeat the numbers of returned rows; run as its owner: {statement};"
+            else f"if the sequence {sequence} was restarted, INSERTs will fail until its owner runs: {statement};"
         )
     return notes

@@ -7,11 +7,14 @@ text. The live row is found by its key, with ``k0``, ``k1``, ... once the undo h
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from itertools import permutations
 
 from threefold.records.merge import DELETED, INSERTED, UPDATED
+from threefold.records.order import parents_first, reachable
 from threefold.records.tables import ForeignKey, Table
+from threefold.records.write.trigger_source import returns_after
 
 
 @dataclass(eq=False, slots=True)
@@ -26,6 +29,7 @@ class Stage:
     unchosen: set[int] = field(default_factory=set)  # not written: not chosen by the user, `erased`, or `back`
     erased: set[int] = field(default_factory=set)
     back: set[int] = field(default_factory=set)  # as before already (locating.py)
+    search_path: str = ""  # for its triggers, where it differs between the tables
     insert_values: dict[str, str] = field(default_factory=dict)
     parents: list[tuple[ForeignKey, Stage]] = field(default_factory=list, repr=False)
     children: list[tuple[ForeignKey, Stage]] = field(default_factory=list, repr=False)
@@ -104,6 +108,15 @@ def link(stages: Iterable[Stage]) -> None:
             if parent and child.has(key.columns) and parent.has(key.columns.values()):
                 child.parents.append((key, parent))
                 parent.children.append((key, child))
+
+
+def in_order(stages: Sequence[Stage]) -> list[list[Stage]]:
+    """Groups in the order of foreign keys, and of triggers where that makes no cycle."""
+    earlier = {stage: [parent for _, parent in stage.parents] for stage in stages}
+    for stage, other in permutations([each for each in stages if each.rows[DELETED]], 2):
+        if returns_after(stage.table, other.table) and stage not in reachable(other, earlier.__getitem__):
+            earlier[stage].append(other)
+    return parents_first(stages, earlier.__getitem__)
 
 
 def cascades(stage: Stage) -> Iterator[tuple[Stage, Mapping[str, str]]]:

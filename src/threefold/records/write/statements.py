@@ -113,7 +113,7 @@ def text_array(texts: Iterable[str]) -> str:
 
 
 def digest(texts: Iterable[str]) -> str:
-    return f"sha256(array_send({text_array(texts)}))"
+    return f"sha256(pg_catalog.array_send({text_array(texts)}))"
 
 
 def numbered(columns: str, row_digest: str, source: str, order: str) -> str:

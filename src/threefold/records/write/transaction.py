@@ -25,11 +25,11 @@ from threefold.records.write.sequences import advance_sequences
 
 _ATTEMPTS: Final = 6  # after a deadlock, or when a row has moved to another partition during the wait for its lock
 # The application's search_path, which triggers rely on: the one that is set for this session's role, for the tables'
-# owner or for the database; then the tables' schemas; then the default; then those of other roles. The schemas of
-# extensions come last, for the operators of their types.
+# owner or for the database; then the tables' schemas; then the default; then those of other roles that write
+# the tables. The schemas of extensions come last, for the operators of their types.
 _SEARCH_PATH: Final = """
     WITH tables AS (
-        SELECT relowner, relnamespace::regnamespace::text AS schema FROM pg_class WHERE oid = ANY ($1::oid[]))
+        SELECT oid, relowner, relnamespace::regnamespace::text AS schema FROM pg_class WHERE oid = ANY ($1::oid[]))
     SELECT set_config('search_path', string_agg(path, ', ' ORDER BY rank, path), true) FROM (
         SELECT CASE WHEN source IN ('client', 'user', 'database user') THEN 1 WHEN source = 'default' THEN 6 ELSE 4 END,
                setting FROM pg_settings WHERE name = 'search_path'
@@ -37,6 +37,7 @@ _SEARCH_PATH: Final = """
                           WHEN setdatabase = 0 THEN 3 ELSE 2 END,
                substr(line, 13) FROM pg_db_role_setting, unnest(setconfig) line
               WHERE starts_with(line, 'search_path=')
+                AND EXISTS (SELECT FROM tables WHERE has_table_privilege(setrole, oid, 'INSERT, UPDATE, DELETE'))
                 AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
         UNION SELECT 5, schema FROM tables WHERE schema <> 'public'
         UNION SELECT 8, extnamespace::regnamespace::text FROM pg_extension
@@ -65,6 +66,7 @@ class WriteOrder:
     transaction: int | None
     at: datetime
     notes: Sequence[str] = ()
+    rows: int | None = None  # the number of examples for each outcome
 
 
 @dataclass(frozen=True, slots=True)
@@ -107,11 +109,14 @@ class WriteTransaction:
         for stage, plan in merged.plans.items():
             left = merged.left_to_triggers[stage]
             table = await table_report(live, stage, plan, left, values=self.rules.shows(stage.table))
-            if table.counts() or (left and stage.chosen(UPDATED)):
+            worth_listing = self.rules.shows(stage.table) or table.counts().keys() - {Outcome.CREATED_KEPT}
+            if worth_listing and (table.counts() or (left and stage.chosen(UPDATED))):
                 tables.append(table)
-            if stage in prepared.replaced:
-                returned = plan.outcomes[Outcome.INSERTED_BACK]
-                notes += await advance_sequences(self.session, stage, returned, apply=order.apply)
+            returned, emptied = plan.outcomes[Outcome.INSERTED_BACK], stage in prepared.replaced
+            notes += await advance_sequences(self.session, stage, returned, emptied=emptied, apply=order.apply)
+        for other in filter(self.rules.writes, order.scope.catalog):
+            if verbs := merged.unplanned.get(other.oid):
+                notes.append(f"triggers or cascades also {' and '.join(verbs)} rows of {other.name}")
         database = await self.session.value("SELECT current_database()")
         return WriteReport(order.transaction, order.at, database, order.apply, None, tuple(tables), tuple(notes))
 

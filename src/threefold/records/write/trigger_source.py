@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable
 
-from threefold.records.merge import Columns
+from threefold.records.merge import INSERTED, Columns
 from threefold.records.tables import Table, Trigger
 
 _COMMENT = re.compile(r"--[^\n]*|/\*.*?\*/", re.DOTALL)
@@ -27,6 +27,20 @@ def written_columns(trigger: Trigger, table: Table) -> Columns:
     if {table.relation, table.name} & set(trigger.arguments):
         names.update(set(trigger.arguments) - set(table.key))
     return frozenset(names & table.columns.keys())
+
+
+def inserts_into(trigger: Trigger, table: Table) -> bool:
+    writes = _WRITE.finditer(_COMMENT.sub(" ", trigger.source))
+    return any(_unquoted(each[1]) == table.relation and not each[0].lower().startswith("update") for each in writes)
+
+
+def returns_after(table: Table, other: Table) -> bool:
+    """Whether insert triggers ask for this order: the other's fill this table, or this one's use the other."""
+    own, others = ([trigger for trigger in each.triggers if INSERTED in trigger.events] for each in (table, other))
+    return any(inserts_into(trigger, table) for trigger in others) or any(
+        other.relation in map(_unquoted, re.findall(_NAME, trigger.source)) and not inserts_into(trigger, other)
+        for trigger in own
+    )
 
 
 def is_log(table: Table, writers: Iterable[Table]) -> bool:

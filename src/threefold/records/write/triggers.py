@@ -10,6 +10,7 @@ from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache
+from itertools import product
 from typing import Final
 
 from threefold.records.merge import (
@@ -27,17 +28,14 @@ from threefold.records.merge import (
 from threefold.records.write import statements
 from threefold.records.write.live_rows import Action, LiveRows, old_values
 from threefold.records.write.relatives import related
+from threefold.records.write.side_effects import row_statistics
 from threefold.records.write.stage import Batch, Stage
-from threefold.records.write.trigger_source import written_columns
+from threefold.records.write.trigger_source import inserts_into, written_columns
 from threefold.records.write.writer import Writer
 
 _LOCK: Final = "NO KEY UPDATE"
 _SAMPLE_ROWS: Final = 50  # of each pattern of changed columns
 _MAX_SAMPLE_ROWS: Final = 1000
-_STATISTICS: Final = """
-    SELECT sum(pg_stat_get_xact_tuples_inserted(oid)),
-           sum(pg_stat_get_xact_tuples_updated(oid) + pg_stat_get_xact_tuples_deleted(oid))
-    FROM unnest($1::oid[]) oid"""
 
 Hashes = dict[Stage, dict[int, str]]
 
@@ -96,24 +94,20 @@ class TriggerTrial:
             return self._effects
         async with self._live.trial():
             await self._live.session.run("SET CONSTRAINTS ALL IMMEDIATE")
-            before = await self._row_statistics()
+            before = await row_statistics(self._live.session)
             await self._try_inserts(sources)
             for source in sources:
                 await self._try_updates(source)
                 await self._try_deletes(source)
-            for stage, (inserted, others) in (await self._row_statistics()).items():
-                if inserted > before[stage][0] and others == before[stage][1]:
-                    self._effects.logs.add(stage)
+                self._find_version_tables(source)
+            written = await row_statistics(self._live.session, before)
+        for stage in self._possible_logs:
+            inserted, *others = written.get(stage.table.oid, (0,))
+            if inserted and not any(others):
+                self._effects.logs.add(stage)
         for finding in self._findings:
             await self._adopt(finding)
         return self._effects
-
-    async def _row_statistics(self) -> dict[Stage, tuple[int, ...]]:
-        """(inserted, updated or deleted) in this transaction, of the tables that may be logs."""
-        return {
-            stage: (await self._live.session.rows(_STATISTICS, [heap.oid for heap in stage.table.heaps]))[0]
-            for stage in self._possible_logs
-        }
 
     async def _try_inserts(self, sources: Sequence[Stage]) -> None:
         """The rows stay for the other trials, which may need them as parents."""
@@ -143,14 +137,17 @@ class TriggerTrial:
         states = self._states[source]
         sample = _by_pattern(states) + _spread(source.rows[UPDATED] & source.unchosen)
         overridden: set[str] = set()
+        accepted: set[str] = set()  # a column that only some rows override has to be written
 
         async def write(batch: Batch) -> None:
             written = await self._live.update(source, batch[source], old_values(source, source.changed))
-            for found in (await self._live.read(source, written, statements.column_states(source))).values():
+            for row, found in (await self._live.read(source, written, statements.column_states(source))).items():
                 overridden.update(with_state(source.changed, found, AS_AFTER + NEWER))
+                if row in states and not with_state(source.changed, states[row], AS_BEFORE + NEWER):
+                    accepted.update(with_state(source.changed, found, AS_BEFORE))
 
         failed = await self._try(source, sample, write, overwrites=True)
-        stamps = await self._stamps(source, [row for row in sample if row not in failed], sorted(overridden))
+        stamps = await self._stamps(source, [row for row in sample if row not in failed], sorted(overridden - accepted))
         stamps |= await self._stamps(source, list(failed & states.keys()), source.changed)
         self._effects.leave(source, source.rows[UPDATED], stamps)
         whole = {found for found in states.values() if with_state(source.changed, found, AS_BEFORE + NEWER) <= stamps}
@@ -203,7 +200,7 @@ class TriggerTrial:
             # A foreign key's action changes these columns when the trial deletes or renames the parent.
             actions = {name for key in stage.table.references for name in key.columns}
             names = tuple(name for name in names if name not in actions)
-            if names and (stage is not source or any(parent is stage for _, parent in stage.parents)):
+            if names and (stage is not source or _may_write_itself(stage)):
                 watched[stage] = names
         return watched
 
@@ -224,11 +221,22 @@ class TriggerTrial:
                 self._findings.append(_Finding(source, source.all_rows, target, columns, seen))
 
     def _read_source(self, source: Stage, kind: str, rows: set[int]) -> None:
-        """Use the triggers' source for rows whose change is not reversed completely: its effect has to stay."""
+        """Use the triggers' source for rows whose change is not reversed completely: its effect has to stay.
+
+        The source does not tell which branches ran, so it is trusted only for numbers and times.
+        """
         for target, names in self._watched(source).items() if rows else ():
+            counters = {name for name in names if target.table.columns[name].category in "ND"}
             for trigger in source.table.triggers:
-                if kind in trigger.events and (columns := written_columns(trigger, target.table) & set(names)):
+                if kind in trigger.events and (columns := written_columns(trigger, target.table) & counters):
                     self._findings.append(_Finding(source, rows, target, columns, set()))
+
+    def _find_version_tables(self, source: Stage) -> None:
+        """Where a trigger closes a row's last version and adds the next, closed versions have to stay closed."""
+        for target, trigger in product(self._stages, source.table.triggers if source.changed else ()):
+            closes = target is not source and target.rows[INSERTED] and UPDATED in trigger.events
+            if closes and inserts_into(trigger, target.table):
+                self._effects.leave(target, target.rows[UPDATED], written_columns(trigger, target.table))
 
     async def _adopt(self, finding: _Finding) -> None:
         source, target, columns = finding.source, finding.target, finding.columns
@@ -238,6 +246,13 @@ class TriggerTrial:
         rows = await related(self._live.session, source, finding.rows, target)
         self._effects.leave(target, rows if finding.seen <= rows else target.rows[UPDATED], columns)
         self._effects.columns[source, target] = self._effects.columns.get((source, target), NO_COLUMNS) | columns
+
+
+def _may_write_itself(stage: Stage) -> bool:
+    table = stage.table
+    return any(key.parent is table for key in table.references) or any(
+        written_columns(t, table) for t in table.triggers
+    )
 
 
 def log_note(stage: Stage) -> str:

@@ -20,13 +20,12 @@ from threefold.records.merge import (
     by_columns,
     with_state,
 )
-from threefold.records.order import parents_first
 from threefold.records.results import Outcome
 from threefold.records.write import screening, statements
 from threefold.records.write.linked_updates import write_linked
 from threefold.records.write.live_rows import SUPPRESSED, Action, LiveRows, old_values, size
 from threefold.records.write.removal import remove_created
-from threefold.records.write.stage import Batch, Stage
+from threefold.records.write.stage import Batch, Stage, in_order
 from threefold.records.write.swaps import write_swapped
 
 Screens = Callable[[Stage, Batch], Iterable[screening.Screen]]
@@ -39,7 +38,7 @@ class Writer:
         self._live = live
         self._plans = plans
         self._lenient = lenient
-        self.groups = parents_first(list(plans), lambda stage: (parent for _, parent in stage.parents))
+        self.groups = in_order(list(plans))
 
     async def run(self) -> None:
         """Each later step is used only when the earlier ones have achieved nothing."""
