@@ -108,7 +108,7 @@ class WriteTransaction:
         tables, notes = [], [*order.notes, *prepared.notes, *merged.notes]
         for stage, plan in merged.plans.items():
             left = merged.left_to_triggers[stage]
-            table = await table_report(live, stage, plan, left, values=self.rules.shows(stage.table))
+            table = await table_report(live, stage, plan, left, values=self.rules.shows(stage.table), limit=order.rows)
             worth_listing = self.rules.shows(stage.table) or table.counts().keys() - {Outcome.CREATED_KEPT}
             if worth_listing and (table.counts() or (left and stage.chosen(UPDATED))):
                 tables.append(table)
