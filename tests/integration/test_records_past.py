@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import signal
+from datetime import timedelta
+from unittest.mock import patch
 
 import psutil
 import psycopg
@@ -12,6 +15,11 @@ import pytest_asyncio
 from tests.pg import BOTH, BOTH_AT_NIGHT, SUPERUSER
 from tests.processes import until
 from tests.records_site import SILENT, records_site, transaction_id
+
+from threefold.kernel.errors import Refused, Unavailable
+from threefold.kernel.time_text import iso
+from threefold.records.past.copy import PastCopy
+from threefold.records.session import Session
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -125,6 +133,141 @@ async def test_history_has_each_version_with_its_transaction(here, kind, key, ot
         expected += [(action, number, value)] if action else []
     versions = (await here.records.history(SILENT, "h", key, since)).versions
     assert [(each.action, each.transaction, each.values.get("v")) for each in versions] == expected
+
+
+async def actions(here, table, key, since):
+    versions = (await here.records.history(SILENT, table, key, since)).versions
+    return [(each.action, each.values.get("v")) for each in versions]
+
+
+def spy(owner, name):
+    return patch.object(owner, name, autospec=True, side_effect=getattr(owner, name))
+
+
+@pytest.mark.long
+async def test_history_has_an_insert_that_waited_for_the_delete(here):
+    await here.sql("CREATE TABLE raced (id int PRIMARY KEY, v text); INSERT INTO raced VALUES (177, 'a')")
+    since = await here.now()
+    async with await here.connect() as deleter:
+        await deleter.execute("DELETE FROM raced")
+        insert = asyncio.create_task(here.commit("INSERT INTO raced VALUES (177, 'b')"))
+        await until(lambda: here.sql("SELECT 1 FROM pg_locks WHERE NOT granted"), "the insert", 60)
+    await insert
+    assert await actions(here, "raced", "177", since) == [("existed", "a"), ("deleted", None), ("inserted", "b")]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(
+    ("end", "key", "first"), [("COMMIT", "1", "existed"), ("ROLLBACK", "1", "existed"), ("COMMIT", "2", "inserted")]
+)
+async def test_history_of_a_table_that_is_locked_at_its_start(here, end, key, first):
+    await here.sql("DROP TABLE IF EXISTS l; CREATE TABLE l (id int PRIMARY KEY, v text); INSERT INTO l VALUES (1, 'a')")
+    async with await here.connect() as owner:
+        await owner.execute("ALTER TABLE l ADD z int; INSERT INTO l VALUES (2, 'a')")
+        since = await here.now()
+        await here.commit("CREATE TABLE unrelated (); DROP TABLE unrelated")
+        await owner.execute(end)
+    await here.commit("UPDATE l SET v = 'b'")
+    assert await actions(here, "l", key, since) == [(first, "a"), ("updated", "b")]
+
+
+@pytest.mark.long
+async def test_history_skips_other_rows_and_keeps_its_session_until_the_schema_changes(here):
+    await here.sql("CREATE TABLE small (a int2, id int8, n int8, PRIMARY KEY (id, a)); INSERT INTO small VALUES (1, 3)")
+    since = await here.now()
+    await here.sql("DELETE FROM small")
+    for other in range(10, 30):
+        await here.sql(f"INSERT INTO small VALUES (1, {other}, 3); UPDATE small SET n = 3")
+    await here.sql("INSERT INTO small VALUES (1, 3)")
+    await here.sql("DELETE FROM small WHERE id = 3")
+    await here.sql("ALTER TABLE small ADD v text")
+    await here.sql("CHECKPOINT")  # the next row is logged in a page image
+    await here.sql("INSERT INTO small VALUES (1, 3, NULL, 'new')")
+    with spy(PastCopy, "advance") as steps, spy(PastCopy, "session") as sessions:
+        found = await actions(here, "small", "3,1", since)
+    assert found == [("existed", None), ("deleted", None), ("inserted", None), ("deleted", None), ("inserted", "new")]
+    assert sessions.call_count < steps.call_count < 10
+
+
+@pytest.mark.long
+async def test_the_first_moment_is_accepted_as_it_is_shown(here):
+    await here.sql("CREATE TABLE early (id int PRIMARY KEY)")
+    shown = (await here.records.history(SILENT, "early", "1")).since.replace(microsecond=0)
+    assert (await here.records.find(SILENT, "anything", shown)).rows == ()
+    stored = await here.records._past.open(SILENT)
+    with pytest.raises(Refused, match=f"the earliest moment is {iso(shown)}"):
+        await stored.position_at(shown - timedelta(microseconds=1))
+    with pytest.raises(Refused) as refused:
+        stored.plan(1)
+    assert "later time" not in refused.value.hint
+
+
+@pytest.mark.long
+async def test_find_allows_accents_if_no_row_has_the_words_as_typed(here):
+    await here.sql("""CREATE TABLE names (id int PRIMARY KEY, v text, city text);
+        INSERT INTO names VALUES (1, 'MÜLLER', 'Bonn'), (2, 'René', 'Łódź'), (3, 'Rene', NULL)""")
+    moment = await here.now()
+    for text, keys in {"Muller bonn 1": ["1"], "rene": ["3"], "rené lodz": ["2"], "M.ller": []}.items():
+        assert [row.key for row in (await here.records.find(SILENT, text, moment, "names")).rows] == keys
+
+
+@pytest.mark.long
+async def test_find_scans_a_large_table_in_parallel_and_folds_only_texts(here):
+    await here.sql("""CREATE TABLE large (id int PRIMARY KEY, v text) WITH (fillfactor = 10);
+        INSERT INTO large SELECT n, repeat('Word ', 99) FROM generate_series(1, 1200) n; ANALYZE large""")
+    plans, rows = [], Session.rows
+
+    async def explaining(session, query, *params):
+        if "FROM ONLY public.large" in query:
+            plans.append(str(await rows(session, f"EXPLAIN {query}")))
+        return await rows(session, query, *params)
+
+    with patch.object(Session, "rows", explaining):
+        (match,) = (await here.records.find(SILENT, "word 1199", await here.now(), "large")).rows
+    (plan,) = plans
+    assert (match.key, "Parallel Seq Scan" in plan, plan.count("lower(")) == ("1199", True, 1)
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("major", BOTH_AT_NIGHT)
+async def test_a_snapshot_during_many_subtransactions_is_replaced_by_an_older_one_or_reported(major):
+    writers = []
+
+    async def overflow(site):
+        await site.primary.sql("CREATE TABLE IF NOT EXISTS t (id serial PRIMARY KEY)")
+        writers.append(await psycopg.AsyncConnection.connect(site.primary.dsn()))
+        await writers[-1].execute("SAVEPOINT s; INSERT INTO t DEFAULT VALUES; RELEASE s;" * 70)
+
+    async with records_site(major, prepare=overflow, wal_segment_size=2**20) as here, asyncio.timeout(60):
+        async with writers.pop():
+            with pytest.raises(Unavailable, match="more than 64 subtransactions"):
+                await here.records.find(SILENT, "1", await here.now())
+        assert here.copies() == []
+        await here.sql("CHECKPOINT")
+        await overflow(here.site)
+        async with writers.pop():
+            await here.site.done("snapshot")
+            wrong = await here.commit("DELETE FROM t")
+        assert (await here.undo(wrong)).rows_written == 70
+
+
+@pytest.mark.long
+@pytest.mark.nightly
+async def test_a_slow_replay_is_awaited(here):
+    await here.records.release()
+    start = PastCopy._start
+
+    async def start_and_pause_the_replay(copy):
+        await start(copy)
+        server, children = psutil.Process(copy._server.pid), []
+        while not any("startup" in " ".join(child.cmdline()) for child in children):
+            children = server.children()
+        for child in children:
+            child.suspend()
+            asyncio.get_running_loop().call_later(2, child.resume)
+
+    with patch.object(PastCopy, "_start", start_and_pause_the_replay):
+        assert (await here.records.find(SILENT, "absent", await here.now())).rows == ()
 
 
 @pytest.mark.long

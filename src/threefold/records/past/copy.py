@@ -24,6 +24,7 @@ from threefold.postgres.timeline import parse_history
 from threefold.postgres.wal import PAGE_BYTES
 from threefold.records.images import WHOLE_RECOVERY_HINT
 from threefold.records.past.folder import WORK_DIR_HINT, PastFolder
+from threefold.records.past.replay_log import ReplayLog
 from threefold.records.past.wal_feed import PastWal
 from threefold.records.session import Session, error_text
 from threefold.recover.destination import Destination, disk_errors
@@ -46,7 +47,7 @@ _SETTINGS: Final = {
     "wal_recycle": "off",
     "fsync": "off",
     "shared_buffers": "128MB",
-    "log_min_messages": "fatal",
+    "log_min_messages": "log",  # for ReplayLog; this level leaves out the errors of queries
 }
 # These override what ALTER ROLE and ALTER DATABASE have set. A lock is never released while the replay stands still.
 _SESSION: Final = (
@@ -55,7 +56,16 @@ _SESSION: Final = (
     r"-c default_transaction_isolation=read\ committed"
 )
 _SESSION_SINCE_17: Final = " -c event_triggers=off -c transaction_timeout=0"
+_PENDING: Final = "cannot open the past copy: a transaction with more than 64 subtransactions ran during the snapshot"
 _REPLAYED: Final = "SELECT (pg_last_wal_replay_lsn() - '0/0')::int8"
+
+
+class TableLocked(Unavailable, kind="Unavailable"):
+    """A transaction that is open at the copy's position has an exclusive lock."""
+
+
+class SnapshotPending(Unavailable, kind="Unavailable"):
+    """The copy cannot open at this position, because its log lacks a complete list of the running transactions."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -141,6 +151,7 @@ class PastCopy:
 
     async def _wait_for(self, end: int, login: Login) -> None:
         last, since = 0, self._clock.monotonic()
+        log = ReplayLog(self._server.log_file)
         while (replayed := await self._replayed(login)) < end:
             if replayed != last:
                 last, since = replayed, self._clock.monotonic()
@@ -148,9 +159,14 @@ class PastCopy:
                 await self.stop()
                 await self._start()
             elif self._server.pid is None or self._clock.monotonic() - since > _STALL_S:
-                cause = self._server.log_tail() or "its replay makes no progress"
-                raise Unavailable(f"the past copy has failed: {cause}", hint=WHOLE_RECOVERY_HINT)
+                raise self._failure()
+            elif not replayed and log.is_exhausted() and not self._server.ready():
+                raise SnapshotPending(_PENDING, hint=WHOLE_RECOVERY_HINT) if log.is_consistent() else self._failure()
             await self._clock.sleep(_POLL_S)
+
+    def _failure(self) -> Unavailable:
+        cause = self._server.log_tail() or "its replay makes no progress"
+        return Unavailable(f"the past copy has failed: {cause}", hint=WHOLE_RECOVERY_HINT)
 
     async def _replayed(self, login: Login) -> int:
         """0: the server accepts no connections yet."""
@@ -178,7 +194,7 @@ class PastCopy:
             finally:
                 await session.close()
         except psycopg.errors.LockNotAvailable as error:
-            raise Unavailable("a table was locked at that time", hint="name an earlier or a later time") from error
+            raise TableLocked("a table was locked at that time", hint="name an earlier or a later time") from error
         except psycopg.Error as error:
             raise Unavailable(f"cannot read the past copy: {error_text(error)}", hint=WHOLE_RECOVERY_HINT) from error
 

@@ -1,43 +1,40 @@
 """Lists the versions of one row, by moving the past copy to each commit that may have changed it.
 
-While the row exists, the log names its address. While it does not, a commit is examined if one of its records for the
-table contains the bytes of the key. Commits that create or delete files are always examined.
+While the row exists, the log names its address. While it does not, a commit is examined if one of its records may
+create the key. That record can precede the commit of the delete: an INSERT writes its row before it waits for the key.
+Commits that create or delete files are always examined.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from contextlib import aclosing, suppress
-from dataclasses import dataclass
+from collections import defaultdict
+from contextlib import aclosing
 from datetime import datetime
+from enum import Enum, auto
 from typing import Final
-from uuid import UUID
-
-from psycopg import errors
 
 from threefold.kernel.errors import NotFound
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
-from threefold.postgres.heap_events import FileCreated, HeapEvent, RowEvent, TransactionEnd
-from threefold.records.catalog import read_catalog
-from threefold.records.keys import has_key
+from threefold.postgres.heap_events import FileCreated, LockEvent, RowEvent, TransactionEnd
 from threefold.records.log.scanner import LogScanner, full_xid
-from threefold.records.names import parse_key
-from threefold.records.past.copy import Login, PastCopy
+from threefold.records.past.copy import Login, PastCopy, TableLocked
+from threefold.records.past.row_reader import RowReader, RowState
 from threefold.records.results import RowVersion
-from threefold.records.row_pairs import parse_tid
 from threefold.records.rules import ApplicationRules
-from threefold.records.session import Session
-from threefold.records.tables import INTEGERS, TEXTS, Table, same_columns, shortened
+from threefold.records.tables import Table
 
 MAX_VERSIONS: Final = 1000
+_FIRST_USER_FILE: Final = 16384
 
 
-@dataclass(frozen=True, slots=True)
-class _State:
-    address: tuple[int, int]  # file, tid
-    values: dict[str, str | None]
-    hashes: dict[str, int | None]  # of the whole values
+class _Effect(Enum):
+    """What an open transaction may have done."""
+
+    CHANGES_ROW = auto()
+    INSERTS_KEY = auto()
+    ASSIGNS_KEY = auto()
+    CHANGES_SCHEMA = auto()
 
 
 class HistoryReader:
@@ -50,96 +47,81 @@ class HistoryReader:
         self.erased = False
         self._copy = copy
         self._login = login
-        self._rules = rules
-        self._live = table
-        self._key = key
         self._next_xid = next_xid
-        self._bytes = key_bytes(table, parse_key(key, table.name, table.key))
-        self._files: set[int] = set()
-        self._state: _State | None = None
+        self._row = RowReader(copy, login, rules, table, key)
+        self._state: RowState | None = None
         self._known = False  # false while the table is locked or the database does not exist
-        self._suspects: set[int] = set()
+        self._always_locked = True  # at each read so far
+        self._effects: dict[int, set[_Effect]] = defaultdict(set)
 
     async def read(self, scanner: LogScanner, since: datetime, progress: Progress) -> None:
         """Read from the copy's position, which is that of ``since``, to the log's end."""
-        await self._examine(since, None)
         start = await scanner.open_since(Lsn(self._copy.position))
         progress.step("history", "following the row through the log", total=scanner.end - start)
-        async with aclosing(scanner.events(start)) as batches:
+        async with aclosing(self._row), aclosing(scanner.events(start)) as batches:
+            await self._read_state()
+            self._add_version(None, since, None)
             async for batch in batches:
                 for event in batch:
-                    if self._is_relevant(event) and isinstance(event, TransactionEnd):
-                        await self._copy.advance(event.end, self._login)
-                        await self._examine(event.at, full_xid(event.xid, self._next_xid))
+                    if isinstance(event, TransactionEnd):
+                        await self._end_transaction(event, since)
                         if len(self.versions) >= MAX_VERSIONS:
                             return
+                    elif event.database == self._login.database_oid:
+                        self._note(event)
 
-    def _is_relevant(self, event: HeapEvent) -> bool:
-        """Notes the transactions that may change the row. True for the commit of such a transaction."""
-        if isinstance(event, TransactionEnd):
-            own = self._suspects.intersection((event.xid, *event.subtransactions))
-            self._suspects -= own
-            drops = any(file in self._files for _, file in event.dropped)
-            return event.committed and event.end > self._copy.position and bool(own or drops)
-        if event.database == self._login.database_oid and (
-            not self._known or isinstance(event, FileCreated) or (isinstance(event, RowEvent) and self._touches(event))
-        ):
-            self._suspects.add(event.xid)
-        return False
+    def _note(self, event: RowEvent | LockEvent | FileCreated) -> None:
+        if not self._known or isinstance(event, FileCreated):
+            self._effects[event.xid].add(_Effect.CHANGES_ROW)
+        if not isinstance(event, RowEvent) or event.file < _FIRST_USER_FILE:
+            self._effects[event.xid].add(_Effect.CHANGES_SCHEMA)
+        elif self._state and (event.file, event.old) == self._state.address:
+            self._effects[event.xid].add(_Effect.CHANGES_ROW)
+        elif event.file in self._row.files and self._row.key_filter.accepts(event):
+            self._effects[event.xid].add(_Effect.ASSIGNS_KEY if event.old else _Effect.INSERTS_KEY)
 
-    def _touches(self, event: RowEvent) -> bool:
-        if event.file not in self._files:
-            return False
-        if self._state:
-            return (event.file, event.old) == self._state.address
-        return bool(event.new) and (event.data is None or all(part in event.data for part in self._bytes))
+    async def _end_transaction(self, end: TransactionEnd, since: datetime) -> None:
+        """An abort is examined only while the table is locked, because it may release the lock."""
+        effects = {each for xid in (end.xid, *end.subtransactions) for each in self._effects.pop(xid, ())}
+        if end.end <= self._copy.position or (self._known and not end.committed):
+            return
+        if _Effect.CHANGES_SCHEMA in effects:
+            await self._row.aclose()
+        creates = self._state is None and (_Effect.INSERTS_KEY in effects or _Effect.ASSIGNS_KEY in effects)
+        if creates or _Effect.CHANGES_ROW in effects or any(file in self._row.files for _, file in end.dropped):
+            await self._examine(end, since, inserts=_Effect.INSERTS_KEY in effects)
 
-    async def _examine(self, at: datetime, transaction: int | None) -> None:
-        old, self._known = self._state, False
-        with suppress(NotFound):
-            async with self._copy.session(self._login) as session:
-                with suppress(errors.LockNotAvailable):
-                    self._state, self._known = await self._read_row(session), True
+    async def _examine(self, end: TransactionEnd, since: datetime, *, inserts: bool) -> None:
+        """After a lock at ``since``, the row counts as existing unless the lock's owner has inserted it."""
+        old, first = self._state, self._always_locked
+        await self._copy.advance(end.end, self._login)
+        await self._read_state()
+        written = self._state and self._state.xmin in (end.xid, *end.subtransactions)
+        if first and not (written and inserts):
+            self._add_version(None, end.at if written else since, None)
+        else:
+            self._add_version(old, end.at, full_xid(end.xid, self._next_xid))
+
+    async def _read_state(self) -> None:
+        self._known = False
+        try:
+            self._state, self._known = await self._row.read(), True
+        except TableLocked:
+            return
+        except NotFound:
+            pass
+        self._always_locked = False
+        self.erased |= bool(self._state and self._state.erased)
+
+    def _add_version(self, old: RowState | None, at: datetime, transaction: int | None) -> None:
         if version := _version(old, self._state, at, transaction):
             self.versions.append(version)
 
-    async def _read_row(self, session: Session) -> _State | None:
-        table = (await read_catalog(session, like=self._live)).counterpart(self._live)
-        self._files = {heap.file for heap in table.heaps} if table else set()
-        if table is None or not set(self._live.key) <= (then := same_columns(table, self._live)).keys():
-            return None
-        texts = table.text_by_name
-        rows = await session.rows(f"""
-            SELECT pg_relation_filenode(t.tableoid), t.ctid::text, {self._rules.erased(texts) or "false"},
-                   ARRAY[{", ".join(map(shortened, texts.values()))}],
-                   ARRAY[{", ".join(f"hashtextextended({text}, 0)" for text in texts.values())}]
-            FROM {table.only} t WHERE {has_key(table, self._key, [then[name].name for name in self._live.key])}""")
-        if not rows:
-            return None
-        file, tid, erased, *lists = rows[0]
-        self.erased |= bool(erased)
-        return _State((file, parse_tid(tid.encode())), *(dict(zip(texts, each, strict=True)) for each in lists))
 
-
-def _version(old: _State | None, new: _State | None, at: datetime, transaction: int | None) -> RowVersion | None:
+def _version(old: RowState | None, new: RowState | None, at: datetime, transaction: int | None) -> RowVersion | None:
     if new is None:
         return RowVersion("deleted", at, transaction, {}) if old else None
     if old is None:
         return RowVersion("inserted" if transaction else "existed", at, transaction, new.values)
     changed = tuple(name for name, digest in new.hashes.items() if digest != old.hashes.get(name))
     return RowVersion("updated", at, transaction, new.values, changed) if changed else None
-
-
-def key_bytes(table: Table, values: Sequence[str]) -> list[bytes]:
-    """Bytes that a stored row with this key contains. Values whose stored form is not known are left out."""
-    parts = []
-    for name, value in zip(table.key, values, strict=True):
-        kind = table.columns[name].type
-        with suppress(ValueError, OverflowError):
-            if kind in INTEGERS:  # at most four bytes: the column may have been widened since
-                parts.append(int(value).to_bytes(8, "little", signed=True)[: min(int(kind[-1]), 4)])
-            elif kind == "pg_catalog.uuid":
-                parts.append(UUID(value).bytes)
-            elif kind in TEXTS:
-                parts.append(value.encode("ascii"))
-    return parts

@@ -9,14 +9,14 @@ from datetime import datetime
 from pathlib import Path
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import BadInput, Refused
+from threefold.kernel.errors import BadInput, NotFound, Refused
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
 from threefold.kernel.time_text import iso
 from threefold.postgres.binaries import Binaries
 from threefold.records.log.scanner import LogScanner
-from threefold.records.past.copy import Login, PastCopy
+from threefold.records.past.copy import Login, PastCopy, SnapshotPending
 from threefold.records.past.folder import PastFolder, remove_abandoned
 from threefold.recover.destination import disk_errors
 from threefold.recover.log import OpenLog, open_quorum_log
@@ -38,30 +38,39 @@ class Stored:
 
     @property
     def first_moment(self) -> datetime:
-        """The log is kept from the oldest snapshot on."""
-        return self._oldest().stopped
+        """The log is kept from the oldest snapshot on. Its time is rounded down to a second, as times are shown."""
+        return self._oldest().stopped.replace(microsecond=0)
 
     async def position_at(self, moment: datetime) -> int:
         """Raises Refused."""
         if moment < self.first_moment:
-            raise self._too_early()
-        return max(await self.scanner.position_at(moment), self._oldest().stop)
+            raise self._too_early("name a later time")
+        oldest = self._oldest()
+        return max(await self.scanner.position_at(max(moment, oldest.stopped)), oldest.stop)
 
     def plan(self, position: int) -> Plan:
         """Raises Refused."""
         try:
             return choose(self.snapshots, self.log.extent, Position(Lsn(position)))
         except BadInput:
-            raise self._too_early() from None
+            raise self._too_early("only later transactions can be taken back") from None
+
+    def older_plan(self, plan: Plan) -> Plan | None:
+        """The plan for the same position from the preceding snapshot, if there is one."""
+        older = [each for each in self.snapshots if each.stop < plan.snapshot.stop]
+        try:
+            return choose(older, self.log.extent, plan.target)
+        except NotFound:
+            return None
 
     def _oldest(self) -> Summary:
         """The oldest usable snapshot, which is the one for a target of unknown position. Raises NotFound."""
         return choose(self.snapshots, self.log.extent, RestorePoint("")).snapshot
 
-    def _too_early(self) -> Refused:
+    def _too_early(self, advice: str) -> Refused:
         return Refused(
             f"the log does not reach back that far: the earliest moment is {iso(self.first_moment)}",
-            hint="name a later time; `threefold list` shows the recovery points",
+            hint=f"{advice}; `threefold list` shows the recovery points",
         )
 
 
@@ -91,14 +100,25 @@ class Past:
 
     async def at(self, stored: Stored, position: int, login: Login, progress: Progress) -> PastCopy:
         """The copy at this position. It is restored anew if it is past it, or if a newer snapshot lies in between."""
-        plan, copy = stored.plan(position), self._copy
+        plan = stored.plan(position)
+        while True:
+            try:
+                return await self._follow(stored, plan, login, progress)
+            except SnapshotPending as error:
+                if (older := stored.older_plan(plan)) is None:
+                    raise
+                progress.note(f"{error.message}; using the older snapshot {older.snapshot.id}")
+                plan = older
+
+    async def _follow(self, stored: Stored, plan: Plan, login: Login, progress: Progress) -> PastCopy:
+        copy = self._copy
         try:
             if copy is None or not _continues(copy, stored.log, plan):
                 await self.release()
                 copy = self._copy = self._new_copy(stored, plan)
                 await copy.create(stored.vault, progress)
             copy.log = stored.log
-            await copy.advance(position, login, progress)
+            await copy.advance(int(plan.end), login, progress)
         except BaseException:
             await self.release()
             raise

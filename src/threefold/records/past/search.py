@@ -11,16 +11,16 @@ from psycopg import errors
 
 from threefold.kernel.errors import BadInput
 from threefold.kernel.progress import Progress
-from threefold.kernel.sql_text import literal
 from threefold.records.names import key_text
+from threefold.records.past.word_match import WordMatch
 from threefold.records.results import Match
 from threefold.records.rules import ApplicationRules
 from threefold.records.session import Session
-from threefold.records.tables import Column, Heap, Table, shortened
+from threefold.records.tables import Heap, Table, shortened
 
 _MAX_CHARACTERS: Final = 200
-_DIGITS_ONLY: Final = "DGINRTV"  # type categories: times, geometry, addresses, numbers, ranges, intervals, bits
-_NEVER: Final = frozenset({"pg_catalog.bytea", "pg_catalog.bool", "pg_catalog.tsvector"})
+# The planner expects many matches and an early end at the LIMIT, so it would not start workers for a large table.
+_PARALLEL: Final = {"parallel_setup_cost": "0", "parallel_tuple_cost": "0"}
 
 
 def search_words(text: str) -> list[str]:
@@ -39,11 +39,22 @@ async def search(
     limit: int,
     progress: Progress,
 ) -> tuple[list[Match], list[str]]:
-    """Up to ``limit`` rows, and notes. Tables that others reference come first: they hold the records."""
+    """Up to ``limit`` rows, and notes. If no row has the words as typed, a second pass allows accents."""
+    await past.configure(_PARALLEL)
+    found, notes = await _search_tables(past, tables, WordMatch(words), rules, limit, progress)
+    if found or not re.search("[A-Za-z]", "".join(words)) or await past.value("SHOW server_encoding") != "UTF8":
+        return found, notes
+    return await _search_tables(past, tables, WordMatch(words, accents=True), rules, limit, progress)
+
+
+async def _search_tables(
+    past: Session, tables: Sequence[Table], words: WordMatch, rules: ApplicationRules, limit: int, progress: Progress
+) -> tuple[list[Match], list[str]]:
+    """Tables that others reference come first: they hold the records."""
     found: list[Match] = []
     notes = []
     heaps = [(table, heap) for table in sorted(tables, key=lambda each: -len(each.referrers)) for heap in table.heaps]
-    progress.step("search", "searching", total=len(heaps), unit="tables")
+    progress.step("search", "searching with accents" if words.accents else "searching", total=len(heaps), unit="tables")
     for table, heap in heaps:
         try:
             found += await _search_heap(past, table, heap, words, rules, limit - len(found))
@@ -56,35 +67,16 @@ async def search(
 
 
 async def _search_heap(
-    past: Session, table: Table, heap: Heap, words: Sequence[str], rules: ApplicationRules, limit: int
+    past: Session, table: Table, heap: Heap, words: WordMatch, rules: ApplicationRules, limit: int
 ) -> list[Match]:
-    columns = [column for column in table.columns.values() if any(_may_hold(column, word) for word in words)]
+    columns = [column for column in table.columns.values() if words.applies_to(column)]
     if not columns or not limit:
         return []
-    conditions = [" OR ".join(_contains(column, word) for column in columns) for word in words]
-    conditions.append(f"({rules.erased(table.text_by_name) or 'false'}) IS NOT TRUE")
-    shown = ", ".join(
-        f"CASE WHEN {' OR '.join(_contains(column, word) for word in words)} THEN {shortened(column.text())} END"
-        for column in columns
-    )
+    erased = rules.erased(table.text_by_name) or "false"
+    shown = ", ".join(f"CASE WHEN {words.any_in(column)} THEN {shortened(column.text())} END" for column in columns)
     rows = await past.rows(f"""SELECT ARRAY[{table.texts(table.key)}]::text[], ARRAY[{shown}] FROM ONLY {heap.sql} t
-        WHERE ({") AND (".join(conditions)}) LIMIT {limit}""")
+        WHERE {words.all_in(columns)} AND ({erased}) IS NOT TRUE LIMIT {limit}""")
     return [
         Match(table.name, key_text(key), {c.name: value for c, value in zip(columns, values, strict=True) if value})
         for key, values in rows
     ]
-
-
-def _may_hold(column: Column, word: str) -> bool:
-    if column.category in _DIGITS_ONLY or column.type == "pg_catalog.uuid":
-        return any(map(str.isdigit, word))
-    return column.type not in _NEVER
-
-
-def _contains(column: Column, word: str) -> str:
-    """The database's locale may know no case outside of ASCII, so the pattern lists the forms of other letters."""
-    if word.isascii():
-        return f"strpos(lower({column.text()}), {literal(word.lower())}) > 0"
-    forms = (sorted(map(re.escape, {letter, letter.lower(), letter.upper()})) for letter in word)
-    pattern = "".join(f"(?:{'|'.join(each)})" for each in forms)
-    return f"{column.text()} ~* {literal(pattern)}"
