@@ -67,6 +67,8 @@ async def test_a_mass_update_is_undone_and_the_undo_is_taken_back(shop: Site, us
     await expect(page.locator("tbody tr").first.locator("td")).to_have_text(["Lahore", MARKUP, "Lahore"])
     assert await _cities(shop) == {MARKUP: 38, "Quetta": 1}
 
+    await user.press("Show more rows")
+    await expect(page.get_by_role("button", name="Only this record")).to_have_count(38, timeout=20_000)
     await user.press("Only this record")
     await user.sees_heading("1 row will change")
     await page.locator("summary", has_text="Change the selection").click()
@@ -93,6 +95,9 @@ async def test_a_mass_update_is_undone_and_the_undo_is_taken_back(shop: Site, us
     await page.get_by_role("link", name="Applied").click()
     await _check(user, "Applied undos", "applied")
     await expect(page.get_by_text(f"Undo of transaction {transaction}")).to_have_count(1)
+    await page.get_by_role("link", name="Changes").click()
+    await user.sees_heading("the largest first")
+    await expect(page.get_by_text(f"This is an undo of transaction {transaction}")).to_have_count(1)
 
 
 async def test_a_deleted_customer_is_found_by_name_and_restored(shop: Site, user: Person) -> None:

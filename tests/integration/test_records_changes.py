@@ -193,3 +193,22 @@ async def test_other_databases() -> None:
         found = await changes.list_changes(log, live, NoProgress(), since=since, until=None, table=None, limit=5)
         assert [(each.database, each.rows) for each in found.transactions] == [("shop", 5)]
         assert "permission denied" in found.notes[0]
+        assert "dropped schema" not in str(await listed())
+        assert "GRANT CONNECT" in (await listed()).notes[0]
+
+
+@pytest.mark.long
+async def test_the_hint_fits_the_cause_of_a_failed_connection() -> None:
+    async with cluster(18, start=False) as primary:
+        rules = "host postgres all 127.0.0.1/32 scram-sha-256\nhost shpo all 127.0.0.1/32 trust\nlocal all all trust\n"
+        (primary.server.data_dir / "pg_hba.conf").write_text(rules)
+        await primary.server.start()
+        for change, hint in {
+            "dbname=shop": "`host shop admin 127.0.0.1/32 scram-sha-256`",
+            "dbname=shpo": "--database",
+            "password=wrong": "check the role",
+        }.items():
+            with pytest.raises(BadInput) as refused:
+                async with LiveDatabase(f"{primary.dsn()} {change}").session():
+                    pass
+            assert hint in refused.value.hint

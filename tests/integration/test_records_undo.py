@@ -13,8 +13,10 @@ import pytest
 import pytest_asyncio
 from tests.pg import BOTH, cluster
 from tests.processes import until
-from tests.records_site import counts, records_site, transaction_id
+from tests.records_site import SILENT, counts, records_site, transaction_id
+from tests.wal_log import commit
 
+from threefold.cli.records_view import write_report
 from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError, Unavailable
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -129,8 +131,9 @@ async def test_restore_brings_one_record_with_its_rows(here):
     assert "public.c has no index on t" in report.notes[0]
     with pytest.raises(NotFound, match="had no row with key 9"):
         await here.restore("t", 9, moment)
-    with pytest.raises(Refused, match="does not reach back"):
+    with pytest.raises(Refused, match="does not reach back") as early:
         await here.restore("t", 1, moment - timedelta(days=1))
+    assert re.fullmatch(r"give \S+:\d\dZ or a later time", early.value.hint)
     with pytest.raises(BadInput, match="in the future"):
         await here.restore("t", 1, moment + timedelta(hours=1))
 
@@ -187,6 +190,9 @@ async def test_requests_that_cannot_work_name_the_cause(here):
     ]:
         with pytest.raises((NotFound, BadInput), match=message):
             await here.undo(number, **options)
+    with pytest.raises(BadInput) as several:
+        await here.undo(wrong, keys=("1,2",))
+    assert "repeat --key" in several.value.hint
     await here.sql("ALTER TABLE t ALTER v TYPE int USING 1")
     with pytest.raises(Refused, match=r"type of column v of public\.t has changed"):
         await here.undo(wrong)
@@ -221,6 +227,68 @@ async def test_the_terminal_shows_values_as_text_within_80_columns(here):
     assert r'      v: a → "[red]\x1b[2J\n" → a' in lines
     assert max(map(len, lines)) <= 80
     assert command == f"  threefold records undo {wrong} --apply --config {here.site.config}"
+
+
+@pytest.mark.long
+async def test_all_kept_rows_are_listed_with_their_names_and_differences(here):
+    await here.sql("""ALTER TABLE t ADD name text;
+        INSERT INTO t SELECT n, repeat('ä', 310) || 1234 || repeat('z', 300), 'No ' || n
+        FROM generate_series(4, 29) n""")
+    wrong = await here.commit("UPDATE t SET v = replace(v, '1234', '9999') WHERE id > 3; DELETE FROM t WHERE id = 1")
+    await here.sql("UPDATE t SET v = replace(v, '9999', '5555') WHERE id > 4; INSERT INTO t VALUES (1, 'a', 'new')")
+    report = await here.undo(wrong, apply=False)
+    assert [value.column for value in report.tables[0].examples[-1].values] == ["name"]
+    assert "To list all kept and skipped rows, preview with --rows 25." in write_report(report, [], "")
+    process = here.start("undo", wrong, "--rows", 25)
+    assert await process.ended() == 0
+    assert [process.output.count(each) for each in ("ä9999z", "ä5555z", "key 29 (No 29)", "--rows")] == [1, 50, 1, 0]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("shared", [18], indirect=True)
+async def test_an_interrupt_says_what_is_known(here):
+    wrong, protect = await here.commit("UPDATE t SET v = 'x'"), here.site.processes[0]
+
+    async def waits(event):
+        query = "SELECT 1 FROM pg_stat_activity WHERE application_name = 'threefold records' AND wait_event = %s"
+        await until(lambda: here.sql(query, [event]), event)
+
+    for at_commit, message in ((False, "interrupted: nothing was changed"), (True, "interrupted during the commit")):
+        async with await here.connect() as other:
+            await other.execute("SELECT FROM t FOR UPDATE")
+            process = here.start("undo", wrong, "--apply", THREEFOLD_RECORDS__LOCK_TIMEOUT="60s")
+            await waits("transactionid")
+            try:
+                if at_commit:
+                    protect.signal(signal.SIGSTOP)
+                    await other.rollback()
+                    await waits("SyncRep")
+                process.signal(signal.SIGINT)
+                assert (await process.ended(), message in process.output) == (130, True), process.output
+            finally:
+                protect.signal(signal.SIGCONT)
+
+
+@pytest.mark.long
+async def test_the_only_database_with_tables_is_used_and_its_changes_are_marked():
+    async def prepare(site):
+        await site.primary.sql("CREATE DATABASE shop")
+        await commit(site.primary, "CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1), (2)", "shop")
+
+    async with records_site(prepare=prepare) as here:
+        moment, wrong = await here.now(), await commit(here.site.primary, "DELETE FROM t WHERE id = 1", "shop")
+        assert (await here.records.find(SILENT, "Ada", moment)).database == "shop"
+        undo = (await here.undo(wrong)).new_transaction
+        found = await here.records.changes(SILENT, since=moment - timedelta(hours=1))
+        assert [(each.too_old, *each.marks) for each in found.transactions] == [
+            (True,),
+            (False, f"this is an undo of transaction {wrong}"),
+            (False, f"taken back by transaction {undo}"),
+        ]
+        await here.sql("CREATE DATABASE wiki")
+        with pytest.raises(BadInput, match="postgres has no tables") as unclear:
+            await here.restore("t", 1, moment)
+        assert "shop, wiki" in unclear.value.hint
 
 
 @pytest.mark.long

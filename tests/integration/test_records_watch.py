@@ -137,6 +137,24 @@ async def test_mass_changes_reach_log_status_and_webhook(major, receiver) -> Non
 
 
 @pytest.mark.long
+async def test_an_undo_is_marked_and_an_unreadable_catalog_is_reported(receiver) -> None:
+    async with site() as env:
+        await _prepare(env, receiver)
+        await env.primary.sql("CREATE DATABASE shop")
+        await env.done("snapshot")
+        rules = env.primary.server.data_dir / "pg_hba.conf"
+        rules.write_text(f"host shop all all reject\n{rules.read_text()}")
+        await env.primary.sql("SELECT pg_reload_conf()")
+        watcher = await _watch(env)
+        wrong = await commit(env.primary, "UPDATE small SET id = -id")
+        await _text(env, "records", "undo", str(wrong), "--apply")
+        assert f"This is an undo of transaction {wrong}." in (await receiver.alerts(2, watcher))[1]["text"]
+        await _until_saved(env, lambda state: state.alerts and state.alerts[0].marks)
+        assert "taken back by transaction" in await _text(env, "status")
+        assert watcher.output.count("cannot read table names") == 1
+
+
+@pytest.mark.long
 async def test_no_alert_is_lost_in_a_kill_or_an_outage(receiver) -> None:
     async with site() as env:
         await _prepare(env, receiver)

@@ -37,6 +37,7 @@ def test_keys_are_separated_by_line_breaks_outside_quotes() -> None:
         ("undo", {"transaction": "8", "apply": "true"}, "unknown field"),
         ("undo", {"transaction": "8", "remove_created": "false"}, "invalid remove_created"),
         ("restore", {"table": "t", "keys": "\n", "to": "10:00"}, "is required"),
+        ("undo", {"transaction": "8", "rows": "0"}, "invalid rows"),
         ("find", {"text": "a\0", "at": "10:00"}, "NUL"),
         ("changes", {"since": "10:00", "zone": "Europe"}, "unknown time zone"),
     ],

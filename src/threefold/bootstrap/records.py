@@ -15,10 +15,10 @@ from threefold.bootstrap.components import Components, active_site_reader
 from threefold.bootstrap.crm_rules import INTERNAL_TABLES, rules_for
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.postgres.conninfo import checked_conninfo
+from threefold.records.audit_trail import AuditTrail
 from threefold.records.past.provider import Past
 from threefold.records.service import RecordsService
 from threefold.records.session import LiveDatabase
-from threefold.records.write.audit import AuditFile
 from threefold.records.write.transaction import Timeouts
 from threefold.settings.sections import Settings
 
@@ -38,11 +38,15 @@ async def open_records(parts: Components, database: str | None = None) -> AsyncI
             past,
             lambda other: live_database(parts, other or database),
             partial(rules_for, settings.path(settings.crm.erasures) if settings.crm else None),
-            AuditFile(settings.path(own.audit), parts.clock),
+            audit_trail(parts),
             Timeouts(own.lock_timeout, own.statement_timeout),
         )
     finally:
         await past.release()
+
+
+def audit_trail(parts: Components) -> AuditTrail:
+    return AuditTrail(parts.settings.path(parts.settings.records.audit), parts.clock)
 
 
 async def live_database(parts: Components, database: str | None = None) -> LiveDatabase:

@@ -98,9 +98,9 @@ class Output:
         return BarProgress(Terminal(stderr=True))
 
     def finish(self, progress: Progress) -> None:
-        """Close the progress bar, after success or failure, so that the result can be printed."""
+        """Close the progress bar. Call it in ``finally``: during an exception, the step is marked as failed."""
         if isinstance(progress, BarProgress):
-            progress.close()
+            progress.close(failed=sys.exception() is not None)
 
 
 class PlainNotes(NoProgress):

@@ -55,12 +55,15 @@ class BarProgress:
     def note(self, text: str) -> None:
         self._console.print(f"  {text}", markup=False)
 
-    def close(self) -> None:
-        """Complete the bar of the current step, and leave its line on the screen."""
+    def close(self, *, failed: bool = False) -> None:
+        """Complete the bar of the current step or mark it as failed, and leave its line on the screen."""
         if self._bars is None or self._task is None:
             return
         task = self._bars.tasks[0]
-        self._bars.update(self._task, total=task.total or 1, completed=task.total or 1)
+        if failed:
+            self._bars.columns = (TextColumn("[red]✗[/]"), *self._bars.columns[1:])
+        else:
+            self._bars.update(self._task, total=task.total or 1, completed=task.total or 1)
         self._bars.stop()
         self._bars = None
 

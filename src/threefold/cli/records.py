@@ -25,6 +25,9 @@ _KEY = "The values of a composite key are separated by commas: 7,DE."
 
 app = typer.Typer(no_args_is_help=True)
 Apply = Annotated[bool, typer.Option("--apply", help="Write the changes. Without it, they are only shown.")]
+Rows = Annotated[
+    int | None, typer.Option(min=1, help="List up to this many rows for each table and outcome.", metavar="N")
+]
 TableName = Annotated[str, typer.Argument(help="The table, such as public.customers.", metavar="TABLE")]
 
 app.command()(changes)
@@ -48,6 +51,7 @@ def undo(
         bool, typer.Option("--remove-created", help="Also remove created rows that are unchanged and unreferenced.")
     ] = False,
     apply: Apply = False,
+    rows: Rows = None,
     database: Database = None,
 ) -> None:
     """Take back one transaction, and keep all newer work.
@@ -61,12 +65,13 @@ def undo(
 
     threefold records undo 7421 --table customers --key 17 --apply
     """
-    request = UndoRequest(transaction, table, tuple(key or ()), remove_created, apply)
+    request = UndoRequest(transaction, table, tuple(key or ()), remove_created, apply, rows)
     return_all_buffers()
     report = ask(given, database, lambda records, progress: records.undo(progress, request, _author()))
     words = ["undo", str(transaction), *(["--table", table] if table else [])]
     words += [word for each in request.keys for word in ("--key", each)] + ["--remove-created"] * remove_created
-    given.output.result(asdict(report), *records_view.write_report(report, words, command_options(given, database)))
+    lines = records_view.write_report(report, words, command_options(given, database), rows)
+    given.output.result(asdict(report), *lines)
 
 
 @app.command()
@@ -118,6 +123,7 @@ def restore(
     keys: Annotated[list[str], typer.Argument(help=f"The records' keys. {_KEY}", metavar="KEY...")],
     to: Annotated[str, typer.Option(help=f"The moment to restore: {_MOMENT}.", metavar="TIME")],
     apply: Apply = False,
+    rows: Rows = None,
     database: Database = None,
 ) -> None:
     """Restore records as they were at a moment, with the rows that referenced them.
@@ -128,11 +134,12 @@ def restore(
 
     threefold records restore customers 17 --to "yesterday 17:00"
     """
-    request = RestoreRequest(table, tuple(keys), local_moment(to), apply)
+    request = RestoreRequest(table, tuple(keys), local_moment(to), apply, rows)
     return_all_buffers()
     report = ask(given, database, lambda records, progress: records.restore(progress, request, _author()))
     words = ["restore", table, *keys, "--to", iso(request.to)]
-    given.output.result(asdict(report), *records_view.write_report(report, words, command_options(given, database)))
+    lines = records_view.write_report(report, words, command_options(given, database), rows)
+    given.output.result(asdict(report), *lines)
 
 
 app.command()(serve)

@@ -92,7 +92,10 @@ def _transaction_lines(change: ChangeSummary) -> list[str]:
         f"[bold]{size}[/] at {_local(change.at)} in {escape(change.database)}",
         *(f"  {escape(each.table)}: {describe_counts(each)}" for each in shown),
         *([f"  and {count(len(others), 'more table')}"] if others else []),
-        f"  [cyan]{escape(change.command)}[/]",
+        *(f"  [yellow]{escape(mark)}[/]" for mark in change.marks),
+        f"  transaction {change.transaction} is older than the first snapshot, and cannot be undone"
+        if change.too_old
+        else f"  [cyan]{escape(change.command)}[/]",
     ]
 
 

@@ -21,9 +21,10 @@ from threefold.cli.common import ask_opener, execute
 from threefold.cli.find_settings import find_settings
 from threefold.cli.options import KeyOptions
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import BadInput
+from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.progress import Progress
 from threefold.records.moments import parse_moment
+from threefold.records.results import AuditEntry
 from threefold.records.service import RecordsService
 
 T = TypeVar("T")
@@ -32,10 +33,18 @@ Database = Annotated[
 ]
 
 
+class Interrupted(ThreefoldError):
+    """Ctrl-C or a signal has ended the command."""
+
+    exit_code = 130
+
+
 def ask(given: KeyOptions, database: str | None, question: Callable[[RecordsService, Progress], Awaitable[T]]) -> T:
     settings, opener, progress = given.settings(), given.opener(), given.output.progress()
+    records: RecordsService | None = None
 
     async def run() -> T:
+        nonlocal records
         for number in (signal.SIGTERM, signal.SIGHUP):  # like Ctrl-C, so that the past copy is removed
             if signal.getsignal(number) is not signal.SIG_IGN and (task := asyncio.current_task()):
                 asyncio.get_running_loop().add_signal_handler(number, task.cancel)
@@ -47,10 +56,21 @@ def ask(given: KeyOptions, database: str | None, question: Callable[[RecordsServ
 
     try:
         return execute(run(), given.output)
-    except asyncio.CancelledError:
-        raise typer.Abort from None
+    except (asyncio.CancelledError, KeyboardInterrupt):
+        raise _interrupted(records.last_commit if records else None) from None
     finally:
         given.output.finish(progress)
+
+
+def _interrupted(commit: AuditEntry | None) -> ThreefoldError:
+    if commit is None:
+        return Interrupted("interrupted: nothing was changed", hint="run the command again")
+    hint = "run the command without --apply: the preview shows what is still to write"
+    if commit.confirmed:
+        return Interrupted(f"interrupted after the commit: transaction {commit.transaction} is written", hint=hint)
+    return Interrupted(
+        f"interrupted during the commit: the outcome of transaction {commit.transaction} is unknown", hint=hint
+    )
 
 
 def local_moment(text: str) -> datetime:

@@ -49,16 +49,18 @@ class _Line:
 Lines = Iterator[RenderableType]
 
 
-def write_report(report: WriteReport, words: Sequence[str], options: str) -> Lines:
-    """``words``: the verb and its arguments."""
+def write_report(report: WriteReport, words: Sequence[str], options: str, limit: int | None = None) -> Lines:
+    """``words``: the verb and its arguments. ``limit``: the value of --rows."""
+    limit = limit or _EXAMPLES
     subject = f"Undo of transaction {report.transaction} of" if report.transaction else "Restore to"
     yield from _text(f"{subject} {_time(report.at)}, database {report.database}", style="bold")
     if any(row.existed and row.exists for table in report.tables for row in table.examples):
         yield _Line("Values: was → is → becomes", "dim")
     for table in report.tables:
-        yield from _table(table)
+        yield from _table(table, limit)
     yield from _notes(report.notes)
     yield ""
+    yield from _more_rows(report, limit)
     if any(table.created_kept for table in report.tables) and "--remove-created" not in words:
         yield "Created rows are kept. To remove them, add --remove-created."
     rows = count(report.rows_written, "row")
@@ -74,15 +76,24 @@ def write_report(report: WriteReport, words: Sequence[str], options: str) -> Lin
         yield _command([*words, "--apply"], options)
 
 
+def _more_rows(report: WriteReport, limit: int) -> Lines:
+    listed = {(row.outcome, getattr(table, row.outcome)) for table in report.tables for row in table.examples}
+    unwritten = max((number for outcome, number in listed if outcome not in WRITES), default=0)
+    if unwritten > limit:
+        yield f"To list all kept and skipped rows, preview with --rows {unwritten}."
+    elif not report.applied and any(number > limit for _, number in listed):
+        yield "To list more rows, add --rows N."
+
+
 def _inserts(report: WriteReport) -> bool:
     return any(table.inserted_back for table in report.tables)
 
 
-def _table(table: TableReport) -> Lines:
+def _table(table: TableReport, limit: int) -> Lines:
     yield ""
     yield _Line(table.table, "bold")
     for outcome, number in table.counts().items():
-        examples = [row for row in table.examples if row.outcome is outcome][:_EXAMPLES]
+        examples = [row for row in table.examples if row.outcome is outcome][:limit]
         ending = "" if not examples else ":" if len(examples) == number else ", for example:"
         yield _Line(f"  {count(number, 'row')} {LABELS[outcome]}{ending}", "green" if outcome in WRITES else "yellow")
         for row in examples:
@@ -93,14 +104,14 @@ def _table(table: TableReport) -> Lines:
 
 def _example(row: ExampleRow) -> Lines:
     name = f"key {row.key}" if row.key else "a row"
+    name += f" ({_value(row.label)})" if row.label else ""
     yield from _text(f"{name}: {row.reason}" if row.reason else name, 4)
     if row.existed and row.exists:
-        changed = [value for value in row.values if len({value.was, value.now, value.becomes}) > 1] or row.values
-        for value in changed[:_VALUES]:
+        for value in row.values[:_VALUES]:
             kept = " (kept)" if value.now == value.becomes != value.was else ""
             yield from _steps(value.column, [value.was, value.now, value.becomes], kept)
-        if len(changed) > _VALUES:
-            yield _Line(f"      and {count(len(changed) - _VALUES, 'more column')}", "dim")
+        if len(row.values) > _VALUES:
+            yield _Line(f"      and {count(len(row.values) - _VALUES, 'more column')}", "dim")
     elif row.outcome is not Outcome.DELETED_SINCE or not row.key:
         values = ((value.column, value.was if row.existed else value.now) for value in row.values)
         yield from _text(_listed(values, row.key), 6)

@@ -11,7 +11,7 @@ from typing import Final
 
 from threefold import telemetry
 from threefold.bootstrap.components import Components, open_parts
-from threefold.bootstrap.records import live_database
+from threefold.bootstrap.records import audit_trail, live_database
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.records_common import Database, command_options
@@ -78,6 +78,7 @@ def _setup(parts: Components, database: str | None, options: str) -> WatchSetup:
         AlertRules(alerts.rows, alerts.table_rows, alerts.table_percent, alerts.ignore),
         _webhook(parts.settings),
         alerts.interval.total_seconds(),
+        audit_trail(parts).readable_entries,
         options,
     )
 

@@ -58,7 +58,7 @@ def human(seen: WatchSeen, now: datetime) -> list[str]:
 
 def _alert_lines(alert: Alert) -> list[str]:
     at = f"{datetime.fromisoformat(alert.at):%Y-%m-%d %H:%M:%S} UTC"
-    details = filter(None, [*alert.summary.split("; "), alert.command])
+    details = filter(None, [*alert.summary.split("; "), *alert.marks, alert.command])
     return [f"[red]Mass change[/] at {at} in {escape(alert.database)}", *(f"  {escape(each)}" for each in details)]
 
 

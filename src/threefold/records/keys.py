@@ -32,7 +32,10 @@ async def check_keys(session: Session, table: Table, keys: Sequence[str]) -> Non
         try:
             await session.run(f"SELECT {key_values(table, typed)}")
         except psycopg.DataError as error:
+            advice = "`threefold records find` shows the key for a name"
+            if len(table.key) == 1 and "," in typed:
+                advice = "give each key separately: repeat --key for an undo, or write one in each line of a form"
             raise BadInput(
                 f"invalid key {typed!r} of {table.name}: {error_text(error)}",
-                hint=f"its key is {','.join(table.key)}; `threefold records find` shows the key for a name",
+                hint=f"its key is {','.join(table.key)}; {advice}",
             ) from None

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Final
 
-from threefold.kernel.errors import NotFound, Refused
+from threefold.kernel.errors import BadInput, NotFound, Refused
 from threefold.kernel.progress import Progress
 from threefold.records.log.scanner import LoggedTransaction
 from threefold.records.merge import DELETED, INSERTED, UPDATED
@@ -20,6 +20,9 @@ from threefold.records.tables import Catalog, Table
 _LIST_HINT: Final = "`threefold records changes` lists the transactions"
 _LOG_ATTEMPTS: Final = 4  # an asynchronous commit reaches the stores a moment later
 _LOG_PAUSE_S: Final = 0.7
+_OTHER_DATABASES: Final = """
+    SELECT datname FROM pg_database
+    WHERE datallowconn AND NOT datistemplate AND datname NOT IN (current_database(), 'postgres') ORDER BY 1"""
 _LOGIN: Final = """
     SELECT datname, oid, ARRAY(SELECT rolname::text FROM pg_roles WHERE rolsuper ORDER BY NOT rolcanlogin, oid),
            current_setting('TimeZone'), current_setting('IntervalStyle')
@@ -48,6 +51,17 @@ class LiveView:
 async def read_login(session: Session) -> Login:
     ((name, oid, roles, zone, intervals),) = await session.rows(_LOGIN)
     return Login(name, oid, roles, {"TimeZone": zone, "IntervalStyle": intervals})
+
+
+async def only_other_database(view: LiveView) -> str | None:
+    """The database to use instead of an empty one; None if there is no other. Raises BadInput if there are several."""
+    names: list[str] = await view.session.column(_OTHER_DATABASES)
+    if len(names) > 1:
+        raise BadInput(
+            f"database {view.login.database} has no tables",
+            hint=f"start the command with --database and one of: {', '.join(names)}",
+        )
+    return next(iter(names), None)
 
 
 async def next_xid(session: Session) -> int:

@@ -28,6 +28,7 @@ class UndoRequest:
     keys: tuple[str, ...] = ()
     remove_created: bool = False
     apply: bool = False
+    rows: int | None = None  # the number of examples for each table and outcome
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +37,7 @@ class RestoreRequest:
     keys: tuple[str, ...]
     to: datetime
     apply: bool = False
+    rows: int | None = None  # the number of examples for each table and outcome
 
 
 class Outcome(StrEnum):
@@ -91,6 +93,7 @@ class ExampleRow:
     existed: bool = True
     exists: bool = True
     will_exist: bool = True
+    label: str = ""  # a text of the row, such as its name
 
 
 @dataclass(frozen=True, slots=True)
@@ -193,6 +196,8 @@ class ChangeSummary:
     rows: int
     tables: tuple[TableCounts, ...]
     command: str  # shows the preview of its undo
+    marks: tuple[str, ...] = ()  # from the audit: it is an undo or a restore, or was taken back
+    too_old: bool = False  # older than the first snapshot, so it cannot be undone
 
 
 @dataclass(frozen=True, slots=True)

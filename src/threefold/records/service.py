@@ -5,13 +5,16 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, closing
+from dataclasses import replace
 from datetime import datetime, timedelta
+from functools import partial
 from typing import Final
 
-from threefold.kernel.errors import BadInput, Refused
+from threefold.kernel.errors import BadInput, NotFound, Refused
 from threefold.kernel.progress import Progress
 from threefold.kernel.time_text import iso
 from threefold.records import live_view
+from threefold.records.audit_trail import AuditTrail, audit_marks, undo_action
 from threefold.records.catalog import read_catalog
 from threefold.records.keys import check_keys
 from threefold.records.live_view import LiveView
@@ -38,7 +41,6 @@ from threefold.records.results import (
 from threefold.records.rules import ApplicationRules
 from threefold.records.session import LiveDatabase, Session
 from threefold.records.tables import Table
-from threefold.records.write.audit import AuditFile
 from threefold.records.write.preparation import Scope
 from threefold.records.write.rights import check_rights
 from threefold.records.write.transaction import Timeouts, WriteOrder, WriteTransaction
@@ -55,7 +57,7 @@ class RecordsService:
         past: Past,
         find_live: Callable[[str | None], Awaitable[LiveDatabase]],
         find_rules: Callable[[Session], Awaitable[ApplicationRules]],
-        audit: AuditFile,
+        audit: AuditTrail,
         timeouts: Timeouts,
     ) -> None:
         self._past = past
@@ -75,14 +77,21 @@ class RecordsService:
         table: str | None = None,
         limit: int = 20,
     ) -> ChangeList:
-        log, live = await self._past.open_log(progress), await self._find_live(None)
-        return await list_changes(log, live, progress, since=since, until=until, table=table, limit=limit)
+        stored, live = await self._past.open(progress), await self._find_live(None)
+        too_old = partial(_before_first_snapshot, stored)
+        found = await list_changes(
+            stored.log, live, progress, since=since, until=until, table=table, limit=limit, too_old=too_old
+        )
+        marks = partial(audit_marks, self._audit.readable_entries())
+        marked = (replace(each, marks=marks(each.transaction, each.database, each.at)) for each in found.transactions)
+        notes = () if stored.snapshots else ("an undo needs an earlier snapshot, and there is none yet",)
+        return replace(found, transactions=tuple(marked), notes=found.notes + notes)
 
     async def find(
         self, progress: Progress, text: str, at: datetime, table: str | None = None, limit: int = 50
     ) -> SearchResult:
         words = search_words(text)
-        async with self._lock, self._view() as view:
+        async with self._lock, self._default_view() as view:
             copy = await self._copy_at(view, at, progress)
             async with copy.session(view.login) as past:
                 catalog = await read_catalog(past)
@@ -92,7 +101,7 @@ class RecordsService:
         return SearchResult(text, at, view.login.database, tuple(rows[:limit]), len(rows) > limit, tuple(notes))
 
     async def history(self, progress: Progress, table: str, key: str, since: datetime | None = None) -> RowHistory:
-        async with self._lock, self._view() as view:
+        async with self._lock, self._default_view() as view:
             chosen = view.table(table)
             if not view.rules.shows(chosen):
                 raise Refused(f"the values of {chosen.name} are not shown", hint="name a table with records")
@@ -115,21 +124,21 @@ class RecordsService:
         async with self._lock:
             live = await self._find_live(None)
             stored, logged, database = await self._locate(live, request.transaction, progress)
-            async with self._view(database) as view:
+            async with self._view(await self._find_live(database)) as view:
                 table = await _check_undo(view, logged, request)
                 images = await self._images(view, stored, logged, progress)
                 scope = Scope(list(images.tables.values()), view.catalog, table, request.keys, request.remove_created)
-                action = f"undo of transaction {request.transaction}"
+                action = undo_action(request.transaction)
                 action += f" for {_records(table, request.keys)}" if table else ""
                 order = WriteOrder(
                     scope, action, author, request.apply, request.transaction, logged.commit.at, images.notes
                 )
-                return await self._write(view, order, progress)
+                return await self._write(view, replace(order, rows=request.rows), progress)
 
     async def restore(self, progress: Progress, request: RestoreRequest, author: Author) -> WriteReport:
         if request.apply:
             self._audit.check()
-        async with self._lock, self._view() as view:
+        async with self._lock, self._default_view() as view:
             table = await _check_restore(view, request)
             copy = await self._copy_at(view, request.to, progress)
             async with copy.session(view.login) as past:
@@ -143,7 +152,12 @@ class RecordsService:
                     scope = Scope(list(images.tables.values()), view.catalog, restore=True)
                     action = f"restore of {_records(table, request.keys)} to {iso(request.to)}"
                     order = WriteOrder(scope, action, author, request.apply, None, request.to, sorted(images.notes))
-                    return await self._write(view, order, progress)
+                    return await self._write(view, replace(order, rows=request.rows), progress)
+
+    @property
+    def last_commit(self) -> AuditEntry | None:
+        """The newest write for which this service may have sent COMMIT."""
+        return self._audit.last_appended
 
     def audit(self) -> list[AuditEntry]:
         return self._audit.read()
@@ -155,8 +169,20 @@ class RecordsService:
             await self._past.release()
 
     @asynccontextmanager
-    async def _view(self, database: str | None = None) -> AsyncIterator[LiveView]:
-        async with (await self._find_live(database)).session() as session:
+    async def _default_view(self) -> AsyncIterator[LiveView]:
+        """The server's only other database replaces a default one without tables."""
+        live = await self._find_live(None)
+        async with self._view(live) as view:
+            other = None if live.pinned or view.catalog.by_oid else await live_view.only_other_database(view)
+            if other is None:
+                yield view
+                return
+        async with self._view(await self._find_live(other)) as view:
+            yield view
+
+    @asynccontextmanager
+    async def _view(self, live: LiveDatabase) -> AsyncIterator[LiveView]:
+        async with live.session() as session:
             catalog, rules = await read_catalog(session), await self._find_rules(session)
             rules.add_references(catalog)
             yield LiveView(session, await live_view.read_login(session), catalog, rules)
@@ -169,6 +195,12 @@ class RecordsService:
             )
         stored = await self._past.open(progress)
         await live_view.check_same_server(view.session, stored)
+        if moment < stored.first_moment:
+            earliest = iso(stored.first_moment)
+            raise Refused(
+                f"the log does not reach back that far: the earliest moment is {earliest}",
+                hint=f"give {earliest} or a later time",
+            )
         return await self._past.at(stored, await stored.position_at(moment), view.login, progress)
 
     async def _locate(
@@ -207,6 +239,16 @@ class RecordsService:
     async def _write(self, view: LiveView, order: WriteOrder, progress: Progress) -> WriteReport:
         progress.step("write", "writing" if order.apply else "trying the write, and rolling it back")
         return await WriteTransaction(view.session, view.rules, self._audit, self._timeouts).run(order)
+
+
+def _before_first_snapshot(stored: Stored, position: int) -> bool:
+    try:
+        stored.plan(position)
+    except Refused:
+        return True
+    except NotFound:  # there is no snapshot
+        pass
+    return False
 
 
 async def _check_undo(view: LiveView, logged: LoggedTransaction, request: UndoRequest) -> Table | None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import AsyncIterator, Iterable, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -26,6 +27,14 @@ _EXACT_TEXT: Final = {
     "standard_conforming_strings": "on",
 }
 _SETTINGS: Final = {**_EXACT_TEXT, "row_security": "off", "jit": "off", "idle_session_timeout": "0"}
+_OF_RECORDS: Final = "of [records] (by default of [system])"
+_CONNECTION_HINTS: Final = {
+    r"password authentication failed|no password supplied|role .* does not exist": (
+        f"check the role in dsn and the password {_OF_RECORDS}"
+    ),
+    r"database .* does not exist": f"check the name in --database, or in dsn {_OF_RECORDS}",
+    r"permission denied for database": "on the primary: GRANT CONNECT ON DATABASE <database> TO <role>;",
+}
 
 
 class _LenientText(Loader):
@@ -115,14 +124,28 @@ class LiveDatabase:
             session = await Session.connect(self.conninfo, **({"dbname": database} if database else {}))
         except psycopg.Error as error:
             cause = server_errors.of_connection(error)
-            hint = "check that the server runs, and dsn and password of [records] (by default those of [system])"
-            raise type(cause)(cause.message, hint=hint) from None
+            raise type(cause)(cause.message, hint=_connection_hint(cause.message)) from None
         try:
             yield session
         except psycopg.Error as error:
             raise Unavailable(f"a query failed: {error_text(error)}", hint="nothing was changed") from error
         finally:
             await session.close()
+
+
+def _connection_hint(message: str) -> str:
+    if entry := re.search(r'pg_hba\.conf .*?host "(.*?)", user "(.*?)", database "(.*?)"', message):
+        host, role, database = entry.groups()
+        line = f"hostssl {database} {role} {host}/{128 if ':' in host else 32}"
+        if host == "[local]":
+            line = f"local {database} {role}"
+        elif "SSL encryption" not in message:
+            line = line.replace("hostssl", "host", 1)
+        fallback = f"add `{line} scram-sha-256` to the primary's pg_hba.conf, then reload"
+    else:
+        fallback = f"check that the server runs, and dsn and password {_OF_RECORDS}"
+    # libpq tries again without TLS, so a pg_hba.conf error can follow the real cause.
+    return next((hint for pattern, hint in _CONNECTION_HINTS.items() if re.search(pattern, message)), fallback)
 
 
 def error_text(error: psycopg.Error) -> str:

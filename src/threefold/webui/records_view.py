@@ -33,6 +33,8 @@ OUTCOMES: Final = {
     "created_kept": _unchanged("newly created, kept", "grey"),
     "already_back": _unchanged("already as before", "grey"),
 }
+MAX_ROWS: Final = 1000  # for each table and outcome
+_MORE_ROWS: Final = 100
 _WRITES: Final = ("updated_back", "inserted_back", "removed")
 _SKIPS: Final = ("deleted_since", "key_taken", "parent_gone", "rejected", "erased")
 _MESSAGE_PART: Final = re.compile(r"`(?P<code>[^`]+)`|(?P<time>\d{4}-\d\d-\d\dT[\d:.]+Z)|(?P<text>\w+|.)", re.DOTALL)
@@ -63,6 +65,12 @@ def outcome_groups(table: Json, *, applied: bool) -> list[Json]:
         for outcome, text in OUTCOMES.items()
         if table[outcome]
     ]
+
+
+def with_more_rows(job: Json, shown: int) -> dict[str, str]:
+    """The fields of the same preview with more rows. A restore keeps its moment, also if that was a time ago."""
+    moment = {"to": job["result"]["at"]} if job["kind"] == "restore" else {}
+    return {**job["fields"], **moment, "rows": str(_MORE_ROWS if shown < _MORE_ROWS else MAX_ROWS)}
 
 
 def change_counts(table: Json) -> str:

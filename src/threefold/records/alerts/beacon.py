@@ -40,6 +40,7 @@ class Alert:
     summary: str
     command: str
     pending: bool = False
+    marks: list[str] = field(default_factory=list)
 
 
 @dataclass(slots=True)

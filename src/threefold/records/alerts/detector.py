@@ -6,6 +6,7 @@ from collections.abc import AsyncGenerator, Awaitable, Callable
 from contextlib import aclosing
 from typing import Final, NamedTuple
 
+from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.lsn import Lsn
 from threefold.postgres import wal_readers
 from threefold.postgres.heap_counts import ChangeCounter, CountedTransaction
@@ -34,6 +35,11 @@ class MassChangeDetector:
         self._max_names = -1
         self._counter: ChangeCounter | None = None
         self._start = 0
+
+    @property
+    def unreadable(self) -> dict[str, ThreefoldError]:
+        """The databases whose catalogs cannot be read."""
+        return self._names.unreadable
 
     def restart(self) -> None:
         """Count the open transactions again in the next `scan`. Required after an error and after a fork."""

@@ -27,7 +27,9 @@ from threefold.records.alerts.detector import MassChange, MassChangeDetector
 from threefold.records.alerts.follower import LogFollower
 from threefold.records.alerts.rules import AlertRules, describe_change
 from threefold.records.alerts.webhook import AlertWebhook
+from threefold.records.audit_trail import audit_marks
 from threefold.records.log.scanner import LogScanner
+from threefold.records.results import AuditEntry
 from threefold.records.session import LiveDatabase
 from threefold.recover.log import LogExtent, OpenLog
 from threefold.stores.store import ObjectStore
@@ -52,6 +54,7 @@ class WatchSetup:
     rules: AlertRules
     webhook: AlertWebhook | None
     interval_s: float
+    read_audit: Callable[[], list[AuditEntry]]
     command_options: str = ""
 
 
@@ -77,6 +80,7 @@ class _Watcher:
         self._detector = MassChangeDetector(setup.rules, setup.live)
         self._changed, self._raised = asyncio.Event(), asyncio.Event()
         self._watching = False
+        self._unreadable: set[str] = set()
 
     async def run(self) -> None:
         async with asyncio.TaskGroup() as group:
@@ -97,11 +101,29 @@ class _Watcher:
             self._fail(error, temporary=temporary)
             return temporary
         self._state.checked_at, self._state.trouble = began.isoformat(), ""
+        self._warn_of_unreadable()
+        self._mark(self._state.alerts)
         if not self._watching:
             self._watching = True
             self._report("watching for mass changes", position=str(Lsn(self._state.position)))
             self._changed.set()
         return True
+
+    def _warn_of_unreadable(self) -> None:
+        for database, error in self._detector.unreadable.items():
+            if database not in self._unreadable:
+                facts = {"database": database, "reason": error.message, "hint": error.hint}
+                self._report("cannot read table names and sizes; alerts are incomplete", level="warning", **facts)
+        self._unreadable = set(self._detector.unreadable)
+
+    def _mark(self, alerts: list[Alert]) -> None:
+        """Existing marks stay if this machine's audit has none."""
+        entries = self._setup.read_audit() if alerts else []
+        for alert in alerts:
+            marks = list(audit_marks(entries, alert.transaction, alert.database, datetime.fromisoformat(alert.at)))
+            if marks and marks != alert.marks:
+                alert.marks = marks
+                self._changed.set()
 
     def _fail(self, error: ThreefoldError, *, temporary: bool) -> None:
         self._detector.restart()
@@ -185,6 +207,9 @@ class _Watcher:
         if any(each.id == alert.id for each in self._state.alerts):
             return
         facts = {"transaction": alert.transaction, "database": alert.database, "committed": alert.at}
+        self._mark([alert])
+        if alert.marks:
+            facts["marks"] = "; ".join(alert.marks)
         self._report("mass change", level="error", **facts, changes=alert.summary, command=alert.command)
         alerts = [*self._state.alerts, alert]
         alerts[:-_MAX_SHOWN] = [each for each in alerts[:-_MAX_SHOWN] if each.pending]

@@ -45,6 +45,7 @@ class AlertWebhook:
         del facts["pending"]
         at = f"{datetime.fromisoformat(alert.at):%Y-%m-%d %H:%M:%S} UTC"
         text = f"{self.system}: mass change in database {alert.database} at {at}. {alert.summary}."
+        text += "".join(f" {mark.capitalize()}." for mark in alert.marks)
         if alert.command:
             text += f" To preview its undo: `{alert.command}`"
         return json.dumps({"event": "mass_change", "system": self.system, "text": text, **facts}).encode()

@@ -6,8 +6,9 @@ If too many are deferred, a second pass counts with all names known.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from contextlib import aclosing, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from heapq import heappush, heappushpop
 from typing import Final
@@ -148,6 +149,7 @@ async def list_changes(
     until: datetime | None,
     table: str | None,
     limit: int,
+    too_old: Callable[[int], bool] = lambda _commit_lsn: False,
 ) -> ChangeList:
     """The largest transactions that commit after ``since`` and up to ``until``. Raises BadInput, Unavailable."""
     if until is not None and until <= since:
@@ -160,13 +162,18 @@ async def list_changes(
     while ranking is None:
         with suppress(NotFound):  # the period begins in pruned WAL, which the scanner skips from now on
             ranking = await _ChangeReader(scanner, names, progress).rank(since, until, table, limit)
-    largest = tuple(names.summary(*each) for each in ranking.finish())
-    notes = [_unnamed_note(database, names) for database in sorted(ranking.unnamed)]
+    largest = tuple(
+        replace(names.summary(each, counts), too_old=too_old(each.start)) for each, counts in ranking.finish()
+    )
+    unreadable = names.unreadable.keys() & {each.database for each in largest}
+    notes = [_unnamed_note(database, names) for database in sorted(ranking.unnamed | unreadable)]
     if (first := await scanner.begins_after(since)) is not None:
         notes.insert(0, f"the log begins at {iso(first.replace(microsecond=0))}; earlier changes are not counted")
     return ChangeList(since, until, largest, ranking.total, scanner.bytes_read, tuple(notes))
 
 
 def _unnamed_note(database: str, names: ServerNames) -> str:
-    reason = names.unreadable.get(database, "they were dropped or rewritten, and the log does not name them")
+    if error := names.unreadable.get(database):
+        return f"cannot read the table names of {database}: {error.message}; {error.hint}"
+    reason = "they were dropped or rewritten, and the log does not name them"
     return f"some changed relations of {database} are unknown: {reason}"

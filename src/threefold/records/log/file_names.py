@@ -87,7 +87,8 @@ class FileNames:
         return self._rows.get(file, 0)
 
     def _name(self, row: ClassRow) -> str:
-        return f"{self._schemas.get(row.namespace, '(dropped schema)')}.{row.name}"
+        missing = "(dropped schema)" if self._schemas else "(unknown schema)"
+        return f"{self._schemas.get(row.namespace, missing)}.{row.name}"
 
     def _add_file(self, row: ClassRow, oid: int) -> None:
         if row.file:

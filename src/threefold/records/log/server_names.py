@@ -45,7 +45,7 @@ class ServerNames:
 
     def __init__(self) -> None:
         self.databases: dict[int, FileNames] = {}
-        self.unreadable: dict[str, str] = {}
+        self.unreadable: dict[str, ThreefoldError] = {}
         self._only_database = 0
         self._next_xid = 0
         self._pg_class_files: dict[int, int] = {}
@@ -119,7 +119,9 @@ class ServerNames:
             async with live.session(name) as session:
                 await self._read_catalog(live, session, oid)
         except ThreefoldError as error:
-            self.unreadable[name] = error.message
+            self.unreadable[name] = error
+        else:
+            self.unreadable.pop(name, None)
 
     async def _read_catalog(self, live: LiveDatabase, session: Session, oid: int) -> None:
         await session.configure(_SETTINGS)

@@ -5,6 +5,7 @@ Times are resolved here, once. So the apply of "10 minutes ago" restores the mom
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import UTC, datetime, timedelta, tzinfo
@@ -24,14 +25,15 @@ from threefold.records.results import (
     WriteReport,
 )
 from threefold.records.service import RecordsService
+from threefold.webui.records_view import MAX_ROWS
 
 JobKind = Literal["changes", "find", "history", "undo", "restore"]
 _FIELDS: Final = {
     "changes": ("since", "until", "table"),
     "find": ("text", "at", "table"),
     "history": ("table", "key", "since"),
-    "undo": ("transaction", "table", "keys", "remove_created"),
-    "restore": ("table", "keys", "to"),
+    "undo": ("transaction", "table", "keys", "remove_created", "rows"),
+    "restore": ("table", "keys", "to", "rows"),
 }
 _DEFAULT_PERIOD: Final = timedelta(hours=1)
 _MAX_TRANSACTION_DIGITS: Final = 19
@@ -76,9 +78,13 @@ def parse_query(kind: str, fields: Mapping[str, str], now: datetime) -> Query:
             return HistoryQuery(form.text("table").strip(), form.text("key"), form.optional_time("since"))
         case "undo":
             keys = _keys(fields.get("keys", ""))
-            return UndoRequest(form.transaction(), form.optional("table"), keys, form.flag("remove_created"))
+            return UndoRequest(
+                form.transaction(), form.optional("table"), keys, form.flag("remove_created"), rows=form.rows()
+            )
         case _:
-            return RestoreRequest(form.text("table").strip(), _keys(form.text("keys")), form.time("to"))
+            return RestoreRequest(
+                form.text("table").strip(), _keys(form.text("keys")), form.time("to"), rows=form.rows()
+            )
 
 
 async def run_query(service: RecordsService, query: Query, progress: Progress, author: Author) -> QueryResult:
@@ -138,6 +144,13 @@ class _Form:
         text = self.text("transaction").strip()
         if not (text.isascii() and text.isdigit() and len(text) <= _MAX_TRANSACTION_DIGITS):
             raise BadInput(f"invalid transaction {text!r}: it must be a number", hint="choose one under Changes")
+        return int(text)
+
+    def rows(self) -> int | None:
+        if (text := self.optional("rows")) is None:
+            return None
+        if not (re.fullmatch(r"[0-9]{1,9}", text) and 1 <= int(text) <= MAX_ROWS):
+            raise BadInput("invalid rows", hint=f"give a number from 1 to {MAX_ROWS}")
         return int(text)
 
     def flag(self, name: str) -> bool:
