@@ -24,7 +24,7 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 HISTORIES = 10_000
 BATCH = 100
-FAILED_SEEDS = [172, 545, 930, 1819, 2673]
+FAILED_SEEDS = [172, 545, 930, 1138, 1819, 1938, 2673]
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

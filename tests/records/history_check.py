@@ -130,6 +130,8 @@ class UndoCheck:
     def _explain_update(self, damage: Damage, gone: list[Row], new: list[Row]) -> None:
         shape, before, after = damage.shape, damage.before, damage.after
         live, kept = _find(shape, self._live, after), _find(shape, self._result, after)
+        if shape.key and not live and shape.key_of(before) != shape.key_of(after):
+            live = _find(shape, self._live, before)  # newer work has set its key back, but not its other columns
         if live and (own := shape.own(live)) in gone:
             allowed = own.items() | {(name, before[name]) for name in damage.columns if live[name] == after[name]}
             if written := next((row for row in new if row.items() <= allowed), None):

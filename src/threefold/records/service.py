@@ -195,12 +195,6 @@ class RecordsService:
             )
         stored = await self._past.open(progress)
         await live_view.check_same_server(view.session, stored)
-        if moment < stored.first_moment:
-            earliest = iso(stored.first_moment)
-            raise Refused(
-                f"the log does not reach back that far: the earliest moment is {earliest}",
-                hint=f"give {earliest} or a later time",
-            )
         return await self._past.at(stored, await stored.position_at(moment), view.login, progress)
 
     async def _locate(

@@ -44,7 +44,7 @@ class Stored:
     async def position_at(self, moment: datetime) -> int:
         """Raises Refused."""
         if moment < self.first_moment:
-            raise self._too_early("name a later time")
+            raise self._too_early(f"give {iso(self.first_moment)} or a later time")
         oldest = self._oldest()
         return max(await self.scanner.position_at(max(moment, oldest.stopped)), oldest.stop)
 

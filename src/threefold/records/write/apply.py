@@ -17,6 +17,7 @@ from threefold.records.write import returned_rows, side_effects, statements
 from threefold.records.write.live_rows import LiveRows
 from threefold.records.write.relatives import deleted_relatives
 from threefold.records.write.stage import Stage
+from threefold.records.write.trigger_source import inserts_into
 from threefold.records.write.triggers import TriggerEffects, TriggerTrial, log_note
 from threefold.records.write.writer import Writer
 
@@ -66,8 +67,8 @@ async def merge(live: LiveRows, stages: Sequence[Stage], removing: Sequence[Stag
     for stage, plan in reversed(plans.items()):
         if has_triggers:
             notes += await _correct(live, stage, plan, restarted.get(stage, {}))
-        # A trigger has inserted these, or they were there, under a key that might have moved.
-        found = Outcome.INSERTED_BACK if has_triggers and not stage.key_changed else Outcome.ALREADY_BACK
+        by_trigger = any(inserts_into(trigger, stage.table) for each in stages for trigger in each.table.triggers)
+        found = Outcome.INSERTED_BACK if by_trigger and not stage.key_changed else Outcome.ALREADY_BACK
         plan.mark(list(await _as_before(live, stage, plan.to_insert)), found)
         plan.close()
     left = {stage: NO_COLUMNS.union(*set(effects.left[stage].values())) & set(stage.changed) for stage in stages}
