@@ -70,7 +70,7 @@ class Stored:
     def _too_early(self, advice: str) -> Refused:
         return Refused(
             f"the log does not reach back that far: the earliest moment is {iso(self.first_moment)}",
-            hint=f"{advice}; `threefold list` shows the recovery points",
+            hint=advice,
         )
 
 
