@@ -10,6 +10,8 @@ import pytest
 from tests.protect_process import SYNC, commit_clients, until
 from tests.two_sites import AWAY, HOME, THIRD, TwoSites, steps_of, took, two_sites
 
+from threefold.bootstrap.records import live_database
+
 PLANNED = ["ordered", "stopped", "fenced", "promoting", "serving"]
 
 
@@ -29,6 +31,8 @@ async def test_warm_standby_takes_over_without_loss() -> None:
         switch = await sites.step("protected")
         assert steps_of(switch) == ["ordered", "fenced", "promoting", "serving", "protected"]
         print(took(result), first - began)
+        async with sites.here.parts() as parts, (await live_database(parts)).session() as records:
+            assert f"port={await records.value('SHOW port')}" not in parts.settings.system.dsn  # it follows the switch
 
 
 @pytest.mark.long

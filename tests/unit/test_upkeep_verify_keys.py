@@ -45,7 +45,7 @@ async def test_a_copy_of_the_first_version_is_checked_only_with_its_passphrase()
 async def test_a_damaged_newest_manifest_is_reported_instead_of_an_older_one() -> None:
     system = await create_stored_data()
     newest = max(key for key in system.stores["S1"].objects if key.startswith("snapshots/"))
-    system.stores["S1"].objects[newest] = system.stores["S1"].objects[newest][:-1] + b"?"
+    system.stores["S1"].objects[newest] = system.stores["S1"].objects[newest][:-8] + bytes(8)
     assert await _found(system.stores, KEYRING, MANIFEST) == [
         KeyTestResult.DAMAGED,
         KeyTestResult.OPENS,
