@@ -39,7 +39,7 @@ $(STAMP): requirements.lock pyproject.toml
 compile: $(STAMP)  ## compile the WAL readers again after a change; until then they run as Python
 	@$(BIN)/python hatch_build.py
 
-demo: $(STAMP)  ## protect a sample database, destroy it and recover it, in about two minutes
+demo: $(STAMP)  ## protect a sample database, destroy it and recover it, in about three minutes
 	@$(BIN)/threefold demo $(ARGS)
 
 # Several workers that start at once would each compile all tests: the first run compiles them before.

@@ -1,6 +1,6 @@
 """Runs read-only SQL queries with a timeout, and raises `threefold.kernel.errors`.
 
-The preflight and the verification of a recovered copy use it. Threefold never changes the protected database, so every
+The preflight and the verification of a recovered copy use it. They must not change the protected database, so every
 session is read-only, whatever the role's permissions are.
 """
 

@@ -19,7 +19,7 @@ from threefold.records.catalog import read_catalog
 from threefold.records.keys import check_keys
 from threefold.records.live_view import LiveView
 from threefold.records.log.changes import list_changes
-from threefold.records.log.scanner import LoggedTransaction, LogScanner
+from threefold.records.log.scanner import LoggedTransaction
 from threefold.records.merge import DELETED, INSERTED
 from threefold.records.order import reachable
 from threefold.records.past.copy import PastCopy
@@ -92,7 +92,7 @@ class RecordsService:
     ) -> SearchResult:
         words = search_words(text)
         async with self._lock, self._default_view() as view:
-            copy = await self._copy_at(view, at, progress)
+            copy = await self._copy_at(view, await self._past.open(progress), at, progress)
             async with copy.session(view.login) as past:
                 catalog = await read_catalog(past)
                 view.rules.add_references(catalog, owned_only=True)
@@ -107,10 +107,11 @@ class RecordsService:
                 raise Refused(f"the values of {chosen.name} are not shown", hint="name a table with records")
             await check_keys(view.session, chosen, [key])
             wanted = since or self._past.clock.now() - _DEFAULT_HISTORY
-            since = max(wanted, (await self._past.open(progress)).first_moment)
-            copy = await self._copy_at(view, since, progress)
+            stored = await self._past.open(progress)
+            since = max(wanted, stored.first_moment)
+            copy = await self._copy_at(view, stored, since, progress)
             reader = HistoryReader(copy, view.login, view.rules, chosen, key, await live_view.next_xid(view.session))
-            await reader.read(LogScanner(copy.log, progress), since, progress)
+            await reader.read(stored.scanner, since, progress)
         if reader.erased:
             raise Refused("this record was erased on request", hint="its earlier versions are not shown or restored")
         notes = ["the history begins at the first recovery point"] if since > wanted else []
@@ -140,7 +141,7 @@ class RecordsService:
             self._audit.check()
         async with self._lock, self._default_view() as view:
             table = await _check_restore(view, request)
-            copy = await self._copy_at(view, request.to, progress)
+            copy = await self._copy_at(view, await self._past.open(progress), request.to, progress)
             async with copy.session(view.login) as past:
                 catalog = await read_catalog(past)
                 view.rules.add_references(catalog, owned_only=True)
@@ -187,13 +188,12 @@ class RecordsService:
             rules.add_references(catalog)
             yield LiveView(session, await live_view.read_login(session), catalog, rules)
 
-    async def _copy_at(self, view: LiveView, moment: datetime, progress: Progress) -> PastCopy:
+    async def _copy_at(self, view: LiveView, stored: Stored, moment: datetime, progress: Progress) -> PastCopy:
         now = max(self._past.clock.now(), await view.session.value("SELECT now()"))
         if moment > now + _CLOCK_SKEW:
             raise BadInput(
                 f"{iso(moment)} is in the future", hint="check the time zone, or write a time ago, such as 10m"
             )
-        stored = await self._past.open(progress)
         await live_view.check_same_server(view.session, stored)
         return await self._past.at(stored, await stored.position_at(moment), view.login, progress)
 
@@ -202,10 +202,8 @@ class RecordsService:
     ) -> tuple[Stored, LoggedTransaction, str | None]:
         async with live.session() as session:
             stored, logged = await live_view.find_transaction(self._past, session, number, progress)
-            database, own = (
-                await live_view.database_of(session, logged),
-                await session.value("SELECT current_database()"),
-            )
+            database = await live_view.database_of(session, logged)
+            own = await session.value("SELECT current_database()")
         if live.pinned and database not in {None, own}:
             raise BadInput(
                 f"transaction {number} changed database {database}, not {own}", hint="name it with --database"

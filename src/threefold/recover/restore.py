@@ -5,7 +5,7 @@ Chunks are fetched pack by pack, with one ranged read for adjacent ones, from th
 that several files share is fetched once.
 
 Existing files from an interrupted recovery are compared chunk by chunk, by digest. Only chunks that differ are fetched,
-and files that the snapshot does not have are deleted. All files are synced to disk before `restore` returns.
+and files that the snapshot does not have are deleted. By default, `restore` syncs all files to disk.
 """
 
 from __future__ import annotations
