@@ -1,17 +1,86 @@
-"""Finds threefold.toml when neither an option nor THREEFOLD_CONFIG names it."""
+"""Finds the settings file: of the system that ``--system`` names, of all systems, or threefold.toml nearby."""
 
 from __future__ import annotations
 
+import difflib
 import os
 import shlex
 from pathlib import Path
 from typing import Final
 
 import typer
+from typer.core import TyperOption
 
 from threefold.kernel.errors import BadInput
 
 NAME: Final = "threefold.toml"
+_SYSTEM: Final = "threefold.system"  # the key of the value of ``--system`` in the context
+_LISTED_NAMES: Final = 8
+
+
+def systems_folder() -> Path:
+    """The folder with one settings file for each system of this host."""
+    return Path(os.environ.get("THREEFOLD_SYSTEMS_DIR") or "/etc/threefold")
+
+
+def system_files() -> dict[str, Path]:
+    """The settings file of each system, by name, sorted. Raises BadInput if the folder exists but cannot be read."""
+    folder = systems_folder()
+    try:
+        files = [each for each in folder.iterdir() if each.suffix == ".toml" and not each.name.startswith(".")]
+    except FileNotFoundError:
+        return {}
+    except OSError as error:
+        raise BadInput(
+            f"cannot read {folder}: {error.strerror}", hint="run the command as the user of the services, or as root"
+        ) from None
+    return dict(sorted((each.stem, each) for each in files))
+
+
+def all_systems() -> dict[str, Path]:
+    """`system_files` for ``--all``. Raises BadInput if there is none, or if a variable would make them all one."""
+    files = system_files()
+    if not files:
+        raise BadInput(
+            f"{systems_folder()} has no system",
+            hint="put each system's settings there as NAME.toml, or set THREEFOLD_SYSTEMS_DIR to another folder",
+        )
+    for variable in os.environ:
+        if variable.upper() in {"THREEFOLD_SYSTEM__NAME", "THREEFOLD_SYSTEM__DSN"}:
+            raise BadInput(f"{variable} would apply to every system", hint=f"for --all: unset {variable}")
+    return files
+
+
+def system_file(name: str) -> Path:
+    """The settings file of one system. Raises BadInput."""
+    files = system_files()
+    found = files.get(name) or files.get(name.removesuffix(".toml"))
+    if found is not None:
+        return found
+    near = difflib.get_close_matches(name.lower(), files, n=1)
+    hint = f"did you mean {near[0]}?" if near else f"its systems: {_some_of(list(files))}"
+    raise BadInput(
+        f"{systems_folder()} has no system {name!r}",
+        hint=hint if files else "put the system's settings there as NAME.toml, or name a file with --config FILE",
+    )
+
+
+def _some_of(names: list[str]) -> str:
+    more = len(names) - _LISTED_NAMES
+    return ", ".join(names[:_LISTED_NAMES]) + (f" and {more} more" if more > 0 else "")
+
+
+def system_option() -> TyperOption:
+    """``--system``, which every verb with ``--config`` has. The verb receives the file as the value of ``--config``."""
+    return TyperOption(
+        param_decls=["--system"],
+        type=str,
+        metavar="NAME",
+        help="Use the settings in /etc/threefold/NAME.toml.",
+        is_eager=True,
+        expose_value=False,
+        callback=lambda context, _, name: context.meta.update({_SYSTEM: name}),
+    )
 
 
 def find_settings(folder: Path) -> Path:
@@ -34,8 +103,16 @@ def find_settings(folder: Path) -> Path:
 
 
 def settings_file(context: typer.Context, option: typer.CallbackParam, value: Path) -> Path:
-    """Callback of ``--config``."""
-    return find_settings(Path()) if _is_default(context, option) else value
+    """Callback of ``--config``. ``--system`` and ``--all`` override THREEFOLD_CONFIG."""
+    if context.resilient_parsing:
+        return value
+    system, every = context.meta.get(_SYSTEM), context.params.get("all_systems")
+    given = {"--config": _source(context, option) == "COMMANDLINE", "--system": system is not None, "--all": every}
+    if len(named := [name for name, is_given in given.items() if is_given]) > 1:
+        raise BadInput(f"{' and '.join(named)} exclude each other", hint="give only one of them")
+    if system is not None:
+        return system_file(system)
+    return find_settings(Path()) if _is_default(context, option) and not every else value
 
 
 def home_folder(context: typer.Context, argument: typer.CallbackParam, value: Path) -> Path:
@@ -52,5 +129,9 @@ def home_folder(context: typer.Context, argument: typer.CallbackParam, value: Pa
 
 
 def _is_default(context: typer.Context, parameter: typer.CallbackParam) -> bool:
+    return not context.resilient_parsing and _source(context, parameter) == "DEFAULT"
+
+
+def _source(context: typer.Context, parameter: typer.CallbackParam) -> str:
     source = context.get_parameter_source(parameter.name or "")
-    return not context.resilient_parsing and source is not None and source.name == "DEFAULT"
+    return source.name if source is not None else ""

@@ -15,6 +15,7 @@ from typing import Any, Final
 import typer
 from typer.core import TyperCommand, TyperGroup
 
+from threefold.cli.find_settings import system_option
 from threefold.cli.signatures import WorkRequestedError, are_signatures_only
 
 _MAX_WIDTH: Final = 100
@@ -25,7 +26,13 @@ _EXAMPLES: Final = re.compile(r"(Examples?:)\s*(.*)", re.DOTALL)
 
 
 class VerbCommand(TyperCommand):
-    """A verb whose help this module prints."""
+    """A verb whose help this module prints. If it has ``--config``, it also has ``--system``."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        place = next((place for place, each in enumerate(self.params) if "--config" in each.opts), None)
+        if place is not None:
+            self.params.insert(place + 1, system_option())
 
     def format_help(self, ctx: Any, formatter: Any) -> None:
         formatter.write("\n".join(_help(self, ctx)))

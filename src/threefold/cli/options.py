@@ -29,6 +29,8 @@ Config = Annotated[
         callback=settings_file,
     ),
 ]
+# The parameter must be named ``all_systems``: the callback of ``--config`` reads it.
+AllSystems = Annotated[bool, typer.Option("--all", help="All systems in /etc/threefold.", is_eager=True)]
 Json = Annotated[bool, typer.Option("--json", help="Write JSON lines to stdout, and nothing else.")]
 Quiet = Annotated[bool, typer.Option("--quiet", "-q", help="Print only the result, warnings and errors.")]
 HomeFolder = Annotated[

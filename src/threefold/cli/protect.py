@@ -23,13 +23,17 @@ from threefold.bootstrap.components import (
 )
 from threefold.bootstrap.failover import overdue_of
 from threefold.bootstrap.keys import wrapped_key_of
+from threefold.bootstrap.systems import Supervisor
 from threefold.bootstrap.upkeep import renewal_of
+from threefold.cli import find_settings
 from threefold.cli.common import execute, settings
-from threefold.cli.options import CONFIG, Config, Json, Quiet
+from threefold.cli.options import CONFIG, AllSystems, Config, Json, Quiet
 from threefold.cli.output import Output
 from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import BadInput
 from threefold.kernel.machine_id import this_machine
 from threefold.kernel.malloc import return_large_blocks
+from threefold.kernel.open_files import raise_open_file_limit
 from threefold.protect.agent_process import AgentProgram, keep_agent
 from threefold.protect.background import StartTask, background_tasks
 from threefold.protect.deployment import Deployment
@@ -54,6 +58,7 @@ def protect(
             "wait again when another one takes over.",
         ),
     ] = False,
+    all_systems: AllSystems = False,
     config: Config = CONFIG,
     as_json: Json = False,
     quiet: Quiet = False,
@@ -64,13 +69,23 @@ def protect(
     the first one returns, it is fenced and exits with 4; with --wait it becomes the waiting one instead. After a
     fail-over, the new active site is protected. To see what the primary needs: threefold check.
 
-    [bold]Example:[/] threefold protect --config /etc/threefold.toml
+    With --all, one process protects every system of this host. A system that fails is restarted alone. SIGHUP applies
+    new, changed and removed settings files.
+
+    [bold]Example:[/] threefold protect --system crm
     """
     output = Output(as_json, quiet)
     return_large_blocks()
-    found = settings(config, output)
-    agent, snapshot = agent_of(found, config), snapshot_command(config)
-    execute(_protect(found, output, agent, snapshot, take_over=take_over, waits=wait), output, logs=True)
+    if not all_systems:
+        work = _protect_one(settings(config, output), config, take_over=take_over, waits=wait)
+    elif take_over:
+        raise BadInput("--take-over applies to one system", hint="run: threefold protect --system NAME --take-over")
+    else:
+        find_settings.all_systems()
+        raise_open_file_limit()
+        work = _protect_all(waits=wait)
+    execute(work, output, logs=True)
+    output.result({"stopped": True}, "stopped")
 
 
 def agent_of(found: Settings, config: Path) -> AgentProgram | None:
@@ -117,18 +132,25 @@ def _deployment(found: Settings, parts: Components, lag: float | None, snapshot:
     )
 
 
-async def _protect(
-    found: Settings,
-    output: Output,
-    agent: AgentProgram | None,
-    snapshot: tuple[str, ...],
-    *,
-    take_over: bool,
-    waits: bool,
-) -> None:
-    stop = asyncio.Event()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+def _on_signal(*numbers: signal.Signals) -> asyncio.Event:
+    received = asyncio.Event()
+    for number in numbers:
+        asyncio.get_running_loop().add_signal_handler(number, received.set)
+    return received
+
+
+async def _protect_one(found: Settings, config: Path, *, take_over: bool, waits: bool) -> None:
+    await _protect(found, config, _on_signal(signal.SIGTERM, signal.SIGINT), take_over=take_over, waits=waits)
+
+
+async def _protect_all(*, waits: bool) -> None:
+    supervisor = Supervisor(find_settings.all_systems, partial(_protect, take_over=False, waits=waits), SystemClock())
+    await supervisor.run(stop=_on_signal(signal.SIGTERM, signal.SIGINT), reload=_on_signal(signal.SIGHUP))
+
+
+async def _protect(found: Settings, config: Path, stop: asyncio.Event, *, take_over: bool, waits: bool) -> None:
+    """Protect one system until ``stop`` is set."""
+    agent, snapshot = agent_of(found, config), snapshot_command(config)
     lag = found.system.max_lag.total_seconds() if found.system.durability == "async" else None
     clock, report = SystemClock(), telemetry.report
     agents: dict[str, StartTask] = {"the agent": partial(keep_agent, agent, clock, report)} if agent else {}
@@ -153,4 +175,3 @@ async def _protect(
             except StoreReplacedError as moved:
                 telemetry.report("reopening the stores", members=", ".join(moved.membership.stores))
                 take_over = take_over or moved.ours  # this process led the previous epoch: no other leader to wait for
-    output.result({"stopped": True}, "stopped")

@@ -409,7 +409,8 @@ def read_tables(path: Path) -> dict[str, Any]:
         text = text_file.read_text(path)
     except text_file.FileMissing:
         raise BadInput(
-            f"{path} not found", hint="create it with `threefold init`, or name another file with --config FILE"
+            f"{path} not found",
+            hint="create it with `threefold init`, or name another file with --config FILE or --system NAME",
         ) from None
     return parse_toml(text, str(path), hint="text values need quotes")
 

@@ -1,0 +1,147 @@
+"""Runs the same work for many systems in one process, each in its own task.
+
+A system whose work fails is restarted alone, with back-off. A reload starts the systems of new files, restarts those of
+changed files and stops those of removed files. A file that became invalid stops nothing: commits would wait.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from structlog.contextvars import bind_contextvars
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.settings.sections import Settings, load
+from threefold.telemetry import report
+
+# Runs one system, with its settings and their file, until the event is set.
+SystemWork = Callable[[Settings, Path, asyncio.Event], Awaitable[None]]
+
+_MIN_PAUSE_S: Final = 1.0
+_MAX_PAUSE_S: Final = 30.0
+_START_INTERVAL_S: Final = 0.05  # between two systems: a hundred starts at once would miss their requests' time limits
+_STOP_TIMEOUT_S: Final = 30.0
+
+
+def load_system(name: str, file: Path) -> Settings:
+    """The settings of NAME.toml. Raises BadInput, also for another name: two files could else claim one log."""
+    settings = load(file)
+    if settings.system.name != name:
+        raise BadInput(
+            f"{file} has the settings of the system {settings.system.name!r}",
+            hint=f"rename the file to {settings.system.name}.toml; for a new system, change `name` in [system]",
+        )
+    return settings
+
+
+@dataclass(slots=True)
+class _System:
+    name: str
+    file: Path
+    settings: Settings | None = None  # the last valid ones
+    running: bool = False
+    stop: asyncio.Event = field(default_factory=asyncio.Event)
+    task: asyncio.Task[None] = field(init=False)
+
+
+class Supervisor:
+    """``files``: returns each system's settings file, by name."""
+
+    def __init__(self, files: Callable[[], Mapping[str, Path]], work: SystemWork, clock: Clock) -> None:
+        self._files = files
+        self._work = work
+        self._clock = clock
+        self._systems: dict[str, _System] = {}
+
+    async def run(self, *, stop: asyncio.Event, reload: asyncio.Event) -> None:
+        """Run all systems until ``stop`` is set. Read the files again whenever ``reload`` is set."""
+        try:
+            async with asyncio.TaskGroup() as group:
+                reloads = group.create_task(self._reloads(reload))
+                await stop.wait()
+                reloads.cancel()
+        finally:
+            await asyncio.gather(*map(self._stop, list(self._systems.values())))
+
+    async def _reloads(self, reload: asyncio.Event) -> None:
+        while True:
+            reload.clear()
+            try:
+                await self._apply(self._files())
+            except ThreefoldError as error:
+                report("cannot reload: the systems stay as they are", level="error", **_explained(error))
+            await reload.wait()
+
+    async def _apply(self, files: Mapping[str, Path]) -> None:
+        """One system after another, so that the commits of each wait only for its own restart."""
+        for name, file in files.items():
+            before = self._systems.get(name)
+            if before is None or _needs_restart(before):
+                if before is not None:
+                    await self._stop(before)
+                system = self._systems[name] = _System(name, file, before.settings if before else None)
+                system.task = asyncio.create_task(self._keep(system))
+                await self._clock.sleep(_START_INTERVAL_S)
+        for system in [each for name, each in self._systems.items() if name not in files]:
+            await self._stop(system)
+            report("system stopped: its settings file is gone", level="warning", system=system.name)
+        report("settings files read", systems=len(files))
+
+    async def _stop(self, system: _System) -> None:
+        system.stop.set()
+        await asyncio.wait({system.task}, timeout=_STOP_TIMEOUT_S)
+        system.task.cancel()
+        await asyncio.wait({system.task})
+        del self._systems[system.name]
+
+    async def _keep(self, system: _System) -> None:
+        bind_contextvars(system=system.name)  # for each log line of this task and of the tasks that it starts
+        pause = 0.0
+        while not system.stop.is_set():
+            began = self._clock.monotonic()
+            try:
+                await self._run_once(system)
+            except Exception as error:  # noqa: BLE001 - no error of one system may end the others
+                ran_long = self._clock.monotonic() - began > 2 * _MAX_PAUSE_S
+                pause = _MIN_PAUSE_S if ran_long else min(max(pause * 2, _MIN_PAUSE_S), _MAX_PAUSE_S)
+                report("system failed", level="error", **_explained(error), again_in_s=pause)
+            with suppress(TimeoutError):
+                await asyncio.wait_for(system.stop.wait(), max(pause, _MIN_PAUSE_S))
+
+    async def _run_once(self, system: _System) -> None:
+        settings = _current_settings(system)
+        for warning in settings.warnings() if settings != system.settings else ():
+            report(warning, level="warning")
+        system.settings, system.running = settings, True
+        try:
+            await self._work(settings, system.file, system.stop)
+        finally:
+            system.running = False
+
+
+def _needs_restart(system: _System) -> bool:
+    return not system.running or _current_settings(system) != system.settings
+
+
+def _current_settings(system: _System) -> Settings:
+    """The settings in the file; if it is invalid, the last valid ones. Raises BadInput if there are none."""
+    try:
+        return load_system(system.name, system.file)
+    except Exception as error:
+        if system.settings is None:
+            raise
+        event = "cannot use the changed settings: the previous ones stay in use"
+        report(event, level="error", system=system.name, **_explained(error))
+        return system.settings
+
+
+def _explained(error: Exception) -> dict[str, str]:
+    if isinstance(error, ThreefoldError):
+        return {"reason": error.message, "hint": error.hint}
+    return {"reason": f"{type(error).__name__}: {error}"}
