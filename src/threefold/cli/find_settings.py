@@ -5,11 +5,11 @@ from __future__ import annotations
 import difflib
 import os
 import shlex
+from functools import cache
 from pathlib import Path
-from typing import Final
+from typing import Annotated, Any, Final
 
 import typer
-from typer.core import TyperOption
 
 from threefold.kernel.errors import BadInput
 
@@ -70,17 +70,32 @@ def _some_of(names: list[str]) -> str:
     return ", ".join(names[:_LISTED_NAMES]) + (f" and {more} more" if more > 0 else "")
 
 
-def system_option() -> TyperOption:
+def _keep_system(context: typer.Context, name: str | None) -> None:
+    context.meta[_SYSTEM] = name
+
+
+def _with_system(
+    system: Annotated[
+        str | None,
+        typer.Option(
+            "--system",
+            help="Use the settings in /etc/threefold/NAME.toml.",
+            metavar="NAME",
+            is_eager=True,
+            expose_value=False,
+            callback=_keep_system,
+        ),
+    ] = None,
+) -> None:
+    """Only a signature: typer creates options from signatures."""
+
+
+@cache
+def system_option() -> Any:
     """``--system``, which every verb with ``--config`` has. The verb receives the file as the value of ``--config``."""
-    return TyperOption(
-        param_decls=["--system"],
-        type=str,
-        metavar="NAME",
-        help="Use the settings in /etc/threefold/NAME.toml.",
-        is_eager=True,
-        expose_value=False,
-        callback=lambda context, _, name: context.meta.update({_SYSTEM: name}),
-    )
+    app = typer.Typer(add_completion=False)
+    app.command()(_with_system)
+    return typer.main.get_command(app).params[0]
 
 
 def find_settings(folder: Path) -> Path:
