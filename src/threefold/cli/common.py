@@ -67,16 +67,20 @@ def _is_interactive() -> bool:
     return sys.stdin.isatty() and sys.stderr.isatty()
 
 
-def execute(work: Coroutine[Any, Any, T], output: Output, *, logs: bool = False) -> T:
+def execute(work: Coroutine[Any, Any, T], output: Output, *, logs: bool = False, ready: bool = True) -> T:
     """Run a verb's coroutine in a new event loop. Ctrl-C cancels it, and waits for its cleanup.
 
     ``logs``: log at the normal level, for verbs that run as servers. Otherwise only warnings are logged.
+    ``ready``: a server reports to systemd that it has started. False if it calls `notify_ready` itself when it listens.
     """
     import uvloop  # noqa: PLC0415 - needed only when a verb runs
 
     from threefold import telemetry  # noqa: PLC0415
+    from threefold.service.notify import notify_ready  # noqa: PLC0415
 
     telemetry.configure(quiet=output.quiet or not logs)
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+        if logs and ready:
+            runner.get_loop().call_soon(notify_ready)
         return runner.run(work)

@@ -33,6 +33,7 @@ from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, 
 from threefold.kernel.keys import Keyring
 from threefold.kernel.malloc import return_large_blocks
 from threefold.kernel.time_text import read_moment, read_time_of_day
+from threefold.service.notify import notify_ready
 from threefold.settings.sections import CrmSettings, Settings, load, load_crm, read_tables
 from threefold.stores.store import ObjectStore
 
@@ -82,7 +83,7 @@ def serve(
         output.warn(warning)
     clock = SystemClock()
     sites, protection = _protection(config, clock, output)
-    prepared = read_only or execute(_prepare(settings, output, allow_standby=True), output, logs=True)
+    prepared = read_only or execute(_prepare(settings, output, allow_standby=True), output, logs=True, ready=False)
     telemetry.configure(quiet=output.quiet)
     _serve(
         settings,
@@ -148,6 +149,7 @@ def _serve(settings: CrmSettings, application: Callable[[], FastAPI], output: Ou
         async def startup(self, sockets: list[socket] | None = None) -> None:
             await super().startup(sockets)
             if self.started:
+                notify_ready()
                 facts = {"url": settings.crm.public_url, "listening": settings.crm.listen}
                 output.result(facts, f"the CRM is at {settings.crm.public_url}")
 

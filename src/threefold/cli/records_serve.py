@@ -25,6 +25,7 @@ from threefold.kernel.errors import BadInput
 from threefold.postgres.conninfo import database_name
 from threefold.records.service import RecordsService
 from threefold.records.web.on_demand import OnDemandService
+from threefold.service.notify import notify_ready
 from threefold.settings.sections import Settings, load
 
 _MIN_TOKEN_LENGTH: Final = 16
@@ -49,7 +50,7 @@ def serve(
 
     [bold]Example:[/] threefold records serve --database shop
     """
-    execute(_serve(given, listen, database, api_only=api_only), given.output, logs=True)
+    execute(_serve(given, listen, database, api_only=api_only), given.output, logs=True, ready=False)
 
 
 async def _serve(given: KeyOptions, listen: str | None, database: str | None, *, api_only: bool) -> None:
@@ -110,6 +111,7 @@ def _api_token(settings: Settings, database: str | None, output: Output, *, requ
 
 
 def _announce(output: Output, url: str, page_path: str | None) -> None:
+    notify_ready()
     facts = {"listening": url.removeprefix("http://"), "url": f"{url}/{page_path}" if page_path else None}
     if page_path is None:
         output.result(facts, f"the API for the CRM is at {url}")

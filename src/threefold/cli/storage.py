@@ -12,6 +12,7 @@ from threefold.cli.options import Json, Quiet
 from threefold.cli.output import Output
 from threefold.kernel.errors import BadInput
 from threefold.kernel.malloc import return_large_blocks
+from threefold.service.notify import notify_ready
 from threefold.storage_server.engine import EngineOptions
 from threefold.storage_server.serve import ServeConfig, create_bucket
 from threefold.storage_server.serve import serve as serve_forever
@@ -75,6 +76,7 @@ def serve(
         create_bucket(data, name, options=engine)
 
     def ready(host: str, port: int) -> None:
+        notify_ready()
         output.result({"listening": f"{host}:{port}", "data": data}, f"serving {data} on {host}:{port}")
 
     serve_forever(
