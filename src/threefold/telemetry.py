@@ -2,19 +2,25 @@
 
 stdout is for the output of the command. A log line names an event in the past tense (``segment written``) and has its
 facts as fields. Secrets are never logged: the settings hold only references to them (settings/sections.py). Messages
-that libraries write through `logging` have the same format.
+that libraries write through `logging` have the same format; cli/log_mode.py adds all other output of a server.
 """
 
 from __future__ import annotations
 
+import ast
+import json
 import logging
 import os
+import re
 import sys
-from typing import Any
+from contextlib import suppress
+from typing import Any, Final, TextIO
 
 import structlog
 
 from threefold.kernel.report import Level
+
+FORMATS: Final = ("json", "text", "pretty")
 
 _SHARED: tuple[structlog.typing.Processor, ...] = (
     structlog.contextvars.merge_contextvars,
@@ -23,36 +29,18 @@ _SHARED: tuple[structlog.typing.Processor, ...] = (
     structlog.processors.StackInfoRenderer(),
     structlog.processors.format_exc_info,
 )
+_SYSLOG_PRIORITY: Final = {logging.DEBUG: 7, logging.INFO: 6, logging.WARNING: 4, logging.ERROR: 3, logging.CRITICAL: 2}
+_CONTROL_CHARACTER: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029]")
+_READABLE_ERROR: Final = re.compile(r"\S+ \[error\] (.*) hint=(.*) kind=\S+ exit_code=\d+")
 
 
-def configure(*, quiet: bool = False, verbose: bool = False, pretty: bool | None = None) -> None:
-    """Call once per process.
-
-    ``pretty``: readable lines instead of JSON. None: as THREEFOLD_LOG says (``pretty``, ``json``), by default readable
-    where stderr is a terminal.
-    """
-    configured = os.environ.get("THREEFOLD_LOG", "")
-    readable = (
-        pretty if pretty is not None else configured == "pretty" or (sys.stderr.isatty() and configured != "json")
-    )
-    stamp = structlog.processors.TimeStamper(fmt="%H:%M:%S" if readable else "iso", utc=not readable)
-    renderer: structlog.typing.Processor = (
-        structlog.dev.ConsoleRenderer(colors=sys.stderr.isatty(), pad_event_to=0, pad_level=False, sort_keys=False)
-        if readable
-        else structlog.processors.JSONRenderer()
-    )
-    handler = logging.StreamHandler(sys.stderr)
-    handler.setFormatter(
-        structlog.stdlib.ProcessorFormatter(
-            foreign_pre_chain=[*_SHARED, stamp],
-            processors=[structlog.stdlib.ProcessorFormatter.remove_processors_meta, renderer],
-        )
-    )
+def configure(*, quiet: bool = False) -> None:
+    """Send the log to stderr, in the format that THREEFOLD_LOG names. ``quiet``: only warnings and errors."""
     root = logging.getLogger()
-    root.handlers = [handler]
-    root.setLevel(logging.DEBUG if verbose else logging.WARNING if quiet else logging.INFO)
+    root.handlers = [LineHandler(sys.stderr)]
+    root.setLevel(logging.WARNING if quiet else logging.INFO)
     structlog.configure(
-        processors=[*_SHARED, stamp, structlog.stdlib.ProcessorFormatter.wrap_for_formatter],
+        processors=[*_SHARED, structlog.stdlib.ProcessorFormatter.wrap_for_formatter],
         wrapper_class=structlog.stdlib.BoundLogger,
         logger_factory=structlog.stdlib.LoggerFactory(),
         cache_logger_on_first_use=True,
@@ -62,3 +50,69 @@ def configure(*, quiet: bool = False, verbose: bool = False, pretty: bool | None
 def report(event: str, *, level: Level = "info", **facts: Any) -> None:
     """Write a log line. Implements `Report` (kernel/report.py)."""
     structlog.get_logger("threefold").log(logging.getLevelName(level.upper()), event, **facts)
+
+
+def is_journal(stream: TextIO) -> bool:
+    """Whether systemd has connected the stream to the journal (JOURNAL_STREAM in systemd.exec(5))."""
+    try:
+        status = os.fstat(stream.fileno())
+    except (OSError, ValueError):
+        return False
+    return os.environ.get("JOURNAL_STREAM") == f"{status.st_dev}:{status.st_ino}"
+
+
+def read_error(line: str) -> tuple[str, str] | None:
+    """The message and the hint, if this log line is the error that ended a process."""
+    with suppress(ValueError, SyntaxError, KeyError, TypeError):
+        if match := _READABLE_ERROR.fullmatch(line):
+            return match[1], ast.literal_eval(match[2]) if match[2].startswith(("'", '"')) else match[2]
+        record = json.loads(line)
+        if "exit_code" in record:
+            return record["event"], record["hint"]
+    return None
+
+
+class LineHandler(logging.Handler):
+    """Writes a record as one line. A line that cannot be written, as on a full disk, is dropped."""
+
+    def __init__(self, stream: TextIO) -> None:
+        super().__init__()
+        self._stream = stream
+        self._terminal = stream.isatty()
+        self._journal = is_journal(stream)
+        self.setFormatter(_formatter(terminal=self._terminal))
+
+    def emit(self, record: logging.LogRecord) -> None:
+        try:
+            line = self.format(record)
+        except Exception:  # noqa: BLE001 - a wrong log call must not end its caller
+            line = self.format(logging.makeLogRecord({"msg": "invalid log record", "levelname": record.levelname}))
+        if not self._terminal:
+            line = _CONTROL_CHARACTER.sub(lambda match: json.dumps(match[0])[1:-1], line)
+        if self._journal:  # the journal removes the prefix, and keeps it for `journalctl --priority`
+            line = f"<{_SYSLOG_PRIORITY.get(record.levelno, 6)}>{line}"
+        with suppress(OSError, ValueError):
+            self._stream.write(f"{line}\n")
+            self._stream.flush()
+
+
+def _formatter(*, terminal: bool) -> logging.Formatter:
+    name = os.environ.get("THREEFOLD_LOG", "")
+    if name not in FORMATS:
+        name = "pretty" if terminal else "json"
+    stamp = structlog.processors.TimeStamper(fmt="%H:%M:%S" if name == "pretty" else "iso", utc=name != "pretty")
+    renderer: structlog.typing.Processor = (
+        structlog.processors.JSONRenderer()
+        if name == "json"
+        else structlog.dev.ConsoleRenderer(
+            colors=terminal,
+            pad_event_to=0,
+            pad_level=False,
+            sort_keys=False,
+            exception_formatter=structlog.dev.plain_traceback,  # the default prints local variables, such as keys
+        )
+    )
+    return structlog.stdlib.ProcessorFormatter(
+        foreign_pre_chain=_SHARED,
+        processors=[structlog.stdlib.ProcessorFormatter.remove_processors_meta, stamp, renderer],
+    )

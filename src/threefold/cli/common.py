@@ -78,7 +78,7 @@ def execute(work: Coroutine[Any, Any, T], output: Output, *, logs: bool = False,
     from threefold import telemetry  # noqa: PLC0415
     from threefold.service.notify import notify_ready  # noqa: PLC0415
 
-    telemetry.configure(quiet=output.quiet or not logs)
+    telemetry.configure(quiet=output.quiet or not (logs or output.as_log))
 
     with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
         if logs and ready:

@@ -1,7 +1,7 @@
 """The command ``threefold``: selects the verb's module, and turns errors into messages and exit codes.
 
 Exit codes: 0 done, 1 failed, 2 usage, 3 refused for safety, 4 fenced, 130 interrupted. A traceback is printed only
-with ``--debug`` or THREEFOLD_DEBUG=1; otherwise an error is one message and a hint.
+with ``--debug`` or THREEFOLD_DEBUG=1, and in a server's log; otherwise an error is one message and a hint.
 
 To start fast, only the module of the called verb is imported. Help imports signatures alone (`signatures_only`), and
 the list of verbs reads each summary from the docstring in the verb's compiled module.
@@ -23,10 +23,13 @@ import typer
 
 from threefold import __version__
 from threefold.cli.help import VerbCommand, VerbGroup
+from threefold.cli.log_mode import LOG_MODE, log_mode
 from threefold.cli.signatures import WorkRequestedError, signatures_only
 from threefold.kernel.errors import BadInput, ThreefoldError
 
 if TYPE_CHECKING:
+    from logging import Logger
+
     from threefold.cli.output import Output
 
 _EPILOG = "Documentation: docs/tutorial/first-evening.md. Begin with: threefold demo"
@@ -138,8 +141,10 @@ def run() -> None:
     known = verb if verb in _VERBS else None
     if _COMPLETION in os.environ:
         sys.exit(_run(None, debug=debug))
+    for_help = known is None or not {"-h", "--help"}.isdisjoint(arguments)
     try:
-        sys.exit(_run(known or "", debug=debug, for_help=known is None or not {"-h", "--help"}.isdisjoint(arguments)))
+        with log_mode(arguments):
+            sys.exit(_run(known or "", debug=debug, for_help=for_help))
     except WorkRequestedError:  # `--reason --help`: the word was an option's value
         sys.exit(_run(known, debug=debug))
 
@@ -162,11 +167,14 @@ def _run(verb: str | None, *, debug: bool, for_help: bool = False) -> int:
         raise
     except ThreefoldError as error:
         if debug:
-            traceback.print_exc()
+            _print_traceback()
         _output().error(error)
         return error.exit_code
     except (KeyboardInterrupt, typer.Abort):
-        sys.stderr.write("\ninterrupted\n")
+        if LOG_MODE.get():
+            _logger().warning("interrupted")
+        else:
+            sys.stderr.write("\ninterrupted\n")
         return 130
     except BrokenPipeError:
         os.dup2(
@@ -178,8 +186,8 @@ def _run(verb: str | None, *, debug: bool, for_help: bool = False) -> int:
             return _usage(error)
         if for_help:  # the verb's module does not load with placeholders: retry with real imports
             raise WorkRequestedError from error
-        if debug:
-            traceback.print_exc()
+        if debug or LOG_MODE.get():  # a server's failure may not be repeatable
+            _print_traceback()
         _output().error(
             ThreefoldError(
                 f"unexpected error: {type(error).__name__}: {error}",
@@ -188,6 +196,19 @@ def _run(verb: str | None, *, debug: bool, for_help: bool = False) -> int:
         )
         return 1
     return code if isinstance(code, int) else 0
+
+
+def _print_traceback() -> None:
+    if LOG_MODE.get():
+        _logger().error("uncaught exception", exc_info=sys.exception())
+    else:
+        traceback.print_exc()
+
+
+def _logger() -> Logger:
+    import logging  # noqa: PLC0415 - help does not need it
+
+    return logging.getLogger("threefold")
 
 
 def _output() -> Output:

@@ -4,15 +4,17 @@ Only the styles in `_STYLES` are markup. Other square brackets, for example in a
 
 With ``--json``, stdout holds only JSON lines, each with a ``type``: ``progress`` and ``note`` during long work, and
 finally one ``result`` or ``error``. With ``--quiet``, only the result, warnings and errors are printed.
+In log mode (cli/log_mode.py), the text for people becomes log lines.
 """
 
 from __future__ import annotations
 
 import json
+import logging
 import re
 import sys
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from datetime import datetime
 from enum import Enum
 from pathlib import Path
@@ -21,10 +23,12 @@ from typing import Any, Final
 from rich.console import Console, RenderableType
 from rich.text import Text
 
+from threefold.cli.log_mode import LOG_MODE, stdout_is_log
 from threefold.cli.progress import BarProgress, JsonProgress
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress, Progress
+from threefold.kernel.report import Level
 
 _WIDE = 200
 _STYLES: Final = r"(?:bold|dim|red|green|yellow|blue|cyan|magenta)"
@@ -49,11 +53,15 @@ class Output:
 
     as_json: bool = False
     quiet: bool = False
+    as_log: bool = field(default_factory=LOG_MODE.get)
 
     def result(self, facts: Mapping[str, Any], *human: RenderableType) -> None:
         """Print the result: ``facts`` with ``--json``, otherwise ``human``."""
         if self.as_json:
             self.line("result", facts)
+            return
+        if stdout_is_log():
+            _log_result(human)
             return
         # Output to a pipe or file has no terminal width: use one that fits every table.
         console = Terminal(width=None if sys.stdout.isatty() else _WIDE)
@@ -68,12 +76,16 @@ class Output:
         """Print a message that is not part of the result."""
         if self.as_json:
             self.line("note", {"text": text})
+        elif self.as_log and not self.quiet:
+            _log(text, "info")
         elif not self.quiet:
             Terminal(stderr=True).print(text, markup=False, soft_wrap=True)
 
     def warn(self, text: str) -> None:
         if self.as_json:
             self.line("note", {"text": text, "warning": True})
+        elif self.as_log:
+            _log(text, "warning")
         else:
             Terminal(stderr=True).print(f"[yellow]warning:[/] {text}", soft_wrap=True)
 
@@ -81,6 +93,9 @@ class Output:
         if self.as_json:
             facts = {"error": error.message, "hint": error.hint, "exit_code": error.exit_code}
             self.line("error", {"kind": error.kind, **facts})
+            return
+        if self.as_log:
+            _log(error.message, "error", hint=error.hint, kind=error.kind, exit_code=error.exit_code)
             return
         console = Terminal(stderr=True, soft_wrap=True)
         console.print("[bold red]error:[/] ", end="")
@@ -93,7 +108,7 @@ class Output:
         """JSON lines with ``--json``, a bar on a terminal, plain lines otherwise, nothing with ``--quiet``."""
         if self.as_json:
             return JsonProgress(self.line)
-        if self.quiet or not sys.stderr.isatty():
+        if self.quiet or self.as_log or not sys.stderr.isatty():
             return NoProgress() if self.quiet else PlainNotes(self)
         return BarProgress(Terminal(stderr=True))
 
@@ -115,6 +130,24 @@ class PlainNotes(NoProgress):
 
     def note(self, text: str) -> None:
         self._output.note(text)
+
+
+def _log(text: str, level: Level, **facts: Any) -> None:
+    from threefold import telemetry  # noqa: PLC0415 - slow to import, and needed only in log mode
+
+    telemetry.report(text, level=level, **facts)
+
+
+def _log_result(parts: Iterable[RenderableType]) -> None:
+    """Write each line of a result to stdout in the log's format, also with ``--quiet``."""
+    from threefold import telemetry  # noqa: PLC0415
+
+    console, handler = Terminal(width=_WIDE), telemetry.LineHandler(sys.stdout)
+    with console.capture() as captured:
+        for part in parts:
+            console.print(part, soft_wrap=isinstance(part, str))
+    for line in filter(str.strip, Text.from_ansi(captured.get()).plain.splitlines()):
+        handler.handle(logging.makeLogRecord({"msg": line.strip(), "levelname": "INFO", "levelno": logging.INFO}))
 
 
 def _plain(value: Any) -> Any:

@@ -18,6 +18,7 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import IO
 
+from threefold import telemetry
 from threefold.kernel.errors import Refused, Unavailable
 
 OnLine = Callable[[str, str], None]  # (name of the process, line of its output)
@@ -52,6 +53,8 @@ class Child:
     def last_error(self) -> tuple[str, str]:
         """Its last output as an error and a hint; the hint may be empty."""
         before, last = self._last_two()
+        if logged := telemetry.read_error(last):
+            return logged
         if last.startswith("hint: "):
             return before.removeprefix("error: "), last.removeprefix("hint: ")
         return last.removeprefix("error: ") or "it had no output", ""
