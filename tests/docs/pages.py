@@ -105,6 +105,18 @@ def spans(page: str, text: str | None = None) -> Iterator[Written]:
         yield Written(page, prose.count("\n", 0, match.start()) + 1, code)
 
 
+def table_rows(page: str, *columns: str) -> Iterator[list[str]]:
+    """The cells of each row of the tables whose first columns have these titles."""
+    for table in re.findall(r"(?:^\|.*\n)+", _read(page, None), re.MULTILINE):
+        titles, _, *rows = ([cell.strip() for cell in re.split(r"(?<!\\)\|", row)[1:-1]] for row in table.splitlines())
+        if tuple(titles[: len(columns)]) == columns:
+            yield from rows
+
+
+def code_in(cell: str) -> list[str]:
+    return _SPAN.findall(cell)
+
+
 def programs(command: str) -> Iterator[list[str]]:
     """The words of each program that a shell command starts, without assignments before it."""
     words: list[str] = []

@@ -1,16 +1,16 @@
-"""Each command of the guides is run by a test of this folder, or `NOT_RUN` says why not."""
+"""Each command of the guides is run by a test of this folder or by a scenario, or `NOT_RUN` says why not."""
 
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
 from tests.docs.guide import NOT_RUN, form, why_not_run
-from tests.docs.pages import commands, guides
+from tests.docs.pages import ROOT, commands, guides
 
 
 def test_each_page_is_followed() -> None:
-    sources = "\n".join(path.read_text() for path in Path(__file__).parent.glob("test_*.py"))
+    tests = [path for folder in ("docs", "scenarios") for path in (ROOT / "tests" / folder).glob("test_*.py")]
+    sources = "\n".join(path.read_text() for path in tests)
     pages = {page for page in guides() if any(not why_not_run(command) for command in commands(page))}
     assert {page for page in pages if page not in sources} == set(), "follow these pages in a test"
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 import json
 import subprocess
 import sys
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
@@ -26,14 +26,15 @@ _ROOT = Path(__file__).parents[2]
 
 
 class Network:
-    """Seven hosts and the links between them. Faults never affect the links of the observer."""
+    """The hosts and the links between them. Faults never affect the links of the observer."""
 
-    def __init__(self) -> None:
+    def __init__(self, addresses: Mapping[str, str] = ADDRESS) -> None:
+        """``addresses``: of each host, in 10.0.0.0/8."""
         remove_stale()
         self.namespaces: dict[str, Namespace] = {}
         try:
-            self.namespaces = {host: Namespace(host) for host in HOSTS}
-            hosts = [f"{space.name}={host}={ADDRESS[host]}" for host, space in self.namespaces.items()]
+            self.namespaces = {host: Namespace(host) for host in addresses}
+            hosts = [f"{space.name}={host}={addresses[host]}" for host, space in self.namespaces.items()]
             self._forwarder = subprocess.Popen(
                 [sys.executable, "-m", "tests.scenarios.packet_forwarder", *hosts],
                 stdin=subprocess.PIPE,
@@ -63,11 +64,19 @@ class Network:
 
     def isolate(self, host: str, **how: Any) -> None:
         """Changes the links between a host and all others except the observer."""
-        self.links(host, others(host), **(how or {"cut": True}))
+        self.links(host, self.namespaces.keys() - {"observer"}, **(how or {"cut": True}))
 
     def repair_links(self) -> None:
         """Removes the faults of all links."""
-        self._send({"links": [(a, b) for a in HOSTS for b in HOSTS if a != b]})
+        self._send({"links": [(a, b) for a in self.namespaces for b in self.namespaces if a != b]})
+
+    def allow_only(self, connections: Iterable[tuple[str, str, int]]) -> None:
+        """A firewall that drops all new TCP connections but these: from a host, to a host, to a port."""
+        self._send({"allow": list(connections)})
+
+    def blocked(self) -> set[tuple[str, str, int]]:
+        """Returns the connections that the firewall has dropped. Port 0 stands for other protocols than TCP."""
+        return {(here, there, port) for here, there, port in self._send({"blocked": True})["blocked"]}
 
     def carried(self) -> dict[str, tuple[int, int]]:
         """Returns the packets carried and dropped by each direction (``a>b``)."""
@@ -76,9 +85,10 @@ class Network:
     def close(self) -> None:
         for space in self.namespaces.values():
             space.close()
-        if hasattr(self, "_wire"):
+        if hasattr(self, "_forwarder"):
             self._forwarder.kill()
             self._forwarder.communicate()
+            del self._forwarder
 
     def _send(self, what: dict[str, Any]) -> dict[str, Any]:
         assert self._forwarder.stdin is not None

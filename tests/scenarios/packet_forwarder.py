@@ -9,7 +9,8 @@ remains after its end. The devices have no IFF_VNET_HDR, so the kernel delivers 
 It reads one JSON object per line from stdin, and prints a line once it has been applied: ``{"links": [["a", "b"], ..],
 "delay": s, "jitter": s, "loss": 0..1, "cut": bool, "flap": [up s, down s], "rate": B/s}`` sets the faults of these
 directed links and removes the omitted ones. ``{"stats": true}`` returns the number of packets. A packet is dropped if
-it would wait longer than `_QUEUE_S` for the rate of its link, as in a router.
+it would wait longer than `_QUEUE_S` for the rate of its link, as in a router. ``{"allow": [["a", "b", port], ..]}``
+permits only these new TCP connections, and ``{"blocked": true}`` returns the others that were attempted.
 
 The kernel's queue in front of a TUN device holds 500 packets.
 
@@ -42,6 +43,7 @@ _TUNSETIFF = 0x400454CA
 _IFF_TUN, _IFF_NO_PI = 0x0001, 0x1000
 _BATCH = 64  # packets from one device before the next device
 _QUEUE_S = 0.5
+_TCP, _SYN, _ACK = 6, 0x02, 0x10
 DEVICE = "wire0"
 
 
@@ -105,6 +107,8 @@ class PacketForwarder:
         self._routes = {self._files[a]: {at[b]: (self._files[b], (a, b)) for b in names if b != a} for a in names}
         self._delayed: list[tuple[float, int, int, bytes]] = []
         self._number = 0
+        self._allowed: set[tuple[str, str, int]] | None = None  # None: no firewall
+        self._blocked: set[tuple[str, str, int]] = set()
 
     def run(self) -> None:
         poll = select.epoll()
@@ -138,6 +142,8 @@ class PacketForwarder:
             if route is None:
                 continue  # an IPv6 packet or an unknown address
             to, pair = route
+            if self._blocks(pair, packet):
+                continue
             link = links[pair]
             if link.perfect:
                 link.carried += 1
@@ -157,6 +163,18 @@ class PacketForwarder:
                 self._number += 1
                 heapq.heappush(self._delayed, (at, self._number, to, packet))
 
+    def _blocks(self, pair: tuple[str, str], packet: bytes) -> bool:
+        """Whether the firewall drops the packet. Of a TCP connection, it examines only the first one."""
+        if self._allowed is None:
+            return False
+        port = 0
+        if packet[9] == _TCP:
+            port, flags = struct.unpack_from("!2xH9xB", packet, (packet[0] & 0x0F) * 4)
+            if flags & (_SYN | _ACK) != _SYN or (*pair, port) in self._allowed:
+                return False
+        self._blocked.add((*pair, port))
+        return True
+
     def _deliver(self) -> None:
         now = time.monotonic()
         while self._delayed and self._delayed[0][0] <= now:
@@ -165,6 +183,11 @@ class PacketForwarder:
                 os.write(to, packet)
 
     def _apply(self, settings: dict[str, Any]) -> dict[str, Any]:
+        if "allow" in settings:
+            self._allowed = {(a, b, port) for a, b, port in settings["allow"]}
+            return {}
+        if settings.get("blocked"):
+            return {"blocked": sorted(self._blocked)}
         if settings.get("stats"):
             return {f"{a}>{b}": [link.carried, link.dropped] for (a, b), link in self._links.items()}
         now = time.monotonic()
@@ -185,7 +208,7 @@ def _open_tun(namespace: str, address: str) -> int:
     with entered(namespace):
         file = os.open("/dev/net/tun", os.O_RDWR | os.O_NONBLOCK)
         fcntl.ioctl(file, _TUNSETIFF, struct.pack("16sH22x", DEVICE.encode(), _IFF_TUN | _IFF_NO_PI))
-    ip("-n", namespace, "address", "add", f"{address}/24", "dev", DEVICE)
+    ip("-n", namespace, "address", "add", f"{address}/8", "dev", DEVICE)
     ip("-n", namespace, "link", "set", DEVICE, "mtu", str(MTU), "up")
     return file
 

@@ -132,3 +132,21 @@ def test_next_run_removes_namespaces_of_a_killed_run() -> None:
     while psutil.pid_exists(left) and psutil.Process(left).status() != psutil.STATUS_ZOMBIE:
         assert time.monotonic() < end, "a process of the killed run is still running"
         time.sleep(0.02)
+
+
+def test_firewall_admits_only_the_given_direction_and_port() -> None:
+    addresses = {"a": "10.1.0.5", "b": "10.2.0.5"}
+
+    def connects(here: str, there: str, port: int, within: float) -> bool:
+        with entered(net.namespaces[there].name):
+            server = socket.create_server((addresses[there], port))
+        with server, entered(net.namespaces[here].name), socket.socket() as client:
+            client.settimeout(within)
+            return client.connect_ex(server.getsockname()) == 0
+
+    with Network(addresses) as net:
+        net.allow_only([("a", "b", 443)])
+        assert not connects("a", "b", 80, 0.3)
+        assert not connects("b", "a", 443, 0.3)
+        assert connects("a", "b", 443, 30)
+        assert net.blocked() == {("a", "b", 80), ("b", "a", 443)}

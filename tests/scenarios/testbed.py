@@ -178,7 +178,7 @@ allow_http = true
 
     def start_primary(self) -> None:
         with self._on("primary"):
-            _run_without_waiting(self.primary.start(wait=False))
+            run_without_waiting(self.primary.start(wait=False))
 
     def start_clients(self, host: str, connections: int = 3, seed: int = 1, pause: float = 0.03) -> Process:
         dsn = make_conninfo(user=USER, dbname="postgres", port=PORT)
@@ -377,7 +377,7 @@ allow_http = true
             process.kill()
         self.net.close()
         for host in ("primary", "recovery", "third"):
-            _free_shared_memory(self.home / host / "data" / "postmaster.pid")
+            free_shared_memory(self.home / host / "data" / "postmaster.pid")
 
 
 @asynccontextmanager
@@ -441,14 +441,14 @@ def _remove(creator_pid: int, home: Path) -> None:
         shutil.rmtree(home, ignore_errors=True)
 
 
-def _free_shared_memory(pid_file: Path) -> None:
+def free_shared_memory(pid_file: Path) -> None:
     """Removes the System V segment of a killed PostgreSQL, which line 7 of its postmaster.pid names."""
     with suppress(OSError, IndexError):
         segment = pid_file.read_text().splitlines()[6].split()[1]
         subprocess.run(["ipcrm", "-m", segment], capture_output=True, check=False)
 
 
-def _run_without_waiting(work: Any) -> None:
+def run_without_waiting(work: Any) -> None:
     """Runs a coroutine that never waits, because a namespace context must not contain an await."""
     try:
         work.send(None)
