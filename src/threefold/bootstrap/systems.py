@@ -18,6 +18,7 @@ from structlog.contextvars import bind_contextvars
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.settings.sections import Settings, load
+from threefold.stores.clients import shared_clients
 from threefold.telemetry import report
 
 # Runs one system, with its settings and their file, until the event is set.
@@ -63,7 +64,8 @@ class Supervisor:
         """Run all systems until ``stop`` is set. Read the files again whenever ``reload`` is set."""
         try:
             async with asyncio.TaskGroup() as group:
-                reloads = group.create_task(self._reloads(reload))
+                with shared_clients():
+                    reloads = group.create_task(self._reloads(reload))
                 await stop.wait()
                 reloads.cancel()
         finally:

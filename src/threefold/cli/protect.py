@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import signal
 import socket
 import sys
@@ -17,6 +18,7 @@ from threefold.bootstrap.components import (
     Components,
     active_site_reader,
     agent_lock,
+    journal_of,
     named_stores,
     open_parts,
     write_requests,
@@ -93,6 +95,8 @@ def agent_of(found: Settings, config: Path) -> AgentProgram | None:
     recovery = found.recovery
     if recovery.standby != "warm" or recovery.data_dir is None:
         return None
+    if config.stem in os.environ.get("THREEFOLD_AGENT_SERVICES", "").split():
+        return None  # the agent is a service of its own
     folder = found.path(recovery.data_dir)
     command = (sys.executable, "-m", "threefold", "standby", "--config", str(config.resolve()))
     return AgentProgram(command, agent_lock(folder), folder.with_name(f"{folder.name}.agent.log"))
@@ -129,6 +133,7 @@ def _deployment(found: Settings, parts: Components, lag: float | None, snapshot:
         named=named if named.joining or parts.membership.is_joint else None,
         all_stores=parts.all_stores,
         snapshot_command=snapshot,
+        seems_newest=journal_of(parts).seems_newest,
     )
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 from contextlib import redirect_stderr
 from dataclasses import asdict, replace
-from datetime import datetime, timedelta
+from datetime import datetime
 from shlex import quote
 from typing import Annotated, Any
 
@@ -15,8 +15,10 @@ from rich.console import RenderableType
 from threefold.cli import status_alerts, status_check, status_sites, status_view
 from threefold.cli.common import execute
 from threefold.cli.list_points import facts as points_facts
-from threefold.cli.options import KeyOptions, opens_the_stores
+from threefold.cli.options import AllSystems, KeyOptions, opens_the_stores
 from threefold.cli.output import Output
+from threefold.cli.status_all import status_of_all
+from threefold.cli.status_json import protection_facts
 from threefold.cli.status_observe import Observed, StatusQueries, observing
 from threefold.cli.words import moment, size
 from threefold.kernel.clock import SystemClock
@@ -24,7 +26,7 @@ from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
 from threefold.kernel.wrapped_keys import Opener
 from threefold.local.up_lock import is_free
 from threefold.protect.beacon import LeaderStatus
-from threefold.protect.protection import Assessment, assess
+from threefold.protect.protection import Assessment
 from threefold.quorum.recovery_reader import Extent
 from threefold.settings.sections import Settings
 from threefold.vault.chunk_store import Catalogue
@@ -39,14 +41,18 @@ Check = Annotated[
 
 
 @opens_the_stores
-def status(given: KeyOptions, check: Check = False) -> None:
+def status(given: KeyOptions, check: Check = False, all_systems: AllSystems = False) -> None:
     """Show whether each confirmed change is on two stores, the leader, the active site and the last snapshot.
 
     This is measured now: whether the primary's commits wait for the stores, whether the DRaaS server runs, and whether
     each store accepts writes. If an answer takes longer than two seconds, the state is shown as unknown.
 
+    With --all, one table shows every system of this host, the worst first.
+
     [bold]Example:[/] watch threefold status
     """
+    if all_systems:
+        raise typer.Exit(status_of_all(given, check=check))
     if check:
         raise typer.Exit(_check(given))
     execute(_status(given.settings(), given.output, given.opener()), given.output)
@@ -75,28 +81,17 @@ def _check(given: KeyOptions) -> int:
     return code
 
 
-def _assess(observed: Observed) -> Assessment:
-    snapshot_pending = observed.leader is not None and observed.leader.snapshot_pending
-    return assess(
-        observed.commits,
-        observed.leader_seen,
-        observed.stores,
-        snapshots=observed.snapshots,
-        snapshot_pending=snapshot_pending,
-    )
-
-
 async def _observe_and_assess(settings: Settings, opener: Opener | None) -> tuple[Observed, Assessment, datetime]:
     async with observing(settings, opener, ask=False) as observation:
         observed = await observation.run()
-    assessment = _assess(observed)
+    assessment = observed.assessment()
     return observed, assessment, SystemClock().now()
 
 
 async def _status(settings: Settings, output: Output, opener: Opener | None) -> None:
     async with observing(settings, opener, ask=True) as observation:
         observed = await observation.run(output)
-        assessment = _assess(observed)
+        assessment = observed.assessment()
         now = SystemClock().now()
         if not output.as_json:
             output.result({}, *_protection_lines(settings, observed, assessment, now))
@@ -110,7 +105,7 @@ async def _status(settings: Settings, output: Output, opener: Opener | None) -> 
         **points_facts(extent, catalogue),
         "trouble": trouble,
         **status_sites.facts(observed.sites, assessment),
-        **_protection_facts(observed, assessment, now),
+        **protection_facts(observed.stores, assessment, now),
         **status_alerts.facts(watcher, now),
     }
     output.result(
@@ -159,32 +154,6 @@ def _leader_with_silent_stores(observed: Observed) -> LeaderStatus | None:
 def _beacon_age(observed: Observed) -> float | None:
     age = observed.leader_seen.age_s if observed.leader_seen else None
     return None if age is None else round(age, 1)
-
-
-def _protection_facts(observed: Observed, assessment: Assessment, now: datetime) -> dict[str, Any]:
-    return {
-        "protected": assessment.protected,
-        "protection": assessment.protection.value,
-        "reasons": [
-            {
-                "protection": reason.protection.value,
-                "text": reason.text,
-                "hint": reason.hint,
-                "since": None if reason.since_s is None else now - timedelta(seconds=reason.since_s),
-            }
-            for reason in assessment.reasons
-        ],
-        "stores": [
-            {
-                "name": store.name,
-                "answers": store.answers,
-                "takes_writes": store.takes_writes,
-                "last_write_seconds": None if store.wrote_s is None else round(store.wrote_s, 1),
-                "reason": store.reason,
-            }
-            for store in observed.stores
-        ],
-    }
 
 
 # --- text ---

@@ -6,6 +6,7 @@ monitoring system can plot.
 
 from __future__ import annotations
 
+from collections.abc import Mapping
 from datetime import datetime
 from typing import Final
 
@@ -14,6 +15,7 @@ from threefold.protect.beacon import LeaderStatus
 from threefold.protect.protection import Assessment, Protection, Reason, StoreSeen
 
 UNKNOWN: Final = 3
+_NAMED_SYSTEMS: Final = 10
 _CODES: Final = {
     Protection.PROTECTED: (0, "OK"),
     Protection.DEGRADED: (1, "WARNING"),
@@ -35,6 +37,16 @@ def line(
         or "each confirmed change is on two of three stores"
     )
     return f"THREEFOLD {word} - {_one_line(f'{system}: {text}')} | {_performance_data(assessment, leader, stores)}"
+
+
+def line_of_all(systems: Mapping[str, Assessment]) -> str:
+    """The line for many systems, which are given with the worst first."""
+    states = [each.protection for each in systems.values()]
+    others = [f"{name} {each.protection}" for name, each in systems.items() if each.reasons]
+    named = others[:_NAMED_SYSTEMS] + ([f"{len(others) - _NAMED_SYSTEMS} more"] if others[_NAMED_SYSTEMS:] else [])
+    text = ", ".join([*named, f"{states.count(Protection.PROTECTED)} of {len(states)} systems protected"])
+    data = " ".join(f"{state}={states.count(state)};;;0;{len(states)}" for state in Protection)
+    return f"THREEFOLD {_CODES[states[0]][1]} - {_one_line(text)} | {data}"
 
 
 def _with_start(reason: Reason, now: datetime) -> str:

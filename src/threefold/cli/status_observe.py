@@ -24,7 +24,7 @@ from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.wrapped_keys import Opener
 from threefold.protect.beacon import LEADER, LeaderStatus, decode_each
 from threefold.protect.primary_watch import PrimaryAnswer, PrimaryLink
-from threefold.protect.protection import Commits, LeaderSeen, StoreSeen
+from threefold.protect.protection import Assessment, Commits, LeaderSeen, StoreSeen, assess
 from threefold.quorum.announcements import newest_announcement
 from threefold.quorum.driver import Driver
 from threefold.quorum.majority import QUORUM
@@ -57,10 +57,19 @@ class Observed:
     sites: Sites
     snapshots: int | None
 
+    def assessment(self) -> Assessment:
+        pending = self.leader is not None and self.leader.snapshot_pending
+        return assess(self.commits, self.leader_seen, self.stores, snapshots=self.snapshots, snapshot_pending=pending)
+
 
 @asynccontextmanager
-async def observing(settings: Settings, opener: Opener | None, *, ask: bool) -> AsyncIterator[StatusQueries]:
-    """``ask``: prompt for the passphrase or the shares if necessary. Raises what `load_keyring` raises."""
+async def observing(
+    settings: Settings, opener: Opener | None, *, ask: bool, one_of_many: bool = False
+) -> AsyncIterator[StatusQueries]:
+    """``ask``: prompt for the passphrase or the shares if necessary. Raises what `load_keyring` raises.
+
+    ``one_of_many``: the time limit begins now, and not at the start of the process.
+    """
     async with open_stores(settings) as (all_stores, health, clock):
         named = named_stores(settings)
         without_joining = {name: store for name, store in all_stores.items() if name != named.joining}
@@ -69,14 +78,15 @@ async def observing(settings: Settings, opener: Opener | None, *, ask: bool) -> 
         )
         recorder = TrafficRecorder("status", all_stores, health, keyring, clock)
         yield StatusQueries(
-            Components(settings, clock, all_stores, health, keyring, recorder, INITIAL_MEMBERSHIP, all_stores)
+            Components(settings, clock, all_stores, health, keyring, recorder, INITIAL_MEMBERSHIP, all_stores),
+            used_s=0.0 if one_of_many else time.process_time(),
         )
 
 
 class StatusQueries:
     """The queries of one `threefold status`. They share a deadline."""
 
-    def __init__(self, parts: Components) -> None:
+    def __init__(self, parts: Components, *, used_s: float) -> None:
         self._parts = parts
         self._all_stores = parts.all_stores
         self._settings = parts.settings
@@ -84,7 +94,7 @@ class StatusQueries:
         self._points_task: asyncio.Task[tuple[Extent | None, Catalogue]] | None = None
         self._watcher_task: asyncio.Task[WatchSeen] | None = None
         self._silent: list[str] = []  # the stores that did not answer, with the reasons
-        self._deadline = parts.clock.monotonic() + max(_MIN_TIMEOUT_S, _TOTAL_TIMEOUT_S - time.process_time())
+        self._deadline = parts.clock.monotonic() + max(_MIN_TIMEOUT_S, _TOTAL_TIMEOUT_S - used_s)
 
     async def run(self, output: Output | None = None) -> Observed:
         """Run the queries. Raises BadInput if the keys are those of another log.

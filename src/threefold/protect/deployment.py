@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 
 from threefold.kernel.clock import Clock
@@ -34,4 +34,6 @@ class Deployment:
     named: ConfiguredStores | None = None  # the stores in the settings, if one of them is to be replaced
     all_stores: Mapping[str, ObjectStore] = field(default_factory=dict)  # including those that join and leave
     snapshot_command: tuple[str, ...] = ()  # takes a snapshot when a new part of the log needs one
+    # Whether the switch of this number seems to be the newest. Cheaper than a read of the active site, but no proof.
+    seems_newest: Callable[[int], Awaitable[bool]] | None = None
     commit_log: CommitLog = field(default_factory=CommitLog)

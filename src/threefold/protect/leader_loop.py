@@ -32,6 +32,7 @@ from threefold.protect.part_report import report_new_part
 from threefold.protect.part_snapshot import PartSnapshot
 from threefold.protect.spool_manager import SpoolManager
 from threefold.protect.store_replacement import change_membership
+from threefold.protect.stream import Stream
 from threefold.quorum.announcements import put_announcement
 from threefold.quorum.driver import Driver
 from threefold.quorum.entry_cache import EntryCache
@@ -88,14 +89,14 @@ class LeaderLoop:
         return self._leader is not None
 
     @property
-    def streams(self) -> bool:
-        """Whether this server owns an epoch and receives the primary's WAL."""
-        return self._leader is not None and self._leader.stream.connected
+    def stream(self) -> Stream | None:
+        """The stream, while this server owns an epoch and receives the primary's WAL."""
+        return self._leader.stream if self._leader is not None and self._leader.stream.connected else None
 
     @property
     def primary_lost(self) -> bool:
         """Whether this server needs a connection to the primary and has none, or one that has become silent."""
-        if self.streams:
+        if self.stream is not None:
             return self._link is not None and self._link.overdue
         return self._connecting or self.leads
 

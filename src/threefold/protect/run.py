@@ -24,6 +24,7 @@ from threefold.quorum.store_status import read_store_statuses
 
 # How often the server checks whether it has lost the primary. The check sends no request.
 _PRIMARY_CHECK_S = 0.25
+_STREAMING_CHECK_S = 1.0  # only for a primary that becomes silent: the end of the stream ends the wait at once
 
 # A server started with ``--wait`` takes over sooner, and also when the leader is cut off from the primary. A server
 # without ``--wait`` does not: merely starting it could otherwise end the epoch of a healthy leader.
@@ -125,16 +126,25 @@ class _Server:
 
     async def _until_read_is_due(self, leading: LeaderLoop | None) -> None:
         """Wait until the active site has to be read again. Reads the log ahead when a switch becomes likely."""
-        clock, waited = self._deps.clock, 0.0
+        clock = self._deps.clock
+        began = clock.monotonic()
         while True:
             now = clock.monotonic()
-            self._poll.observe_primary(now, lost=leading is not None and leading.primary_lost)
+            lost = leading is not None and leading.primary_lost
+            self._poll.observe_primary(now, lost=lost)
             self._read_ahead.update(switch_likely=self._poll.switch_likely(now))
-            left = self._poll.interval(now, streams=leading is not None and leading.streams) - waited
-            await clock.sleep(min(max(left, 0.0), _PRIMARY_CHECK_S))
-            if left <= _PRIMARY_CHECK_S:
+            stream = leading.stream if leading is not None else None
+            left = max(self._poll.interval(now, streams=stream is not None) - (now - began), 0.0)
+            if stream is None or lost:
+                await clock.sleep(pause := min(left, _PRIMARY_CHECK_S))
+            else:
+                await stream.wait_disconnected(pause := min(left, _STREAMING_CHECK_S))
+            if pause == left:
                 return
-            waited += _PRIMARY_CHECK_S
+
+    async def _seems_unchanged(self) -> bool:
+        number, ask = self._poll.last_switch(self._deps.clock.monotonic()), self._deps.seems_newest
+        return number is not None and ask is not None and await ask(number)
 
     async def _wait_for_active_site(self) -> ActiveSite:
         """Read the active site, and retry until enough stores answer."""
@@ -198,6 +208,8 @@ class _Server:
         """
         while True:
             await self._until_read_is_due(leading)
+            if await self._seems_unchanged():
+                continue
             try:
                 now = await self._read_site()
             except Unavailable:

@@ -65,6 +65,7 @@ class Stream:
         self._last = bytearray()
         self._watch: SocketWatch | None = None
         self._link: ReplicationLink | None = None
+        self._disconnected = asyncio.Event()
         self._group_commit = GroupCommit()
         self._arrivals: deque[tuple[int, float]] = deque()  # unsettled changes: (end LSN, time of arrival)
 
@@ -82,6 +83,12 @@ class Stream:
         until = self._clock.monotonic() + _CONNECT_TIMEOUT_S
         while not self.connected and self._clock.monotonic() < until:
             await self._clock.sleep(_CONNECT_POLL_S)
+
+    async def wait_disconnected(self, seconds: float) -> None:
+        """Wait until the current connection has ended, for this time at most."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._disconnected.wait()
 
     def oldest_waiting(self) -> float:
         """How many seconds the oldest unsettled byte has been waiting; 0 if everything is settled."""
@@ -124,6 +131,7 @@ class Stream:
     async def run(self, link: ReplicationLink) -> StreamEnd:
         """Receive until the primary ends the stream. Raises Unavailable when the connection is lost."""
         self._link = link
+        self._disconnected.clear()
         self.send_status()
         try:
             while True:
@@ -141,6 +149,7 @@ class Stream:
                     self._watch = None
         finally:
             self._link = self._watch = None
+            self._disconnected.set()
 
     def _readable(self) -> None:
         """The short path of a commit: a callback of the event loop. It leaves all rare cases to `run`."""

@@ -3,9 +3,13 @@
 from __future__ import annotations
 
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Hashable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import astuple, replace
 from datetime import timedelta
-from typing import Any
+from functools import partial
+from typing import Any, TypeVar
 from urllib.parse import urlsplit
 
 from obstore.exceptions import BaseError
@@ -32,18 +36,38 @@ from threefold.stores.s3_lock import S3Locks
 # closed early.
 _POOL_IDLE = timedelta(seconds=15)
 
+_shared: ContextVar[dict[Hashable, Any] | None] = ContextVar("shared clients", default=None)
+
+T = TypeVar("T")
+
+
+@contextmanager
+def shared_clients() -> Iterator[None]:
+    """Within this context, stores that differ only in name and prefix share obstore's client and its connections.
+
+    All stores with the same certificates share a TLS context. Reading the certificates is most of the time and of the
+    memory that it takes to open a store. The connections for commits are never shared.
+    """
+    token = _shared.set({})
+    try:
+        yield
+    finally:
+        _shared.reset(token)
+
+
+def _once(key: Hashable, create: Callable[[], T]) -> T:
+    known: dict[Hashable, T] | None = _shared.get()
+    if known is None:
+        return create()
+    if key not in known:
+        known[key] = create()
+    return known[key]
+
 
 def open_clients(config: StoreConfig, place: StoreLocation) -> Clients:
     """Create the clients without connecting. Raises BadInput."""
-    identity = IDENTITY[place.scheme] if config.secret_access_key is None else frozenset[str]()
-    try:
-        with provider_variables(identity, proxies=asks_through_proxy(config)):
-            client = _CLIENTS[place.scheme](config, place)
-    except (BaseError, ValueError):  # the error text may contain a key, so it is not passed on
-        raise BadInput(
-            f"invalid settings for store {config.name}",
-            hint="check access_key_id, secret_access_key and endpoint, and that ca_file contains PEM certificates",
-        ) from None
+    settings = repr(astuple(replace(config, name="", url=f"{place.scheme}://{place.bucket}")))
+    client = _once((settings, _certificates(config)), partial(_provider_client, config, place))
     direct = _direct_arguments(config, place)
     if direct is None:
         return Clients(client)
@@ -51,6 +75,18 @@ def open_clients(config: StoreConfig, place: StoreLocation) -> Clients:
     creates = S3Creates(**direct, clock=clock)
     bulk = S3BulkCreates(direct["endpoint"], direct["tls"], creates.signed_head)
     return Clients(client, creates, S3Locks(**direct, clock=clock, mode=config.lock_mode), bulk)
+
+
+def _provider_client(config: StoreConfig, place: StoreLocation) -> S3Store | GCSStore | AzureStore:
+    identity = IDENTITY[place.scheme] if config.secret_access_key is None else frozenset[str]()
+    try:
+        with provider_variables(identity, proxies=asks_through_proxy(config)):
+            return _CLIENTS[place.scheme](config, place)
+    except (BaseError, ValueError):  # the error text may contain a key, so it is not passed on
+        raise BadInput(
+            f"invalid settings for store {config.name}",
+            hint="check access_key_id, secret_access_key and endpoint, and that ca_file contains PEM certificates",
+        ) from None
 
 
 def _direct_arguments(config: StoreConfig, place: StoreLocation) -> dict[str, Any] | None:
@@ -122,18 +158,26 @@ def _options(config: StoreConfig) -> dict[str, Any]:
     if config.headers:
         client["default_headers"] = dict(config.headers)
     if config.ca_file is not None:
-        try:
-            client["root_certificate"] = config.ca_file.read_bytes()
-        except OSError as error:
-            raise BadInput(
-                f"cannot read the ca_file of store {config.name}: {error.strerror}",
-                hint=f"check the path {config.ca_file}",
-            ) from None
+        client["root_certificate"] = _certificates(config)
     return {"client_options": client, "retry_config": {"max_retries": 0, "retry_timeout": timedelta(0)}}
+
+
+def _certificates(config: StoreConfig) -> bytes:
+    try:
+        return b"" if config.ca_file is None else config.ca_file.read_bytes()
+    except OSError as error:
+        raise BadInput(
+            f"cannot read the ca_file of store {config.name}: {error.strerror}",
+            hint=f"check the path {config.ca_file}",
+        ) from None
 
 
 def trusted(config: StoreConfig) -> ssl.SSLContext:
     """A TLS context that trusts the system's certificate authorities and those in ca_file."""
+    return _once(_certificates(config), partial(_tls_context, config))
+
+
+def _tls_context(config: StoreConfig) -> ssl.SSLContext:
     context = ssl.create_default_context()
     if config.ca_file is not None:
         context.load_verify_locations(config.ca_file)

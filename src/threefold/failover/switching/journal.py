@@ -19,9 +19,11 @@ from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.sealed_document import nonce_from
 from threefold.quorum.driver import Driver
+from threefold.quorum.majority import QUORUM
 from threefold.quorum.membership import INITIAL_MEMBERSHIP, Membership
 from threefold.quorum.requests import Procedure
-from threefold.stores.store import ObjectStore
+from threefold.stores.fan_out import answers_before_deadline
+from threefold.stores.store import ABSENT, ObjectStore
 
 TIMEOUT_S: Final = 10.0
 
@@ -48,6 +50,8 @@ class SwitchJournal:
         """
         self._deciders = DecisionStores(tuple(stores), keyring, membership.generation)
         self._membership = membership
+        self._stores = stores
+        self._next_asked = list(stores)
         self._driver = Driver(stores, clock)
         self._keyring = keyring
         self._clock = clock
@@ -64,6 +68,19 @@ class SwitchJournal:
         found = await self._run(read_switches(self._deciders, self._known))
         self._known = found
         return found
+
+    async def seems_newest(self, number: int) -> bool:
+        """Whether two stores have no order after switch ``number``. It takes two requests, and `read` nine.
+
+        A decided order is on one of any two stores, unless that one was emptied or replaced. So the answer may only
+        postpone a `read`, and no decision may depend on it.
+        """
+        key, asked = key_of(number + 1, 0), self._next_asked[:QUORUM]
+        stores = {name: self._stores[name] for name in asked}
+        answers = await answers_before_deadline(stores, lambda store: store.read(key))
+        absent = [name for name in asked if answers.get(name) is ABSENT]
+        self._next_asked.sort(key=lambda name: name in asked and name not in absent)  # the third replaces a failing one
+        return len(absent) >= QUORUM
 
     async def active(self) -> Active:
         """Which site is active, and whether a switch is under way. Raises Unavailable."""
