@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from threefold.kernel.clock import Clock
 from threefold.kernel.keys import Keyring
 from threefold.kernel.report import Report
+from threefold.protect.leader_feed import LeaderFeed
 from threefold.protect.primary_watch import CommitLog
 from threefold.protect.spool_manager import SpoolLocation
 from threefold.protect.stream import Durability
@@ -36,4 +37,5 @@ class Deployment:
     snapshot_command: tuple[str, ...] = ()  # takes a snapshot when a new part of the log needs one
     # Whether the switch of this number seems to be the newest. Cheaper than a read of the active site, but no proof.
     seems_newest: Callable[[int], Awaitable[bool]] | None = None
+    feed: LeaderFeed = field(default_factory=LeaderFeed)
     commit_log: CommitLog = field(default_factory=CommitLog)

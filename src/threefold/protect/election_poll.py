@@ -47,6 +47,7 @@ async def wait_for_leadership(
     async with _PrimaryView(primary) as view:
         while True:
             leader, known = await beacon.find_leader(deps.stores, deps.keyring)
+            deps.feed.read(leader, clock.monotonic(), certain=known)
             ours = leader is not None and leader.machine == deps.machine and leader.pid == os.getpid()
             if ours and not fenced:
                 return waited

@@ -91,13 +91,14 @@ class Leader:
         self.writer = LogWriter(self._driver, self.appender, scope.codec, deps.clock, self._settled)
         if spooling is not None:
             spooling.adopt(self.appender, fits=leadership.spool_fits)
-        self.stream = Stream(self.writer, deps.clock, deps.durability, spooling)
+        self.stream = Stream(self.writer, deps.clock, deps.durability, spooling, deps.feed.commit_wait)
         self.reason = ""
         self.snapshot: PartSnapshot | None = None  # of the newest part of the log
         self._beat = 0
         self._segment = self.appender.settled // self.wal_segment_bytes  # the WAL segment that is being written
         self._segment_ended = asyncio.Event()  # a WAL segment was completed since the last beacon
         self._filled_missing = dict.fromkeys(scope.stores, 0)
+        self._filled_bytes = dict.fromkeys(scope.stores, 0)
         self._filling = ""
         self._trimmed: tuple[int, int] | None = None
         self._away: set[str] = set()  # stores that did not answer for a while: may also lack objects of other writers
@@ -325,9 +326,9 @@ class Leader:
                     or rounds == 1
                     or rounds % _SWEEP_EVERY == 0
                 ):
-                    missing = queue.missing
+                    missing, dropped_bytes = queue.missing, queue.dropped_bytes
                     if await self._fill(name):
-                        self._filled_missing[name] = missing
+                        self._filled_missing[name], self._filled_bytes[name] = missing, dropped_bytes
                         self._away.discard(name)
                         self._trimmed = None  # the store still has entries that were trimmed while it was away
             if self._joining is not None:
@@ -421,7 +422,7 @@ class Leader:
         self._beat += 1
         now = self._deps.clock.monotonic()
         health = {line.name: line for line in self._deps.health.snapshot(now)}
-        return LeaderStatus(
+        status = LeaderStatus(
             epoch=self._leadership.epoch,
             writer=self._leadership.scope.writer,
             host=self._deps.host,
@@ -449,6 +450,15 @@ class Leader:
             accepted_s=self._writes.ages(now),
             voters=tuple(self.appender.queues),
         )
+        self._deps.feed.written(status, self._behind_bytes(), now)
+        return status
+
+    def _behind_bytes(self) -> dict[str, int]:
+        """How much of this epoch's objects each voting store lacks."""
+        return {
+            name: queue.waiting_bytes + queue.flying_bytes + queue.dropped_bytes - self._filled_bytes[name]
+            for name, queue in self.appender.queues.items()
+        }
 
     def _line(self, name: str, health: StoreHealth | None) -> StoreLine:
         creates = (

@@ -25,6 +25,7 @@ from typing import Final
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.metrics import Histogram
 from threefold.postgres.messages import Keepalive, WalData
 from threefold.postgres.replication import ReplicationLink, StreamEnd
 from threefold.postgres.socket_watch import SocketWatch
@@ -55,12 +56,18 @@ class Stream:
     """Receives the WAL of one epoch, over one connection at a time."""
 
     def __init__(
-        self, writer: LogWriter, clock: Clock, durability: Durability, spooling: SpoolManager | None = None
+        self,
+        writer: LogWriter,
+        clock: Clock,
+        durability: Durability,
+        spooling: SpoolManager | None = None,
+        waits: Histogram | None = None,
     ) -> None:
         self._writer = writer
         self._clock = clock
         self._durability = durability
         self._spooling = spooling
+        self._waits = waits or Histogram()
         self._moved = clock.monotonic()  # when an entry last settled
         self._last = bytearray()
         self._watch: SocketWatch | None = None
@@ -219,6 +226,7 @@ class Stream:
         arrived = None
         while self._arrivals and self._arrivals[0][0] <= lsn:
             arrived = self._arrivals.popleft()[1]
+            self._waits.observe(now - arrived)
         self.send_status()
         if arrived is not None:
             self._group_commit.settled(now - arrived, now)

@@ -387,6 +387,7 @@ class Appender:
                 dropped = queue.waiting.popleft()[0]
                 queue.waiting_bytes -= len(dropped.body)
                 queue.missing += not dropped.optional
+                queue.dropped_bytes += 0 if dropped.optional else len(dropped.body)
 
     def _next_segment(self) -> list[Send]:
         if self._segment is not None or not self._builder.whole:

@@ -54,6 +54,7 @@ class SendQueue:
     pauses: int = 0  # how many of these failures started a pause
     retry_at: float = 0.0
     missing: int = 0  # objects that the store lacks and that left the queue; protect/fill.py copies them
+    dropped_bytes: int = 0  # the size of the missing objects that left the queue because it was full
     reason: str = ""
 
     def may_send(self, flying_bytes: int, flying: int = WINDOW) -> bool:

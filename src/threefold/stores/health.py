@@ -22,6 +22,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import Enum
 
+from threefold.kernel.metrics import Histogram
+
 SMALL = 256 * 1024  # bytes
 WINDOW = 60.0  # seconds of samples that the percentiles cover
 SAMPLES = 512  # maximum for each store and operation
@@ -41,6 +43,9 @@ class StoreOperation(Enum):
     READ = "read"
     LIST = "list"
     DELETE = "delete"
+
+
+_WRITES = (StoreOperation.CREATE, StoreOperation.WRITE)
 
 
 class HealthState(Enum):
@@ -88,6 +93,7 @@ class _Track:
 @dataclass(slots=True)
 class _StoreStats:
     tracks: dict[StoreOperation, _Track] = field(default_factory=dict)
+    write_seconds: Histogram = field(default_factory=Histogram)
     requests: int = 0
     failures: int = 0
     consecutive_failures: int = 0
@@ -130,6 +136,12 @@ class HealthBook:
         stats.last_answer_at = now
         if size <= SMALL:
             stats.took(operation, seconds, now)
+            if operation in _WRITES:
+                stats.write_seconds.observe(seconds)
+
+    def write_seconds(self, name: str) -> Histogram:
+        """The durations of the store's successful small writes."""
+        return self._stats[name].write_seconds
 
     def record_cancelled(self, name: str, operation: StoreOperation, seconds: float, now: float) -> None:
         """Record a request that was cancelled after ``seconds``. It counts as a latency sample, but not as a failure.

@@ -29,6 +29,7 @@ from threefold.failover.detection.store_monitor import StoreMonitor
 from threefold.kernel.clock import Clock
 from threefold.kernel.keys import Keyring
 from threefold.kernel.sealed_document import nonce_from
+from threefold.protect.leader_feed import LeaderFeed
 from threefold.stores.store import ObjectStore
 
 _CLOCK_INTERVAL_S: Final = 0.1
@@ -139,6 +140,10 @@ class Monitor:
 
     def draas(self) -> LeaderObservation:
         return self._stores.draas()
+
+    def report_leader_to(self, feed: LeaderFeed) -> None:
+        """Record each read of the leader's beacon in ``feed``."""
+        self._stores.feed = feed
 
     def listen(self, listener: Callable[[MonitorReport], None]) -> None:
         """Call ``listener`` with every new report of another monitor."""

@@ -16,8 +16,10 @@ from threefold.failover.detection.monitor_report import LeaderObservation, Monit
 from threefold.failover.detection.phi_accrual import PhiAccrualDetector
 from threefold.kernel.clock import Clock
 from threefold.kernel.keys import Keyring
+from threefold.kernel.majority import QUORUM
 from threefold.protect import beacon
 from threefold.protect.beacon import LeaderStatus
+from threefold.protect.leader_feed import LeaderFeed
 from threefold.stores.beacons import PREFIX as BEACONS
 from threefold.stores.beacons import beacon_keys, decode_copies, list_beacons, read_beacon
 from threefold.stores.store import ABSENT, ObjectStore, Page
@@ -70,6 +72,7 @@ class StoreMonitor:
         self.leader: LeaderStatus | None = None
         self._leader_beats = PhiAccrualDetector(beacon.PERIOD_S, at())
         self._leader_changed = False
+        self.feed = LeaderFeed()
         self._newest = ReportFreshness()
         self._unchanged: dict[str, int] = {}  # by object key: rounds without a new report
         self._unknown_keys: dict[str, Sequence[str]] = {}  # of the leader's beacon, by store (`BeaconCopies`)
@@ -124,6 +127,8 @@ class StoreMonitor:
         self.ms[name] = round((self._clock.monotonic() - began) * 1000, 1)
         if isinstance(body, bytes):
             self._record_leader(name, body)
+        answering = sum(seen is ProbeResult.OK for seen in self.seen().values())
+        self.feed.read(self.leader, self._clock.monotonic(), certain=answering >= QUORUM)
         if not self._reads_reports:
             return
         if with_listing:

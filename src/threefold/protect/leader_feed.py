@@ -1,0 +1,58 @@
+"""The newest status of the leader that this process has written or read, kept for the monitoring.
+
+Times are monotonic. A beacon proves that its leader lives only when it was seen to change, so no clocks are compared.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from math import inf
+
+from threefold.kernel.metrics import Histogram
+from threefold.protect.beacon import LeaderStatus, sequence
+from threefold.protect.protection import LEADER_SILENT_S
+
+
+class LeaderFeed:
+    def __init__(self) -> None:
+        self.status: LeaderStatus | None = None
+        self.commit_wait = Histogram()
+        self.behind_bytes: Mapping[str, int] = {}  # by voting store; known only to the leader
+        self.read_at = -inf  # the last attempt to read the beacon
+        self._own = False
+        self._changed_at = -inf
+        self._observed_at = -inf  # when the newest status was last known
+        self._unchanged_since = inf
+
+    def written(self, status: LeaderStatus, behind_bytes: Mapping[str, int], now: float) -> None:
+        """Record this process's own status."""
+        self.status, self.behind_bytes, self._own = status, behind_bytes, True
+        self._changed_at = self._observed_at = self._unchanged_since = now
+
+    def read(self, status: LeaderStatus | None, now: float, *, certain: bool) -> None:
+        """Record a read of the beacon. ``certain``: enough stores answered to rule out a newer one."""
+        self.read_at, continuous = now, self.observes(now)
+        newer = status is not None and (self.status is None or sequence(status) > sequence(self.status))
+        if newer:
+            self.status, self._own = status, False
+            self._changed_at = now if continuous else -inf
+        if newer or not continuous:
+            self._unchanged_since = now
+        if newer or certain:
+            self._observed_at = now
+
+    def observes(self, now: float) -> bool:
+        """Whether this process would have noticed a recent status."""
+        return now - self._observed_at <= LEADER_SILENT_S
+
+    def current(self, now: float) -> LeaderStatus | None:
+        """The status, if it is known to be recent."""
+        return self.status if now - self._changed_at <= LEADER_SILENT_S else None
+
+    def leads(self, now: float) -> bool:
+        status = self.current(now)
+        return self._own and status is not None and status.state != "stopped"
+
+    def is_silent(self, now: float) -> bool:
+        """Whether the stores show that no leader reports."""
+        return self.observes(now) and self._observed_at - self._unchanged_since > LEADER_SILENT_S
