@@ -30,6 +30,7 @@ from tests.scenarios.network import Network
 from tests.scenarios.testbed import PORT, TIMEOUT_FACTOR, free_shared_memory
 from threefold.storage_server.credentials import ENV_KEY, ENV_SECRET
 
+STORE_SECRET = "the-secret-of-each-store"
 _TIMEOUT_S = 90 * TIMEOUT_FACTOR
 
 
@@ -110,7 +111,7 @@ class PageTestbed:
         return process.output
 
     async def start_stores(self) -> None:
-        """Starts each store on the host of its name. Its access key is its name, with the secret `PASSWORD`."""
+        """Starts each store on the host of its name. Its access key is its name, with the secret `STORE_SECRET`."""
         for store in self.settings["store"]:
             name, port = store["name"], urlsplit(store["endpoint"]).port or 443
             listen = f"{self.addresses[name]}:{port}"
@@ -118,7 +119,8 @@ class PageTestbed:
                 f"threefold storage serve --data disk --listen {listen} --bucket {urlsplit(store['url']).netloc} "
                 f"--tls-cert ../{self.certificate.name} --tls-key ../{self.private_key.name} --min-free {2**26}"
             )
-            await self.start(name, command, **{ENV_KEY: name, ENV_SECRET: PASSWORD}).wait_for_output(listen, _TIMEOUT_S)
+            server = self.start(name, command, **{ENV_KEY: name, ENV_SECRET: STORE_SECRET})
+            await server.wait_for_output(listen, _TIMEOUT_S)
 
     def lose(self, *hosts: str) -> None:
         """Disconnects the hosts at the same moment, kills their processes and empties their disks."""
@@ -177,10 +179,10 @@ def _certificates(home: Path, addresses: list[str]) -> tuple[Path, Path, Path]:
     """Creates an authority's certificate, a certificate for all addresses, and its private key."""
     new = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes"
     names = ",".join(f"IP:{address}" for address in addresses)
+    extensions = f"-addext basicConstraints=CA:FALSE -addext subjectAltName={names}"
     for options in (
         "-subj /CN=authority -out ca.pem -keyout ca.key -addext keyUsage=keyCertSign",
-        "-subj /CN=server -out server.crt -keyout server.key -CA ca.pem -CAkey ca.key "
-        f"-addext basicConstraints=CA:FALSE -addext subjectAltName={names}",
+        f"-subj /CN=server -out server.crt -keyout server.key -CA ca.pem -CAkey ca.key {extensions}",
     ):
         subprocess.run(f"{new} {options}".split(), cwd=home, check=True, capture_output=True)
     return home / "ca.pem", home / "server.crt", home / "server.key"
