@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import signal
 import socket
 import sys
 from functools import partial
@@ -25,17 +24,14 @@ from threefold.bootstrap.components import (
 )
 from threefold.bootstrap.failover import overdue_of
 from threefold.bootstrap.keys import wrapped_key_of
-from threefold.bootstrap.systems import Supervisor
 from threefold.bootstrap.upkeep import renewal_of
-from threefold.cli import find_settings
-from threefold.cli.common import execute, settings
 from threefold.cli.options import CONFIG, AllSystems, Config, Json, Quiet
 from threefold.cli.output import Output
+from threefold.cli.systems import serve_systems
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.machine_id import this_machine
 from threefold.kernel.malloc import return_large_blocks
-from threefold.kernel.open_files import raise_open_file_limit
 from threefold.protect.agent_process import AgentProgram, keep_agent
 from threefold.protect.background import StartTask, background_tasks
 from threefold.protect.deployment import Deployment
@@ -78,15 +74,9 @@ def protect(
     """
     output = Output(as_json, quiet)
     return_large_blocks()
-    if not all_systems:
-        work = _protect_one(settings(config, output), config, take_over=take_over, waits=wait)
-    elif take_over:
+    if all_systems and take_over:
         raise BadInput("--take-over applies to one system", hint="run: threefold protect --system NAME --take-over")
-    else:
-        find_settings.all_systems()
-        raise_open_file_limit()
-        work = _protect_all(waits=wait)
-    execute(work, output, logs=True)
+    serve_systems(partial(_protect, take_over=take_over, waits=wait), None if all_systems else config, output)
     output.result({"stopped": True}, "stopped")
 
 
@@ -135,22 +125,6 @@ def _deployment(found: Settings, parts: Components, lag: float | None, snapshot:
         snapshot_command=snapshot,
         seems_newest=journal_of(parts).seems_newest,
     )
-
-
-def _on_signal(*numbers: signal.Signals) -> asyncio.Event:
-    received = asyncio.Event()
-    for number in numbers:
-        asyncio.get_running_loop().add_signal_handler(number, received.set)
-    return received
-
-
-async def _protect_one(found: Settings, config: Path, *, take_over: bool, waits: bool) -> None:
-    await _protect(found, config, _on_signal(signal.SIGTERM, signal.SIGINT), take_over=take_over, waits=waits)
-
-
-async def _protect_all(*, waits: bool) -> None:
-    supervisor = Supervisor(find_settings.all_systems, partial(_protect, take_over=False, waits=waits), SystemClock())
-    await supervisor.run(stop=_on_signal(signal.SIGTERM, signal.SIGINT), reload=_on_signal(signal.SIGHUP))
 
 
 async def _protect(found: Settings, config: Path, stop: asyncio.Event, *, take_over: bool, waits: bool) -> None:

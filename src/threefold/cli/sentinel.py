@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import asyncio
 import re
-import signal
 import socket
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -13,9 +13,9 @@ import typer
 
 from threefold import telemetry
 from threefold.bootstrap.components import conninfo_of, open_parts
-from threefold.cli.common import execute, settings
-from threefold.cli.options import CONFIG, Config, Json, Quiet
+from threefold.cli.options import CONFIG, AllSystems, Config, Json, Quiet
 from threefold.cli.output import Output
+from threefold.cli.systems import serve_systems
 from threefold.failover.detection.monitor import Monitor, MonitoredSite, MonitorId
 from threefold.failover.detection.sentinel import run_sentinel
 from threefold.kernel.errors import BadInput
@@ -47,6 +47,7 @@ def sentinel(
             help="The interval of empty test commits on the active primary; 0s disables them.", metavar="DURATION"
         ),
     ] = "10s",
+    all_systems: AllSystems = False,
     config: Config = CONFIG,
     as_json: Json = False,
     quiet: Quiet = False,
@@ -56,10 +57,11 @@ def sentinel(
     Runs until it receives SIGTERM or Ctrl-C. It decides nothing; its reports let the failure detector distinguish a
     failed site from a broken connection. Run one at the primary's site and one at a third site.
 
+    With --all, one process monitors every system of this host. SIGHUP applies new, changed and removed settings files.
+
     [bold]Example:[/] threefold sentinel --name office-door --site karachi-office
     """
     output = Output(as_json, quiet)
-    found = settings(config, output)
     name = name or _host_name()
     if _NAME.fullmatch(name) is None:
         raise BadInput(
@@ -71,14 +73,15 @@ def sentinel(
             "invalid --every: it must be from 200ms to 10s",
             hint="without a report for a few seconds, a sentinel counts as silent",
         )
+    work = partial(_sentinel, name=name, site=site, period=period, writes=write_period)
+    serve_systems(work, None if all_systems else config, output)
+    output.result({"stopped": True, "sentinel": name}, f"the sentinel {name} has stopped")
+
+
+async def _sentinel(
+    found: Settings, _config: Path, stop: asyncio.Event, *, name: str, site: str | None, period: float, writes: float
+) -> None:
     site = _local_site(found) if site is None else site
-    execute(_sentinel(found, output, name, site, period, write_period), output, logs=True)
-
-
-async def _sentinel(found: Settings, output: Output, name: str, site: str, period: float, writes: float) -> None:
-    stop = asyncio.Event()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, stop.set)
     async with open_parts(found, verb="sentinel") as parts:
         targets = [
             MonitoredSite(each.name, conninfo_of(found, each.dsn), each.data_dir if _is_here(each.data_dir) else None)
@@ -97,7 +100,6 @@ async def _sentinel(found: Settings, output: Output, name: str, site: str, perio
             period_s=period,
         )
         await run_sentinel(monitor, telemetry.report, stop)
-    output.result({"stopped": True, "sentinel": name}, f"the sentinel {name} has stopped")
 
 
 def _local_site(found: Settings) -> str:

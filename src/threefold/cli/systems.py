@@ -1,0 +1,41 @@
+"""Runs a long-running verb for one system or, with ``--all``, for every system of this host."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from pathlib import Path
+
+from threefold.bootstrap.systems import Supervisor, SystemWork
+from threefold.cli.common import execute, settings
+from threefold.cli.find_settings import all_systems
+from threefold.cli.output import Output
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.open_files import raise_open_file_limit
+from threefold.settings.sections import Settings
+
+
+def serve_systems(work: SystemWork, config: Path | None, output: Output) -> None:
+    """Run ``work`` until SIGTERM or Ctrl-C. ``config``: the settings of the one system; None for all systems."""
+    if config is not None:
+        execute(_serve_one(work, settings(config, output), config), output, logs=True)
+        return
+    all_systems()  # an empty folder is an error at the start, but not at a reload
+    raise_open_file_limit()
+    execute(_serve_all(work), output, logs=True)
+
+
+async def _serve_one(work: SystemWork, found: Settings, config: Path) -> None:
+    await work(found, config, _on_signal(signal.SIGTERM, signal.SIGINT))
+
+
+async def _serve_all(work: SystemWork) -> None:
+    supervisor = Supervisor(all_systems, work, SystemClock())
+    await supervisor.run(stop=_on_signal(signal.SIGTERM, signal.SIGINT), reload=_on_signal(signal.SIGHUP))
+
+
+def _on_signal(*numbers: signal.Signals) -> asyncio.Event:
+    received = asyncio.Event()
+    for number in numbers:
+        asyncio.get_running_loop().add_signal_handler(number, received.set)
+    return received
