@@ -84,7 +84,9 @@ class PartLeader(Leader):
         line = line_of(part_of(found.timeline) + 1, number)
         self.world.note(f"{self.name} begins part {part_of(line)} at {at}")
         self.run.new_parts += 1
-        return start.opening_of_part(found, self.epoch, line, Lsn(at), ended="", reason=""), True
+        successor = self.epoch if self.epoch % 2 else 0  # the primary of every other epoch was upgraded
+        self.run.checker.successors[self.epoch] = successor
+        return start.opening_of_part(found, self.epoch, line, Lsn(at), ended="", reason="", successor=successor), True
 
     def _has_wal_at(self, at: int) -> bool:
         return max(getattr(self.primary, "wal_start", 0), ORIGIN) <= at <= self.primary.flushed
@@ -109,6 +111,7 @@ class PartChecker(Checker):
         self._acknowledged: dict[int, tuple[Timeline, int]] = {}  # by epoch
         # The newest epoch whose slot 0 was on two stores, and the epochs of each part according to it.
         self._parts: tuple[int, list[Spans]] = 0, []
+        self.successors: dict[int, int] = {}  # by the epoch that began a part
 
     def on_epoch_start(self, epoch: int, number: int, leader: Leader) -> None:
         assert isinstance(leader, PartLeader)
@@ -163,6 +166,8 @@ class PartChecker(Checker):
 
     def _same_bytes(self, scope: Scope, found: LogState, process: str, last_segments: int | None) -> Any:
         """Compares a part with the WAL of its last timeline and with everything that its epochs acknowledged."""
+        if any(part.successor != self.successors[part.ended_by] for part in found.earlier):
+            self._fail(f"2 one history: {process} reads another system identifier than the part began with")
         timeline = self.end_timeline(found)
         begin = int(found.start)
         if last_segments is not None and found.segment is not None:

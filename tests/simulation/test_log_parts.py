@@ -68,6 +68,19 @@ def drops_earlier_parts() -> Any:
     return patched(start, "opening", make)
 
 
+def drops_successors() -> Any:
+    """The slot 0 of the next epoch does not repeat the system identifiers of the parts."""
+
+    def make(opening: Any) -> Any:
+        def opens(*arguments: Any) -> Any:
+            begin = opening(*arguments)
+            return replace(begin, earlier=tuple(replace(part, successor=0) for part in begin.earlier))
+
+        return opens
+
+    return patched(start, "opening", make)
+
+
 def reuses_segment_names() -> Any:
     """Names segments only by PostgreSQL's timeline."""
 
@@ -93,7 +106,13 @@ def trims_earlier_parts() -> Any:
 
 @pytest.mark.parametrize(
     ("fault", "known_seed"),  # the seed that is known to detect the fault is tried first
-    [(ignores_the_tail, 76), (drops_earlier_parts, 8), (reuses_segment_names, 4), (trims_earlier_parts, 4)],
+    [
+        (ignores_the_tail, 76),
+        (drops_earlier_parts, 8),
+        (drops_successors, 8),
+        (reuses_segment_names, 4),
+        (trims_earlier_parts, 4),
+    ],
 )
 def test_lost_parts_are_detected(fault: Callable[[], AbstractContextManager[Any]], known_seed: int) -> None:
     found = (check_seed(seed, fault)[1] for seed in (known_seed, *range(200)))

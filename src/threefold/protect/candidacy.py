@@ -37,6 +37,7 @@ from dataclasses import dataclass, replace
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, Unavailable
+from threefold.kernel.features import FeatureGate, allow_all
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.report import Report
@@ -45,13 +46,13 @@ from threefold.postgres.timeline import begins_at, parse_history
 from threefold.postgres.wal import segment_no, segment_start
 from threefold.protect.active_site import ActiveSite, ReadActiveSite, SiteChangedError
 from threefold.protect.comparison import Comparison, compare, history_file, same_lineage
-from threefold.protect.continuity import Continuation, NewPart, require_same_system
+from threefold.protect.continuity import Continuation, NewPart
 from threefold.protect.log_init import Log
 from threefold.protect.spool_manager import SpoolManager
 from threefold.quorum import object_keys
 from threefold.quorum.driver import Driver
 from threefold.quorum.entry_cache import EntryCache
-from threefold.quorum.history import EarlierPart
+from threefold.quorum.history import EarlierPart, systems_of
 from threefold.quorum.history import History as Spans
 from threefold.quorum.leader_change import Resumed, fence, resume, segment_on_two
 from threefold.quorum.log_walk import LogState
@@ -88,6 +89,11 @@ class Leadership:
     new_part: NewPart | None = None
 
     @property
+    def system_identifier(self) -> int:
+        """That of the database whose WAL this epoch holds."""
+        return systems_of(self.scope.codec.log, self.earlier)[-1]
+
+    @property
     def part_start(self) -> Lsn:
         """The first byte of the part of the log that this epoch belongs to."""
         return self.spans[0].start if self.spans else self.first.header.start
@@ -119,6 +125,7 @@ class Candidate:
         spooling: SpoolManager | None = None,
         own_end: tuple[int, int] | None = None,
         cache: EntryCache | None = None,
+        gate: FeatureGate = allow_all,
     ) -> None:
         """``link`` is the connection to the primary of ``active``; ``dsn`` opens a second one that reads its WAL.
 
@@ -132,7 +139,7 @@ class Candidate:
         self._link = link
         self._active = active
         self._read_active_site = read_active_site
-        self._comparison = Comparison(stores, log, keyring, clock, link, dsn, spooling)
+        self._comparison = Comparison(stores, log, keyring, clock, link, dsn, spooling, gate)
         self._driver = Driver(stores, clock)
         self._cache = cache or EntryCache()
         self._scope = Scope(
@@ -156,8 +163,6 @@ class Candidate:
 
         Raises Refused for another database system.
         """
-        identity = await self._link.identify()
-        require_same_system(self._log.format.log, identity.system_id)
         decision = await compare(self._driver, self._scope, self._comparison)
         return decision if isinstance(decision, NewPart) else None
 
@@ -200,8 +205,7 @@ class Candidate:
         return Leadership(scope, epoch, first, begin.history, resumed, fits, begin.earlier, settles_only, why)
 
     async def _opening_of_log(self, restart: Lsn) -> EpochOpening:
-        identity = await self._link.identify()
-        require_same_system(self._log.format.log, identity.system_id)
+        await self._comparison.check_first_system()
         timeline, at = await self._segment_start_near(restart)
         return opening(None, await self._free_line(timeline, 0), at)
 
@@ -224,7 +228,7 @@ class Candidate:
         if found.segment is not None:
             await self._driver.run(segment_on_two(self._scope, found.segment.timeline, found.segment.number))
         ended = self._clock.now().isoformat(timespec="seconds")
-        return opening_of_part(found, epoch, line, at, ended=ended, reason=why.reason)
+        return opening_of_part(found, epoch, line, at, ended=ended, reason=why.reason, successor=why.successor)
 
     async def _free_line(self, timeline: int, part: int) -> int:
         """Store the timeline's history under the first free name from ``part`` on, and return that line.

@@ -14,6 +14,7 @@ from functools import partial
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, Unavailable
+from threefold.kernel.features import Feature, FeatureGate, allow_all
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.messages import WalData
@@ -34,8 +35,10 @@ from threefold.protect.continuity import (
 from threefold.protect.log_init import Log
 from threefold.protect.spool_file import SpoolFile
 from threefold.protect.spool_manager import SpoolManager
+from threefold.protect.succession import part_for_successor
 from threefold.quorum import object_keys
 from threefold.quorum.driver import Driver
+from threefold.quorum.history import systems_of
 from threefold.quorum.log_walk import LogState
 from threefold.quorum.parts import line_of, part_of, timeline_of
 from threefold.quorum.read_procedure import read_log
@@ -52,6 +55,10 @@ _AFTER_FORK_BYTES = 32 * 1024 * 1024
 _MAX_ATTEMPTS = 4
 
 
+class HeldBack(Unavailable, kind="Unavailable"):
+    """Protection needs a feature that another process does not know. An operator has to act."""
+
+
 class Comparison:
     """Compares one primary with one log."""
 
@@ -64,6 +71,7 @@ class Comparison:
         link: ReplicationLink,
         dsn: str,
         spooling: SpoolManager | None = None,
+        gate: FeatureGate = allow_all,
     ) -> None:
         """``link`` is a connection to the primary; ``dsn`` opens a second one that reads its WAL."""
         self._stores = stores
@@ -73,13 +81,14 @@ class Comparison:
         self._link = link
         self._dsn = dsn
         self._spooling = spooling
+        self._gate = gate
         self.spool: SpoolFile | None = None  # the spool that continues the log, according to the last decision
 
     async def decide(self, found: LogState) -> Continuation | NewPart:
         """How the primary continues the log. Raises Refused for another system, Unavailable if this is unknown.
 
         Also raises Unavailable for a server in recovery that does not continue the log: it may still catch up, or be
-        promoted.
+        promoted. Raises HeldBack for the first new part while a process does not know parts.
         """
         decision = await self._decide(found)
         if isinstance(decision, NewPart) and await self._link.show("in_hot_standby") == "on":
@@ -87,15 +96,37 @@ class Comparison:
                 f"the server is in recovery and does not continue the log: {decision.reason}",
                 hint="promote it, or let [system] dsn name the server that takes writes; this is retried",
             )
+        # For a successor, `threefold upgrade accept` has checked the processes.
+        if (
+            isinstance(decision, NewPart)
+            and not (found.earlier or decision.successor)
+            and (held := await self._gate(Feature.LOG_PARTS))
+        ):
+            raise HeldBack(
+                f"a new part of the log has to begin ({decision.reason}), but {held}",
+                hint="upgrade or forget those processes, and protection continues: threefold upgrade check",
+            )
         return decision
+
+    async def check_first_system(self) -> None:
+        """For a log that has not begun: raises Refused unless it was initialised for this database system."""
+        require_same_system(self._log.format.log, (await self._link.identify()).system_id)
 
     async def _decide(self, found: LogState) -> Continuation | NewPart:
         identity = await self._link.identify()
-        require_same_system(self._log.format.log, identity.system_id)
+        self.spool = await self._spool(found)
+        protected = systems_of(self._log.format.log, found.earlier)[-1]
+        if identity.system_id != protected:
+            return await part_for_successor(
+                self._stores,
+                self._keyring,
+                part=part_of(found.timeline),
+                protected=protected,
+                primary=identity.system_id,
+            )
         content = await self._link.timeline_history(identity.timeline)
         history = parse_history(identity.timeline, content)
         timeline = timeline_of(found.timeline)
-        self.spool = await self._spool(found)
         # If the primary is on another timeline, it has left the timeline of the spool.
         spool = self.spool if identity.timeline == timeline else None
         end = max(found.end, spool.end) if spool is not None else found.end
@@ -214,6 +245,7 @@ async def compare(driver: Driver, scope: Scope, comparison: Comparison) -> Conti
     for _ in range(_MAX_ATTEMPTS):
         found = await driver.run(read_log(scope), timeout_s=READ_TIMEOUT_S)
         if found is None:
+            await comparison.check_first_system()
             return None
         decision = await comparison.decide(found)
         if isinstance(decision, Continuation) or found.end == end:

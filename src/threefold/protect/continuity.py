@@ -10,7 +10,8 @@ complete record that the log has. There are two cases:
   record in between: a recovery forks after the last complete record, and the log may end within the next one.
 
 The primary also needs to have the WAL that follows. Otherwise a new part of the log begins (quorum/parts.py), which
-needs a new snapshot; everything in the log stays recoverable. Only another database system is refused.
+needs a new snapshot; everything in the log stays recoverable. Another database system is refused, unless an operator
+has accepted it (succession.py).
 
 Timeline numbers do not fence: two servers may both create timeline 2. So a timeline is compared together with the
 history file that the stores keep.
@@ -40,21 +41,28 @@ class Continuation:
 class NewPart:
     """The primary cannot continue the log. ``reason`` completes a sentence that ends with "because".
 
-    ``lacks``: the primary lacks confirmed changes that the log holds.
+    ``lacks``: the primary lacks confirmed changes that the log holds. ``successor``: its system identifier, if that is
+    another one than the log's.
     """
 
     reason: str
     lacks: bool
+    successor: int = 0
 
 
 def require_same_system(log: int, primary: int) -> None:
     """Raises Refused for another database system."""
     if log != primary:
-        raise Refused(
-            f"the primary is another database than the protected one: its system identifier is {primary}, the log is "
-            f"that of {log}",
-            hint="correct [system] dsn; or, to protect this database as well, give it another [system] name",
-        )
+        raise other_system(log, primary)
+
+
+def other_system(log: int, primary: int) -> Refused:
+    return Refused(
+        f"the primary is another database than the protected one: its system identifier is {primary}, the log is "
+        f"that of {log}",
+        hint="correct [system] dsn; or, to protect this database as well, give it another [system] name; "
+        "after pg_upgrade: threefold upgrade accept",
+    )
 
 
 def history_mismatch(timeline: int, log: History, primary: History) -> NewPart | None:

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass, field
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.features import FeatureGate, allow_all
 from threefold.kernel.keys import Keyring
 from threefold.kernel.report import Report
 from threefold.protect.leader_feed import LeaderFeed
@@ -39,3 +40,4 @@ class Deployment:
     seems_newest: Callable[[int], Awaitable[bool]] | None = None
     feed: LeaderFeed = field(default_factory=LeaderFeed)
     commit_log: CommitLog = field(default_factory=CommitLog)
+    gate: FeatureGate = allow_all

@@ -21,8 +21,8 @@ from threefold.postgres.walsender import end_stream
 from threefold.protect import beacon
 from threefold.protect.active_site import ActiveSite, PrimaryAddress, ReadActiveSite
 from threefold.protect.candidacy import Candidate
-from threefold.protect.comparison import wal_of_primary
-from threefold.protect.continuity import require_same_system, still_sends
+from threefold.protect.comparison import HeldBack, wal_of_primary
+from threefold.protect.continuity import still_sends
 from threefold.protect.deployment import Deployment
 from threefold.protect.election import TakeoverTimeouts
 from threefold.protect.election_poll import wait_for_leadership
@@ -33,6 +33,7 @@ from threefold.protect.part_snapshot import PartSnapshot
 from threefold.protect.spool_manager import SpoolManager
 from threefold.protect.store_replacement import change_membership
 from threefold.protect.stream import Stream
+from threefold.protect.succession import part_for_successor
 from threefold.quorum.announcements import put_announcement
 from threefold.quorum.driver import Driver
 from threefold.quorum.entry_cache import EntryCache
@@ -41,6 +42,7 @@ from threefold.quorum.parts import part_of
 from threefold.quorum.recovery_reader import READ_TIMEOUT_S
 
 RECONNECT_S = 0.5
+_HELD_BACK_RETRY_S: Final = 3.0
 _SETTLE_TIMEOUT_S = 5.0
 _SETTLE_POLL_S: Final = 0.05
 _SLOT_POLL_S: Final = 5.0
@@ -136,6 +138,7 @@ class LeaderLoop:
                     self._spooling,
                     self._own_end,
                     self._cache,
+                    self._deps.gate,
                 )
                 new_part = not switched and await candidate.compare_with_log() is not None
                 switched = False
@@ -217,7 +220,7 @@ class LeaderLoop:
     async def _log(self, link: ReplicationLink) -> Log:
         identity = await link.identify()
         wal_segment_bytes = parse_size(await link.show("wal_segment_size"))
-        log = await open_or_create_log(
+        return await open_or_create_log(
             self._deps.stores,
             self._deps.keyring,
             self._deps.clock,
@@ -228,8 +231,6 @@ class LeaderLoop:
             membership=self._deps.membership,
             found=self._deps.named is None and not self._deps.membership.generation,
         )
-        require_same_system(log.format.log, identity.system_id)
-        return log
 
     async def _slot(self, link: ReplicationLink) -> Lsn:
         """Return the oldest LSN that our replication slot keeps. Creates the slot if it is missing or invalidated.
@@ -328,7 +329,7 @@ class LeaderLoop:
             link = await self._connect()
             try:
                 identity = await link.identify()
-                require_same_system(leader.system_identifier, identity.system_id)
+                await self._check_system(leader, identity.system_id)
                 history = parse_history(identity.timeline, await link.timeline_history(identity.timeline))
                 received = leader.stream.received
                 if not still_sends(leader.timeline, received, flushed=identity.flushed, history=history):
@@ -356,6 +357,13 @@ class LeaderLoop:
                 await self._later(error)
             finally:
                 await link.close()
+
+    async def _check_system(self, leader: Leader, primary: int) -> None:
+        """Raises NewEpochError for an accepted successor, and as `part_for_successor` for any other database system."""
+        deps, part, protected = self._deps, part_of(leader.line), leader.system_identifier
+        if primary != protected:
+            await part_for_successor(deps.stores, deps.keyring, part=part, protected=protected, primary=primary)
+            raise NewEpochError
 
     async def _received(self, leader: Leader, link: ReplicationLink) -> StreamEnd:
         """Receive until the stream ends. Raises Unavailable when the connection has to be closed.
@@ -451,10 +459,13 @@ class LeaderLoop:
             await self._deps.clock.sleep(RECONNECT_S)
 
     async def _later(self, error: Unavailable) -> None:
+        held = isinstance(error, HeldBack)
         if error.message != self._reported:  # log a repeated error only once
             self._reported = error.message
-            self._deps.report("trying again", level="warning", reason=error.message, hint=error.hint)
-        await self._deps.clock.sleep(RECONNECT_S)
+            self._deps.report(
+                "trying again", level="error" if held else "warning", reason=error.message, hint=error.hint
+            )
+        await self._deps.clock.sleep(_HELD_BACK_RETRY_S if held else RECONNECT_S)
 
 
 async def cancel_and_wait(task: asyncio.Task[None]) -> None:

@@ -8,14 +8,15 @@ from typing import Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
+from threefold.kernel.features import FeatureGate, allow_all
 from threefold.kernel.keys import Keyring
 from threefold.kernel.report import discard_event
 from threefold.postgres.replication import ReplicationLink
 from threefold.postgres.slots import invalidated
 from threefold.postgres.wal import parse_size
 from threefold.protect.active_site import PrimaryAddress
-from threefold.protect.comparison import Comparison, compare
-from threefold.protect.continuity import Continuation, NewPart, require_same_system
+from threefold.protect.comparison import Comparison, HeldBack, compare
+from threefold.protect.continuity import Continuation, NewPart
 from threefold.protect.log_init import is_uninitialised, open_or_create_log
 from threefold.protect.preflight import Level, PreflightFinding
 from threefold.quorum.driver import Driver
@@ -36,15 +37,16 @@ async def check_log(
     primary: PrimaryAddress,
     membership: Membership,
     spool: Path | None = None,
+    gate: FeatureGate = allow_all,
 ) -> PreflightFinding:
     """``spool``: the file on this machine that holds commits that the log does not have yet."""
     if spool is not None:
         detail = f"{spool} holds confirmed changes: `threefold protect` writes them to the log first"
         return PreflightFinding(_NAME, Level.WARNING, detail, "-- shell: threefold protect")
     try:
-        decision = await _decide(stores, keyring, clock, primary, membership)
+        decision = await _decide(stores, keyring, clock, primary, membership, gate)
         lost = await invalidated(primary.dsn, primary.slot)
-    except (BadInput, Refused) as error:
+    except (BadInput, Refused, HeldBack) as error:
         return PreflightFinding(_NAME, Level.FAILED, error.message, error.hint)
     except MembershipChangedError:
         return PreflightFinding(
@@ -69,7 +71,12 @@ def finding(decision: Continuation | NewPart | None, lost_slot: str) -> Prefligh
 
 
 async def _decide(
-    stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, primary: PrimaryAddress, membership: Membership
+    stores: Mapping[str, ObjectStore],
+    keyring: Keyring,
+    clock: Clock,
+    primary: PrimaryAddress,
+    membership: Membership,
+    gate: FeatureGate,
 ) -> Continuation | NewPart | None:
     driver = Driver(stores, clock)
     async with await ReplicationLink.connect(primary.dsn, application_name="threefold check", clock=clock) as link:
@@ -88,7 +95,6 @@ async def _decide(
             membership=membership,
             found=False,
         )
-        require_same_system(log.format.log, identity.system_id)
         codec = Codec(keyring, log.format.log)
         scope = Scope(
             log.members,
@@ -99,4 +105,4 @@ async def _decide(
             membership=log.membership,
             primary_resends=True,
         )
-        return await compare(driver, scope, Comparison(stores, log, keyring, clock, link, primary.dsn))
+        return await compare(driver, scope, Comparison(stores, log, keyring, clock, link, primary.dsn, gate=gate))

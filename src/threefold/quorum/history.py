@@ -55,13 +55,15 @@ class EarlierPart:
     """A part of the log that ended because the primary could not continue it.
 
     ``spans``: its epochs, all on two stores. ``ended_by``: the epoch that started the next part. ``ended``: the time,
-    by the clock of the DRaaS server, in ISO 8601. ``reason``: the cause, as text.
+    by the clock of the DRaaS server, in ISO 8601. ``reason``: the cause, as text. ``successor``: the system
+    identifier of the next part if that is another one, as after pg_upgrade; otherwise 0.
     """
 
     spans: History
     ended_by: int
     ended: str
     reason: str
+    successor: int = 0
 
     @property
     def number(self) -> int:
@@ -79,6 +81,11 @@ class EarlierPart:
     def timeline(self) -> int:
         """PostgreSQL's timeline at the end of the part."""
         return timeline_of(self.spans[-1].timeline)
+
+
+def systems_of(log: int, earlier: Sequence[EarlierPart]) -> tuple[int, ...]:
+    """The system identifiers that the log ``log`` has had. The last one is that of the part after ``earlier``."""
+    return (log, *(part.successor for part in earlier if part.successor))
 
 
 def pieces(spans: Sequence[Span]) -> Iterator[Piece]:
@@ -100,13 +107,12 @@ def encode_start(
     """The payload of slot 0: the history as JSON, then the WAL adopted from the tail of the previous epoch.
 
     The JSON includes the membership if a store was ever replaced, and the earlier parts if there are any. Each changes
-    the structure of the JSON, so that a program version without support for it rejects the log.
+    the structure of the JSON, so that a program version without support for it rejects the log. So does a successor.
     """
     shape: object = _rows(history)
     members = {"membership": encode_membership(membership)} if membership.generation else {}
     if earlier:
-        parts = [[part.ended_by, part.ended, part.reason, _rows(part.spans)] for part in earlier]
-        shape = {"spans": shape, "earlier": parts, **members}
+        shape = {"spans": shape, "earlier": [_part_row(part) for part in earlier], **members}
     elif members:
         shape = {"history": shape, **members}
     packed = json.dumps(shape).encode()
@@ -134,6 +140,11 @@ def _rows(spans: History) -> list[list[int]]:
     return [[s.epoch, s.last_slot, s.timeline, s.start, s.end] for s in spans]
 
 
+def _part_row(part: EarlierPart) -> list[object]:
+    row: list[object] = [part.ended_by, part.ended, part.reason, _rows(part.spans)]
+    return [*row, part.successor] if part.successor else row
+
+
 def _spans(rows: Any) -> History:
     return tuple(Span(e, s, t, Lsn(start), Lsn(end)) for e, s, t, start, end in rows)
 
@@ -147,7 +158,7 @@ def _decode_json(payload: bytes) -> tuple[int, History, Any, tuple[EarlierPart, 
             return length, _spans(found), None, ()
         if "earlier" not in found:
             return length, _spans(found["history"]), found["membership"], ()
-        earlier = tuple(EarlierPart(_spans(rows), by, at, reason) for by, at, reason, rows in found["earlier"])
+        earlier = tuple(EarlierPart(_spans(rows), by, at, why, *more) for by, at, why, rows, *more in found["earlier"])
         return length, _spans(found["spans"]), found.get("membership"), earlier
     except (struct.error, ValueError, TypeError, KeyError) as error:
         raise Damaged("the history in slot 0 is invalid") from error

@@ -5,7 +5,7 @@
          4     1  version, 1; 2: the payload is several zstd frames (segments only)
          5     1  kind: 1 start (slot 0), 2 entry, 3 seal, 4 segment, 5 bundle
          6     2  key: the first bytes of the id of the master key that encrypts the object (zero: the first master key)
-         8     8  log: PostgreSQL's system identifier
+         8     8  log: PostgreSQL's system identifier in the first part of the log
         16     8  epoch   }  entry, seal: its own position; segment: the slot that holds the byte after its end,
         24     8  slot    }  where a reader continues; bundle: the epoch and the bundle's number
         32    16  writer: a random id, new for every attempt to lead
@@ -48,6 +48,7 @@ _MAGIC: Final = b"3FLG"
 _TAG_BYTES: Final = 16
 _VERSION_OFFSET: Final = 4
 _KEY_SLICE: Final = slice(6, 8)
+_LOG_SLICE: Final = slice(8, 16)
 _NO_KEY: Final = bytes(2)
 _NONCE: Final = bytes(NONCE_BYTES)
 NO_LINK: Final = bytes(32)
@@ -113,6 +114,11 @@ class Frame:
     """WAL that `Codec.compress` has already compressed."""
 
     compressed: bytes
+
+
+def claimed_log(body: bytes) -> int:
+    """The log that an object names, not authenticated. A `Codec` for that log verifies it."""
+    return int.from_bytes(body[_LOG_SLICE], "big")
 
 
 def raw_frame(payload: bytes) -> bytes:

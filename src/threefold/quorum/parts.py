@@ -1,7 +1,7 @@
 """Parts of a log, and how their timelines are numbered. Pure.
 
 A log consists of *parts*. Within a part the WAL is contiguous. A new part begins where the primary cannot continue the
-log: WAL is missing in between, or the primary has a different history.
+log: WAL is missing in between, the primary has a different history, or it was upgraded with pg_upgrade.
 
 PostgreSQL's timeline numbers repeat between parts: a server that is restored from an older copy writes other bytes at
 the same LSNs of the same timeline. So every ``timeline`` in `quorum/` (in headers, spans and object keys) is a *line*:

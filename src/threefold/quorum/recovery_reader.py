@@ -20,7 +20,7 @@ from threefold.quorum import degraded, object_keys
 from threefold.quorum.builder import SettledWal, effective_wal
 from threefold.quorum.driver import Driver
 from threefold.quorum.entry_cache import EntryCache
-from threefold.quorum.history import EarlierPart, Piece, Span, pieces
+from threefold.quorum.history import EarlierPart, Piece, Span, pieces, systems_of
 from threefold.quorum.log_walk import LogState
 from threefold.quorum.majority import QUORUM
 from threefold.quorum.membership import ConfiguredStores, Membership, MembershipChangedError
@@ -54,10 +54,17 @@ class Extent:
     found: LogState
     history_files: Mapping[int, bytes]
     notes: Sequence[str]
+    system: int = 0  # the part's system identifier, where slot 0 is lost
 
     @property
     def system_identifier(self) -> int:
-        return self.format.log
+        """PostgreSQL's system identifier in this part."""
+        return self.system or self.systems[-1]
+
+    @property
+    def systems(self) -> tuple[int, ...]:
+        """The system identifiers of the log up to this part."""
+        return systems_of(self.format.log, self.earlier)
 
     @property
     def segment_size(self) -> int:

@@ -56,15 +56,17 @@ def opening(found: LogState | None, timeline: int, at: Lsn) -> EpochOpening:
     return EpochOpening(found.spans, timeline, at, b"", found.membership, found.earlier)
 
 
-def opening_of_part(found: LogState, epoch: int, timeline: int, at: Lsn, *, ended: str, reason: str) -> EpochOpening:
+def opening_of_part(
+    found: LogState, epoch: int, timeline: int, at: Lsn, *, ended: str, reason: str, successor: int = 0
+) -> EpochOpening:
     """The slot 0 with which ``epoch`` starts a new part of the log. ``at``: the part's first byte.
 
-    ``timeline``: the line of the new part (parts.py). ``ended`` and ``reason`` are stored with the previous part.
+    ``timeline``: the line of the new part (parts.py). The keyword arguments are stored with the previous part.
     Raises ValueError if the previous part has a tail: another epoch must first bring it to two stores.
     """
     if found.tail or not found.spans or part_of(timeline) <= part_of(found.timeline):
         raise ValueError("a new part requires that the previous one is completely on two stores")
-    before = EarlierPart(found.spans, epoch, ended, reason)
+    before = EarlierPart(found.spans, epoch, ended, reason, successor)
     return EpochOpening((), timeline, at, b"", found.membership, (*found.earlier, before))
 
 

@@ -29,7 +29,7 @@ class Format:
     ``incarnation``: a random id of this store's contents. It changes when an emptied store is filled again.
     """
 
-    log: int  # PostgreSQL's system identifier
+    log: int  # the id of the log: PostgreSQL's system identifier in its first part
     key_id: str
     incarnation: str
     segment_bytes: int = SEGMENT_BYTES

@@ -1,0 +1,26 @@
+"""The formats and protocols that were added after the first release. Pure.
+
+Each process registers the ones that it knows, and a writer uses one only if all processes know it
+(upgrade/registry.py). A change that an earlier build cannot read or ignore needs a new member here. The values are
+stored and never change.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from enum import StrEnum
+
+
+class Feature(StrEnum):
+    LOG_PARTS = "log-parts"  # slot 0 lists earlier parts (quorum/parts.py)
+    INCREMENTAL_SNAPSHOTS = "incremental-snapshots"  # manifest version 2
+    POSTGRESQL_UPGRADES = "postgresql-upgrades"  # quorum/upgrade_notice.py; parts with another system identifier
+
+
+# Returns why the feature must not be used now; "" if it may be used.
+FeatureGate = Callable[[Feature], Awaitable[str]]
+
+
+async def allow_all(_: Feature) -> str:
+    """The gate for a caller that is the only process of its system."""
+    return ""
