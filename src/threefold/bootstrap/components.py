@@ -35,6 +35,8 @@ from threefold.stores.locking import LockingStore
 from threefold.stores.observed import ObservedStore
 from threefold.stores.opening import StoreConfig, open_store, shares_objects
 from threefold.stores.store import ObjectStore
+from threefold.upgrade.registration import registered
+from threefold.upgrade.registry import Registry
 
 _NOTICE_TIMEOUT_S = 2.0
 _MEMBERSHIP_TIMEOUT_S = 30.0
@@ -53,6 +55,11 @@ class Components:
     membership: Membership = INITIAL_MEMBERSHIP  # `stores` was chosen by it
     all_stores: Mapping[str, ObservedStore] = field(default_factory=dict)  # every store in the settings
 
+    @property
+    def registry(self) -> Registry:
+        """The processes of this system, and the features that they know."""
+        return Registry(self.stores, self.keyring, self.clock)
+
     def binaries(self, major: int | None) -> Binaries:
         """Find PostgreSQL's programs of that major version. Raises BadInput, NotFound."""
         configured = self.settings.recovery.binaries
@@ -70,7 +77,7 @@ async def open_parts(
     """Open the stores and read the keys; close the stores on exit.
 
     ``verb``: the command whose store requests are counted and recorded (cost/traffic_recorder.py). Without it they are
-    not recorded.
+    not recorded. The process also registers under it (upgrade/registration.py).
 
     ``opener`` opens the wrapped copy of the keys in the stores, for a site without the key file. Without ``opener`` and
     key file, the environment provides the secret (bootstrap/keys.py), or ``ask`` prompts the user for it.
@@ -85,7 +92,8 @@ async def open_parts(
         recorder = TrafficRecorder(verb, stores, health, keyring, clock)
         keeping = asyncio.create_task(recorder.run())
         try:
-            yield Components(settings, clock, stores, health, keyring, recorder, membership, all_stores)
+            async with registered(verb, stores, keyring, clock):
+                yield Components(settings, clock, stores, health, keyring, recorder, membership, all_stores)
         finally:
             keeping.cancel()
             await asyncio.gather(keeping, return_exceptions=True)

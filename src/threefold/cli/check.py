@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -109,8 +110,9 @@ async def _log(parts: Components) -> PreflightFinding:
         detail = f"cannot check whether the primary continues the log: {error.message}"
         return PreflightFinding("log", Level.WARNING, detail, error.hint)
     primary = active_site.primary or primary_of(parts.settings)
+    gate = partial(parts.registry.gate, takes_over=True)
     return await check_log(
-        parts.stores, parts.keyring, parts.clock, primary, parts.membership, _leftover_spool(parts.settings)
+        parts.stores, parts.keyring, parts.clock, primary, parts.membership, _leftover_spool(parts.settings), gate
     )
 
 

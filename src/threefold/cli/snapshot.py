@@ -108,7 +108,7 @@ async def _snapshot(settings: Settings, output: Output, source: Source, *, full:
                 clock=parts.clock,
                 progress=progress,
                 server=partial(record_server, active_site.primary.dsn),
-                incremental=None if full else Incremental(dsn, leader.part),
+                incremental=None if full else Incremental(dsn, leader.part, parts.registry.gate),
             )
             await check_membership(parts)
             renewal = renewal_of(parts)

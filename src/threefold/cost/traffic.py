@@ -47,6 +47,7 @@ _BY_VERB: Final = {
     "check": LOOKS,
     "cost": LOOKS,
     "look": LOOKS,
+    "upgrade": LOOKS,
     "records": "records",
     "watch": "alerts",
     "standby": WARM,  # including its beacon, because all these requests are caused by the standby
@@ -113,6 +114,7 @@ class TrafficRecord:
     beat: int = 0
     days: dict[str, dict[Cell, Count]] = field(default_factory=dict)
     recovered: list[Recovered] = field(default_factory=list)
+    earlier_build: str = ""  # when a build that does not register last wrote the record (upgrade/registry.py)
 
     def add(
         self, began: datetime, now: datetime, counts: Mapping[Cell, Count], recovered: Iterable[Recovered] = ()
@@ -166,6 +168,7 @@ def encode(record: TrafficRecord, verb: str, keyring: Keyring, nonce: bytes) -> 
             for day, counts in record.days.items()
         },
         "recovered": [asdict(each) for each in record.recovered],
+        "earlier_build": record.earlier_build,
     }  # fmt: skip
     return _FORMAT.seal(stored, key_of(verb), keyring, nonce)
 
@@ -181,4 +184,5 @@ def _record_from(stored: Mapping[str, Any]) -> TrafficRecord:
         for day, rows in stored["days"].items()
     }
     recovered = [Recovered(**each) for each in stored["recovered"]]
-    return TrafficRecord(stored["since"], stored["until"], stored["beat"], days, recovered)
+    earlier_build = stored.get("earlier_build", stored["until"])  # such a build drops the field
+    return TrafficRecord(stored["since"], stored["until"], stored["beat"], days, recovered, earlier_build)

@@ -17,7 +17,7 @@ from threefold.stores.beacons import read_beacon, write_beacon
 from threefold.stores.store import ObjectStore
 
 PREFIX: Final = "beacons/agent-"
-_FORMAT: Final = DocumentFormat("beacon")
+_FORMAT: Final = DocumentFormat("beacon", marked=True)
 PERIOD_S: Final = 1.0
 SILENCE_S: Final = 6.0
 

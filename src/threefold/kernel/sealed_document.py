@@ -21,6 +21,7 @@ from threefold.kernel.errors import Damaged
 from threefold.kernel.keys import NONCE_BYTES, Keyring
 
 T = TypeVar("T")
+_MARK = b"\n"
 
 
 def nonce_from(random_hex: str) -> bytes:
@@ -40,16 +41,26 @@ def open_object(body: bytes, purpose: str, key: str, keyring: Keyring) -> bytes:
 
 @dataclass(frozen=True, slots=True)
 class DocumentFormat:
-    """How the JSON documents of one purpose are stored. ``compressed``: with Zstandard."""
+    """How the JSON documents of one purpose are stored. ``compressed``: with Zstandard.
+
+    ``marked``: the JSON ends with a line break, which says that its writer registers (upgrade/registration.py). Earlier
+    builds reject a beacon with a further field, but accept white space.
+    """
 
     purpose: str
     compressed: bool = False
     sort_keys: bool = False
+    marked: bool = False
 
     def seal(self, record: object, key: str, keyring: Keyring, nonce: bytes) -> bytes:
         """The object ``key`` with this document. Members of an Enum are stored as their values."""
         plain = json.dumps(record, sort_keys=self.sort_keys, default=attrgetter("value")).encode()
+        plain += _MARK if self.marked else b""
         return seal_object(zstandard.compress(plain) if self.compressed else plain, self.purpose, key, keyring, nonce)
+
+    def is_marked(self, body: bytes, key: str, keyring: Keyring) -> bool:
+        """Whether an uncompressed document has the mark. Raises Damaged."""
+        return open_object(body, self.purpose, key, keyring).endswith(_MARK)
 
     def open(self, body: bytes, key: str, keyring: Keyring, read: Callable[[Any], T]) -> T:
         """Decrypt the object ``key`` and convert its document with ``read``.

@@ -18,6 +18,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.features import Feature, FeatureGate, allow_all
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.incremental_files import main_fork
 from threefold.postgres.replication import Identity
@@ -40,6 +41,7 @@ class Incremental:
 
     dsn: str
     part: int
+    gate: FeatureGate = allow_all
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,6 +84,8 @@ async def choose_parent(
     manifest = await _newest(vault, identity, incremental.part)
     if isinstance(manifest, str):
         return manifest
+    if reason := await incremental.gate(Feature.INCREMENTAL_SNAPSHOTS):
+        return f"{reason} (see `threefold upgrade check`)"
     summary = manifest.summary
     if manifest.data_checksums is None:
         return f"snapshot {summary.id} was taken by an earlier version of Threefold"

@@ -26,7 +26,7 @@ from threefold.kernel.keys import Keyring
 from threefold.kernel.sealed_document import DocumentFormat
 
 PREFIX: Final = "beacons/sentinel-"
-_FORMAT: Final = DocumentFormat("beacon")
+_FORMAT: Final = DocumentFormat("beacon", marked=True)
 REPORT_INTERVAL_S: Final = 1.0
 _MAX_KNOWN_RUNS: Final = 32
 
