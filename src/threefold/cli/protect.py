@@ -123,6 +123,7 @@ def _deployment(found: Settings, parts: Components, lag: float | None, snapshot:
         named=named if named.joining or parts.membership.is_joint else None,
         all_stores=parts.all_stores,
         snapshot_command=snapshot,
+        gate=partial(parts.registry.gate, takes_over=True),
         seems_newest=journal_of(parts).seems_newest,
     )
 

@@ -29,7 +29,7 @@ from threefold.stores.beacons import BeaconCopies, decode_copies, read_beacon, w
 from threefold.stores.store import ObjectStore, Unknown
 
 LEADER = "beacons/leader"
-_FORMAT: Final = DocumentFormat("beacon")
+_FORMAT: Final = DocumentFormat("beacon", marked=True)
 PERIOD_S = 2.0
 # A waiting server treats the leader as gone when its beacon has not changed for this long.
 SILENCE_S = 10.0

@@ -145,7 +145,7 @@ class Leader:
 
     @property
     def system_identifier(self) -> int:
-        return self._log.format.log
+        return self._leadership.system_identifier
 
     @property
     def wal_segment_bytes(self) -> int:
@@ -432,7 +432,7 @@ class Leader:
             at=self._deps.clock.now().isoformat(timespec="milliseconds"),
             state=state,
             reason=reason,
-            system_identifier=self._log.format.log,
+            system_identifier=self.system_identifier,
             timeline=self.timeline,
             part=part_of(self.line),
             snapshot_pending=self.snapshot is not None and self.snapshot.pending,
