@@ -8,6 +8,7 @@ from typing import Any
 
 from threefold.cli.words import moment
 from threefold.quorum.recovery_reader import Extent
+from threefold.recover.after_upgrade import last_state_command
 from threefold.vault.manifest import Summary
 
 
@@ -20,6 +21,7 @@ def earlier_facts(extent: Extent) -> list[dict[str, Any]]:
             "timeline": part.timeline,
             "ended": part.ended,
             "reason": part.reason,
+            "upgraded": bool(part.successor),
         }
         for part in extent.earlier
     ]
@@ -32,8 +34,11 @@ def earlier_lines(extent: Extent, summaries: Sequence[Summary]) -> list[str]:
         snapshots = [summary for summary in summaries if summary.part == part.number]
         if snapshots:
             since, until = moment(snapshots[0].stopped), moment(datetime.fromisoformat(part.ended))
+            major = snapshots[-1].major
+            programs = f", with the programs of PostgreSQL {major}" if len(extent.systems) > 1 else ""
             lines.append(
                 f"An earlier part of the log ended {until}, at {part.end}: {part.reason}. Moments from {since} until "
-                "then can be recovered in the same way."
+                f"then can be recovered in the same way{programs}. Its last state:\n"
+                f"  {last_state_command(snapshots[-1], part.end)}"
             )
     return lines

@@ -30,6 +30,7 @@ from threefold.failover.switching.journal import SwitchJournal
 from threefold.failover.switching.standby_manager import StandbyManager
 from threefold.failover.switching.steps import Active, StepKind, Switch, Switches
 from threefold.failover.switching.switch import AbandonedError, SwitchDeps
+from threefold.failover.upgrade_hold import UpgradeHold
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError, Unavailable
 from threefold.kernel.keys import Keyring
@@ -113,6 +114,7 @@ class Agent:
         self._counted_at: float | None = None
         self._stopped_at: float | None = None
         self._acted = goes_on
+        self._hold = UpgradeHold(means.stores, means.keyring, means.clock)
 
     async def run(self) -> None:
         await self._restore_deficiency()
@@ -194,12 +196,17 @@ class Agent:
                     if position is not None and position.received is not None and position.streaming:
                         judge.stream(position.received)
                     self.sight.verdict = judge.verdict()
-                    self._advise()
+                    self._advise(await self._hold_for(self.sight.verdict))
                     if self.sight.advice.action is Action.ORDER:
                         await self._order(self.sight.verdict)
                     await self._deps.clock.sleep(_EVALUATION_INTERVAL_S)
 
-    def _advise(self) -> None:
+    async def _hold_for(self, verdict: Diagnosis) -> str:
+        """Why the agent must not react to this diagnosis. The stores are asked only if it would react."""
+        asked = self.sight.advice.action is Action.ASK and self._deps.policy != "automatic"
+        return await self._hold.reason() if verdict.give_up and not asked else ""
+
+    def _advise(self, hold: str = "") -> None:
         sight = self.sight
         verdict = sight.verdict or Diagnosis(VerdictKind.UNKNOWN, "no other site is active", (), 0.0)
         before = sight.advice
@@ -210,6 +217,7 @@ class Agent:
             active=sight.active,
             verdict=verdict,
             copy=self._deps.standby_manager.copy,
+            hold=hold,
         )
         if sight.advice.action is Action.ASK and before.action is not Action.ASK:
             self._deps.report(sight.advice.sentence, level="error")
@@ -312,9 +320,11 @@ class Agent:
             return
         self._stopped_at = None
         # Start PostgreSQL only if a switch made this site active, or if this agent stopped it for an abandoned switch.
-        # Any other primary is managed by its operator.
+        # Any other primary is managed by its operator, and so is every primary during an upgrade.
         stopped = away is not None and stops_here and away.abandoned
-        runs = await self._deps.standby_manager.serve(start=active.made_active > 0 or stopped)
+        runs = await self._deps.standby_manager.serve(start=False)
+        if not runs and (active.made_active > 0 or stopped) and not await self._hold.reason():
+            runs = await self._deps.standby_manager.serve(start=True)
         if not runs:
             self._log_once("active", "this site is active, but its PostgreSQL is not running")
 

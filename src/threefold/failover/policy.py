@@ -10,6 +10,7 @@ An agent orders a switch unless one of these rules applies, checked in this orde
 6. The standby of this site cannot reach the log's end: a switch would only interrupt the service.
 7. The switch would flap. An unplanned switch is not reversed automatically, and a site that failed before it was
    protected again is not replaced automatically. The cause of the first failure may still exist: an operator decides.
+8. An operator has stopped PostgreSQL for an upgrade (upgrade_hold.py). This also replaces the request to confirm.
 """
 
 from __future__ import annotations
@@ -61,6 +62,7 @@ def advise(
     active: Active | None,
     verdict: DiagnosisSummary,
     copy: StandbyReadiness,
+    hold: str = "",
 ) -> Advice:
     """What the agent at ``site`` does. ``switches`` and ``active``: None while the journal cannot be read."""
     if switches is None or active is None:
@@ -71,6 +73,8 @@ def advise(
         return _no_action(f"{site} is the active site")
     if not verdict.give_up:
         return _no_action(verdict.sentence)
+    if hold:
+        return _no_action(f"{verdict.sentence}; automatic fail-over is paused: {hold}")
     if policy == "manual":
         return Advice(Action.ASK, f"{verdict.sentence}; the policy is manual: threefold failover")
     if policy == "confirm":

@@ -93,20 +93,11 @@ def find_binaries(major: int | None = None, configured: Path | None = None, *, r
     """The first programs of version ``major`` (None: any supported one) that the PostgreSQL user can execute.
 
     Raises NotFound, with the folders that were searched and what to install. Raises BadInput for a configured folder
-    that does not qualify; no other folder is tried then.
+    that does not qualify; no other folder is tried then. ``{major}`` in its path stands for the version.
     """
     user = account(run_as)
     if configured is not None:
-        found = _inspect(configured, user)
-        if isinstance(found, str):
-            raise BadInput(f"the configured PostgreSQL folder is not usable: {found}", hint="set it to the bin folder")
-        if not _fits(found, major):
-            raise BadInput(
-                f"the configured PostgreSQL in {configured} has version {found.version}, but the primary has version "
-                f"{major}",
-                hint=_what_to_install(major),
-            )
-        return found
+        return _configured(configured, major, user)
     searched: list[str] = []
     for candidate in _candidates():
         found = _inspect(candidate, user)
@@ -158,6 +149,21 @@ def _pg_config(binaries: Binaries, option: str) -> str:
         return subprocess.run(command, capture_output=True, text=True, timeout=20, check=True, cwd="/").stdout.strip()
     except (OSError, subprocess.SubprocessError) as error:
         raise NotFound(f"{command[0]} does not run ({type(error).__name__})") from None
+
+
+def _configured(configured: Path, major: int | None, user: Account) -> Binaries:
+    folders = [Path(str(configured).replace("{major}", str(each))) for each in ([major] if major else MAJORS[::-1])]
+    folder = next((each for each in folders if os.access(each, os.F_OK)), folders[0])
+    found = _inspect(folder, user)
+    if isinstance(found, str):
+        hint = "set it to the bin folder" if folder == configured else _what_to_install(major)
+        raise BadInput(f"the configured PostgreSQL folder is not usable: {found}", hint=hint)
+    if not _fits(found, major):
+        raise BadInput(
+            f"the configured PostgreSQL in {folder} has version {found.version}, but the database has version {major}",
+            hint=f"{_what_to_install(major)}, where {{major}} stands for the version",
+        )
+    return found
 
 
 def _fits(found: Binaries, major: int | None) -> bool:

@@ -100,3 +100,11 @@ async def read_control(binaries: Binaries, data_dir: Path) -> Control:
             f"{data_dir} has no valid control file: {''.join(output)}", hint="is it a PostgreSQL data folder?"
         )
     return parse_control(result.stdout)
+
+
+def system_identifier_of(data_dir: Path) -> int | None:
+    """The first field of the control file, which needs no programs of its version. None: it cannot be read."""
+    try:
+        return int(struct.unpack_from("=Q", (data_dir / "global" / "pg_control").read_bytes())[0])
+    except (OSError, struct.error):
+        return None

@@ -134,7 +134,7 @@ async def _export_part(sources: _Sources, to: Path, part: int) -> EjectResult:
         vault.catalogue(), sources.open_log(stores, keyring, clock, progress.note, part=part)
     )
     extent = log.extent
-    if state.system_identifier not in {0, extent.system_identifier}:
+    if state.system_identifier not in {0, extent.system_identifier} and state.system_identifier not in extent.systems:
         raise Refused(f"{to} contains the export of another database system", hint="name a new or an empty folder")
     if state.snapshots and state.part != part:
         raise Refused(

@@ -24,6 +24,11 @@ class LogExtent(Protocol):
     @property
     def system_identifier(self) -> int: ...
     @property
+    def systems(self) -> Sequence[int]:
+        """The system identifiers of the log up to this part: pg_upgrade makes a new one."""
+        ...
+
+    @property
     def segment_size(self) -> int:
         """PostgreSQL's wal_segment_size, bytes."""
         ...

@@ -5,7 +5,7 @@ and manifests are protected by their locks. Together they give a log without its
 order, contain only settled bytes and name their timeline, and PostgreSQL's history files say where a timeline was left.
 So the result is correct, but ends early. It is used only for a recovery to a point that the user has named.
 
-The system identifier comes from a readable format object, or from the manifests. If the format objects are missing or
+The id of the log comes from a readable format object, or from a segment's header. If the format objects are missing or
 damaged on two stores, all given stores are read: an object that decrypts is authentic, and a missing one proves
 nothing.
 """
@@ -28,7 +28,7 @@ from threefold.quorum.history import Span
 from threefold.quorum.log_walk import LogState
 from threefold.quorum.majority import QUORUM
 from threefold.quorum.membership import MembershipChangedError
-from threefold.quorum.objects import HEADER_BYTES, Codec, Header, ObjectKind
+from threefold.quorum.objects import HEADER_BYTES, Codec, Header, ObjectKind, claimed_log
 from threefold.quorum.parts import line_of, part_of, timeline_of
 from threefold.quorum.read_procedure import read_log
 from threefold.quorum.recovery_reader import Extent
@@ -59,7 +59,11 @@ async def read_partial_log(
     form = _format(bodies.values(), keyring) or await work.format_of(snapshots)
     if form is None:
         return None
-    return await work.up_to_damage(form) or await work.of_segments(form)
+    extent = await work.up_to_damage(form) or await work.of_segments(form)
+    if extent is None or extent.earlier or not extent.part:
+        return extent
+    # Without slot 0, only the part's manifests name its database system.
+    return replace(extent, system=next((each.system_identifier for each in snapshots if each.part == extent.part), 0))
 
 
 def _lineage(history: History, part: int) -> list[tuple[int, Lsn]]:
@@ -101,15 +105,14 @@ class _PartialLogReader:
         if not snapshots:
             return None
         newest = max(snapshots, key=lambda each: each.id)
-        codec = Codec(self._keyring, newest.system_identifier)
         for timeline, numbers in (await self._listed()).items():
             for number in numbers:
-                header = await self._header(codec, timeline, number)
+                log = await self._log_of(timeline, number)
+                header = await self._header(Codec(self._keyring, log), timeline, number) if log else None
                 if header is None or header.end % (number + 1):
                     continue
                 size = header.end // (number + 1)
                 if header.start // size == number:
-                    log = newest.system_identifier
                     return Format(log, self._keyring.founding, "", size, newest.segment_size)
         return None
 
@@ -223,6 +226,19 @@ class _PartialLogReader:
                     except (IndexError, ValueError):
                         continue
         return {timeline: sorted(numbers) for timeline, numbers in found.items()}
+
+    async def _log_of(self, timeline: int, number: int) -> int:
+        """The log that a segment belongs to; 0 if no store has an authentic copy."""
+
+        async def accept(body: bytes) -> int:
+            codec = Codec(self._keyring, claimed_log(body))
+            codec.open_header(body)
+            return codec.log
+
+        try:
+            return await self._reader.read(object_keys.segment_key(timeline, number), accept, length=HEADER_BYTES)
+        except ThreefoldError:
+            return 0
 
     async def _header(self, codec: Codec, timeline: int, number: int) -> Header | None:
         async def accept(body: bytes) -> Header:

@@ -21,6 +21,7 @@ from threefold.kernel.progress import Progress
 from threefold.postgres.binaries import Binaries
 from threefold.postgres.server import Server
 from threefold.postgres.timeline import parse_history
+from threefold.recover.after_upgrade import check_not_superseded, last_state_command, programs_for
 from threefold.recover.connections import Connections
 from threefold.recover.destination import Destination, disk_errors, write_durably
 from threefold.recover.first_checks import check_first
@@ -35,7 +36,7 @@ from threefold.recover.restore import restore
 from threefold.recover.server_files import ServerFiles
 from threefold.recover.start import Promoted, start_and_promote
 from threefold.recover.stop_point import StopPoint, cut, find_stop_point, shown
-from threefold.recover.targets import Immediate, Position, RestorePoint, Target, Time
+from threefold.recover.targets import Immediate, Latest, Position, RestorePoint, Target, Time
 from threefold.recover.timelines import restore_command
 from threefold.recover.wal_files import BackgroundWal, isolate_new_tablespaces
 from threefold.stores.store import ObjectStore
@@ -117,12 +118,12 @@ async def recover(
 
     Raises BadInput, Refused, NotFound, Damaged, Unavailable.
     """
-    stores = _only(stores, only)
+    selected = _only(stores, only)
     progress_log = _RecordingProgress(progress, clock)
     check_first(into, start.listening if start else None, start.run_as if start else None)
     connections = Connections.of(protected, clock, progress_log, production=production)
-    vault = Vault(stores, keyring, clock, note=progress_log.note)
-    work = _Work(vault, progress_log, open_log, into, target, connections, protected)
+    vault = Vault(selected, keyring, clock, note=progress_log.note)
+    work = _Work(vault, stores, progress_log, open_log, into, target, connections, protected)
     try:
         plan, destination, binaries = await work.plan(only, snapshot, start, tablespaces or {})
         fetched = await work.place(plan, destination, start)
@@ -190,6 +191,7 @@ class _Work:
     """Plans the recovery and places the files before the server starts."""
 
     vault: Vault
+    all_stores: Mapping[str, ObjectStore]
     progress_log: _RecordingProgress
     open_log: LogOpener
     into: Path
@@ -217,8 +219,9 @@ class _Work:
             log = opened if not isinstance(opened, ThreefoldError) else await self._open_damaged(opened)
             self.log = log = await self._part(log, snapshot)
             plan = self.chosen = choose(catalogue.summaries, log.extent, self.target, snapshot=snapshot)
-            report = await self.protected.last_report() if self.protected and log is opened else None
-            plan = await check_end(plan, log, catalogue.summaries, report, self.vault.clock.now())
+            plan = await self._check_end(plan, log, newest=log is opened)
+            if snapshot is None and isinstance(plan.target, Latest | Immediate) and log is opened:
+                await check_not_superseded(self.all_stores, self.vault.keyring, plan, self.progress_log.note)
             if only is not None:
                 self.progress_log.note(_single_store_note(only, log.extent.end))
             if isinstance(self.target, RestorePoint) and snapshot is None and len(catalogue.summaries) > 1:
@@ -227,7 +230,8 @@ class _Work:
                     f"snapshot, {plan.snapshot.id}; if the restore point is newer, name a later snapshot with "
                     "--snapshot to save time"
                 )
-            binaries = start.find_binaries(plan.snapshot.major) if start else None
+            newest_major = max(self.snapshots, key=lambda each: each.part).major
+            binaries = programs_for(plan.snapshot, newest_major, start.find_binaries) if start else None
             destination = Destination.of(self.into, plan.snapshot.tablespaces, tablespaces)
             unfinished = destination.check()
             self.manifest = await self.vault.restorable(plan.snapshot.id)
@@ -280,6 +284,17 @@ class _Work:
                 self.files.write(self.record)
                 write_durably(destination.into / "recovery.signal", "")
         return fetched
+
+    async def _check_end(self, plan: Plan, log: OpenLog, *, newest: bool) -> Plan:
+        """``newest``: ``log`` is the part that the leader writes, and is undamaged."""
+        report = await self.protected.last_report() if self.protected and newest else None
+        try:
+            return await check_end(plan, log, self.snapshots, report, self.vault.clock.now())
+        except BadInput as error:
+            if newest:
+                raise
+            hint = f"{last_state_command(plan.snapshot, plan.end)} gives the last state before that time"
+            raise BadInput(error.message, hint=hint) from None
 
     def _check_needs(self, binaries: Binaries, chosen: Mapping[str, str]) -> None:
         """Report missing features of the local PostgreSQL before anything is fetched.

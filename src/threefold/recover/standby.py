@@ -25,7 +25,7 @@ from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
 from threefold.postgres.binaries import Binaries, major_of
-from threefold.postgres.control import read_control
+from threefold.postgres.control import read_control, system_identifier_of
 from threefold.postgres.server import Server
 from threefold.postgres.timeline import begins_at, history_name, parse_history, timeline_at
 from threefold.postgres.wal import segment_no, segment_start
@@ -107,8 +107,8 @@ class Standby:
     @property
     def server(self) -> Server:
         """Raises NotFound before there is a data folder."""
-        if self._server is None:
-            major = major_of(self.data_dir)
+        major = major_of(self.data_dir)  # an upgrade changes it
+        if self._server is None or major not in {None, self._server.binaries.major}:
             if major is None:
                 raise NotFound(f"{self.data_dir} has no PostgreSQL data folder", hint="prepare it first")
             self._server = Server(
@@ -389,6 +389,8 @@ class Standby:
         pg_wal, size = files.folder, files.size
         new_part = log.extent.part != (read_marker(self.data_dir) or {}).get("part", 0)
         try:
+            if system_identifier_of(self.data_dir) not in {None, log.extent.system_identifier}:
+                raise ForeignCopy("the standby has another system identifier than the log: PostgreSQL was upgraded")
             await asyncio.to_thread(put_histories, pg_wal, log.extent.history_files, self.server.account)
             replayed = (await self._ensure_replaying()).replayed
             if new_part and replayed > log.extent.end:

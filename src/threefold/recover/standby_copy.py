@@ -27,7 +27,7 @@ from threefold.postgres.control import read_control
 from threefold.recover import overrides
 from threefold.recover.configure import configure
 from threefold.recover.destination import MARKER, Destination, disk_errors
-from threefold.recover.log import LogOpener
+from threefold.recover.log import LogExtent, LogOpener
 from threefold.recover.plan import choose, segment_begin
 from threefold.recover.restore import restore
 from threefold.recover.standby_settings import max_ahead_bytes, standby_overrides
@@ -83,7 +83,7 @@ async def make_copy(deps: CopyDeps, into: Path, *, rebuild: bool) -> Prepared:
     snapshot = plan.snapshot
     binaries = deps.find_binaries(snapshot.major)
     if rebuild:
-        await _same_system(deps, into, snapshot.system_identifier)
+        await _same_system(deps, into, log.extent)
     destination = Destination.of(
         into, snapshot.tablespaces, _tablespace_folders(into, {each.oid for each in snapshot.tablespaces})
     )
@@ -137,15 +137,16 @@ def read_marker(into: Path) -> dict[str, Any] | None:
     return record if isinstance(record, dict) else {}
 
 
-async def _same_system(deps: CopyDeps, into: Path, expected: int) -> None:
+async def _same_system(deps: CopyDeps, into: Path, extent: LogExtent) -> None:
+    """Raises Refused unless the folder has the log's database, also from before an upgrade."""
     major = major_of(into)
     if major is None:
         raise Refused(
             f"cannot identify the database in {into}: its PG_VERSION is missing or damaged",
             hint="if you do not need its files, delete the folder and run this again",
         )
-    control = await read_control(deps.find_binaries(major), into)
-    if control.system_identifier != expected:
+    control, expected = await read_control(deps.find_binaries(major), into), extent.system_identifier
+    if control.system_identifier != expected and control.system_identifier not in extent.systems:
         raise Refused(
             f"{into} contains database system {control.system_identifier}, but the log belongs to {expected}",
             hint="name another folder for the standby; nothing was changed",

@@ -14,7 +14,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import NotFound, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.report import Report
-from threefold.postgres.control import read_control
+from threefold.postgres.control import read_control, system_identifier_of
 from threefold.postgres.server import Server
 from threefold.postgres.wal import segment_name
 from threefold.quorum.entry_cache import EntryCache
@@ -164,11 +164,11 @@ class StandbyManager:
         """The standby streamed or read the log a moment ago, so it lacks little of the log."""
         return self._fed_at is not None and self._clock.monotonic() - self._fed_at < _FRESH_S
 
-    async def surplus(self, end: Lsn, timeline: int) -> bytes:
+    async def surplus(self, end: Lsn, timeline: int, system: int) -> bytes:
         """The WAL that the standby has received beyond ``end``, the end of the log.
 
         The source wrote this WAL but confirmed no commit in it. The walreceiver is stopped first, so that no more
-        arrives. A standby that is not ready yet has no surplus.
+        arrives. A standby that is not ready yet has no surplus, nor has one of another database ``system``.
         """
         if self._lock.locked() and self.working:
             return b""
@@ -181,7 +181,7 @@ class StandbyManager:
             if position.primary:
                 return b""
             have = max(position.received or position.replayed, position.replayed)
-            if position.timeline != timeline or have <= end:
+            if position.timeline != timeline or have <= end or system_identifier_of(server.data_dir) != system:
                 return b""
             if have - end > _MAX_SURPLUS_BYTES:
                 raise Unavailable(f"the standby is {have - end} bytes ahead of the log, more than streaming explains")

@@ -35,6 +35,7 @@ from threefold.quorum.announcements import newest_announcement
 from threefold.quorum.claim import highest_claim
 from threefold.quorum.driver import Driver
 from threefold.quorum.entry_cache import EntryCache
+from threefold.quorum.history import systems_of
 from threefold.quorum.leader_change import fence
 from threefold.quorum.majority import QUORUM
 from threefold.quorum.membership import ConfiguredStores, MembershipChangedError, StoreReplacedError
@@ -74,7 +75,8 @@ class SwitchDeps:
     dsn: str  # by which other sites reach this site's PostgreSQL, without the password
     strict: bool
     ready: Callable[[], Awaitable[StandbyCopy]]  # returns a running standby, restored from the stores if there is none
-    surplus: Callable[[Lsn, int], Awaitable[bytes]]  # returns the standby's WAL of that timeline beyond the log's end
+    # Returns the standby's WAL beyond the log's end, if it has that timeline and system identifier.
+    surplus: Callable[[Lsn, int, int], Awaitable[bytes]]
     promoted: Callable[[], Awaitable[StandbyCopy]]  # returns the standby once ``promoting`` is decided
     secure: Callable[[], Awaitable[None]]  # if not strict: makes commits wait for protection from now on
     snapshot: Callable[[], Awaitable[str]]  # takes a snapshot of this site's PostgreSQL and returns its id
@@ -190,7 +192,7 @@ async def _fenced(deps: SwitchDeps, switch: Switch) -> tuple[Switch, Extent | No
     return switch, log
 
 
-async def _surplus(deps: SwitchDeps, switch: Switch, end: Lsn, timeline: int) -> bytes:
+async def _surplus(deps: SwitchDeps, switch: Switch, end: Lsn, timeline: int, system: int) -> bytes:
     """The standby's WAL beyond the log's end, read after the take-over and before slot 0.
 
     It is empty once a fence is decided, because another process may promote at the end of that fence. It is also empty
@@ -204,7 +206,7 @@ async def _surplus(deps: SwitchDeps, switch: Switch, end: Lsn, timeline: int) ->
     left = won is not None and (serving is None or int(serving.facts["timeline"]) != timeline)
     if left or now.step(StepKind.FENCED) is not None:
         return b""
-    return await deps.surplus(end, timeline)
+    return await deps.surplus(end, timeline, system)
 
 
 async def _promotion_point(deps: SwitchDeps, switch: Switch, log: Extent | None) -> tuple[Lsn, int, Extent | None]:
@@ -231,7 +233,7 @@ async def set_fence(
     stores: Mapping[str, ObjectStore],
     keyring: Keyring,
     clock: Clock,
-    surplus: Callable[[Lsn, int], Awaitable[bytes]],
+    surplus: Callable[[Lsn, int, int], Awaitable[bytes]],
     cache: EntryCache,
 ) -> Extent:
     """Claim an epoch, seal all lower ones, and create slot 0. Returns the final log, without its history files.
@@ -266,7 +268,8 @@ async def set_fence(
     if found is None:
         raise NotFound("the log is empty: no database was protected yet", hint="start `threefold protect`")
     begin = opening(found, found.timeline, found.end)
-    begin = replace(begin, wal=begin.wal + await surplus(found.end, timeline_of(found.timeline)))
+    system = systems_of(log.log, found.earlier)[-1]
+    begin = replace(begin, wal=begin.wal + await surplus(found.end, timeline_of(found.timeline), system))
     first = await driver.run(start(scope, epoch, begin), timeout_s=READ_TIMEOUT_S)
     after = await driver.run(read_store_statuses(scope.stores), timeout_s=READ_TIMEOUT_S)
     for name, known in before.members.items():
