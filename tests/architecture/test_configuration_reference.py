@@ -28,5 +28,5 @@ def test_each_setting_is_described(section: str, name: str, field: object) -> No
     assert line is not None, f"{section}.{name} is not in the table"
     default = field.default  # type: ignore[attr-defined]
     shown = {PydanticUndefined: "required", None: "", "": "", (): "", False: "false", True: "true"}
-    value = f"{default.total_seconds():g}s" if isinstance(default, timedelta) else shown.get(default, default)
+    value = f"{default.total_seconds():.10g}s" if isinstance(default, timedelta) else shown.get(default, default)
     assert f"| {value} |".replace("|  |", "| |") in line, line

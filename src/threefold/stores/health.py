@@ -139,6 +139,9 @@ class HealthBook:
             if operation in _WRITES:
                 stats.write_seconds.observe(seconds)
 
+    def failures(self, name: str) -> int:
+        return self._stats[name].failures
+
     def write_seconds(self, name: str) -> Histogram:
         """The durations of the store's successful small writes."""
         return self._stats[name].write_seconds

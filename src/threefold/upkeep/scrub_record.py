@@ -20,6 +20,7 @@ from threefold.upkeep.repair import Defect
 from threefold.upkeep.score import Tally
 
 KEY: Final = "beacons/scrub"
+COMPLETE_KEY: Final = "beacons/scrub-complete"  # the start of the newest complete scrub, for the monitoring
 _FORMAT: Final = DocumentFormat("scrub")
 FINDINGS_MAX: Final = 1000  # findings stored in full; further ones are only counted
 DAYS_KEPT: Final = 30
@@ -42,6 +43,11 @@ class ScrubRecord:
     findings: list[Defect] = field(default_factory=list)
     away: dict[str, str] = field(default_factory=dict)
     days: dict[str, dict[str, Tally]] = field(default_factory=dict)  # date → store → tally
+
+    @property
+    def is_complete(self) -> bool:
+        """Whether the scrub has finished, and has read every store."""
+        return self.finished and not self.away
 
     def add(self, finding: Defect) -> None:
         counts = self.counts.setdefault(finding.store, {})
@@ -76,6 +82,11 @@ def decode(body: bytes, keyring: Keyring) -> ScrubRecord:
     return _FORMAT.open(body, KEY, keyring, _record_from)
 
 
+def decode_complete(body: bytes, keyring: Keyring) -> str:
+    """The time in `COMPLETE_KEY`. Raises Damaged."""
+    return _FORMAT.open(body, COMPLETE_KEY, keyring, lambda stored: str(stored["started"]))
+
+
 def _record_from(stored: dict[str, Any]) -> ScrubRecord:
     stored["findings"] = [Defect(**each) for each in stored["findings"]]
     stored["days"] = {
@@ -97,3 +108,6 @@ async def write_record(stores: Mapping[str, ObjectStore], record: ScrubRecord, k
     available = {name: store for name, store in stores.items() if name not in record.away}
     body = encode(record, keyring, nonce_from(clock.new_id()))
     await write_beacon(available, KEY, body, within=None, wait_for_all=True)
+    if record.is_complete:
+        body = _FORMAT.seal({"started": record.started}, COMPLETE_KEY, keyring, nonce_from(clock.new_id()))
+        await write_beacon(available, COMPLETE_KEY, body, within=None, wait_for_all=True)

@@ -1,0 +1,90 @@
+"""Caches the facts that need requests of their own. A fact that cannot be refreshed becomes unknown."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from math import inf
+from typing import Final, Generic, TypeVar
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import ThreefoldError
+from threefold.monitoring.stored_facts import (
+    NEVER,
+    Snapshots,
+    StoreAccess,
+    read_drill_time,
+    read_scrub_time,
+    read_snapshots,
+)
+from threefold.postgres.sql import read_only_session
+from threefold.protect.active_site import PrimaryAddress
+
+SHORT_INTERVAL_S: Final = 60.0  # for the slot, for retries, and until the first snapshot
+_GRACE_S: Final = 10.0
+_READ_TIMEOUT_S: Final = 30.0
+_SLOT_QUERY: Final = """
+SELECT (pg_current_wal_lsn() - restart_lsn)::float8 AS retained
+FROM pg_replication_slots WHERE slot_name = %s AND NOT pg_is_in_recovery()
+"""
+
+T = TypeVar("T")
+
+
+class Cached(Generic[T]):
+    """A value that expires after two intervals."""
+
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._value: T | None = None
+        self._read_at = self._expires_at = -inf
+
+    @property
+    def value(self) -> T | None:
+        return self._value if self._clock.monotonic() <= self._expires_at else None
+
+    async def refresh(self, read: Callable[[], Awaitable[T | None]], interval_s: float, *, force: bool = False) -> None:
+        now = self._clock.monotonic()
+        if not force and now - self._read_at < 0.95 * interval_s:  # a timer can fire early
+            return
+        with suppress(ThreefoldError, TimeoutError):
+            async with asyncio.timeout(_READ_TIMEOUT_S):
+                value = await read()
+            if value is not None:
+                self._value, self._read_at, self._expires_at = value, now, now + 2 * interval_s + _GRACE_S
+
+
+class SlowFacts:
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self.snapshots = Cached[Snapshots](clock)
+        self.slot_bytes = Cached[float](clock)
+        self._scrub = Cached[float](clock)
+        self._drill = Cached[float](clock)
+
+    async def refresh(self, access: StoreAccess, primary: Callable[[], PrimaryAddress], interval_s: float) -> None:
+        """Read the facts that are due."""
+        short_s, known = min(interval_s, SHORT_INTERVAL_S), self.snapshots.value
+        await asyncio.gather(
+            self.slot_bytes.refresh(lambda: _read_slot_bytes(primary()), short_s),
+            self.snapshots.refresh(
+                lambda: read_snapshots(access, known), interval_s, force=known is not None and not known.times
+            ),
+            self._scrub.refresh(lambda: read_scrub_time(access), interval_s),
+            self._drill.refresh(lambda: read_drill_time(access), interval_s),
+        )
+
+    def ages_s(self) -> dict[str, float | None]:
+        """The age of the newest snapshot, scrub and drill. Infinite: there is none. None: unknown."""
+        snapshots, now = self.snapshots.value, self._clock.now().timestamp()
+        newest = max(snapshots.times, default=NEVER) if snapshots else None
+        times = {"snapshot": newest, "scrub": self._scrub.value, "drill": self._drill.value}
+        return {task: None if at is None else max(now - at, 0.0) for task, at in times.items()}
+
+
+async def _read_slot_bytes(primary: PrimaryAddress) -> float | None:
+    async with read_only_session(primary.dsn, application_name="threefold metrics", timeout_s=3) as link:
+        rows = await link.rows(_SLOT_QUERY, primary.slot)
+    retained: float | None = rows[0]["retained"] if rows else None
+    return retained

@@ -1,0 +1,123 @@
+"""Observes one system for its metrics and messages, in the DRaaS server, a sentinel or an agent.
+
+It outlives the restarts of the system's work within the process, so a system that cannot start is reported as unknown.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import BadInput
+from threefold.kernel.metrics import Sample
+from threefold.kernel.report import Report
+from threefold.monitoring import faults, system_metrics
+from threefold.monitoring.condition import Condition, condition_of
+from threefold.monitoring.notifier import Notifier
+from threefold.monitoring.slow_facts import SHORT_INTERVAL_S, SlowFacts
+from threefold.monitoring.stored_facts import StoreAccess
+from threefold.protect.active_site import PrimaryAddress
+from threefold.protect.background import background_tasks
+from threefold.protect.beacon import find_leader
+from threefold.protect.leader_feed import LeaderFeed
+
+_MAX_INTERVAL_S: Final = 5.0
+_MIN_INTERVAL_S: Final = 0.5
+_MAX_READ_AGE_S: Final = 3.0
+
+
+@dataclass(frozen=True, slots=True)
+class MonitorLimits:
+    """From [alerts]. ``max_ages_s``: by snapshot, scrub and drill."""
+
+    delay_s: float = _MAX_INTERVAL_S
+    refresh_s: float = SHORT_INTERVAL_S
+    max_ages_s: Mapping[str, float] = field(default_factory=dict)
+
+
+class SystemMonitor:
+    def __init__(self, notifier: Notifier, clock: Clock, report: Report) -> None:
+        self.feed = LeaderFeed()
+        self.limits = MonitorLimits()
+        self.notifier = notifier
+        self._clock = clock
+        self._report = report
+        self._access: StoreAccess | None = None
+        self._facts = SlowFacts(clock)
+        self._debouncer = faults.Debouncer()
+        self._evaluated_at = clock.monotonic()
+        self._unprotected_s = self._unprotected_for_s = 0.0
+
+    @asynccontextmanager
+    async def using(self, access: StoreAccess, primary: Callable[[str], PrimaryAddress]) -> AsyncIterator[None]:
+        """Use these stores until the block ends. ``primary`` returns the address of a site's PostgreSQL."""
+        self._access = self.notifier.access = access
+        refresh = {"the ages for the metrics": partial(self._refresh_facts, access, primary)}
+        try:
+            async with background_tasks(refresh, self._clock, self._report):
+                yield
+        finally:
+            self._access = self.notifier.access = None
+
+    async def run(self) -> None:
+        while True:
+            await self._clock.sleep(min(max(self.limits.delay_s, _MIN_INTERVAL_S), _MAX_INTERVAL_S))
+            await self._read_beacon()
+            condition = self._evaluate()
+            if self.notifier.channels:
+                findings, now = self._findings(condition), self._clock.monotonic()
+                self.notifier.observe(self._debouncer.lasting(findings, now, self.limits.delay_s))
+
+    def samples(self) -> Iterator[Sample]:
+        yield from system_metrics.of_condition(self._evaluate())
+        yield system_metrics.UNPROTECTED.of(self._unprotected_s)
+        yield system_metrics.UNPROTECTED_FOR.of(self._unprotected_for_s)
+        yield from system_metrics.of_leader(self.feed, self._access, self._clock.monotonic())
+        yield from system_metrics.of_slow_facts(self._facts, self.limits.max_ages_s)
+        yield system_metrics.FAILING_CHANNELS.of(len(self.notifier.failures))
+
+    def not_protecting(self) -> str:
+        """Why this process does not protect the system; empty if it does."""
+        if problem := self._evaluate().problem:
+            return problem.text
+        return "" if self.feed.leads(self._clock.monotonic()) else "waiting: another DRaaS server leads"
+
+    def not_observing(self) -> str:
+        return "" if self.feed.observes(self._clock.monotonic()) else "too few stores answer"
+
+    def _evaluate(self) -> Condition:
+        """The current condition. Also counts the time without protection."""
+        now, snapshots = self._clock.monotonic(), self._facts.snapshots.value
+        condition = condition_of(self.feed, now, len(snapshots.times) if snapshots else None)
+        elapsed, self._evaluated_at = now - self._evaluated_at, now
+        self._unprotected_s += elapsed if condition.problem else 0.0
+        self._unprotected_for_s = self._unprotected_for_s + elapsed if condition.problem else 0.0
+        return condition
+
+    def _findings(self, condition: Condition) -> Iterator[faults.Finding]:
+        yield faults.of_protection(condition)
+        yield from faults.of_stores(condition, self.notifier.log.open_faults())
+        # Only the leader: the caches of two processes would contradict each other for minutes.
+        if self.feed.leads(self._clock.monotonic()):
+            yield from faults.of_tasks(self._facts.ages_s(), self.limits.max_ages_s)
+
+    async def _read_beacon(self) -> None:
+        """Read the leader's beacon if the process's own work does not, for example while it cannot connect."""
+        access, now = self._access, self._clock.monotonic()
+        if access is not None and not self.feed.leads(now) and now - self.feed.read_at > _MAX_READ_AGE_S:
+            with suppress(BadInput):  # an outdated key file: the state becomes unknown
+                status, certain = await find_leader(access.stores, access.keyring)
+                self.feed.read(status, self._clock.monotonic(), certain=certain)
+
+    async def _refresh_facts(self, access: StoreAccess, primary: Callable[[str], PrimaryAddress]) -> None:
+        def active() -> PrimaryAddress:
+            return primary(self.feed.status.site if self.feed.status else "")
+
+        await self._clock.sleep(min(self.limits.refresh_s, _MAX_INTERVAL_S))  # the protection starts first
+        while True:
+            await self._facts.refresh(access, active, self.limits.refresh_s)
+            await self._clock.sleep(min(self.limits.refresh_s, SHORT_INTERVAL_S))
