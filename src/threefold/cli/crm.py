@@ -5,9 +5,10 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from datetime import UTC, datetime
 from enum import StrEnum
+from functools import partial
 from pathlib import Path
 from socket import socket
 from typing import Annotated
@@ -20,11 +21,13 @@ from threefold.bootstrap import components, crm, keys
 from threefold.bootstrap.deferral import DeferralStores, site_names_by_address
 from threefold.cli.common import execute
 from threefold.cli.crm_links import links
+from threefold.cli.metrics_option import MetricsListen
 from threefold.cli.options import CONFIG, Config, Json, Quiet
 from threefold.cli.output import Output
 from threefold.connectivity import read_only_state
 from threefold.connectivity.headers import origin_of
 from threefold.connectivity.invitations import first_administrator, invite_contact
+from threefold.connectivity.metrics import MeasuredApp
 from threefold.connectivity.read_only_state import ReadOnlyState
 from threefold.crm.datalog import verification
 from threefold.crm.model.actor import SYSTEM
@@ -33,6 +36,7 @@ from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, 
 from threefold.kernel.keys import Keyring
 from threefold.kernel.malloc import return_large_blocks
 from threefold.kernel.time_text import read_moment, read_time_of_day
+from threefold.monitoring.endpoint import Endpoint, serve_metrics
 from threefold.service.notify import notify_ready
 from threefold.settings.sections import CrmSettings, Settings, load, load_crm, read_tables
 from threefold.stores.store import ObjectStore
@@ -64,6 +68,7 @@ def serve(
         bool,
         typer.Option("--read-only", help="Refuse changes, and write nothing to the database, which can be a standby."),
     ] = False,
+    metrics_listen: MetricsListen = None,
     as_json: Json = False,
     quiet: Quiet = False,
 ) -> None:
@@ -83,13 +88,27 @@ def serve(
         output.warn(warning)
     clock = SystemClock()
     sites, protection = _protection(config, clock, output)
-    prepared = read_only or execute(_prepare(settings, output, allow_standby=True), output, logs=True, ready=False)
+    system = load(config).system.name if _has_protection(config) else ""
+    name = system or settings.crm.listen.rpartition(":")[2]
+    metrics = partial(serve_metrics, "crm", name, metrics_listen, telemetry.report)
+
+    async def prepare() -> bool:
+        async with metrics():  # /livez answers while the database is awaited or migrated
+            return await _prepare(settings, output, allow_standby=True)
+
+    prepared = read_only or execute(prepare(), output, logs=True, ready=False)
     telemetry.configure(quiet=output.quiet)
     _serve(
         settings,
         lambda: crm.application(settings, protection, sites, read_only=read_only, prepared=prepared),
         output,
+        metrics,
+        system,
     )
+
+
+def _has_protection(config: Path) -> bool:
+    return {"store", "keys", "system"} <= read_tables(config).keys()
 
 
 def _protection(config: Path, clock: Clock, output: Output) -> tuple[dict[str, str], DeferralStores | None]:
@@ -97,7 +116,7 @@ def _protection(config: Path, clock: Clock, output: Output) -> tuple[dict[str, s
 
     The stores keep the requests that customers send while the database is unavailable. That requires the master key.
     """
-    if not {"store", "keys", "system"} <= read_tables(config).keys():
+    if not _has_protection(config):
         return {}, None
     settings = load(config)
     names = tuple(site.name for site in settings.sites()) if settings.system.site != settings.recovery.site else ()
@@ -139,13 +158,26 @@ async def _prepare(settings: CrmSettings, output: Output, *, allow_standby: bool
     return True
 
 
-def _serve(settings: CrmSettings, application: Callable[[], FastAPI], output: Output) -> None:
+def _serve(
+    settings: CrmSettings,
+    application: Callable[[], FastAPI],
+    output: Output,
+    metrics: Callable[[], AbstractAsyncContextManager[Endpoint]],
+    system: str,
+) -> None:
     """Run uvicorn with its own event loop. It handles signals, and lets running requests finish before it stops."""
     import uvicorn  # noqa: PLC0415 - the other commands do not use it
 
     return_large_blocks()  # uploaded files use large blocks
+    web = application()
+    measured = MeasuredApp(web, web.state.edge.database, SystemClock())
 
     class CrmServer(uvicorn.Server):
+        async def main_loop(self) -> None:
+            async with metrics() as endpoint:
+                with endpoint.publishing(measured.samples, measured.not_ready, system=system):
+                    await super().main_loop()
+
         async def startup(self, sockets: list[socket] | None = None) -> None:
             await super().startup(sockets)
             if self.started:
@@ -155,7 +187,7 @@ def _serve(settings: CrmSettings, application: Callable[[], FastAPI], output: Ou
 
     host, _, port = settings.crm.listen.rpartition(":")
     config = uvicorn.Config(
-        application(),
+        measured,
         host=host.strip("[]"),
         port=int(port),
         loop="uvloop",

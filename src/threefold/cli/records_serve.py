@@ -7,7 +7,7 @@ import secrets
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from functools import cache
+from functools import cache, partial
 from typing import Annotated, Final
 
 import psutil
@@ -17,11 +17,13 @@ from threefold import telemetry
 from threefold.bootstrap.components import open_parts
 from threefold.bootstrap.records import open_records
 from threefold.cli.common import ask_opener, execute
+from threefold.cli.metrics_option import MetricsListen
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.output import Output
 from threefold.cli.records_common import Database
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
+from threefold.monitoring.endpoint import serve_metrics
 from threefold.postgres.conninfo import database_name
 from threefold.records.service import RecordsService
 from threefold.records.web.on_demand import OnDemandService
@@ -42,6 +44,7 @@ def serve(
     api_only: Annotated[
         bool, typer.Option("--api-only", help="Serve only the API for the CRM, and print no access link.")
     ] = False,
+    metrics_listen: MetricsListen = None,
 ) -> None:
     """Serve pages that find a wrong change, preview its undo, and apply it.
 
@@ -50,10 +53,12 @@ def serve(
 
     [bold]Example:[/] threefold records serve --database shop
     """
-    execute(_serve(given, listen, database, api_only=api_only), given.output, logs=True, ready=False)
+    execute(_serve(given, listen, database, metrics_listen, api_only=api_only), given.output, logs=True, ready=False)
 
 
-async def _serve(given: KeyOptions, listen: str | None, database: str | None, *, api_only: bool) -> None:
+async def _serve(
+    given: KeyOptions, listen: str | None, database: str | None, metrics_listen: str | None, *, api_only: bool
+) -> None:
     from threefold.records.web import access, app, jobs, server  # noqa: PLC0415 - the other commands need no FastAPI
 
     settings = given.settings()
@@ -63,13 +68,17 @@ async def _serve(given: KeyOptions, listen: str | None, database: str | None, *,
     service = _service(given, database)
     runner = jobs.JobRunner(service, SystemClock(), telemetry.report, database)
     operator = f"{psutil.Process().username()}@{socket.gethostname()} (pages)"
-    application = app.create_app(runner, keys, system=settings.system.name, operator=operator)
+    name = settings.system.name
+    application = app.create_app(runner, keys, system=name, operator=operator)
     any_port = listen is None and keys.api_token is None  # `threefold up` may use the configured one
     with server.listen_on_loopback(listen or settings.records_listen, or_free_port=any_port) as listener:
         url = server.url_of(listener)
         try:
             await service.get()  # reports invalid keys, and prompts for the passphrase, at the start
-            await server.run_server(application, runner, listener, lambda: _announce(given.output, url, page_path))
+            announce = partial(_announce, given.output, url, page_path)
+            async with serve_metrics("records-serve", name, metrics_listen, telemetry.report) as endpoint:
+                with endpoint.publishing(runner.samples, lambda: "", system=name):
+                    await server.run_server(application, runner, listener, announce)
         finally:
             await service.close()
 

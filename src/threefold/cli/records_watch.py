@@ -10,27 +10,29 @@ from functools import cache, partial
 from typing import Final
 
 from threefold import telemetry
+from threefold.bootstrap.alerts import channels_of, check_secrets
 from threefold.bootstrap.components import Components, open_parts
 from threefold.bootstrap.records import audit_trail, live_database
 from threefold.cli.common import ask_opener, execute
+from threefold.cli.metrics_option import MetricsListen
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.records_common import Database, command_options
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.malloc import return_large_blocks
+from threefold.monitoring.channels import MassChangeSender
+from threefold.monitoring.endpoint import serve_metrics
+from threefold.monitoring.system_metrics import WATCHING
 from threefold.records.alerts.rules import AlertRules
-from threefold.records.alerts.watcher import WatchSetup, watch_log
-from threefold.records.alerts.webhook import AlertWebhook
-from threefold.settings.alerts import REFERENCE_PREFIXES
+from threefold.records.alerts.watcher import WatchHealth, WatchSetup, watch_log
 from threefold.settings.sections import Settings, load
-from threefold.settings.values import is_address
 
 _NICENESS: Final = 10
 
 
 @opens_the_stores
-def watch(given: KeyOptions, database: Database = None) -> None:
-    """Report each mass change to the log, to `threefold status` and to the webhook, with its undo command.
+def watch(given: KeyOptions, database: Database = None, metrics_listen: MetricsListen = None) -> None:
+    """Report each mass change to the log, to `threefold status` and by webhook or e-mail, with its undo command.
 
     By default, a mass change is a transaction that updates or deletes 1,000 rows, or 50 rows and 5 % of a table, or
     that truncates or drops a table. This process reads the stores, so commits do not wait for it. It runs until it
@@ -41,25 +43,32 @@ def watch(given: KeyOptions, database: Database = None) -> None:
     settings = given.settings()
     os.nice(_NICENESS)
     return_large_blocks()
-    execute(_watch_until_signal(given, settings, database), given.output, logs=True)
+    execute(_watch_until_signal(given, settings, database, metrics_listen), given.output, logs=True)
     given.output.result({"stopped": True}, "stopped")
 
 
-async def _watch_until_signal(given: KeyOptions, settings: Settings, database: str | None) -> None:
-    task = asyncio.create_task(_watch(given, settings, database))
+async def _watch_until_signal(given: KeyOptions, settings: Settings, database: str | None, listen: str | None) -> None:
+    name, health = settings.system.name, WatchHealth(SystemClock())
+
+    async def monitored() -> None:
+        async with serve_metrics("records-watch", name, listen, telemetry.report) as endpoint:
+            with endpoint.publishing(lambda: [WATCHING.of(not health.not_ready())], health.not_ready, system=name):
+                await _watch(given, settings, database, health)
+
+    task = asyncio.create_task(monitored())
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, task.cancel)
     with suppress(asyncio.CancelledError):
         await task
 
 
-async def _watch(given: KeyOptions, settings: Settings, database: str | None) -> None:
+async def _watch(given: KeyOptions, settings: Settings, database: str | None, health: WatchHealth) -> None:
     """Read settings and keys again whenever the watcher returns: a store or the master key may have been replaced."""
     opener, ask = given.opener(), cache(ask_opener)
     while True:
         try:
             async with open_parts(settings, opener=opener, ask=ask, verb="watch") as parts:
-                await watch_log(_setup(parts, database, command_options(given, database)))
+                await watch_log(_setup(parts, database, command_options(given, database)), health)
         except Unavailable as error:
             telemetry.report("cannot check for mass changes", level="warning", reason=error.message, hint=error.hint)
             await SystemClock().sleep(settings.alerts.interval.total_seconds())
@@ -68,7 +77,8 @@ async def _watch(given: KeyOptions, settings: Settings, database: str | None) ->
 
 
 def _setup(parts: Components, database: str | None, options: str) -> WatchSetup:
-    alerts = parts.settings.alerts
+    check_secrets(parts.settings)
+    alerts, channels = parts.settings.alerts, channels_of(parts.settings)
     return WatchSetup(
         parts.stores,
         parts.keyring,
@@ -76,21 +86,8 @@ def _setup(parts: Components, database: str | None, options: str) -> WatchSetup:
         telemetry.report,
         partial(live_database, parts, database),
         AlertRules(alerts.rows, alerts.table_rows, alerts.table_percent, alerts.ignore),
-        _webhook(parts.settings),
+        MassChangeSender(parts.settings.system.name, channels).send if channels else None,
         alerts.interval.total_seconds(),
         audit_trail(parts).readable_entries,
         options,
     )
-
-
-def _webhook(settings: Settings) -> AlertWebhook | None:
-    """Raises BadInput."""
-    address, secret = settings.alerts.webhook, settings.alerts.secret
-    if address is None:
-        return None
-    try:
-        url = is_address(settings.secret(address).strip()) if address.startswith(REFERENCE_PREFIXES) else address
-    except ValueError:
-        hint = "store a URL like https://chat.example/hooks/abc there"
-        raise BadInput(f"invalid [alerts] webhook: {address} is not an http or https URL", hint=hint) from None
-    return AlertWebhook(settings.system.name, url, settings.secret(secret) if secret else None)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import signal
+from functools import partial
 from pathlib import Path
 from typing import Annotated
 
@@ -12,14 +13,18 @@ import typer
 from threefold import telemetry
 from threefold.bootstrap.components import open_parts, store_configs
 from threefold.bootstrap.failover import agent_of, data_dir_of, lock_data_dir, site_of
+from threefold.bootstrap.monitoring import Monitors, monitoring
 from threefold.cli.common import execute, settings
+from threefold.cli.metrics_option import MetricsListen
 from threefold.cli.options import CONFIG, Config, Json, Quiet
 from threefold.cli.output import Output
 from threefold.cli.settings_reload import SettingsReload
 from threefold.failover.agent import Agent
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.metrics import Sample
 from threefold.kernel.progress import NoProgress
+from threefold.monitoring.system_metrics import STANDBY_READY
 from threefold.settings.sections import Settings, Site
 
 
@@ -35,6 +40,7 @@ def standby(
             "fetched from the stores. No server may run on the folder.",
         ),
     ] = False,
+    metrics_listen: MetricsListen = None,
     config: Config = CONFIG,
     as_json: Json = False,
     quiet: Quiet = False,
@@ -52,10 +58,18 @@ def standby(
     """
     output = Output(as_json, quiet)
     found = settings(config, output)
-    execute(_standby(found, config, output, site_of(found, site), rebuild=rebuild), output, logs=True)
+    own_site = site_of(found, site)
+
+    async def monitored() -> None:
+        async with monitoring("standby", found.system.name, metrics_listen) as monitors:
+            await _standby(found, config, output, own_site, monitors, rebuild=rebuild)
+
+    execute(monitored(), output, logs=True)
 
 
-async def _standby(found: Settings, config: Path, output: Output, site: Site, *, rebuild: bool) -> None:
+async def _standby(
+    found: Settings, config: Path, output: Output, site: Site, monitors: Monitors, *, rebuild: bool
+) -> None:
     stop = asyncio.Event()
     for number in (signal.SIGTERM, signal.SIGINT):
         asyncio.get_running_loop().add_signal_handler(number, stop.set)
@@ -72,9 +86,12 @@ async def _standby(found: Settings, config: Path, output: Output, site: Site, *,
     reload = SettingsReload(config, check_usable, SystemClock(), telemetry.report)
     before: Settings | None = None
     while not stop.is_set():
-        run = _AgentRun(reload, stop)
+        run = _AgentRun(reload, stop, monitors)
         try:
-            new = await run.until_reload(found, site_of(found, site.name), rebuild=rebuild, goes_on=before is not None)
+            with monitors.endpoint.publishing(partial(run.samples, site), run.not_ready, system=found.system.name):
+                new = await run.until_reload(
+                    found, site_of(found, site.name), rebuild=rebuild, goes_on=before is not None
+                )
         except ThreefoldError as error:
             # Return to the previous settings only if the agent did not start with the new ones. A later error would
             # have occurred with any settings.
@@ -95,7 +112,8 @@ async def _standby(found: Settings, config: Path, output: Output, site: Site, *,
 class _AgentRun:
     """Runs the agent with one version of the settings. PostgreSQL and the standby keep running when it ends."""
 
-    def __init__(self, reload: SettingsReload, stop: asyncio.Event) -> None:
+    def __init__(self, reload: SettingsReload, stop: asyncio.Event, monitors: Monitors) -> None:
+        self._monitors = monitors
         self._reload = reload
         self._stop = stop
         self.agent: Agent | None = None
@@ -104,13 +122,20 @@ class _AgentRun:
     def had_copy(self) -> bool:
         return self.agent is not None and self.agent.had_copy
 
+    def not_ready(self) -> str:
+        return self.agent.not_ready() if self.agent else "starting"
+
+    def samples(self, site: Site) -> list[Sample]:
+        return [STANDBY_READY.of(not self.not_ready(), site=site.name)]
+
     async def until_reload(self, found: Settings, site: Site, *, rebuild: bool, goes_on: bool) -> Settings | None:
         """Run until the process is stopped (returns None), or until the file has new valid settings (returns them)."""
-        async with open_parts(found, verb="standby") as parts:
+        async with self._monitors.observing(found, open_parts(found, verb="standby")) as (parts, feed):
             with lock_data_dir(data_dir_of(found, site)):
                 agent = self.agent = await agent_of(
                     parts, site, NoProgress(), telemetry.report, rebuild=rebuild, goes_on=goes_on
                 )
+                agent.monitor.report_leader_to(feed)
                 work = asyncio.create_task(agent.run())
                 stopped = asyncio.create_task(self._stop.wait())
                 new = asyncio.create_task(self._reload.wait(found, lambda: agent.between_switches))

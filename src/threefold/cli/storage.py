@@ -2,18 +2,23 @@
 
 from __future__ import annotations
 
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Annotated
 
 import typer
 
 from threefold import telemetry
+from threefold.cli.metrics_option import MetricsListen
 from threefold.cli.options import Json, Quiet
 from threefold.cli.output import Output
 from threefold.kernel.errors import BadInput
 from threefold.kernel.malloc import return_large_blocks
+from threefold.monitoring.endpoint import serve_metrics
 from threefold.service.notify import notify_ready
 from threefold.storage_server.engine import EngineOptions
+from threefold.storage_server.metrics import StorageMetrics
 from threefold.storage_server.serve import ServeConfig, create_bucket
 from threefold.storage_server.serve import serve as serve_forever
 
@@ -55,6 +60,7 @@ def serve(
         int | None,
         typer.Option(help="Refuse writes (status 507) while fewer bytes are free on the disk.", metavar="BYTES"),
     ] = None,
+    metrics_listen: MetricsListen = None,
     as_json: Json = False,
     quiet: Quiet = False,
 ) -> None:
@@ -79,6 +85,12 @@ def serve(
         notify_ready()
         output.result({"listening": f"{host}:{port}", "data": data}, f"serving {data} on {host}:{port}")
 
+    @asynccontextmanager
+    async def publish(metrics: StorageMetrics, port: int) -> AsyncIterator[None]:
+        async with serve_metrics("storage", str(port), metrics_listen, telemetry.report) as endpoint:
+            with endpoint.publishing(metrics.samples, metrics.not_ready):
+                yield
+
     serve_forever(
         ServeConfig(
             data_dir=data,
@@ -91,4 +103,5 @@ def serve(
             engine=engine,
         ),
         on_ready=ready,
+        publish=publish,
     )

@@ -419,6 +419,19 @@ class Agent:
                     return True, ""
         return False, f"no agent maintains a standby at {' or '.join(self._pulses) or 'another site'}"
 
+    @property
+    def monitor(self) -> Monitor:
+        return self._deps.watch
+
+    def not_ready(self) -> str:
+        """Why this site is neither active nor ready to take over; empty if it is."""
+        copy, role = self._deps.standby_manager.copy, self.sight.role
+        if self.sight.switches is None:
+            return "cannot read the journal of switches"
+        if role == "active" or (role == "standby" and copy.ready):
+            return ""
+        return f"the standby is not ready: {copy.why or role}"
+
     def status(self) -> AgentStatus:
         means, sight = self._deps, self.sight
         self._beat += 1

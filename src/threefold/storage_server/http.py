@@ -69,6 +69,7 @@ class HttpServer:
         self.connections: set[Connection] = set()
         self._date = (0, "")
         self.closing = False
+        self.requests = 0
 
     def common_lines(self) -> str:
         """The Date header (RFC 9110, 6.6.1) and the announcement, made once a second."""
@@ -212,6 +213,7 @@ class Connection(asyncio.Protocol):
             return
         self._in_head = False
         self._unbounded_bytes = 0
+        self._server.requests += 1
         target = self._url.decode("latin-1")
         if not target.startswith("/"):
             raise ValueError("not an origin-form target")

@@ -30,6 +30,7 @@ from threefold.storage_server.app import App, AppOptions
 from threefold.storage_server.engine import Engine, EngineOptions
 from threefold.storage_server.frame_stream import FrameStreams
 from threefold.storage_server.http import HEAD_TIMEOUT_S, Connection, HttpServer
+from threefold.storage_server.metrics import StorageMetrics
 from threefold.storage_server.sigv4 import Credentials
 
 _DRAIN_S = 5.0
@@ -37,6 +38,9 @@ _FAILURE_DRAIN_S = 0.5
 _BACKLOG = 512
 _GC_THRESHOLD = 50_000
 _SWITCH_INTERVAL_S = 0.0005  # the journal's thread waits no longer than this for the interpreter after a sync
+
+# Publishes the metrics of the server on this port while the context is open.
+PublishMetrics = Callable[[StorageMetrics, int], contextlib.AbstractAsyncContextManager[None]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -69,6 +73,7 @@ def serve(
     environment: Mapping[str, str] | None = None,
     clock: Clock | None = None,
     on_ready: Callable[[str, int], None] = lambda _host, _port: None,
+    publish: PublishMetrics = lambda _metrics, _port: contextlib.nullcontext(),
 ) -> None:
     """Serve until SIGTERM or SIGINT, then shut down cleanly and return.
 
@@ -85,7 +90,7 @@ def serve(
     tls = _tls(config)
     _raise_file_limit()
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
-    uvloop.run(_serve(config, owners, tls, clock or SystemClock(), on_ready))
+    uvloop.run(_serve(config, owners, tls, clock or SystemClock(), on_ready, publish))
 
 
 def create_bucket(data_dir: Path, bucket: str, *, options: EngineOptions | None = None) -> bool:
@@ -115,6 +120,7 @@ async def _serve(
     tls: ssl.SSLContext | None,
     clock: Clock,
     on_ready: Callable[[str, int], None],
+    publish: PublishMetrics,
 ) -> None:
     loop = asyncio.get_running_loop()
     stop = asyncio.Event()
@@ -144,8 +150,9 @@ async def _serve(
             ) from None
         watch = loop.create_task(server.watch())
         host, port = listener.sockets[0].getsockname()[:2]
-        on_ready(host, port)
-        await stop.wait()
+        async with publish(StorageMetrics(engine, server), port):
+            on_ready(host, port)
+            await stop.wait()
         listener.close()
         await server.close(within_s=_DRAIN_S if engine.journal.failure is None else _FAILURE_DRAIN_S)
         watch.cancel()

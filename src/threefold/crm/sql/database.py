@@ -97,6 +97,7 @@ class Database:
         self._standby_pool: tuple[str, _Pool] | None = None
         self._replacements: set[asyncio.Task[None]] = set()
         self._is_open = False
+        self.waiting = 0  # callers that wait for a connection
         self._readers, self._writers = self._new_pools()
 
     @property
@@ -346,7 +347,11 @@ class Database:
         await self._release(connection)
 
     async def _take(self, pool: _Pool) -> Connection:
-        connection = await _working_connection(pool)
+        self.waiting += 1
+        try:
+            connection = await _working_connection(pool)
+        finally:
+            self.waiting -= 1
         self._checked_out[connection] = pool
         return connection
 

@@ -26,7 +26,6 @@ from threefold.records.alerts.beacon import BEACON_INTERVAL_S, Alert, WatchState
 from threefold.records.alerts.detector import MassChange, MassChangeDetector
 from threefold.records.alerts.follower import LogFollower
 from threefold.records.alerts.rules import AlertRules, describe_change
-from threefold.records.alerts.webhook import AlertWebhook
 from threefold.records.audit_trail import audit_marks
 from threefold.records.log.scanner import LogScanner
 from threefold.records.results import AuditEntry
@@ -40,6 +39,23 @@ _MAX_PENDING: Final = 1000
 _MAX_TABLES: Final = 50  # in one alert
 _MAX_RETRY_PAUSE_S: Final = 30.0
 _MIN_BEACON_PAUSE_S: Final = 0.5
+_MAX_CHECK_S: Final = 75.0
+
+# Returns why the delivery failed; empty if all receivers have accepted the alert.
+SendAlert = Callable[[Alert, datetime], Awaitable[str]]
+
+
+@dataclass(slots=True)
+class WatchHealth:
+    """The result of the last check, for /readyz. It is valid until the monotonic time ``until``."""
+
+    clock: Clock
+    trouble: str = ""
+    until: float = 0.0
+
+    def not_ready(self) -> str:
+        behind = self.clock.monotonic() > self.until
+        return self.trouble or ("the watcher has not reached the end of the log" if behind else "")
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,20 +68,20 @@ class WatchSetup:
     report: Report
     live: Callable[[], Awaitable[LiveDatabase]]
     rules: AlertRules
-    webhook: AlertWebhook | None
+    send: SendAlert | None
     interval_s: float
     read_audit: Callable[[], list[AuditEntry]]
     command_options: str = ""
 
 
-async def watch_log(setup: WatchSetup) -> None:
+async def watch_log(setup: WatchSetup, health: WatchHealth) -> None:
     """Watch until cancelled. Returns after an error that new settings or keys may solve. Raises as `read_state`."""
     state = await read_state(setup.stores, setup.keyring)
     state = state or WatchState(since=(setup.clock.now() - _FIRST_LOOKBACK).isoformat())
     state.machine, state.pid, state.interval_s, state.stopped = this_machine(), os.getpid(), setup.interval_s, False
     state.trouble = state.webhook_trouble = ""
     try:
-        await _Watcher(setup, state).run()
+        await _Watcher(setup, state, health).run()
     except BaseException:
         state.stopped = True
         raise
@@ -74,7 +90,8 @@ async def watch_log(setup: WatchSetup) -> None:
 
 
 class _Watcher:
-    def __init__(self, setup: WatchSetup, state: WatchState) -> None:
+    def __init__(self, setup: WatchSetup, state: WatchState, health: WatchHealth) -> None:
+        self._health = health
         self._setup, self._state, self._clock, self._report = setup, state, setup.clock, setup.report
         self._follower = LogFollower(setup.stores, setup.keyring, setup.clock)
         self._detector = MassChangeDetector(setup.rules, setup.live)
@@ -101,6 +118,7 @@ class _Watcher:
             self._fail(error, temporary=temporary)
             return temporary
         self._state.checked_at, self._state.trouble = began.isoformat(), ""
+        self._health.trouble, self._health.until = "", self._clock.monotonic() + self._setup.interval_s + _MAX_CHECK_S
         self._warn_of_unreadable()
         self._mark(self._state.alerts)
         if not self._watching:
@@ -128,6 +146,7 @@ class _Watcher:
     def _fail(self, error: ThreefoldError, *, temporary: bool) -> None:
         self._detector.restart()
         self._follower.reset()
+        self._health.trouble = error.message
         if error.message != self._state.trouble:
             self._state.trouble, self._watching = error.message, False
             self._report(
@@ -200,7 +219,7 @@ class _Watcher:
             rule=found.rule,
             summary=describe_change(change) + ("" if newest else " (in an earlier part of the log)"),
             command=change.command + self._setup.command_options if newest else "",
-            pending=self._setup.webhook is not None,
+            pending=self._setup.send is not None,
         )
 
     def _raise(self, alert: Alert) -> None:
@@ -236,7 +255,7 @@ class _Watcher:
         """Send the alert with the fewest attempts first, so that one that is rejected does not block the others."""
         attempts: Counter[str] = Counter()
         pause = 1.0
-        while self._setup.webhook is not None:
+        while self._setup.send is not None:
             self._raised.clear()
             pending = [each for each in self._state.alerts if each.pending]
             if not pending:
@@ -245,20 +264,20 @@ class _Watcher:
                 continue
             alert = min(pending, key=lambda each: attempts[each.id])
             attempts[alert.id] += 1
-            if await self._send(self._setup.webhook, alert):
+            if await self._send(self._setup.send, alert):
                 pause = 1.0
             else:
                 await self._clock.sleep(pause)
                 pause = min(2 * pause, _MAX_RETRY_PAUSE_S)
 
-    async def _send(self, webhook: AlertWebhook, alert: Alert) -> bool:
-        trouble = await webhook.send(alert, self._clock.now())
+    async def _send(self, send: SendAlert, alert: Alert) -> bool:
+        trouble = await send(alert, self._clock.now())
         if not trouble:
             self._report("alert delivered", transaction=alert.transaction)
             self._changed.set()
         elif trouble != self._state.webhook_trouble:
             self._report(
-                "cannot deliver an alert; retrying", level="warning", reason=trouble, hint="check [alerts] webhook"
+                "cannot deliver an alert; retrying", level="warning", reason=trouble, hint="run `threefold alerts test`"
             )
             self._changed.set()
         alert.pending, self._state.webhook_trouble = bool(trouble), trouble

@@ -13,6 +13,7 @@ from typing import Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, ThreefoldError
+from threefold.kernel.metrics import Metric, Sample
 from threefold.kernel.report import Report
 from threefold.records.results import Author, RestoreRequest, UndoRequest
 from threefold.records.web.job import Job, to_json
@@ -28,6 +29,8 @@ _MAX_AUDIT_ENTRIES: Final = 200
 _CLEANUP_INTERVAL_S: Final = 10.0
 _QUICK_RESULT_S: Final = 0.5  # a job that ends within this time needs no progress page
 _APPLY_GRACE_S: Final = 5.0
+
+JOBS = Metric("threefold_records_jobs", "Searches, previews and undos that run or wait.")
 
 
 class JobRunner:
@@ -81,6 +84,9 @@ class JobRunner:
         service = await self._service.get()
         entries = [entry for entry in service.audit() if self._database in {None, entry.database}]
         return [to_json(entry) for entry in entries[:_MAX_AUDIT_ENTRIES]]
+
+    def samples(self) -> list[Sample]:
+        return [JOBS.of(sum(job.ended is None for job in self._jobs.values()))]
 
     async def run_cleanup(self) -> None:
         """Drop old results, which contain personal data, and remove an idle past copy. Runs until it is cancelled."""
