@@ -18,7 +18,7 @@ JOBS: Final = frozenset({"snapshot", "prune", "store scrub"})
 
 
 def log_mode(arguments: Sequence[str]) -> AbstractContextManager[None]:
-    """Log mode applies to a server without a terminal or with THREEFOLD_LOG, and to a job that writes to the journal."""
+    """It applies to a server without a terminal or with THREEFOLD_LOG, and to a job that writes to the journal."""
     words = [each for each in arguments if not each.startswith("-")]
     names = {" ".join(words[:1]), " ".join(words[:2])}
     if not names & (SERVERS | JOBS) or {"-h", "--help"} & set(arguments) or not _has_own_streams():

@@ -48,6 +48,7 @@ _VERBS: Final = {
     "prune": ("prune", "prune", _EVERY_DAY),
     "cost": ("cost", "cost", _EVERY_DAY),
     "sentinel": ("sentinel", "sentinel", _EVERY_DAY),
+    "service": ("service", "app", _EVERY_DAY),
     "keys": ("keys", "app", _EVERY_DAY),
     "storage": ("storage", "app", _EVERY_DAY),
     "store": ("store", "app", _EVERY_DAY),
@@ -62,6 +63,7 @@ _VERBS: Final = {
     "eject": ("eject", "eject", _DISASTER),
 }
 _GROUPS: Final = {
+    "service": "Install, list and remove systemd services.",
     "keys": "Export, split, rotate and verify the master key.",
     "storage": "Run the included storage server: S3 for a plain disk.",
     "store": "Scrub, repair, lock and replace the three stores.",

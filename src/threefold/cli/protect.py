@@ -85,7 +85,7 @@ def agent_of(found: Settings, config: Path) -> AgentProgram | None:
     recovery = found.recovery
     if recovery.standby != "warm" or recovery.data_dir is None:
         return None
-    if config.stem in os.environ.get("THREEFOLD_AGENT_SERVICES", "").split():
+    if {config.stem, "*"} & set(os.environ.get("THREEFOLD_AGENT_SERVICES", "").split()):
         return None  # the agent is a service of its own
     folder = found.path(recovery.data_dir)
     command = (sys.executable, "-m", "threefold", "standby", "--config", str(config.resolve()))

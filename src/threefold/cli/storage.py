@@ -25,9 +25,23 @@ from threefold.storage_server.serve import serve as serve_forever
 app = typer.Typer(no_args_is_help=True)
 
 
-@app.callback()
-def _group() -> None:
-    """Keeps `storage` a group, although it has only one command."""
+@app.command()
+def init(
+    data: Annotated[Path, typer.Option(help="The data folder, which is created if it is missing.", metavar="DIR")],
+    bucket: Annotated[list[str], typer.Option(help="The bucket to create.", metavar="NAME")],
+    as_json: Json = False,
+    quiet: Quiet = False,
+) -> None:
+    """Create a bucket in a data folder, while no server uses the folder.
+
+    Run it once before a service or a container starts. These must not create buckets: a disk that lost its data would
+    look new.
+
+    [bold]Example:[/] threefold storage init --data /srv/s1 --bucket crm-dr
+    """
+    created = [name for name in bucket if create_bucket(data, name)]
+    lines = (f"bucket {name} {'created' if name in created else 'already exists'} in {data}" for name in bucket)
+    Output(as_json, quiet).result({"data": data, "created": created}, *lines)
 
 
 @app.command()

@@ -87,7 +87,7 @@ def serve(
         if config.credentials_file is not None
         else credentials.from_environment(os.environ if environment is None else environment)
     )
-    tls = _tls(config)
+    tls = tls_context(config)
     _raise_file_limit()
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
     uvloop.run(_serve(config, owners, tls, clock or SystemClock(), on_ready, publish))
@@ -164,7 +164,8 @@ async def _serve(
         raise engine.journal.failure
 
 
-def _tls(config: ServeConfig) -> ssl.SSLContext | None:
+def tls_context(config: ServeConfig) -> ssl.SSLContext | None:
+    """None for plain HTTP. Raises BadInput, and Refused if the address requires TLS."""
     if config.tls_cert is None and config.tls_key is None:
         if not config.allow_http and not _is_loopback(config.host):
             raise Refused(

@@ -1,0 +1,125 @@
+"""Installs and removes services. All checks come before the first unit is changed, and each step can be repeated."""
+
+from __future__ import annotations
+
+import os
+import shutil
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.postgres.binaries import Account
+from threefold.service import account as accounts
+from threefold.service.systemctl import systemctl, systemd_runs, unit_states
+from threefold.service.unit_folder import SYSTEM_UNITS, compare, delete_units, replaced_units, write_unit
+from threefold.service.units import Runtime, Service, unit_files
+
+_POLL_S: Final = 0.25
+_STABLE_S: Final = 3.0  # a wrong key or password ends a process soon after its start
+_START_TIMEOUT_S: Final = 90.0
+
+
+@dataclass(frozen=True, slots=True)
+class Installation:
+    """What an installation changes. ``files`` and ``changes`` are by the unit's name."""
+
+    services: Sequence[Service]
+    runtime: Runtime
+    folder: Path
+    files: dict[str, str]
+    changes: dict[str, str]
+    replaced: list[str]
+    new_paths: dict[Path, bool]
+    account: Account | None  # None: the user does not exist yet
+
+
+def plan_installation(services: Sequence[Service], runtime: Runtime, folder: Path) -> Installation:
+    """Changes nothing. Raises BadInput, Refused."""
+    files = {name: text for service in services for name, text in unit_files(service, runtime).items()}
+    changes, replaced = compare(folder, files), replaced_units(folder, files)
+    paths, account = accounts.missing_paths(services, runtime), accounts.find_account(runtime.user)
+    return Installation(services, runtime, folder, files, changes, replaced, paths, account)
+
+
+def check_installation(plan: Installation) -> bool:
+    """Test the user's rights. False: the user does not exist, or this process cannot become it. Raises BadInput."""
+    account = plan.account or accounts.find_account("nobody")  # a new user has the same rights
+    if account is None or os.geteuid() not in {0, account.uid}:
+        return False
+    accounts.check_program(plan.runtime, account)
+    if plan.account:
+        accounts.check_access(plan.services, plan.runtime, plan.account)
+    return plan.account is not None
+
+
+def prepare_host(plan: Installation) -> Account:
+    """Create the user and its folders. Raises BadInput if the services could not work as that user."""
+    require_root()
+    if shutil.which("systemctl") is None:
+        raise BadInput("this machine has no systemd", hint="--unit-dir DIR only writes the unit files")
+    check_installation(plan)
+    account = plan.account
+    if account is None:
+        account = accounts.create_account(plan.runtime)
+        accounts.check_access(plan.services, plan.runtime, account)
+    accounts.create_paths(plan.new_paths, plan.runtime, account)
+    return account
+
+
+def require_root() -> None:
+    if os.geteuid() != 0:
+        raise BadInput(f"only root can change {SYSTEM_UNITS}", hint="use sudo; --dry-run shows what would be done")
+
+
+def write_units(plan: Installation) -> None:
+    for name, text in plan.files.items():
+        if plan.changes[name] != "unchanged":
+            write_unit(plan.folder / name, text)
+
+
+def activate(plan: Installation, *, start: bool) -> None:
+    """Enable the units. ``start``: also start them, and restart those that changed. Raises ThreefoldError."""
+    systemctl("enable", *(service.enabled_unit for service in plan.services))  # also reads the files again
+    remove_units(plan.replaced)
+    if not start:
+        return
+    commands: dict[str, list[str]] = {}
+    for service in plan.services:
+        changed = plan.changes[service.enabled_unit] != "unchanged"
+        command = "restart" if changed else "reload-or-restart" if service.reloads else "start"
+        commands.setdefault(command, []).append(service.enabled_unit)
+    for command, units in commands.items():
+        systemctl(command, "--no-block", *units)
+
+
+async def wait_until_started(units: Sequence[str], clock: Clock) -> None:
+    """Wait until all units have run for some seconds. Raises ThreefoldError if one fails or does not start."""
+    before = unit_states(units)
+    began = stable_since = clock.monotonic()
+    while clock.monotonic() - stable_since < _STABLE_S:
+        await clock.sleep(_POLL_S)
+        for unit, state in unit_states(units).items():
+            restarts = (state.restarts or 0) - (before[unit].restarts or 0)
+            if state.word in {"running", "waiting"} and restarts < 2:  # one restart may follow an earlier failure
+                continue
+            stable_since = clock.monotonic()
+            if restarts >= 2 or stable_since - began > _START_TIMEOUT_S:
+                raise ThreefoldError(
+                    f"the units are installed, but {unit} {'fails' if restarts > 0 else 'has not started yet'}",
+                    hint=f"systemd keeps trying; the reason is in: journalctl -e -u {unit}",
+                )
+
+
+def remove_units(units: Sequence[str]) -> None:
+    """Stop, disable and delete units of this machine. Raises ThreefoldError."""
+    if not units:
+        return
+    if systemd_runs():
+        systemctl("stop", *units)
+    systemctl("disable", "--no-reload", *units)
+    delete_units(SYSTEM_UNITS, units)
+    if systemd_runs():
+        systemctl("daemon-reload")

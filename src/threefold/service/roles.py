@@ -1,0 +1,53 @@
+"""The roles that a host can have for a system, and the names of their units. Pure."""
+
+from __future__ import annotations
+
+import re
+from enum import StrEnum
+from typing import Final
+
+from threefold.kernel.errors import BadInput
+
+
+class Role(StrEnum):
+    PROTECT = "protect"
+    STANDBY = "standby"
+    SENTINEL = "sentinel"
+    SOURCE = "source"
+    CRM = "crm"
+    RECORDS = "records"
+    WATCH = "watch"
+    SNAPSHOT = "snapshot"
+    PRUNE = "prune"
+    SCRUB = "scrub"
+    STORAGE = "storage"
+
+
+SHARED_ROLES: Final = (Role.PROTECT, Role.SENTINEL)  # their verbs have --all
+
+_NAME: Final = r"[A-Za-z0-9][A-Za-z0-9_.-]{0,99}"
+_UNIT: Final = re.compile(rf"threefold-({'|'.join(Role)})(?:-all|@({_NAME}))\.(?:service|timer)")
+
+
+def parse_roles(values: list[str] | None) -> list[Role]:
+    """The values of ``--role``, each with one name or several separated by commas. Raises BadInput."""
+    names = [name.strip() for value in values or () for name in value.split(",")]
+    for name in names:
+        if name not in set(Role):
+            raise BadInput(f"unknown role {name!r}", hint=f"the roles are: {', '.join(Role)}")
+    return [role for role in Role if role in names]
+
+
+def service_name(role: Role, system: str | None) -> str:
+    """``system``: None for the service that all systems share. Raises BadInput."""
+    if system is None:
+        return f"threefold-{role}-all"
+    if not re.fullmatch(_NAME, system):
+        raise BadInput(f"invalid name {system!r} for a service", hint="use letters, digits and hyphens, such as crm-2")
+    return f"threefold-{role}@{system}"
+
+
+def parse_unit(file_name: str) -> tuple[Role, str | None] | None:
+    """The role and the system of a unit; None for another program's."""
+    match = _UNIT.fullmatch(file_name)
+    return (Role(match[1]), match[2]) if match else None

@@ -1,0 +1,125 @@
+"""Reads a system's settings as its services will: with the variables of NAME.env instead of this shell's."""
+
+from __future__ import annotations
+
+import os
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, Final
+
+from threefold.bootstrap.keys import PASSPHRASE, SHARE_FILES
+from threefold.bootstrap.systems import load_system
+from threefold.kernel import secret_file
+from threefold.kernel.errors import BadInput
+from threefold.settings.sections import CrmSettings, Settings, load_crm, read_tables
+
+# An assignment as systemd reads it: a value in quotes may have several lines, and there is no "export".
+_ASSIGNMENT: Final = re.compile(
+    r"""^[ \t]*(\w+)[ \t]*=[ \t]*(?:'([^']*)'|"((?:\\.|[^"\\])*)"|((?:\\.|[^\\\n])*?))[ \t\r]*$""",
+    re.MULTILINE | re.DOTALL | re.ASCII,
+)
+
+
+@dataclass(frozen=True, slots=True)
+class SystemSettings:
+    name: str
+    file: Path
+    settings: Settings | CrmSettings
+    variables: Mapping[str, str] = field(repr=False)
+
+    @property
+    def environment_file(self) -> Path:
+        return self.file.with_suffix(".env")
+
+    def needed_files(self, sections: Iterable[str]) -> tuple[Path, ...]:
+        """The files that these sections refer to. Raises BadInput if they refer to a variable that is not set."""
+        tables = self.settings.model_dump(include=set(sections))
+        if {PASSPHRASE, SHARE_FILES} & self.variables.keys():  # they replace the key file
+            tables.get("keys", {}).pop("master", None)
+        references = sorted(set(_references(tables)))
+        if unset := [name for kind, name in references if kind == "env" and name not in self.variables]:
+            raise BadInput(
+                f"{self.file} refers to variables that its services do not have: {', '.join(unset)}",
+                hint=f"write lines like {unset[0]}='...' into {self.environment_file}, with mode 600",
+            )
+        return self.file, *(self.path(Path(name)) for kind, name in references if kind == "file")
+
+    def path(self, path: Path) -> Path:
+        """The absolute form of a path in the settings. Raises BadInput."""
+        if str(path).startswith("~"):
+            raise BadInput(
+                f"{self.file}: {path} depends on the user who reads the settings", hint="write the absolute path"
+            )
+        joined = self.settings.path(path)
+        return joined.resolve() if ".." in joined.parts else joined  # systemd refuses ".."
+
+
+def read_system(name: str, file: Path) -> SystemSettings:
+    """Raises BadInput, and Refused if others can read NAME.env."""
+    variables = read_variables(file.with_suffix(".env"))
+    tables = read_tables(file)
+    with _overrides(variables):
+        settings = load_crm(file) if "crm" in tables and "store" not in tables else load_system(name, file)
+    return SystemSettings(name, file.absolute(), settings, variables)
+
+
+def read_variables(file: Path) -> dict[str, str]:
+    """The assignments of an ``EnvironmentFile``; none if it does not exist. Backslashes are kept."""
+    if not os.path.lexists(file):
+        return {}
+    text = secret_file.read(file, hint="run the command as root").decode(errors="replace")
+    if "\0" in text or "\ufffd" in text:
+        raise BadInput(f"{file} is not UTF-8", hint="save it as UTF-8: systemd reads no other encoding")
+    return {name: "".join(value) for name, *value in _ASSIGNMENT.findall(text)}
+
+
+def check_shared_environment(systems: Sequence[SystemSettings]) -> None:
+    """One process has one environment. Raises BadInput if a system would get the value of another."""
+    first: dict[str, SystemSettings] = {}
+    for system in systems:
+        for name, value in system.variables.items():
+            other = first.setdefault(name, system)
+            if _is_override(name):
+                raise BadInput(
+                    f"{name} in {system.environment_file} would apply to every system",
+                    hint=f"move the setting into {system.file}",
+                )
+            if other.variables[name] != value:
+                raise BadInput(
+                    f"{name} has different values in {other.environment_file} and {system.environment_file}",
+                    hint="all systems share one process: give the variables different names, or use file: references",
+                )
+
+
+def _references(value: Any, key: str = "") -> Iterator[tuple[str, str]]:
+    if isinstance(value, dict):
+        for name, each in value.items():
+            yield from _references(each, name)
+    elif isinstance(value, (tuple, list)):
+        for each in value:
+            yield from _references(each)
+    elif isinstance(value, Path) and key.endswith("ca_file"):
+        yield "file", str(value)
+    elif isinstance(value, str) and value.startswith(("env:", "file:")):
+        kind, _, name = value.partition(":")
+        yield kind, name
+
+
+def _is_override(name: str) -> bool:
+    return name.upper().startswith("THREEFOLD_") and "__" in name
+
+
+@contextmanager
+def _overrides(variables: Mapping[str, str]) -> Iterator[None]:
+    before = {name: os.environ.pop(name) for name in list(os.environ) if _is_override(name)}
+    wanted = {name: value for name, value in variables.items() if _is_override(name)}
+    os.environ.update(wanted)
+    try:
+        yield
+    finally:
+        for name in wanted:
+            del os.environ[name]
+        os.environ.update(before)

@@ -1,0 +1,96 @@
+"""Reads and writes Threefold's unit files in one folder. Files without `HEADER` belong to the administrator."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+from threefold.kernel.errors import BadInput, Refused
+from threefold.service.roles import Role, parse_unit
+from threefold.service.units import HEADER, targets_dir_of, values_of
+
+SYSTEM_UNITS: Final = Path("/etc/systemd/system")
+
+
+@dataclass(frozen=True, slots=True)
+class InstalledUnit:
+    name: str
+    role: Role
+    system: str | None  # None: all systems
+    text: str
+
+
+def installed_units(folder: Path) -> list[InstalledUnit]:
+    units = []
+    for path in sorted(folder.glob("threefold-*")):
+        with suppress(OSError, UnicodeError):
+            if (parsed := parse_unit(path.name)) and (text := path.read_text(encoding="utf-8")).startswith(HEADER):
+                units.append(InstalledUnit(path.name, *parsed, text))
+    return units
+
+
+def compare(folder: Path, files: Mapping[str, str]) -> dict[str, str]:
+    """For each file: new, changed or unchanged. Raises Refused if it would replace a file of the administrator."""
+    before = {unit.name: unit.text for unit in installed_units(folder)}
+    for name in files:
+        if name not in before and os.path.lexists(folder / name):
+            raise Refused(
+                f"{folder / name} was not written by Threefold",
+                hint=f"remove the file; if the unit is masked: systemctl unmask {name}",
+            )
+    return {
+        name: "new" if name not in before else "unchanged" if before[name] == text else "changed"
+        for name, text in files.items()
+    }
+
+
+def replaced_units(folder: Path, files: Mapping[str, str]) -> list[str]:
+    """The units of single systems that a shared service replaces. Raises Refused for the opposite case."""
+    wanted = {parsed for name in files if (parsed := parse_unit(name))}
+    installed = installed_units(folder)
+    for unit in installed:
+        if unit.system is None and any(role is unit.role and system for role, system in wanted):
+            option = "" if unit.role is Role.PROTECT else f" --role {unit.role}"
+            raise Refused(
+                f"{unit.name} already has the role {unit.role} for all systems",
+                hint=f"to add a system: threefold service install --all{option}",
+            )
+    return [unit.name for unit in installed if unit.system and (unit.role, None) in wanted]
+
+
+def delete_units(folder: Path, names: Sequence[str]) -> None:
+    """Also deletes their metrics targets: Prometheus would report a removed service as down."""
+    for unit in installed_units(folder):
+        if unit.name in names:
+            if targets := targets_dir_of(unit.text):
+                (targets / f"{_target_name(unit)}.json").unlink(missing_ok=True)
+            (folder / unit.name).unlink()
+
+
+def _target_name(unit: InstalledUnit) -> str:
+    if unit.role is Role.STORAGE:
+        command = values_of(unit.text, "ExecStart")
+        return f"storage-{command[command.index('--listen') + 1].rpartition(':')[2]}"
+    process = {Role.RECORDS: "records-serve", Role.WATCH: "records-watch"}.get(unit.role, unit.role)
+    return f"{process}-{unit.system or 'all'}"
+
+
+def write_unit(path: Path, text: str) -> None:
+    """Replace a file atomically: systemd treats an empty unit as masked. Raises BadInput."""
+    temporary = path.with_name(f".{path.name}.new")
+    try:
+        path.parent.mkdir(parents=True, exist_ok=True)
+        with temporary.open("w", encoding="utf-8") as file:
+            file.write(text)
+            file.flush()
+            os.fchmod(file.fileno(), 0o644)
+            os.fsync(file.fileno())
+        temporary.replace(path)
+    except OSError as error:
+        with suppress(OSError):
+            temporary.unlink()
+        raise BadInput(f"cannot write {path}: {error.strerror}", hint="correct that, and run this again") from None

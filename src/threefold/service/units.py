@@ -1,0 +1,185 @@
+"""The text of the unit files, for systemd 247 or newer. Pure."""
+
+from __future__ import annotations
+
+import glob
+import re
+import shlex
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from threefold.kernel.errors import BadInput
+
+HEADER: Final = "# Written by `threefold service install`, which replaces this file. Change it with `systemctl edit`."
+
+# PrivateTmp, PrivateIPC and RemoveIPC would take files and shared memory from a PostgreSQL that outlives the service.
+# MemoryDenyWriteExecute would break its JIT compiler.
+_SANDBOX: Final = (
+    "UMask=0077",
+    "ProtectSystem=strict",
+    "ProtectHome=read-only",
+    "NoNewPrivileges=yes",
+    "PrivateDevices=yes",
+    "ProtectClock=yes",
+    "ProtectControlGroups=yes",
+    "ProtectKernelLogs=yes",
+    "ProtectKernelModules=yes",
+    "ProtectKernelTunables=yes",
+    "RestrictAddressFamilies=AF_UNIX AF_INET AF_INET6 AF_NETLINK",
+    "RestrictNamespaces=yes",
+    "RestrictRealtime=yes",
+    "RestrictSUIDSGID=yes",
+    "LockPersonality=yes",
+    "SystemCallArchitectures=native",
+)
+_TARGETS: Final = "THREEFOLD_METRICS_TARGETS"
+_PLAIN_WORD: Final = re.compile(r"[\w@+=:,./-]+", re.ASCII)
+_INVALID_CHARACTER: Final = re.compile(r"[\x00-\x1f\x7f\ud800-\udfff]")
+
+
+@dataclass(frozen=True, slots=True)
+class Runtime:
+    """What all services of one installation share."""
+
+    python: Path
+    user: str
+    state_dir: Path
+    log_format: str
+
+    @property
+    def temporary_dir(self) -> Path:
+        return self.state_dir / "tmp"
+
+    @property
+    def targets_dir(self) -> Path:
+        """Each process names its metrics address here, for Prometheus. All users can read it."""
+        return Path(f"{self.state_dir}-metrics")
+
+
+@dataclass(frozen=True, slots=True)
+class Schedule:
+    """When a job runs, in the notation of systemd.time(7). ``spread``: the jobs of many systems start within it."""
+
+    calendar: str
+    spread: str
+    retry: str
+
+
+@dataclass(frozen=True, slots=True)
+class Service:
+    """One process. ``folders`` and ``files``: what it writes. ``reads``: what its user must be able to read."""
+
+    name: str
+    description: str
+    arguments: tuple[str, ...]
+    environment: Mapping[str, str] = field(default_factory=dict)
+    environment_files: tuple[Path, ...] = ()
+    reads: tuple[Path, ...] = ()
+    folders: tuple[Path, ...] = ()
+    files: tuple[Path, ...] = ()
+    data_dirs: tuple[Path, ...] = ()  # of PostgreSQL: never created by the installation
+    schedule: Schedule | None = None
+    watchdog_s: int = 60
+    starts_postgres: bool = False
+    reloads: bool = False
+    port: int | None = None
+    final_exit_code: int | None = None  # no restart follows it
+
+    @property
+    def enabled_unit(self) -> str:
+        return f"{self.name}.timer" if self.schedule else f"{self.name}.service"
+
+
+def unit_files(service: Service, runtime: Runtime) -> dict[str, str]:
+    """The text of each file, by name. Raises BadInput for a value that a unit cannot express."""
+    files = {f"{service.name}.service": _service(service, runtime)}
+    if service.schedule:
+        files[f"{service.name}.timer"] = _timer(service, service.schedule)
+    return {name: "\n".join([HEADER, *lines, ""]) for name, lines in files.items()}
+
+
+def values_of(text: str, key: str) -> list[str]:
+    """The words of all lines with this key, in a file of `unit_files`."""
+    lines = (line.removeprefix(f"{key}=") for line in text.split("\n") if line.startswith(f"{key}="))
+    return [word.replace("%%", "%") for line in lines for word in shlex.split(line)]
+
+
+def targets_dir_of(text: str) -> Path | None:
+    variables = dict(each.partition("=")[::2] for each in values_of(text, "Environment"))
+    return Path(variables[_TARGETS]) if _TARGETS in variables else None
+
+
+def _service(service: Service, runtime: Runtime) -> Iterator[str]:
+    writable = sorted({runtime.state_dir, runtime.targets_dir, *service.folders, *service.files, *service.data_dirs})
+    yield from ("[Unit]", f"Description={_literal(service.description)}")
+    yield "Wants=network-online.target"
+    yield "After=network-online.target nss-lookup.target remote-fs.target"
+    yield from (f"RequiresMountsFor={_word(str(path))}" for path in sorted({*service.folders, *service.data_dirs}))
+    yield from ("StartLimitIntervalSec=0", "", "[Service]")
+    yield f"ExecStart={_command(runtime, 'threefold', *service.arguments)}"
+    yield from _job(service.schedule) if service.schedule else _server(service, runtime)
+    yield from (f"SyslogIdentifier={service.name}", f"User={runtime.user}", "LimitNOFILE=65536")
+    environment = {"THREEFOLD_LOG": runtime.log_format, "TMPDIR": runtime.temporary_dir, **service.environment}
+    environment[_TARGETS] = runtime.targets_dir
+    yield from (f"Environment={_word(f'{name}={value}')}" for name, value in environment.items())
+    for path in service.environment_files:  # a pattern, without quotes
+        yield "EnvironmentFile=-" + _literal(glob.escape(str(path)).replace("\\", "\\\\"))
+    yield from (f"ReadWritePaths={_word(f'-{path}')}" for path in writable)
+    yield from _SANDBOX
+    if service.port and service.port < 1024:
+        yield from ("CapabilityBoundingSet=CAP_NET_BIND_SERVICE", "AmbientCapabilities=CAP_NET_BIND_SERVICE")
+    elif runtime.user != "root":  # root starts PostgreSQL as another user, which needs capabilities
+        yield "CapabilityBoundingSet="
+    if not service.schedule:
+        yield from ("", "[Install]", "WantedBy=multi-user.target")
+
+
+def _server(service: Service, runtime: Runtime) -> Iterator[str]:
+    yield from ("Type=notify", "TimeoutStartSec=1h", f"WatchdogSec={service.watchdog_s}")
+    yield from ("Restart=always", "RestartSec=100ms")
+    yield f"ExecStopPost=-{_command(runtime, 'threefold.service.backoff')}"
+    yield from (f"RuntimeDirectory={service.name}", "RuntimeDirectoryPreserve=restart")
+    if service.final_exit_code:
+        yield f"RestartPreventExitStatus={service.final_exit_code}"
+    if service.reloads:
+        yield "ExecReload=/bin/sh -c 'kill -HUP ${MAINPID}'"
+    if service.starts_postgres:
+        yield "# A PostgreSQL that this service started may be the primary: it must outlive the service."
+    yield from (f"KillMode={'process' if service.starts_postgres else 'mixed'}", "OOMPolicy=continue")
+
+
+def _job(schedule: Schedule) -> Iterator[str]:
+    yield from ("Type=exec", "Restart=on-failure", f"RestartSec={schedule.retry}", "Nice=10")
+
+
+def _timer(service: Service, schedule: Schedule) -> Iterator[str]:
+    yield from ("[Unit]", f"Description={_literal(service.description)}", "", "[Timer]")
+    yield from (f"OnCalendar={schedule.calendar}", f"RandomizedDelaySec={schedule.spread}")
+    yield from ("FixedRandomDelay=yes", "Persistent=yes", "", "[Install]", "WantedBy=timers.target")
+
+
+def _command(runtime: Runtime, module: str, *arguments: str) -> str:
+    """The prefix ":" turns the expansion of $ off."""
+    if set(str(runtime.python)) & set("\"'\\"):
+        raise BadInput(
+            f"systemd cannot start {runtime.python}: its path contains a quote or a backslash",
+            hint="install Threefold in another folder, such as /opt/threefold",
+        )
+    return ":" + " ".join(map(_word, (str(runtime.python), "-P", "-m", module, *arguments)))
+
+
+def _word(text: str) -> str:
+    if _PLAIN_WORD.fullmatch(text):
+        return text
+    return '"' + _literal(text).replace("\\", "\\\\").replace('"', '\\"') + '"'
+
+
+def _literal(text: str) -> str:
+    if _INVALID_CHARACTER.search(text):
+        raise BadInput(
+            f"invalid value {text!r} for a unit file: it has a control character, or is not UTF-8",
+            hint="choose another name",
+        )
+    return text.replace("%", "%%")
