@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import errno
 import os
 import stat
+import tempfile
 from contextlib import suppress
 from pathlib import Path
 
@@ -26,24 +28,19 @@ def read(path: Path, *, hint: str = "") -> bytes:
 
 
 def write_new(path: Path, text: str) -> None:
-    """Create a file. Raises Refused if it exists, BadInput if it cannot be written.
-
-    Unlike `replace` this is not atomic: a process that is killed can leave an empty file.
-    """
+    """Create a file atomically. Raises Refused if it exists, BadInput if it cannot be written."""
     try:
+        _check_absent(path)
         path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
-    except FileExistsError:
-        raise Refused(
-            f"{path} already exists", hint="choose another file; existing files are not overwritten"
-        ) from None
-    except OSError as error:
-        raise _write_error(path, error) from None
-    try:
-        _write(descriptor, text)
+        descriptor, name = tempfile.mkstemp(prefix=f".{path.name}.", suffix=".new", dir=path.parent)
+        temporary = Path(name)
+        try:
+            _write(descriptor, text)
+            _publish(temporary, path)
+        finally:
+            temporary.unlink(missing_ok=True)
         _sync_folder(path.parent)
     except OSError as error:
-        path.unlink(missing_ok=True)  # an incomplete key file could be mistaken for a valid one
         raise _write_error(path, error) from None
 
 
@@ -64,6 +61,22 @@ def replace(path: Path, text: str) -> None:
         with suppress(OSError):
             temporary.unlink(missing_ok=True)
         raise _write_error(path, error) from None
+
+
+def _check_absent(path: Path) -> None:
+    if os.path.lexists(path):
+        raise Refused(f"{path} already exists", hint="choose another file; existing files are not overwritten")
+
+
+def _publish(temporary: Path, path: Path) -> None:
+    """Give a complete file its name. A link fails if the name exists; FAT, as on a USB stick, can only rename."""
+    try:
+        os.link(temporary, path)
+    except OSError as error:
+        _check_absent(path)
+        if error.errno not in {errno.EPERM, errno.ENOTSUP, errno.ENOSYS}:
+            raise
+        temporary.rename(path)
 
 
 def _write(descriptor: int, text: str) -> None:
