@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import itertools
 import random
+import re
 from collections.abc import Sequence
 from datetime import datetime, timedelta
 
@@ -342,3 +343,11 @@ async def test_a_run_that_ended_after_its_delete_intent_is_continued() -> None:
     await prune(system, T0 + 11 * DAY)
     assert not set(marked) & set().union(*(system.objects(name) for name in NAMES))
     assert keys_of(system.stores, "prune/") == []
+
+
+async def test_the_log_that_an_epoch_holds_is_reported_with_a_unit() -> None:
+    system = await create_stored_data(epochs=1, each=8 * SEGMENT, snapshots=0)
+    await system.snapshot(at=T0, start=Lsn(7 * SEGMENT), stop=Lsn(7 * SEGMENT + 100))
+    prune = Prune(system.stores, KEYRING, ManualClock(T0 + 9 * DAY), NoProgress(), SHORT_RETENTION)
+    (note,) = (await prune.run(dry_run=True)).notes
+    assert re.match(r"[\d.]+ kB of log are kept", note)
