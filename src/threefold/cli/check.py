@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from datetime import timedelta
-from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -20,6 +19,7 @@ from threefold.cli.protect import spool_of
 from threefold.cli.words import span
 from threefold.failover.preflight import check_readiness
 from threefold.kernel.errors import Refused, ThreefoldError
+from threefold.protect.active_site import PrimaryAddress
 from threefold.protect.log_check import check_log
 from threefold.protect.preflight_queries import Level, PreflightFinding, judge, query_primary, try_replication
 from threefold.quorum.object_keys import WRAPPED
@@ -53,9 +53,8 @@ async def _check(found: Settings, output: Output) -> None:
     async with open_parts(found, verb="check") as parts:
         progress.step("check", "checking the primary and the three stores", unit="objects")
         try:
-            primary, log, stores, locks, readiness = await asyncio.gather(
-                _primary(parts),
-                _log(parts),
+            primary, stores, locks, readiness = await asyncio.gather(
+                _active_site(parts),
                 asyncio.gather(*(probe(store, parts.clock) for store in parts.stores.values())),
                 _locks(parts),
                 failover_readiness(parts),
@@ -63,7 +62,7 @@ async def _check(found: Settings, output: Output) -> None:
         finally:
             output.finish(progress)
         tried = [finding for report in stores for finding in _store(report)]
-        findings = [*primary, log, *tried, *locks, *await _keys(parts), *check_readiness(readiness)]
+        findings = [*primary, *tried, *locks, *await _keys(parts), *check_readiness(readiness)]
     failed = [finding for finding in findings if finding.level is Level.FAILED]
     facts = {
         "findings": [
@@ -80,8 +79,19 @@ async def _check(found: Settings, output: Output) -> None:
         )
 
 
-async def _primary(parts: Components) -> list[PreflightFinding]:
+async def _active_site(parts: Components) -> list[PreflightFinding]:
+    """Check the active site's primary and its log. If the active site is unknown, the configured primary."""
     primary = primary_of(parts.settings)
+    try:
+        primary = (await active_site_reader(parts)()).primary or primary
+    except ThreefoldError as error:
+        detail = f"cannot check whether the primary continues the log: {error.message}"
+        return [*await _primary(parts, primary), PreflightFinding("log", Level.WARNING, detail, error.hint)]
+    findings, log = await asyncio.gather(_primary(parts, primary), _log(parts, primary))
+    return [*findings, log]
+
+
+async def _primary(parts: Components, primary: PrimaryAddress) -> list[PreflightFinding]:
     connection = await try_replication(primary.dsn)
     try:
         facts = await query_primary(primary.dsn, primary.slot)
@@ -102,15 +112,8 @@ async def _snapshot_interval(parts: Components) -> timedelta | None:
     return summaries[-1].stopped - summaries[-2].started if len(summaries) > 1 else None
 
 
-async def _log(parts: Components) -> PreflightFinding:
-    """Check whether `threefold protect` would continue the log in the stores, for the active site's primary."""
-    try:
-        active_site = await active_site_reader(parts)()
-    except ThreefoldError as error:
-        detail = f"cannot check whether the primary continues the log: {error.message}"
-        return PreflightFinding("log", Level.WARNING, detail, error.hint)
-    primary = active_site.primary or primary_of(parts.settings)
-    gate = partial(parts.registry.gate, takes_over=True)
+async def _log(parts: Components, primary: PrimaryAddress) -> PreflightFinding:
+    """Check whether `threefold protect` would continue the log in the stores."""
     return await check_log(
         parts.stores, parts.keyring, parts.clock, primary, parts.membership, _leftover_spool(parts.settings), gate
     )
@@ -193,6 +196,9 @@ async def _some_are_wrapped(parts: Components) -> bool:
 
 def _table(findings: list[PreflightFinding]) -> Table:
     rows = Table(show_header=False, box=None, pad_edge=False)
+    rows.add_column()
+    rows.add_column(overflow="fold")
+    rows.add_column(overflow="fold")  # a long path continues on the next line
     for finding in findings:
         rows.add_row(_MARKS[finding.level], escape(finding.name), escape(finding.detail))
         if finding.remedy:
