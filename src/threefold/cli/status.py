@@ -11,6 +11,7 @@ from typing import Annotated, Any
 
 import typer
 from rich.console import RenderableType
+from rich.markup import escape
 
 from threefold.cli import status_alerts, status_check, status_sites, status_view
 from threefold.cli.common import execute
@@ -103,7 +104,7 @@ async def _status(settings: Settings, output: Output, opener: Opener | None) -> 
         "leader": _leader_facts(observed),
         "beacon_age_seconds": _beacon_age(observed),
         **points_facts(extent, catalogue),
-        "trouble": trouble,
+        "trouble": trouble.message if trouble else "",
         **status_sites.facts(observed.sites, assessment),
         **protection_facts(observed.stores, assessment, now),
         **status_alerts.facts(watcher, now),
@@ -116,13 +117,15 @@ async def _status(settings: Settings, output: Output, opener: Opener | None) -> 
     )
 
 
-async def _read_recovery_points(observation: StatusQueries, observed: Observed) -> tuple[Extent | None, Catalogue, str]:
+async def _read_recovery_points(
+    observation: StatusQueries, observed: Observed
+) -> tuple[Extent | None, Catalogue, ThreefoldError | None]:
     all_answer = all(store.answers for store in observed.stores)
     try:
         extent, catalogue = await observation.recovery_points(extend_deadline=all_answer)
     except (Damaged, Unavailable) as error:  # the rest of the status is still valid
-        return None, Catalogue((), {}, (), ()), error.message
-    return extent, catalogue, ""
+        return None, Catalogue((), {}, (), ()), error
+    return extent, catalogue, None
 
 
 # --- JSON ---
@@ -162,7 +165,9 @@ def _beacon_age(observed: Observed) -> float | None:
 def _protection_lines(
     settings: Settings, observed: Observed, assessment: Assessment, now: datetime
 ) -> list[RenderableType]:
-    name = f"[bold]{settings.system.name}[/]" + (f" at {settings.system.site}" if settings.system.site else "")
+    active = observed.sites.active
+    site = active.site if active and active.switch else settings.system.site
+    name = f"[bold]{settings.system.name}[/]" + (f" at {escape(site)}" if site else "")
     lines: list[RenderableType] = [status_view.headline(name, assessment, now), *status_view.reasons(assessment, now)]
     if not any(store.answers for store in observed.stores) and up_is_stopped(settings):
         lines += [
@@ -181,9 +186,12 @@ def up_is_stopped(settings: Settings) -> bool:
     return managed_by_up and is_free(settings.folder)
 
 
-def _recovery_lines(extent: Extent | None, catalogue: Catalogue, trouble: str) -> list[RenderableType]:
+def _recovery_lines(
+    extent: Extent | None, catalogue: Catalogue, trouble: ThreefoldError | None
+) -> list[RenderableType]:
     if trouble:
-        return [f"[red]The recovery points are unknown:[/] {trouble}"]
+        hint = trouble.hint or "run `threefold verify`"
+        return [f"[red]The recovery points are unknown:[/] {escape(trouble.message)}", f"  hint: {escape(hint)}"]
     if not catalogue.summaries:
         return ["No snapshot yet, so no recovery is possible. Take one: threefold snapshot"]
     last = catalogue.summaries[-1]
