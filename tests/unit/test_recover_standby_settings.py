@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from pathlib import Path
 
+import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
@@ -140,3 +141,9 @@ def test_the_own_server_is_reached_with_the_primarys_role() -> None:
         assert not {"hostaddr", "target_session_attrs"} & own.keys()
     assert 'host all "threefold" samehost md5\n' in hba_lines(dsn)
     assert hba_lines("host=db.example user=threefold") == ""
+
+
+def test_libpq_accepts_the_own_connection_of_a_dsn_with_the_systems_authorities(tmp_path: Path) -> None:
+    dsn = "host=db.example user=threefold sslmode=verify-full sslrootcert=system"
+    with pytest.raises(psycopg.OperationalError, match="socket"):  # the options are valid, only the server is missing
+        psycopg.connect(own_conninfo(dsn, host="", port=5433, socket_dir=tmp_path))

@@ -33,6 +33,9 @@ _NOT_FOR_OWN_CONNECTION = (
     "passfile",
     "service",
     "channel_binding",
+    # libpq refuses sslrootcert=system and sslnegotiation=direct with the sslmode of this connection.
+    "sslrootcert",
+    "sslnegotiation",
 )
 
 
