@@ -75,11 +75,10 @@ def _of_primary(seen: PostgresObservation) -> tuple[str, bool]:
 
 
 def _of_store(seen: ProbeResult) -> tuple[str, bool]:
-    return {
-        ProbeResult.OK: "answers",
-        ProbeResult.SILENT: "does not answer",
-        ProbeResult.FAILED: "answers with errors",
-    }.get(seen, ""), (seen is ProbeResult.OK)
+    # One text for both: an unreachable store alternates between them, as each request first hangs and then fails.
+    if seen in {ProbeResult.SILENT, ProbeResult.FAILED}:
+        return "does not answer, or only with errors", False
+    return ("answers", True) if seen is ProbeResult.OK else ("", False)
 
 
 def _of_draas(seen: ProbeResult, state: str) -> tuple[str, bool]:
