@@ -18,7 +18,9 @@ OTHER_PROGRAMS = {"--max-buckets", "--object-lock-enabled-for-bucket"}  # option
 
 @pytest.fixture(autouse=True)
 def _elsewhere(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The parser looks for threefold.toml in the current folder."""
+    """The parser looks for threefold.toml in the current folder, and for the file of `--system crm`."""
+    (tmp_path / "crm.toml").touch()
+    monkeypatch.setenv("THREEFOLD_SYSTEMS_DIR", str(tmp_path))
     monkeypatch.chdir(tmp_path)
     monkeypatch.delenv("THREEFOLD_CONFIG", raising=False)
 
