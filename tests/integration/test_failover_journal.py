@@ -241,3 +241,14 @@ async def test_without_a_log_the_primary_site_is_active() -> None:
         disk.clear()
     assert await env.journal().read() == Switches()
     assert (await env.journal().active()).site == "karachi"
+
+
+@pytest.mark.parametrize("away", range(3))
+@pytest.mark.parametrize("lacking", range(3))
+async def test_the_cheap_check_never_misses_an_order_on_two_stores(away, lacking):
+    env = Env()
+    reader, writer = env.journal(), env.journal()
+    env.connections_of(0)[away].down = env.connections_of(1)[lacking].down = True
+    assert [await reader.seems_newest(0) for _ in range(3)] == [away == 2, True, True]
+    await _order(writer)
+    assert [await reader.seems_newest(0) for _ in range(3)] == [False] * 3

@@ -7,8 +7,9 @@ from pathlib import Path
 import pytest
 import typer
 
-from threefold.cli.find_settings import find_settings
-from threefold.cli.options import CONFIG, CURRENT_FOLDER, Config, HomeFolder
+from threefold.cli.find_settings import all_systems, find_settings
+from threefold.cli.help import VerbCommand
+from threefold.cli.options import CONFIG, CURRENT_FOLDER, AllSystems, Config, HomeFolder
 from threefold.kernel.errors import BadInput
 
 
@@ -70,3 +71,48 @@ def test_explicit_paths_are_used_unchanged(tmp_path: Path, monkeypatch: pytest.M
     assert _chosen("--config", "crm/threefold.toml", "crm") == (Path("crm/threefold.toml"), Path("crm"))
     with pytest.raises(BadInput, match="2 folders have settings"):
         _chosen()
+
+
+@pytest.fixture
+def config_for(tmp_path, monkeypatch):
+    _write(tmp_path, "crm.toml", "shop.toml", ".#crm.toml", "crm.toml.bak", "a/threefold.toml", "b/threefold.toml")
+    monkeypatch.setenv("THREEFOLD_SYSTEMS_DIR", str(tmp_path))
+    monkeypatch.chdir(tmp_path)
+    app = typer.Typer()
+
+    @app.command(cls=VerbCommand)
+    def verb(config: Config = CONFIG, all_systems: AllSystems = False):
+        return None if all_systems else config
+
+    return lambda *arguments: app(list(arguments), standalone_mode=False)
+
+
+def test_system_and_all_override_the_variable_and_nearby_files(config_for, tmp_path, monkeypatch):
+    assert config_for("--all") is None
+    monkeypatch.setenv("THREEFOLD_CONFIG", "other.toml")
+    assert config_for("--system", "shop") == config_for("--system", "shop.toml") == tmp_path / "shop.toml"
+    assert config_for() == Path("other.toml")
+    assert list(all_systems()) == ["crm", "shop"]
+
+
+@pytest.mark.parametrize(
+    ("arguments", "hint"),
+    [
+        (["--system", "Shops"], "did you mean shop?"),
+        (["--system", "a/threefold"], "its systems: crm, shop"),
+        (["--system", ""], "its systems: crm, shop"),
+        (["--config", "crm.toml", "--system", "crm"], "give only one of them"),
+        (["--system", "crm", "--all"], "give only one of them"),
+    ],
+)
+def test_an_unclear_system_is_refused(config_for, arguments, hint):
+    with pytest.raises(BadInput) as error:
+        config_for(*arguments)
+    assert error.value.hint == hint
+
+
+@pytest.mark.usefixtures("config_for")
+def test_all_refuses_a_variable_that_names_one_database(monkeypatch):
+    monkeypatch.setenv("THREEFOLD_SYSTEM__DSN", "host=db")
+    with pytest.raises(BadInput, match="every system"):
+        all_systems()

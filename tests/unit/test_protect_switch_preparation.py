@@ -69,3 +69,14 @@ async def test_the_log_is_read_once_for_each_alarm(monkeypatch: pytest.MonkeyPat
         read_ahead.update(switch_likely=likely)
         await read_ahead.finish()
     assert reads == [1, 52, 54]
+
+
+def test_the_journal_is_read_in_full_regularly_and_throughout_a_switch():
+    poll = SitePoll()
+    assert poll.last_switch(0) is None
+    poll.observe_site(ActiveSite("office", None, newest=3), 100)
+    assert [poll.last_switch(now) for now in (101, 119, 120)] == [3, 3, None]
+    poll.observe_primary(100, lost=True)
+    assert [poll.last_switch(now) for now in (101, 102)] == [3, None]
+    poll.observe_site(ActiveSite("office", None, under_way=True, newest=4), 103)
+    assert poll.last_switch(103) is None

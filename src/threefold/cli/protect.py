@@ -76,7 +76,9 @@ def protect(
     return_large_blocks()
     if all_systems and take_over:
         raise BadInput("--take-over applies to one system", hint="run: threefold protect --system NAME --take-over")
-    serve_systems(partial(_protect, take_over=take_over, waits=wait), None if all_systems else config, output)
+    serve_systems(
+        partial(_protect, take_over=take_over, waits=wait, stays=all_systems), None if all_systems else config, output
+    )
     output.result({"stopped": True}, "stopped")
 
 
@@ -128,7 +130,9 @@ def _deployment(found: Settings, parts: Components, lag: float | None, snapshot:
     )
 
 
-async def _protect(found: Settings, config: Path, stop: asyncio.Event, *, take_over: bool, waits: bool) -> None:
+async def _protect(
+    found: Settings, config: Path, stop: asyncio.Event, *, take_over: bool, waits: bool, stays: bool
+) -> None:
     """Protect one system until ``stop`` is set."""
     agent, snapshot = agent_of(found, config), snapshot_command(config)
     lag = found.system.max_lag.total_seconds() if found.system.durability == "async" else None
@@ -149,6 +153,7 @@ async def _protect(found: Settings, config: Path, stop: asyncio.Event, *, take_o
                             wrapped_key=wrapped_key_of(found),
                             take_over=take_over,
                             waits=waits,
+                            stays=stays,
                             stop=stop,
                         )
                     break

@@ -40,14 +40,15 @@ async def protect(
     take_over: bool,
     waits: bool,
     stop: asyncio.Event,
+    stays: bool = False,
 ) -> None:
     """Protect the active site until ``stop`` is set.
 
-    ``take_over``: end a living leader's epoch instead of waiting until it is silent. ``waits``: when another DRaaS
-    server fences this one, wait for the next election instead of ending. Raises Fenced, Refused, BadInput. Retries
-    for as long as the primary or the stores do not answer.
+    ``take_over``: end a living leader's epoch instead of waiting until it is silent. ``stays``: when another DRaaS
+    server fences this one, wait for the next election instead of ending. ``waits``: stay, and take over sooner. Raises
+    Fenced, Refused, BadInput. Retries for as long as the primary or the stores do not answer.
     """
-    server = _Server(deps, read_active_site, wrapped_key, waits=waits)
+    server = _Server(deps, read_active_site, wrapped_key, waits=waits, stays=stays or waits)
     work = asyncio.create_task(server.run(take_over=take_over))
     stopping = asyncio.create_task(stop.wait())
     try:
@@ -62,12 +63,13 @@ async def protect(
 
 class _Server:
     def __init__(
-        self, deps: Deployment, read_active_site: ReadActiveSite, wrapped_key: bytes | None, *, waits: bool
+        self, deps: Deployment, read_active_site: ReadActiveSite, wrapped_key: bytes | None, *, waits: bool, stays: bool
     ) -> None:
         self._deps = deps
         self._read_active_site = read_active_site
         self._wrapped_key = wrapped_key
         self._waits = waits
+        self._stays = stays
         self._fenced = 0  # how often this server was fenced in a row without streaming in between
         self._by_another = False  # another DRaaS server ended the last epoch
         self._poll = SitePoll()
@@ -97,7 +99,7 @@ class _Server:
                     self._deps.report("ended by a switch", site=active.site, reason=error.message)
                     self._by_another = False
                     continue
-                if not self._waits or isinstance(error, Refused):
+                if not self._stays or isinstance(error, Refused):
                     raise
                 self._deps.report("another DRaaS server leads: waiting again", reason=error.message)
                 self._fenced = 0 if leading.has_streamed else self._fenced + 1
