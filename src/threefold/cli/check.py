@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from datetime import timedelta
+from functools import partial
 from pathlib import Path
 from typing import Final
 
@@ -114,6 +115,7 @@ async def _snapshot_interval(parts: Components) -> timedelta | None:
 
 async def _log(parts: Components, primary: PrimaryAddress) -> PreflightFinding:
     """Check whether `threefold protect` would continue the log in the stores."""
+    gate = partial(parts.registry.gate, takes_over=True)
     return await check_log(
         parts.stores, parts.keyring, parts.clock, primary, parts.membership, _leftover_spool(parts.settings), gate
     )
