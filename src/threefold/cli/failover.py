@@ -22,6 +22,7 @@ from threefold.failover.switching.switch_request import SwitchRequest, check_req
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.wrapped_keys import Opener
 from threefold.protect.beacon import read_leader
+from threefold.quorum.upgrade_notice import read_notice
 from threefold.settings.sections import Settings, Site
 
 _POLL_S = 0.1
@@ -107,6 +108,11 @@ async def switch_over(settings: Settings, output: Output, options: SwitchOptions
     async with open_parts(settings, opener=opener, ask=ask_opener, verb="failover") as parts:
         journal = journal_of(parts, by="a person at the command line")
         request, site = await _read_request(parts, journal, options)
+        if not request.active.under_way and (notice := await read_notice(parts.stores, parts.keyring)).in_progress:
+            raise Refused(
+                f"cannot switch while {notice.sentence}",
+                hint="run `threefold upgrade finish` first; with --force if the primary is lost",
+            )
         if options.dry_run:
             check_site(request)
             _print_plan(output, describe(request, parts.clock.now(), forced=options.forced))

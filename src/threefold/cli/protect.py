@@ -143,10 +143,10 @@ async def _protect(
             try:
                 async with open_parts(found, verb="protect") as parts:
                     renewal = renewal_of(parts)
-                    locking: dict[str, StartTask] = {}
+                    tasks: dict[str, StartTask] = {"the versions": partial(parts.registry.review, report)}
                     if renewal:
-                        locking["the locks"] = partial(keep_locked, renewal, parts.clock, report, found.locks.period)
-                    async with background_tasks(locking, parts.clock, report):
+                        tasks["the locks"] = partial(keep_locked, renewal, parts.clock, report, found.locks.period)
+                    async with background_tasks(tasks, parts.clock, report):
                         await protect_until(
                             _deployment(found, parts, lag, snapshot),
                             active_site_reader(parts, overdue_of(parts, telemetry.report)),

@@ -30,6 +30,7 @@ from threefold.quorum.driver import Driver
 from threefold.quorum.majority import QUORUM
 from threefold.quorum.membership import INITIAL_MEMBERSHIP, Membership
 from threefold.quorum.recovery_reader import Extent
+from threefold.quorum.upgrade_notice import find_notice
 from threefold.records.alerts.beacon import read_state
 from threefold.settings.sections import Settings
 from threefold.stores.store import Page, Unknown
@@ -56,10 +57,18 @@ class Observed:
     stores: tuple[StoreSeen, ...]
     sites: Sites
     snapshots: int | None
+    upgrade: str = ""  # see `assess`
 
     def assessment(self) -> Assessment:
         pending = self.leader is not None and self.leader.snapshot_pending
-        return assess(self.commits, self.leader_seen, self.stores, snapshots=self.snapshots, snapshot_pending=pending)
+        return assess(
+            self.commits,
+            self.leader_seen,
+            self.stores,
+            snapshots=self.snapshots,
+            snapshot_pending=pending,
+            upgrade=self.upgrade,
+        )
 
 
 @asynccontextmanager
@@ -117,6 +126,7 @@ class StatusQueries:
             self._points_task = asyncio.create_task(recovery_points(self._parts, output))
             self._watcher_task = asyncio.create_task(self._read_watcher())
         snapshots = asyncio.create_task(self._before_deadline(self._count_snapshots(), None))
+        upgrade = asyncio.create_task(self._read_upgrade())
         unknown_sites = Sites(None, Switches(), {}, {}, "too few stores answer")
         # The journal is read only from stores that have just answered. A longer deadline helps slow machines.
         if len(voters) - len(self._silent) >= QUORUM:
@@ -134,6 +144,7 @@ class StatusQueries:
             stores_seen(voters, answers, beacons, leader, seen.age_s if seen else None),
             sites,
             await snapshots,
+            await self._before_deadline(upgrade, ""),
         )
 
     async def recovery_points(self, *, extend_deadline: bool) -> tuple[Extent | None, Catalogue]:
@@ -191,6 +202,10 @@ class StatusQueries:
         answered = [name for name in voters if not isinstance(answers[name], Unknown)]
         stores = {name: self._all_stores[name] for name in (answered if len(answered) >= QUORUM else voters)}
         return replace(self._parts, stores=stores, membership=membership)
+
+    async def _read_upgrade(self) -> str:
+        notice, _ = await find_notice(self._parts.stores, self._parts.keyring)
+        return notice.sentence if notice.in_progress else ""
 
     async def _count_snapshots(self) -> int | None:
         pages = await asyncio.gather(*(store.list(SNAPSHOTS, limit=1) for store in self._parts.stores.values()))

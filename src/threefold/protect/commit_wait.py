@@ -95,7 +95,8 @@ def problems(
     """
     if expected and state.system_identifier not in {None, expected}:
         text = f"the primary's address leads to another database system, {state.system_identifier}"
-        return (CommitWaitProblem(Effect.UNCONFIRMED, text, "name the protected server in [system] dsn"),)
+        hint = "name the protected server in [system] dsn; after pg_upgrade: threefold upgrade accept"
+        return (CommitWaitProblem(Effect.UNCONFIRMED, text, hint),)
     if state.in_recovery:
         text = "the server at the primary's address is in recovery: it takes no writes"
         return (CommitWaitProblem(Effect.BLOCKED, text, "name the primary in [system] dsn, or promote this server"),)

@@ -116,16 +116,22 @@ def assess(
     *,
     snapshots: int | None = None,
     snapshot_pending: bool = False,
+    upgrade: str = "",
 ) -> Assessment:
     """``leader`` is None if no store has a beacon. ``snapshots``: their number; None: unknown.
 
     ``snapshot_pending``: the newest part of the log has no snapshot yet (beacon.py).
+    ``upgrade``: says that an upgrade of PostgreSQL is in progress.
     """
     begins = leader is not None and leader.begins_epoch
     found = [*_of_commits(commits, begins=begins), *_of_leader(leader, stores, commits), *_of_stores(leader, stores)]
     if snapshot_pending:
         text = "changes since the new part of the log began cannot be recovered yet: its snapshot is not complete"
         found.append(Reason(Protection.UNPROTECTED, text, "threefold snapshot"))
+    if upgrade:
+        found.append(
+            Reason(Protection.DEGRADED, f"{upgrade}: automatic fail-over is paused", "threefold upgrade check")
+        )
     if snapshots == 0:
         text = "no snapshot yet: nothing can be recovered without one"
         found.append(Reason(Protection.DEGRADED, text, "threefold snapshot"))

@@ -1,0 +1,45 @@
+"""Collects the `Situation` for `threefold upgrade` from the components of a process."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+
+from threefold.bootstrap.components import Components, active_site_reader, journal_of, primary_of
+from threefold.kernel.errors import ThreefoldError
+from threefold.postgres.control import system_identifier_of
+from threefold.quorum.upgrade_notice import read_notice
+from threefold.upgrade.observe import alarmed_agents, running_cluster, stored_cluster
+from threefold.upgrade.situation import Situation
+from threefold.vault.chunk_store import Vault
+
+
+async def situation_of(parts: Components) -> Situation:
+    """Raises NotFound if the stores have no log, Unavailable if too few of them answer."""
+    settings, stores, keyring, clock = parts.settings, parts.stores, parts.keyring, parts.clock
+    active, switches = await asyncio.gather(active_site_reader(parts)(), journal_of(parts).read())
+    primary, error = None, ""
+    try:
+        sync = settings.system.durability == "sync"
+        primary = await running_cluster(active.primary or primary_of(settings), clock, sync=sync)
+    except ThreefoldError as failure:
+        error = failure.message
+    processes, notice, stored, alarmed = await asyncio.gather(
+        parts.registry.processes(),
+        read_notice(stores, keyring),
+        stored_cluster(Vault(stores, keyring, clock), primary),
+        alarmed_agents((site.name for site in settings.sites()), stores, keyring, clock),
+    )
+    folder = next((site.data_dir for site in settings.sites() if site.name == active.site), None)
+    # Both sites may use the same path. A standby's folder shows that this host is not the active site.
+    local = folder is not None and not os.access(folder / "standby.signal", os.F_OK)
+    return Situation(
+        processes,
+        notice,
+        stored,
+        primary,
+        error,
+        switching=switches.newest is not None and not switches.newest.concluded,
+        alarmed_agents=alarmed,
+        folder_system=system_identifier_of(folder) if folder and local else None,
+    )
