@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
@@ -23,6 +23,8 @@ from threefold.telemetry import report
 
 # Runs one system, with its settings and their file, until the event is set.
 SystemWork = Callable[[Settings, Path, asyncio.Event], Awaitable[None]]
+# Open as long as the system of this name exists, also while its work fails.
+SystemScope = Callable[[str], AbstractAsyncContextManager[None]]
 
 _MIN_PAUSE_S: Final = 1.0
 _MAX_PAUSE_S: Final = 30.0
@@ -54,7 +56,10 @@ class _System:
 class Supervisor:
     """``files``: returns each system's settings file, by name."""
 
-    def __init__(self, files: Callable[[], Mapping[str, Path]], work: SystemWork, clock: Clock) -> None:
+    def __init__(
+        self, files: Callable[[], Mapping[str, Path]], work: SystemWork, scope: SystemScope, clock: Clock
+    ) -> None:
+        self._scope = scope
         self._files = files
         self._work = work
         self._clock = clock
@@ -104,6 +109,10 @@ class Supervisor:
 
     async def _keep(self, system: _System) -> None:
         bind_contextvars(system=system.name)  # for each log line of this task and of the tasks that it starts
+        async with self._scope(system.name):
+            await self._restart_until_stopped(system)
+
+    async def _restart_until_stopped(self, system: _System) -> None:
         pause = 0.0
         while not system.stop.is_set():
             began = self._clock.monotonic()

@@ -13,6 +13,8 @@ import typer
 
 from threefold import telemetry
 from threefold.bootstrap.components import conninfo_of, open_parts
+from threefold.bootstrap.monitoring import Monitors
+from threefold.cli.metrics_option import MetricsListen
 from threefold.cli.options import CONFIG, AllSystems, Config, Json, Quiet
 from threefold.cli.output import Output
 from threefold.cli.systems import serve_systems
@@ -48,6 +50,7 @@ def sentinel(
         ),
     ] = "10s",
     all_systems: AllSystems = False,
+    metrics_listen: MetricsListen = None,
     config: Config = CONFIG,
     as_json: Json = False,
     quiet: Quiet = False,
@@ -74,15 +77,23 @@ def sentinel(
             hint="without a report for a few seconds, a sentinel counts as silent",
         )
     work = partial(_sentinel, name=name, site=site, period=period, writes=write_period)
-    serve_systems(work, None if all_systems else config, output)
+    serve_systems("sentinel", work, None if all_systems else config, metrics_listen, output)
     output.result({"stopped": True, "sentinel": name}, f"the sentinel {name} has stopped")
 
 
 async def _sentinel(
-    found: Settings, _config: Path, stop: asyncio.Event, *, name: str, site: str | None, period: float, writes: float
+    monitors: Monitors,
+    found: Settings,
+    _config: Path,
+    stop: asyncio.Event,
+    *,
+    name: str,
+    site: str | None,
+    period: float,
+    writes: float,
 ) -> None:
     site = _local_site(found) if site is None else site
-    async with open_parts(found, verb="sentinel") as parts:
+    async with monitors.observing(found, open_parts(found, verb="sentinel")) as (parts, feed):
         targets = [
             MonitoredSite(each.name, conninfo_of(found, each.dsn), each.data_dir if _is_here(each.data_dir) else None)
             for each in found.sites()
@@ -99,6 +110,7 @@ async def _sentinel(
             write_period_s=writes,
             period_s=period,
         )
+        monitor.report_leader_to(feed)
         await run_sentinel(monitor, telemetry.report, stop)
 
 

@@ -4,9 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import signal
+from collections.abc import Awaitable, Callable
+from functools import partial
 from pathlib import Path
 
-from threefold.bootstrap.systems import Supervisor, SystemWork
+from threefold.bootstrap.monitoring import Monitors, monitoring
+from threefold.bootstrap.systems import Supervisor
 from threefold.cli.common import execute, settings
 from threefold.cli.find_settings import all_systems
 from threefold.cli.output import Output
@@ -14,24 +17,30 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.open_files import raise_open_file_limit
 from threefold.settings.sections import Settings
 
+MonitoredWork = Callable[["Monitors", "Settings", Path, "asyncio.Event"], Awaitable[None]]
 
-def serve_systems(work: SystemWork, config: Path | None, output: Output) -> None:
+
+def serve_systems(
+    verb: str, work: MonitoredWork, config: Path | None, metrics_listen: str | None, output: Output
+) -> None:
     """Run ``work`` until SIGTERM or Ctrl-C. ``config``: the settings of the one system; None for all systems."""
     if config is not None:
-        execute(_serve_one(work, settings(config, output), config), output, logs=True)
+        execute(_serve_one(verb, work, settings(config, output), config, metrics_listen), output, logs=True)
         return
     all_systems()  # an empty folder is an error at the start, but not at a reload
     raise_open_file_limit()
-    execute(_serve_all(work), output, logs=True)
+    execute(_serve_all(verb, work, metrics_listen), output, logs=True)
 
 
-async def _serve_one(work: SystemWork, found: Settings, config: Path) -> None:
-    await work(found, config, _on_signal(signal.SIGTERM, signal.SIGINT))
+async def _serve_one(verb: str, work: MonitoredWork, found: Settings, config: Path, listen: str | None) -> None:
+    async with monitoring(verb, found.system.name, listen) as monitors:
+        await work(monitors, found, config, _on_signal(signal.SIGTERM, signal.SIGINT))
 
 
-async def _serve_all(work: SystemWork) -> None:
-    supervisor = Supervisor(all_systems, work, SystemClock())
-    await supervisor.run(stop=_on_signal(signal.SIGTERM, signal.SIGINT), reload=_on_signal(signal.SIGHUP))
+async def _serve_all(verb: str, work: MonitoredWork, listen: str | None) -> None:
+    async with monitoring(verb, None, listen) as monitors:
+        supervisor = Supervisor(all_systems, partial(work, monitors), monitors.system, SystemClock())
+        await supervisor.run(stop=_on_signal(signal.SIGTERM, signal.SIGINT), reload=_on_signal(signal.SIGHUP))
 
 
 def _on_signal(*numbers: signal.Signals) -> asyncio.Event:
