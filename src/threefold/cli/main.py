@@ -50,6 +50,7 @@ _VERBS: Final = {
     "sentinel": ("sentinel", "sentinel", _EVERY_DAY),
     "service": ("service", "app", _EVERY_DAY),
     "upgrade": ("upgrade", "app", _EVERY_DAY),
+    "alerts": ("alerts", "app", _EVERY_DAY),
     "keys": ("keys", "app", _EVERY_DAY),
     "storage": ("storage", "app", _EVERY_DAY),
     "store": ("store", "app", _EVERY_DAY),
@@ -66,6 +67,7 @@ _VERBS: Final = {
 _GROUPS: Final = {
     "service": "Install, list and remove systemd services.",
     "upgrade": "Upgrade Threefold or the protected PostgreSQL.",
+    "alerts": "Test e-mail and webhook; print the rules for Prometheus and the dashboard for Grafana.",
     "keys": "Export, split, rotate and verify the master key.",
     "storage": "Run the included storage server: S3 for a plain disk.",
     "store": "Scrub, repair, lock and replace the three stores.",
