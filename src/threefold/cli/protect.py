@@ -24,7 +24,9 @@ from threefold.bootstrap.components import (
 )
 from threefold.bootstrap.failover import overdue_of
 from threefold.bootstrap.keys import wrapped_key_of
+from threefold.bootstrap.monitoring import Monitors
 from threefold.bootstrap.upkeep import renewal_of
+from threefold.cli.metrics_option import MetricsListen
 from threefold.cli.options import CONFIG, AllSystems, Config, Json, Quiet
 from threefold.cli.output import Output
 from threefold.cli.systems import serve_systems
@@ -35,6 +37,7 @@ from threefold.kernel.malloc import return_large_blocks
 from threefold.protect.agent_process import AgentProgram, keep_agent
 from threefold.protect.background import StartTask, background_tasks
 from threefold.protect.deployment import Deployment
+from threefold.protect.leader_feed import LeaderFeed
 from threefold.protect.run import protect as protect_until
 from threefold.protect.spool_manager import SpoolLocation
 from threefold.protect.stream import Durability
@@ -57,6 +60,7 @@ def protect(
         ),
     ] = False,
     all_systems: AllSystems = False,
+    metrics_listen: MetricsListen = None,
     config: Config = CONFIG,
     as_json: Json = False,
     quiet: Quiet = False,
@@ -77,7 +81,11 @@ def protect(
     if all_systems and take_over:
         raise BadInput("--take-over applies to one system", hint="run: threefold protect --system NAME --take-over")
     serve_systems(
-        partial(_protect, take_over=take_over, waits=wait, stays=all_systems), None if all_systems else config, output
+        "protect",
+        partial(_protect, take_over=take_over, waits=wait, stays=all_systems),
+        None if all_systems else config,
+        metrics_listen,
+        output,
     )
     output.result({"stopped": True}, "stopped")
 
@@ -108,7 +116,9 @@ def snapshot_command(config: Path) -> tuple[str, ...]:
     return sys.executable, "-m", "threefold", "snapshot", *options
 
 
-def _deployment(found: Settings, parts: Components, lag: float | None, snapshot: tuple[str, ...]) -> Deployment:
+def _deployment(
+    found: Settings, parts: Components, feed: LeaderFeed, lag: float | None, snapshot: tuple[str, ...]
+) -> Deployment:
     named = named_stores(found)
     return Deployment(
         stores=parts.stores,
@@ -125,13 +135,14 @@ def _deployment(found: Settings, parts: Components, lag: float | None, snapshot:
         named=named if named.joining or parts.membership.is_joint else None,
         all_stores=parts.all_stores,
         snapshot_command=snapshot,
+        feed=feed,
         gate=partial(parts.registry.gate, takes_over=True),
         seems_newest=journal_of(parts).seems_newest,
     )
 
 
 async def _protect(
-    found: Settings, config: Path, stop: asyncio.Event, *, take_over: bool, waits: bool, stays: bool
+    monitors: Monitors, found: Settings, config: Path, stop: asyncio.Event, *, take_over: bool, waits: bool, stays: bool
 ) -> None:
     """Protect one system until ``stop`` is set."""
     agent, snapshot = agent_of(found, config), snapshot_command(config)
@@ -141,14 +152,14 @@ async def _protect(
     async with background_tasks(agents, clock, report):
         while not stop.is_set():
             try:
-                async with open_parts(found, verb="protect") as parts:
+                async with monitors.observing(found, open_parts(found, verb="protect")) as (parts, feed):
                     renewal = renewal_of(parts)
                     tasks: dict[str, StartTask] = {"the versions": partial(parts.registry.review, report)}
                     if renewal:
                         tasks["the locks"] = partial(keep_locked, renewal, parts.clock, report, found.locks.period)
                     async with background_tasks(tasks, parts.clock, report):
                         await protect_until(
-                            _deployment(found, parts, lag, snapshot),
+                            _deployment(found, parts, feed, lag, snapshot),
                             active_site_reader(parts, overdue_of(parts, telemetry.report)),
                             wrapped_key=wrapped_key_of(found),
                             take_over=take_over,
