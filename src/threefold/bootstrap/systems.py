@@ -28,7 +28,8 @@ SystemScope = Callable[[str], AbstractAsyncContextManager[None]]
 
 _MIN_PAUSE_S: Final = 1.0
 _MAX_PAUSE_S: Final = 30.0
-_START_INTERVAL_S: Final = 0.05  # between two systems: a hundred starts at once would miss their requests' time limits
+_START_INTERVAL_S: Final = 0.02
+_MAX_START_INTERVAL_S: Final = 1.0
 _STOP_TIMEOUT_S: Final = 30.0
 
 
@@ -94,11 +95,20 @@ class Supervisor:
                     await self._stop(before)
                 system = self._systems[name] = _System(name, file, before.settings if before else None)
                 system.task = asyncio.create_task(self._keep(system))
-                await self._clock.sleep(_START_INTERVAL_S)
+                await self._until_loop_has_time()
         for system in [each for name, each in self._systems.items() if name not in files]:
             await self._stop(system)
             report("system stopped: its settings file is gone", level="warning", system=system.name)
         report("settings files read", systems=len(files))
+
+    async def _until_loop_has_time(self) -> None:
+        """Wait until a timer is on time. A hundred starts at once would miss the time limits of their requests."""
+        clock = self._clock
+        limit = clock.monotonic() + _MAX_START_INTERVAL_S
+        while (began := clock.monotonic()) < limit:
+            await clock.sleep(_START_INTERVAL_S)
+            if clock.monotonic() - began < 1.25 * _START_INTERVAL_S:
+                return
 
     async def _stop(self, system: _System) -> None:
         system.stop.set()

@@ -21,6 +21,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass
+from functools import lru_cache
 
 from threefold.kernel.clock import Clock
 from threefold.stores import hints
@@ -29,6 +30,7 @@ from threefold.stores.store import ABSENT, CreateResult, Gone, ObjectStore, Page
 
 ROUNDS = 5
 RIVALS = 20
+AT_ONCE = 6  # probes in one process: those of a hundred new systems would make each other time out
 LATENCY_SAMPLES = 12
 _LARGE_BYTES = 3 << 20  # more than any server stores inline with its metadata
 _ENTRY_BYTES = 8192  # the log entry of a small commit
@@ -74,6 +76,16 @@ class ProbeReport:
 
 async def probe(store: ObjectStore, clock: Clock) -> ProbeReport:
     """Run all tests: about 160 requests, and a second on a fast connection. Store failures are not raised."""
+    async with _places(asyncio.get_running_loop()):
+        return await _run_tests(store, clock)
+
+
+@lru_cache(maxsize=1)
+def _places(_: asyncio.AbstractEventLoop) -> asyncio.Semaphore:
+    return asyncio.Semaphore(AT_ONCE)
+
+
+async def _run_tests(store: ObjectStore, clock: Clock) -> ProbeReport:
     tests = _Probe(store, clock)
     findings: list[ProbeFinding] = []
     try:
