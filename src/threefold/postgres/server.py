@@ -26,6 +26,7 @@ import psutil
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.postgres.binaries import Account, Binaries, account
+from threefold.postgres.stale_locks import remove_if_stale
 from threefold.postgres.wal import SEGMENT_BYTES_DEFAULT, check_segment_size
 
 _IN_PRODUCTION: Final = 6  # DBState, src/include/catalog/pg_control.h
@@ -193,6 +194,9 @@ class Server:
         if self.pid is not None:
             raise Refused(f"a server is already running on {self.data_dir}", hint=f"its process id is {self.pid}")
         self.prepare_folders()
+        remove_if_stale(self.data_dir / "postmaster.pid")
+        if self.socket_dir is not None:
+            remove_if_stale(self.socket_dir / f".s.PGSQL.{self.port}.lock")
         self.log_file.touch(mode=0o600)  # it contains personal data: key values in errors, whole statements
         with self.log_file.open("ab") as log:
             self._process = subprocess.Popen(

@@ -1,0 +1,31 @@
+"""Removes lock files that would keep PostgreSQL from starting after a crash of the machine.
+
+PostgreSQL refuses to start while the process id in a lock file belongs to any process of its user. After a reboot that
+is likely, because Threefold's services run as the same user. It also refuses a lock file that a power cut left empty.
+Backends that survived their postmaster still prevent a start: PostgreSQL finds them by their shared memory.
+"""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from pathlib import Path
+
+import psutil
+
+
+def remove_if_stale(lock: Path) -> None:
+    """``lock``: postmaster.pid, or the lock of a socket. In doubt the file stays, and PostgreSQL decides."""
+    with suppress(OSError, ValueError):
+        content = lock.read_bytes()
+        if _is_stale(lock, content) and lock.read_bytes() == content:
+            lock.unlink()
+
+
+def _is_stale(lock: Path, content: bytes) -> bool:
+    if not content.strip(b"\0"):  # a server that starts now has an empty file for a moment
+        return bool(lock.stat().st_mtime < psutil.boot_time())
+    pid, data_dir, *_ = content.decode(errors="surrogateescape").split("\n")
+    process = Path("/proc", str(abs(int(pid))))  # negative in single-user mode
+    if not (process / "comm").read_bytes().startswith((b"postgres", b"postmaster")):
+        return True
+    return not (process / "cwd").samefile(lock.parent if lock.name == "postmaster.pid" else data_dir)
