@@ -33,6 +33,7 @@ from threefold.settings.cost import Cost
 from threefold.settings.crm import Crm
 from threefold.settings.records import Records
 from threefold.settings.retention import Locks, Retention
+from threefold.settings.source import Source
 from threefold.settings.values import (
     Address,
     Dsn,
@@ -311,6 +312,7 @@ class Settings(_File):
     records: Records = Records()
     alerts: Alerts = Alerts()
     crm: Crm | None = None
+    source: Source | None = None
 
     @model_validator(mode="after")
     def _different_names(self) -> Settings:

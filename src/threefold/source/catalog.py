@@ -1,0 +1,154 @@
+"""Reads the tables of a database and a fingerprint of its schema. The queries wait for no lock of a migration."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from threefold.kernel.sql_text import literal
+from threefold.source.config import SourceConfig
+from threefold.source.session import Session
+
+
+@dataclass(frozen=True, slots=True)
+class Column:
+    number: int
+    name: str
+    type: str
+    collation: str  # " COLLATE name", or "" for that of the type
+    generated: str  # s: stored, v: virtual, "": an ordinary column
+    inherited: bool
+    missing: str | None  # the value in rows that are older than the column, as an array of one element
+
+
+@dataclass(frozen=True, slots=True)
+class Table:
+    oid: int
+    schema: str
+    bare_name: str
+    name: str  # qualified and quoted
+    owner: str
+    partitioned: bool
+    has_parent: bool
+    unlogged: bool
+    has_key: bool  # its replica identity is an index
+    full_identity: bool
+    owned: bool
+    readable: bool
+    hides_rows: bool  # by row-level security, from this role
+    replica_trigger: bool
+    published: bool
+    shape: str  # changes with the table's name, its columns and its membership in the publication
+    storage: list[str]  # its file, and the versions of its columns: ALTER TYPE ... USING changes both
+    columns: list[Column]
+
+    @property
+    def sent_columns(self) -> list[str]:
+        """The columns that logical replication sends."""
+        return [each.name for each in self.columns if not each.generated]
+
+    def migrated_since(self, shape: str, storage: list[str]) -> bool:
+        """Whether rows may have changed in a way that logical replication does not send."""
+        return self.shape != shape or all(new != old for new, old in zip(self.storage, storage, strict=True))
+
+
+_TABLES: Final = """
+SELECT c.oid, n.nspname, c.relname, format('%I.%I', n.nspname, c.relname) AS name, c.relowner::regrole::text AS owner,
+  c.relkind = 'p' AS partitioned, EXISTS (SELECT FROM pg_inherits WHERE inhrelid = c.oid) AS has_parent,
+  c.relpersistence = 'u' AS unlogged,
+  EXISTS (SELECT FROM pg_index i WHERE i.indrelid = c.oid AND i.indisvalid AND i.indimmediate
+    AND CASE c.relreplident WHEN 'd' THEN i.indisprimary WHEN 'i' THEN i.indisreplident END) AS has_key,
+  c.relreplident = 'f' AS full_identity, pg_has_role(c.relowner, 'USAGE') AS owned,
+  (has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(n.oid, 'USAGE')) IS NOT FALSE AS readable,
+  row_security_active(c.oid) AS hides_rows,
+  EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgenabled IN ('A', 'R')) AS replica_trigger,
+  p.oid IS NOT NULL AS published, hashtextextended((n.nspname, c.relname, p.oid, a.shape)::text, 0)::text AS shape,
+  ARRAY[c.relfilenode::text, coalesce(a.versions, '')] AS storage, coalesce(a.columns, '[]') AS columns
+FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
+LEFT JOIN pg_publication_rel p
+  ON p.prrelid = c.oid AND p.prpubid = (SELECT oid FROM pg_publication WHERE pubname = {publication}),
+LATERAL (
+  SELECT array_agg((attnum, attname, atttypid, atttypmod, attgenerated) ORDER BY attnum)::text AS shape,
+    sum(a.xmin::text::bigint)::text AS versions,
+    json_agg(json_build_array(attnum, attname, format_type(atttypid, atttypmod),
+      CASE WHEN attcollation <> t.typcollation THEN ' COLLATE ' || attcollation::regcollation ELSE '' END,
+      attgenerated, attinhcount > 0, attmissingval::text) ORDER BY attnum) AS columns
+  FROM pg_attribute a JOIN pg_type t ON t.oid = atttypid WHERE attrelid = c.oid AND attnum > 0) a
+WHERE c.relkind IN ('r', 'p') AND n.oid IN {schemas} AND {condition}
+  AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = c.oid AND deptype = 'e')
+ORDER BY name"""
+
+# A change of a row in a catalog changes its xmin. Temporary objects are left out, and so is the xmin of rows that
+# TRUNCATE and REFRESH MATERIALIZED VIEW update.
+_BY_RELATION: Final = {
+    "pg_attribute": "attrelid",
+    "pg_attrdef": "adrelid",
+    "pg_inherits": "inhrelid",
+    "pg_policy": "polrelid",
+    "pg_publication_rel": "prrelid",
+    "pg_rewrite": "ev_class",
+    "pg_sequence": "seqrelid",
+    "pg_trigger": "tgrelid",
+}
+_BY_SCHEMA: Final = {
+    "pg_collation": "collnamespace",
+    "pg_constraint": "connamespace",
+    "pg_namespace": "oid",
+    "pg_opclass": "opcnamespace",
+    "pg_operator": "oprnamespace",
+    "pg_proc": "pronamespace",
+    "pg_statistic_ext": "stxnamespace",
+    "pg_ts_config": "cfgnamespace",
+    "pg_ts_dict": "dictnamespace",
+    "pg_type": "typnamespace",
+}
+_WHOLE: Final = (
+    "pg_auth_members",
+    "pg_cast",
+    "pg_db_role_setting",
+    "pg_default_acl",
+    "pg_enum",
+    "pg_event_trigger",
+    "pg_extension",
+    "pg_foreign_server",
+    "pg_foreign_table",
+    "pg_ts_config_map",
+    "pg_description WHERE objoid >= 16384",
+    "pg_database WHERE datname = current_database()",
+    "pg_depend WHERE classid = 'pg_class'::regclass AND objid IN (SELECT oid FROM relations WHERE relkind = 'S')",
+)
+_BY_CONTENT: Final = (
+    "relations::text FROM relations",
+    "pg_roles::text FROM pg_roles",
+    "(indexrelid, indisvalid, indisreplident)::text FROM pg_index WHERE indrelid IN (SELECT oid FROM relations)",
+)
+
+
+async def tables(session: Session, config: SourceConfig) -> list[Table]:
+    return await _tables(session, config, "true")
+
+
+async def table(session: Session, config: SourceConfig, oid: int) -> Table | None:
+    return next(iter(await _tables(session, config, f"c.oid = {oid}")), None)
+
+
+async def _tables(session: Session, config: SourceConfig, condition: str) -> list[Table]:
+    query = _TABLES.format(publication=literal(config.publication), schemas=config.schemas, condition=condition)
+    return [Table(*row._replace(columns=[Column(*each) for each in row.columns])) for row in await session.rows(query)]
+
+
+async def fingerprint(source: Session, config: SourceConfig) -> str:
+    """A value that changes with the schema, the roles, the privileges and the publication."""
+    catalogs = [
+        *(f"{name} WHERE {key} IN (SELECT oid FROM relations)" for name, key in _BY_RELATION.items()),
+        *(f"{name} WHERE {key} IN (TABLE schemas)" for name, key in _BY_SCHEMA.items()),
+        *_WHOLE,
+    ]
+    rows = " UNION ALL SELECT ".join([*(f"xmin::text FROM {each}" for each in catalogs), *_BY_CONTENT])
+    query = (
+        f"WITH schemas AS {config.schemas}, relations AS (SELECT oid, relname, relnamespace, relkind, relowner, "
+        "relacl, reloptions, relreplident, relpersistence, relrowsecurity, relforcerowsecurity "
+        "FROM pg_class WHERE relnamespace IN (TABLE schemas)) "
+        f"SELECT sum(hashtextextended(version, 0)) FROM (SELECT {rows}) versions(version)"
+    )
+    return str(await source.value(query))

@@ -1,0 +1,226 @@
+"""`threefold source init` and `run`: builds the copy, and keeps it equal to the source.
+
+Separate loops keep the subscription running (`stream.py`), follow the schema and the rows (`maintenance.py`), copy the
+sequences, and measure, so that a long load or a wait for the stores delays none of the others. All state is in the
+copy's database: after a lost connection, as after a crash, the work begins again from there.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Coroutine
+from contextlib import AsyncExitStack, suppress
+from pathlib import Path
+from typing import Any, Final
+
+import psycopg
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Fenced, Refused, Unavailable
+from threefold.kernel.progress import Progress
+from threefold.kernel.report import Level, Report
+from threefold.source import catalog, sequences
+from threefold.source.assessment import RECOVERED, RECOVERED_HINT
+from threefold.source.config import SourceConfig
+from threefold.source.databases import CopyDatabases
+from threefold.source.maintenance import CopyComplete, Maintenance
+from threefold.source.measurement import Measurement
+from threefold.source.publication import Publication
+from threefold.source.rows.table_check import TableCheck
+from threefold.source.schema.sync import SchemaSync
+from threefold.source.session import Session, message_of, on_copy, on_source
+from threefold.source.stream import SlotLost, StreamKeeper
+from threefold.source.subscription import Subscription
+
+_RETRY_S: Final = 2.0
+_REFUSED_INTERVALS: Final = 6  # between attempts at something that needs a person
+_LOG_AGAIN_S: Final = 300.0
+_FAILURES: Final = (Unavailable, Refused, psycopg.Error)
+_CONCURRENT_MIGRATION: Final = (psycopg.errors.LockNotAvailable, psycopg.errors.UndefinedTable)
+
+
+class Follower:
+    """``find_pg_dump``: returns the program for the major version of the copy's server."""
+
+    def __init__(
+        self,
+        config: SourceConfig,
+        find_pg_dump: Callable[[int], Path],
+        clock: Clock,
+        report: Report,
+        progress: Progress,
+    ) -> None:
+        self.measurement = Measurement(config, clock)
+        self._config = config
+        self._find_pg_dump = find_pg_dump
+        self._clock = clock
+        self._report = report
+        self._progress = progress
+        self._once = False
+        self._sessions: list[Session] = []
+        self._logged_at: dict[str, float] = {}
+
+    async def initialise(self, *, again: bool) -> None:
+        """Make a copy, or continue an unfinished one. ``again``: replace an existing one."""
+        config = self._config
+        async with on_copy(config) as control, on_source(config) as source:
+            databases = CopyDatabases(control, config, self._clock)
+            await databases.lock()
+            current, new = await databases.state(config.database), await databases.state(config.new_database)
+            if current and current.promoted:
+                raise Refused(
+                    f"database {config.database} was promoted, and may have data that the source lacks",
+                    hint="rename or drop it, or set another `database` in [source]",
+                )
+            if again or not (current or new):
+                await Publication(source, config).create()
+                await databases.begin(source)
+        self._once = True
+        await self.run()
+
+    async def run(self) -> None:
+        """Raises Fenced when the copy was promoted or recovered."""
+        await _until_first(self._follow_with_retries(), self._keep_tables_writable())
+
+    async def _follow_with_retries(self) -> None:
+        while True:
+            try:
+                async with on_copy(self._config) as control:
+                    if await self._follow(CopyDatabases(control, self._config, self._clock)):
+                        return
+            except _FAILURES as error:
+                self.measurement.failed(message_of(error))
+                await self._pause_after(error)
+
+    async def _follow(self, databases: CopyDatabases) -> bool:
+        """Returns when the copy's database changes. True: `initialise` is done."""
+        config = self._config
+        await databases.lock()
+        name, slot = await self._choose(databases)
+        try:
+            await self._work(databases, name, slot)
+        except SlotLost:
+            async with on_source(config) as source:
+                await self._check_source(source)
+                self._report("the replication slot is lost: making a new copy", level="warning", slot=slot)
+                await databases.begin(source)
+        except CopyComplete:
+            async with on_copy(config, name) as copy:
+                await Subscription(copy, config, slot, self._clock).stop()
+            await databases.complete()
+            self._report("the copy is complete", database=config.database)
+        else:
+            return True
+        return False
+
+    async def _choose(self, databases: CopyDatabases) -> tuple[str, str]:
+        """The database to work on, and its slot."""
+        config = self._config
+        current, new = await databases.state(config.database), await databases.state(config.new_database)
+        if current and current.promoted:
+            raise Fenced("the copy was promoted, so it no longer follows the source", hint="threefold source remove")
+        if (chosen := new or current) is None:
+            raise Refused("the source has no copy yet", hint="run `threefold source init`")
+        if chosen.recovered:
+            raise Fenced(RECOVERED, hint=RECOVERED_HINT)
+        await databases.drop(config.old_database)
+        async with on_source(config) as source:
+            await self._check_source(source)
+            if new:
+                await databases.disconnect(config.database, source)
+        return config.new_database if new else config.database, chosen.slot
+
+    async def _check_source(self, source: Session) -> None:
+        """A copy must not be replaced by that of an empty or another database."""
+        if not await Publication(source, self._config).exists():
+            raise Refused(
+                f"the source has no publication {self._config.publication}, so it may be another database",
+                hint="check dsn in [source]; `threefold source init --again` replaces the copy",
+            )
+
+    async def _work(self, databases: CopyDatabases, name: str, slot: str) -> None:
+        config, clock, report = self._config, self._clock, self._report
+        pg_dump = self._find_pg_dump(databases.control.info.server_version // 10000)
+        async with AsyncExitStack() as stack:
+            self._sessions = [databases.control]
+
+            async def connect() -> tuple[Session, Session]:
+                pair = (
+                    await stack.enter_async_context(on_source(config)),
+                    await stack.enter_async_context(on_copy(config, name)),
+                )
+                self._sessions += pair
+                return pair
+
+            keeper = StreamKeeper(*await connect(), config, slot, clock, report)
+            both = await connect()
+            tables = TableCheck(*both, config, slot, clock, report, self._progress, self.measurement.count_difference)
+            maintenance = Maintenance(SchemaSync(*both, config, pg_dump, report), tables, keeper)
+            if name == config.new_database:
+                await maintenance.subscribe()
+            elif self._once:
+                await keeper.step()
+                return
+            measuring, saving = await connect(), await connect()
+            await _until_first(
+                self._repeat(keeper.step),
+                self._repeat(maintenance.step),
+                self._repeat(lambda: self._measure(databases, keeper, *measuring)),
+                self._repeat(lambda: self._save(slot, *saving)),
+            )
+
+    async def _measure(self, databases: CopyDatabases, keeper: StreamKeeper, source: Session, copy: Session) -> float:
+        facts = await self.measurement.take(databases, source, copy)
+        keeper.synchronous = keeper.synchronous or facts.synchronous
+        return self._config.interval_s
+
+    async def _save(self, slot: str, source: Session, copy: Session) -> float:
+        await sequences.copy_values(source, copy, self._config)
+        await self.measurement.save(copy, await Subscription(copy, self._config, slot, self._clock).position())
+        return self._config.interval_s
+
+    async def _keep_tables_writable(self) -> None:
+        """A published table that loses its key rejects updates. This loop does not depend on the copy's server."""
+        while True:
+            await self._clock.sleep(min(self._config.interval_s, _RETRY_S))
+            with suppress(Unavailable, psycopg.Error):  # the other loops meet and log the same errors
+                async with on_source(self._config) as source:
+                    publication, handled = Publication(source, self._config), ""
+                    while True:
+                        fingerprint = await catalog.fingerprint(source, self._config)
+                        if fingerprint != handled and await publication.update(self._report):
+                            handled = fingerprint
+                        await self._clock.sleep(self._config.interval_s)
+
+    async def _repeat(self, step: Callable[[], Awaitable[float]]) -> None:
+        while True:
+            try:
+                await self._clock.sleep(await step())
+            except _FAILURES as error:
+                if any(each.closed for each in self._sessions):
+                    raise
+                await self._pause_after(error)
+
+    async def _pause_after(self, error: Exception) -> None:
+        refused, reason, now = isinstance(error, Refused), message_of(error), self._clock.monotonic()
+        if refused and self._once:
+            raise error
+        self._logged_at = {text: at for text, at in self._logged_at.items() if now - at < _LOG_AGAIN_S}
+        if reason not in self._logged_at:
+            self._logged_at[reason] = now
+            level: Level = "error" if refused else "info" if isinstance(error, _CONCURRENT_MIGRATION) else "warning"
+            self._report("the copy is delayed; retrying", level=level, reason=reason, hint=getattr(error, "hint", ""))
+        interval_s = self._config.interval_s
+        await self._clock.sleep(_REFUSED_INTERVALS * interval_s if refused else min(interval_s, _RETRY_S))
+
+
+async def _until_first(*work: Coroutine[Any, Any, None]) -> None:
+    """Run until one coroutine returns or raises, and cancel the others."""
+    tasks = [asyncio.create_task(each) for each in work]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        done.pop().result()
+    finally:
+        while running := [task for task in tasks if task.cancel()]:  # an error in a cleanup can replace a cancellation
+            await asyncio.wait(running, timeout=1)
+        await asyncio.gather(*tasks, return_exceptions=True)

@@ -1,0 +1,107 @@
+"""Decides which tables can be copied, and keeps the source's publication to exactly those.
+
+PostgreSQL rejects UPDATE and DELETE on a published table without a replica identity. So the publication lists its
+tables one by one, and a table joins it only with an identity.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import psycopg
+
+from threefold.kernel.report import Report
+from threefold.kernel.sql_text import identifier, literal
+from threefold.source import catalog
+from threefold.source.catalog import Table
+from threefold.source.config import SourceConfig
+from threefold.source.session import Session
+
+
+@dataclass(frozen=True, slots=True)
+class SourceFinding:
+    """Something that the copy lacks or handles specially. ``blocks``: no complete copy is possible."""
+
+    text: str
+    hint: str = ""
+    blocks: bool = True
+
+
+class Publication:
+    def __init__(self, source: Session, config: SourceConfig) -> None:
+        self._source = source
+        self._config = config
+        self._name = identifier(config.publication)
+
+    async def exists(self) -> bool:
+        query = f"SELECT true FROM pg_publication WHERE pubname = {literal(self._config.publication)}"
+        return bool(await self._source.value(query))
+
+    async def create(self) -> None:
+        if not await self.exists():
+            await self._source.rows(f"CREATE PUBLICATION {self._name}")
+
+    def wants(self, table: Table) -> bool:
+        """Whether the table's rows belong in the copy. Partitions are published, not their parents."""
+        return not (table.partitioned or table.unlogged or self._config.excludes(table.schema, table.bare_name))
+
+    def copies(self, table: Table) -> bool:
+        return self.wants(table) and self._obstacle(table) is None
+
+    async def gaps(self, tables: list[Table]) -> list[SourceFinding]:
+        """The data that cannot be copied, and that the settings do not exclude."""
+        found = [obstacle for table in tables if self.wants(table) and (obstacle := self._obstacle(table))]
+        large_objects = await self._source.value("SELECT EXISTS (SELECT FROM pg_largeobject_metadata)")
+        if large_objects and not self._config.exclude_large_objects:
+            hint = "store them in bytea columns, or set exclude_large_objects = true in [source]"
+            found.append(SourceFinding("large objects are not copied: logical replication does not send them", hint))
+        return found
+
+    async def update(self, report: Report, *, add: frozenset[int] = frozenset()) -> bool:
+        """Keep the published tables writable, and publish those in ``add``. False: a table was locked."""
+        complete = True
+        for table in await catalog.tables(self._source, self._config):
+            if (table.published or table.oid in add) and (statement := self._statement(table)):
+                try:
+                    await self._source.rows(statement)
+                except psycopg.errors.LockNotAvailable:
+                    complete = False
+                else:
+                    report("source changed", statement=statement)
+        return complete
+
+    def _statement(self, table: Table) -> str:
+        if not self.copies(table):
+            return f"ALTER PUBLICATION {self._name} DROP TABLE ONLY {table.name}" if table.published else ""
+        statements = []
+        needs_full = not table.has_key or (self._config.replica_identity == "all" and self._allows_full(table))
+        if needs_full and not table.full_identity:
+            statements.append(f"ALTER TABLE ONLY {table.name} REPLICA IDENTITY FULL")
+        if not table.published:
+            statements.append(f"ALTER PUBLICATION {self._name} ADD TABLE ONLY {table.name}")
+        return "; ".join(statements)
+
+    def _allows_full(self, table: Table) -> bool:
+        """Since version 18, an UPDATE fails if the identity has a generated column that is not published."""
+        return self._source.info.server_version < 180000 or not any(each.generated for each in table.columns)
+
+    def _obstacle(self, table: Table) -> SourceFinding | None:
+        role = identifier(self._source.info.user)
+        if not table.owned:
+            reason, remedy = f"it belongs to {table.owner}", f"run GRANT {table.owner} TO {role}"
+        elif not table.readable:
+            reason, remedy = f"{role} may not read it", f"run GRANT pg_read_all_data TO {role}"
+        elif table.hides_rows:
+            reason, remedy = "row-level security hides rows", f"run ALTER ROLE {role} BYPASSRLS"
+        elif table.replica_trigger:
+            reason = "a trigger with ENABLE ALWAYS or ENABLE REPLICA would also run on the copy"
+            remedy = f"run ALTER TABLE {table.name} ENABLE TRIGGER USER"
+        elif not table.has_key and not self._allows_full(table):
+            reason = "it has a generated column, and no key as its replica identity"
+            remedy = "give it a primary key and REPLICA IDENTITY DEFAULT"
+        elif not (table.has_key or table.full_identity) and self._config.replica_identity == "keep":
+            reason, remedy = "it has no key", f"run ALTER TABLE {table.name} REPLICA IDENTITY FULL"
+        else:
+            return None
+        hint = f"on the source, {remedy}; or add the table to exclude_tables in [source]"
+        return SourceFinding(f"table {table.name} is not copied: {reason}", hint)

@@ -1,0 +1,1 @@
+"""Handles rows where the subscription cannot: loading, comparing, and transactions of a migration."""

@@ -1,0 +1,101 @@
+"""Reads changes from a slot without consuming them, and turns them into statements."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Sequence
+from dataclasses import dataclass
+
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.sql_text import identifier, literal
+from threefold.source.rows.pgoutput import Decoder, Message, RowChange
+from threefold.source.session import Session
+
+
+async def peek(
+    source: Session, slot: str, publication: str, *, up_to: Lsn | None = None, limit: int = 0, table_oid: int = 0
+) -> AsyncIterator[Message]:
+    """Whole transactions: up to a position, or until there are ``limit`` messages. The caller reads them all.
+
+    With ``table_oid``, the server omits the rows of other tables.
+    """
+    options = f"'proto_version', '1', 'publication_names', {literal(publication)}"
+    bounds = f"{'NULL' if up_to is None else literal(str(up_to))}, {limit or 'NULL'}"
+    query = f"SELECT data FROM pg_logical_slot_peek_binary_changes({literal(slot)}, {bounds}, {options})"
+    if table_oid:
+        query += f" WHERE substr(data, 1, 1) IN ('R', 'T') OR substr(data, 2, 4) = oidsend({table_oid})"
+    decoder = Decoder()
+    async with source.cursor().copy(f"COPY ({query}) TO STDOUT (FORMAT binary)".encode()) as stream:
+        stream.set_types(["bytea"])
+        async for (data,) in stream.rows():
+            for message in decoder.decode(bytes(data)):
+                yield message
+
+
+@dataclass(frozen=True, slots=True)
+class ChangeTarget:
+    """A table that changes are applied to."""
+
+    name: str
+    equality: dict[str, str]  # the operator for each column of its unique indexes
+    unassignable: Sequence[str] = ()  # GENERATED ALWAYS AS IDENTITY
+
+    def statement(self, change: RowChange) -> str:
+        if change.action == "truncate":
+            return f"DELETE FROM ONLY {self.name}"
+        if change.action == "insert":
+            names, values = ", ".join(map(identifier, change.new)), ", ".join(map(_value, change.new.values()))
+            row = f"({names}) OVERRIDING SYSTEM VALUE VALUES ({values})" if names else "DEFAULT VALUES"
+            return f"INSERT INTO {self.name} {row}"
+        # A table without a key may have equal rows, and each change is about one of them.
+        matches = " AND ".join(self._matches(*each) for each in change.key.items()) or "true"
+        where = f"WHERE ctid = (SELECT ctid FROM ONLY {self.name} WHERE {matches} LIMIT 1)"
+        if change.action == "delete":
+            return f"DELETE FROM ONLY {self.name} {where}"
+        assignments = ", ".join(
+            f"{identifier(name)} = {_value(value)}"
+            for name, value in change.new.items()
+            if name not in self.unassignable or change.key.get(name, value) != value
+        )
+        return f"UPDATE ONLY {self.name} SET {assignments} {where}" if assignments else ""
+
+    def _matches(self, column: str, value: str | None) -> str:
+        name = identifier(column)
+        if value is None:
+            return f"num_nulls({name}) = 1"
+        if column in self.equality:
+            return f"{name} {self.equality[column]} {literal(value)}"
+        return f'num_nulls({name}) = 0 AND concat({name}) COLLATE "C" = {literal(value)}'  # json has no equality
+
+
+async def target_of(copy: Session, oid: int) -> ChangeTarget:
+    keys = await copy.rows(
+        "SELECT attname, format('OPERATOR(%s.=)', opcnamespace::regnamespace) FROM pg_index, "
+        "unnest(indkey::int2[], indclass::oid[]) WITH ORDINALITY k(number, class, place), pg_opclass o, pg_attribute "
+        f"WHERE indrelid = {oid} AND indisunique AND o.oid = class AND opcintype <> 'record'::regtype "
+        "AND attrelid = indrelid AND attnum = number ORDER BY indisreplident DESC, indisprimary DESC, place"
+    )
+    always = await copy.rows(f"SELECT attname FROM pg_attribute WHERE attrelid = {oid} AND attidentity = 'a'")
+    name = await copy.value(f"SELECT {oid}::regclass::text")
+    return ChangeTarget(name, dict(keys), [each.attname for each in always])
+
+
+class Batch:
+    """Changes that are sent in one query."""
+
+    def __init__(self) -> None:
+        self._changes: list[RowChange] = []
+        self._size = 0
+
+    def add(self, change: RowChange) -> bool:
+        """True: the batch is full."""
+        self._changes.append(change)
+        self._size += sum(len(value or "") for value in (*change.key.values(), *change.new.values()))
+        return len(self._changes) >= 500 or self._size >= 2**22
+
+    def take(self) -> list[RowChange]:
+        taken, self._changes, self._size = self._changes, [], 0
+        return taken
+
+
+def _value(text: str | None) -> str:
+    return "NULL" if text is None else literal(text)

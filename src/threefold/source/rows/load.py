@@ -1,0 +1,113 @@
+"""Loads a table from the source while the subscription continues.
+
+The rows of a snapshot go into a temporary table. Then the copy's table is locked, which fixes the subscription's
+position for it, and the changes from the snapshot to that position are replayed on the temporary table. One transaction
+replaces the rows that differ, so the table is never empty or half loaded.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from typing import Final
+
+from threefold.kernel.sql_text import identifier, literal
+from threefold.source import state
+from threefold.source.rows.changes import Batch, ChangeTarget, target_of
+from threefold.source.rows.snapshot import SourceSnapshot, TableChanging
+from threefold.source.session import Session
+from threefold.source.state import TrackedTable
+from threefold.source.subscription import Subscription
+
+_STAGE: Final = "pg_temp.stage"
+_BUFFER_BYTES: Final = 2**17
+# Old rows may violate a constraint that is NOT VALID.
+_UNVALIDATED: Final = """
+SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', conrelid::regclass, conname) AS remove,
+  format('ALTER TABLE %s ADD CONSTRAINT %I %s', conrelid::regclass, conname, pg_get_constraintdef(oid)) AS restore
+FROM pg_constraint WHERE contype = 'c' AND NOT convalidated AND coninhcount = 0
+  AND (conrelid = {oid} OR conrelid IN (SELECT relid FROM pg_partition_ancestors({oid})))"""
+
+
+async def load(
+    snapshot: SourceSnapshot,
+    copy: Session,
+    subscription: Subscription,
+    table: TrackedTable,
+    advance: Callable[[int], None],
+) -> None:
+    """The subscription must have passed the snapshot. Raises TableChanging."""
+    async with copy.transaction():
+        async with snapshot.reading(table) as source_table:
+            names = source_table.sent_columns
+            columns = ", ".join(map(identifier, names))
+            types = (f"{identifier(e.name)} {e.type}" for e in source_table.columns if not e.generated)
+            await copy.rows(f"CREATE TABLE {_STAGE} ({', '.join(types)}) ON COMMIT DROP")
+            await _transfer(snapshot.session, f"SELECT {columns} FROM ONLY {table.name}", copy, advance)
+        equality = (await target_of(copy, table.local_oid)).equality
+        if indexed := [identifier(each) for each in equality if each in names]:
+            await copy.attempt(f"CREATE INDEX ON {_STAGE} ({', '.join(indexed)})")
+        await copy.rows(f"ANALYZE {_STAGE}")
+        if await copy.attempt(f"LOCK ONLY {table.name} IN EXCLUSIVE MODE") or not await state.is_unchanged(copy, table):
+            raise TableChanging
+        await _replay(snapshot, copy, subscription, table, ChangeTarget(_STAGE, equality), names)
+        unvalidated = await copy.rows(_UNVALIDATED.format(oid=table.local_oid))
+        await copy.rows(";".join(each.remove for each in unvalidated))
+        await _replace_rows(copy, table.name, columns)
+        await copy.rows(";".join(each.restore for each in unvalidated))
+        await state.mark_equal(copy, table)
+
+
+async def _transfer(source: Session, query: str, copy: Session, advance: Callable[[int], None]) -> None:
+    async with (
+        copy.cursor().copy(f"COPY {_STAGE} FROM STDIN".encode()) as writer,
+        source.cursor().copy(f"COPY ({query}) TO STDOUT".encode()) as reader,
+    ):
+        buffer = bytearray()
+        while row := await reader.read():
+            buffer += row
+            if len(buffer) >= _BUFFER_BYTES:
+                await writer.write(bytes(buffer))
+                await copy.drain()
+                advance(len(buffer))
+                buffer.clear()
+        await writer.write(bytes(buffer))
+        advance(len(buffer))
+
+
+async def _replay(
+    snapshot: SourceSnapshot,
+    copy: Session,
+    subscription: Subscription,
+    table: TrackedTable,
+    stage: ChangeTarget,
+    columns: list[str],
+) -> None:
+    batch, failed = Batch(), False
+    async for change in snapshot.changes(await subscription.position(), table.source_oid):
+        failed = failed or change.table.column_names != columns
+        if not failed and batch.add(change):
+            failed = bool(await copy.attempt(";".join(map(stage.statement, batch.take()))))
+    if failed or await copy.attempt(";".join(map(stage.statement, batch.take()))):
+        raise TableChanging
+
+
+async def _replace_rows(copy: Session, name: str, columns: str) -> None:
+    listed = f"({columns})" if columns else ""
+    insert = f"INSERT INTO {name} {listed} OVERRIDING SYSTEM VALUE SELECT * FROM {_STAGE}"
+    few = f"SELECT pg_relation_size({literal(name)}) * 2 < pg_relation_size('{_STAGE}')"
+    if await copy.value(few):
+        await copy.rows(f"DELETE FROM ONLY {name}; {insert}")
+        return
+
+    def numbered(table: str) -> str:
+        """Equal rows get different numbers."""
+        hashes = f"SELECT ctid AS address, sha256(textsend(ROW({columns})::text)) AS hash FROM ONLY {table}"
+        return f"(SELECT *, row_number() OVER (PARTITION BY hash) AS number FROM ({hashes}) hashes)"
+
+    await copy.rows(
+        "CREATE TABLE pg_temp.difference ON COMMIT DROP AS SELECT a.address AS surplus, b.address AS absent "
+        f"FROM {numbered(name)} a FULL JOIN {numbered(_STAGE)} b USING (hash, number) "
+        "WHERE a.address IS NULL OR b.address IS NULL; ANALYZE pg_temp.difference; "
+        f"DELETE FROM ONLY {name} WHERE ctid IN (SELECT surplus FROM pg_temp.difference); "
+        f"{insert} WHERE ctid IN (SELECT absent FROM pg_temp.difference)"
+    )
