@@ -60,7 +60,7 @@ async def _monitor(system: System) -> None:
 
     await until(protected, "protection")
     guide = system.guide("docs/howto/monitor-the-protection.md")
-    for _ in range(2):
+    for _ in range(4):
         await guide.run()
     watcher = await guide.start("watching for mass changes")
     assert await watcher.interrupt() == 0

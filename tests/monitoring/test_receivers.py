@@ -1,0 +1,104 @@
+"""`threefold alerts test`, and e-mail through a real SMTP server."""
+
+from __future__ import annotations
+
+import json
+import re
+from datetime import UTC, datetime
+from pathlib import Path
+
+import pytest
+
+from tests.monitoring.receivers import PASSWORD, UNKNOWN_ADDRESS, mail_server, webhook
+from tests.processes import Process
+from threefold.bootstrap.alerts import channels_of
+from threefold.kernel.errors import BadInput
+from threefold.monitoring.channels import MassChangeSender, deliver
+from threefold.monitoring.messages import trial_message
+from threefold.records.alerts.beacon import Alert
+from threefold.settings.sections import load
+
+pytestmark = pytest.mark.filterwarnings("ignore:Session.login_data")
+NOW = datetime(2026, 1, 2, tzinfo=UTC)
+OPS = 'email = "ops@example.test"\n'
+
+
+def _settings(folder: Path, alerts: str) -> Path:
+    stores = "".join(f'[[store]]\nname = "S{n}"\nurl = "s3://bucket{n}"\n' for n in (1, 2, 3))
+    text = f'[system]\nname = "crm"\ndsn = ""\n[keys]\nmaster = "file:none"\n{stores}[alerts]\n{alerts}'
+    (folder / "threefold.toml").write_text(text)
+    return folder / "threefold.toml"
+
+
+async def _mail(folder: Path, server: str) -> str:
+    (channel,) = channels_of(load(_settings(folder, OPS + server))).values()
+    return await deliver(channel, trial_message("crm", "id", "host"), NOW)
+
+
+@pytest.mark.parametrize(("tls", "password"), [("starttls", PASSWORD), ("tls", "pässwort"), ("none", "")])
+async def test_mail_is_delivered(tmp_path, monkeypatch, tls: str, password: str) -> None:
+    monkeypatch.setenv("SMTP_PASSWORD", password)
+    with mail_server(tmp_path, tls, password) as mailbox:
+        assert await _mail(tmp_path, mailbox.settings) == ""
+    assert [(mail["To"], mail["Subject"]) for mail in mailbox.mails] == [
+        ("ops@example.test", "[Threefold] crm: test message")
+    ]
+
+
+async def test_nothing_is_sent_without_verified_tls_and_a_valid_login(tmp_path, monkeypatch) -> None:
+    monkeypatch.delenv("SMTP_PASSWORD", raising=False)
+    with mail_server(tmp_path) as mailbox:
+        assert "SMTP_PASSWORD is not set" in await _mail(tmp_path, mailbox.settings)
+        monkeypatch.setenv("SMTP_PASSWORD", "a wrong one")
+        assert (await _mail(tmp_path, mailbox.settings)).endswith(": the login was rejected (535)")
+        assert "not trusted" in await _mail(tmp_path, re.sub("smtp_ca_file.*", "", mailbox.settings))
+        assert "mismatch" in await _mail(tmp_path, mailbox.settings.replace("127.0.0.1", "localhost"))
+    with mail_server(tmp_path, "none") as plain:
+        assert "STARTTLS" in await _mail(tmp_path, re.sub("smtp_tls.*", "", plain.settings))
+    assert mailbox.mails == plain.mails == []
+
+
+async def test_a_mass_change_is_mailed_once_while_the_webhook_is_retried(tmp_path) -> None:
+    alert = Alert("1-2", 2, NOW.isoformat(), "büro\r\nBcc: x@example.test", 9, [], "rows", "9 deleted", "undo 2")
+    with mail_server(tmp_path, "none") as mailbox, webhook() as hook:
+        settings = load(_settings(tmp_path, f'{OPS}{mailbox.settings}webhook = "{hook.url}"'))
+        sender, hook.status = MassChangeSender("crm", channels_of(settings)), 500
+        assert await sender.send(alert, NOW) == "HTTP status 500"
+        hook.status = 204
+        assert await sender.send(alert, NOW) == ""
+    (mail,) = mailbox.mails
+    assert mail["Subject"] == "[Threefold] crm: mass change in database büro Bcc: x@example.test"
+    assert "`undo 2`" in mail.get_content()
+    assert [each["event"] for each in hook.accepted] == ["mass_change"]
+
+
+async def test_the_command_reports_each_receiver(tmp_path) -> None:
+    async def run(alerts: str) -> tuple[int, str]:
+        arguments = ["-m", "threefold", "alerts", "test", "--json", "--config", _settings(tmp_path, alerts)]
+        process = Process(arguments, tmp_path / "log", {})
+        return await process.ended(), process.output
+
+    with mail_server(tmp_path, "none") as mailbox, webhook() as hook:
+        assert (await run(""))[0] == 2
+        assert (await run(f'webhook = "{hook.url}"'))[0] == 0
+        code, output = await run(f'email = ["{UNKNOWN_ADDRESS}", "ops@example.test"]\n{mailbox.settings}')
+    rejected, accepted = next(json.loads(line) for line in output.splitlines() if '"result"' in line)["receivers"]
+    assert (code, rejected["delivered"], accepted["delivered"], len(mailbox.mails)) == (1, False, True, 1)
+    assert "550 no such user" in rejected["reason"]
+    assert [each["event"] for each in hook.accepted] == ["test"]
+
+
+@pytest.mark.parametrize(
+    ("alerts", "error"),
+    [
+        (OPS, "required together"),
+        ('email = "a@b, c@d"', "not an e-mail address"),
+        ('smtp_server = "mail"', "HOST:PORT"),
+        ('smtp_user = "a"', "required together"),
+        ('smtp_password = "plain"', "not a reference"),
+        ('smtp_user = "a"\nsmtp_password = "env:B"\nsmtp_tls = "none"', "requires TLS"),
+    ],
+)
+def test_incomplete_settings_are_refused(tmp_path, alerts: str, error: str) -> None:
+    with pytest.raises(BadInput, match=error):
+        load(_settings(tmp_path, alerts))

@@ -1,0 +1,251 @@
+"""Monitors of several processes on shared stores, in simulated time: long outages, races, and stale values."""
+
+from __future__ import annotations
+
+import asyncio
+import heapq
+from contextlib import suppress
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+from itertools import count
+
+import pytest
+
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import Unavailable
+from threefold.kernel.keys import Keyring
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.report import discard_event
+from threefold.monitoring.notifier import Notifier
+from threefold.monitoring.stored_facts import StoreAccess
+from threefold.monitoring.system_monitor import MonitorLimits, SystemMonitor
+from threefold.protect.beacon import LeaderStatus, StoreLine, write_leader
+from threefold.protect.commit_wait import CommitReport, CommitWaitProblem, Effect
+from threefold.stores.health import HealthBook
+from threefold.stores.memory import MemoryStore
+from threefold.stores.store import Unknown
+from threefold.upkeep.scrub_record import ScrubRecord, write_record
+
+NAMES = ("S1", "S2", "S3")
+KEYRING = Keyring(bytes(32))
+WAITING = CommitReport(answered_s=0.5)
+NOT_WAITING = replace(WAITING, problems=(CommitWaitProblem(Effect.UNCONFIRMED, "commits do not wait"),))
+ONE_FAULT = ["protection began", "protection ended"]
+
+
+class SimulatedClock(SystemClock):
+    def __init__(self) -> None:
+        super().__init__()
+        self._time, self._order, self._sleepers = 0.0, count(), []
+
+    def monotonic(self) -> float:
+        return self._time
+
+    def now(self) -> datetime:
+        return datetime(2026, 1, 1, tzinfo=UTC) + timedelta(seconds=self._time)
+
+    async def sleep(self, seconds: float) -> None:
+        woken = asyncio.Event()
+        heapq.heappush(self._sleepers, (self._time + seconds, next(self._order), woken))
+        await woken.wait()
+
+    async def advance(self, seconds: float) -> None:
+        end = self._time + seconds
+        while True:
+            while asyncio.get_running_loop()._ready:  # until all tasks wait
+                await asyncio.sleep(0)
+            if self._sleepers[0][0] > end:
+                self._time = end
+                return
+            self._time = self._sleepers[0][0]
+            while self._sleepers and self._sleepers[0][0] == self._time:
+                heapq.heappop(self._sleepers)[2].set()
+
+
+class Link:
+    """One process's connection to a store."""
+
+    def __init__(self, store: MemoryStore) -> None:
+        self.name, self.cut, self.requests = store.name, False, 0
+        self.read, self.write, self.list = map(self._through, (store.read, store.write, store.list))
+
+    def _through(self, request):
+        async def send(*arguments, **options):
+            self.requests += 1
+            return Unknown("cut") if self.cut else await request(*arguments, **options)
+
+        return send
+
+
+class Node:
+    def __init__(self, world: World, *, leads: bool, max_scrub_age_s: float = 0) -> None:
+        self.world, self.links = world, {name: Link(store) for name, store in world.stores.items()}
+        self.monitor = SystemMonitor(Notifier("crm", "node", world.clock, discard_event), world.clock, discard_event)
+        self.monitor.limits = MonitorLimits(30, 300, {"snapshot": 0, "scrub": max_scrub_age_s, "drill": 0})
+        self.monitor.notifier.channels = {"webhook": None}
+        self.task = asyncio.create_task(self._run(leads))
+        world.tasks.append(self.task)
+
+    def cut(self, *names: str) -> None:
+        for name, link in self.links.items():
+            link.cut = name in names
+
+    def value(self, name: str):
+        return next((each.value for each in self.monitor.samples() if each.metric.name == f"threefold_{name}"), None)
+
+    async def _run(self, leads: bool) -> None:
+        def no_primary(site):
+            raise Unavailable("no primary")
+
+        async with self.monitor.using(
+            StoreAccess(self.links, KEYRING, HealthBook(NAMES), self.world.clock), no_primary
+        ):
+            await asyncio.gather(self.monitor.run(), self.monitor.notifier.run(), *([self._lead()] if leads else []))
+
+    async def _lead(self) -> None:
+        world = self.world
+        while True:
+            reached = {name: world.stores[name] for name, link in self.links.items() if not link.cut}
+            lines = tuple(
+                StoreLine(name, "voting" if name in reached else "silent", 0, 0, 0, 0, "") for name in world.members
+            )
+            status = LeaderStatus(
+                1, "", "", "", 0, next(world.beats), "", "streaming", "", 1, 1, Lsn(0), Lsn(0), "sync", 0
+            )
+            status = replace(status, stores=lines, commits=world.commits, accepted_s=dict.fromkeys(reached, 2.0))
+            self.monitor.feed.written(status, {}, world.clock.monotonic())
+            await write_leader(reached, status, KEYRING, world.clock)
+            await world.clock.sleep(4)
+
+
+class World:
+    def __init__(self) -> None:
+        self.clock, self.stores = SimulatedClock(), {name: MemoryStore(name) for name in NAMES}
+        self.commits, self.members, self.beats = WAITING, NAMES, count()
+        self.tasks, self.messages, self.receiver_error = [], [], ""
+
+    async def deliver(self, channel, message, now) -> str:
+        await self.clock.sleep(3)
+        if not self.receiver_error:
+            self.messages.append(f"{message.facts['fault']} {message.event.removeprefix('fault_')}")
+        return self.receiver_error
+
+    async def after(self, seconds: float) -> list[str]:
+        """The messages of the next seconds."""
+        self.messages = []
+        await self.clock.advance(seconds)
+        return self.messages
+
+
+@pytest.fixture
+async def world(monkeypatch):
+    made = World()
+    monkeypatch.setattr("threefold.monitoring.notifier.deliver", made.deliver)
+    yield made
+    for task in made.tasks:
+        task.cancel()
+        with suppress(asyncio.CancelledError):
+            await task
+
+
+async def test_simultaneous_observers_report_a_dead_leader_once(world: World) -> None:
+    leader, *observers = (Node(world, leads=number == 0) for number in range(4))
+    assert await world.after(40) == []
+    assert observers[0].value("protected")
+    leader.task.cancel()
+    assert await world.after(100) == ["protection began"]
+    assert not leader.value("protected")  # as after a hang of its work
+    late = Node(world, leads=False)
+    for _ in range(12):
+        assert await world.after(5) == []
+        assert (late.value("protected"), late.value("store_up")) == (False, None)
+    Node(world, leads=True)
+    assert await world.after(100) == ["protection ended"]
+
+
+async def test_a_short_fault_sends_nothing_and_unknown_ends_nothing(world: World) -> None:
+    Node(world, leads=True)
+    for commits, seconds, messages in (
+        (NOT_WAITING, 20, []),
+        (WAITING, 60, []),
+        (NOT_WAITING, 60, ["protection began"]),
+        (replace(WAITING, error="no answer"), 100, []),
+        (replace(WAITING, answered_s=11), 100, []),
+        (WAITING, 60, ["protection ended"]),
+    ):
+        world.commits = commits
+        assert await world.after(seconds) == messages
+
+
+async def test_messages_are_sent_without_any_store(world: World) -> None:
+    leader, faults = Node(world, leads=True), ("protection", "store/S1", "store/S2", "store/S3")
+    leader.cut(*NAMES)
+    assert sorted(await world.after(200)) == [f"{fault} began" for fault in faults]
+    leader.cut()
+    assert sorted(await world.after(100)) == [f"{fault} ended" for fault in faults]
+
+
+async def test_an_observer_that_cannot_see_the_leader_does_not_repeat_itself(world: World) -> None:
+    Node(world, leads=True)
+    Node(world, leads=False).monitor.feed.read = lambda *_, **__: None
+    assert await world.after(700) == ONE_FAULT
+
+
+async def test_undelivered_messages_survive_their_sender_in_order(world: World) -> None:
+    leader = Node(world, leads=True)
+    world.receiver_error, world.commits = "HTTP status 503", NOT_WAITING
+    await world.after(60)
+    world.commits = WAITING
+    await world.after(60)
+    assert leader.value("alert_receivers_failing") == 1
+    leader.task.cancel()
+    world.receiver_error = ""
+    Node(world, leads=True)
+    assert await world.after(150) == ONE_FAULT
+
+
+async def test_the_lock_of_a_sender_that_died_expires(world: World) -> None:
+    first = Node(world, leads=False)
+    assert await world.after(39) == []
+    assert first.monitor.notifier.log.entries
+    first.task.cancel()
+    Node(world, leads=False)
+    assert await world.after(50) == []
+    assert await world.after(30) == ["protection began"]
+
+
+async def test_the_fault_of_a_replaced_store_ends(world: World) -> None:
+    Node(world, leads=True).cut("S3")
+    assert await world.after(60) == ["store/S3 began"]
+    world.members = ("S1", "S2")
+    assert await world.after(60) == ["store/S3 ended"]
+
+
+async def test_only_a_complete_scrub_counts_and_its_age_expires(world: World) -> None:
+    async def scrub(**result) -> None:
+        record = ScrubRecord(started=world.clock.now().isoformat(), **result)
+        await write_record(world.stores, record, KEYRING, world.clock)
+
+    leader = Node(world, leads=True, max_scrub_age_s=300)
+    await scrub(finished=True)
+    assert await world.after(200) == []
+    await scrub(finished=False)
+    await scrub(finished=True, away={"S1": "no answer"})
+    assert await world.after(200) == ["scrub began"]
+    assert leader.value("scrub_age_seconds") == 400
+    leader.cut("S1", "S2")
+    assert "scrub ended" not in await world.after(600)
+    assert leader.value("scrub_age_seconds") is None
+    leader.cut()
+    await scrub(finished=True)
+    assert "scrub ended" in await world.after(150)
+
+
+async def test_an_idle_leader_sends_few_requests_and_a_scrape_none(world: World) -> None:
+    leader = Node(world, leads=True)
+    await world.after(60)
+    leader.links["S1"].requests = 0
+    for _ in range(300):
+        await world.after(1)
+        assert leader.value("protected")
+    assert leader.links["S1"].requests <= 15
