@@ -21,7 +21,7 @@ def test_polling_is_fast_for_a_limited_time_after_the_primary_was_lost() -> None
     poll, intervals = SitePoll(), []
     for now, lost in ((0, False), (1, True), (30, True), (100, True), (101, False), (102, True), (103, True)):
         poll.observe_primary(now, lost=lost)
-        intervals.append(poll.interval(now, streams=not lost))
+        intervals.append(poll.interval(now, has_primary=not lost))
     assert intervals == [STREAMING_S, IDLE_S, 0.1, IDLE_S, STREAMING_S, IDLE_S, 0.1]
 
 

@@ -136,7 +136,7 @@ class _Server:
             self._poll.observe_primary(now, lost=lost)
             self._read_ahead.update(switch_likely=self._poll.switch_likely(now))
             stream = leading.stream if leading is not None else None
-            left = max(self._poll.interval(now, streams=stream is not None) - (now - began), 0.0)
+            left = max(self._poll.interval(now, has_primary=leading is not None and not lost) - (now - began), 0.0)
             if stream is None or lost:
                 await clock.sleep(pause := min(left, _PRIMARY_CHECK_S))
             else:

@@ -59,10 +59,10 @@ class SitePoll:
         elif self._lost_at is None:
             self._lost_at = now
 
-    def interval(self, now: float, *, streams: bool = False) -> float:
+    def interval(self, now: float, *, has_primary: bool = False) -> float:
         if self._site is not None and self._site.under_way:
             promoting = self._site.switch == self._site.newest and now - self._changed_at < _PROMOTING_FOR_S
             return _PROMOTING_S if promoting else _SWITCHING_S
         if self.switch_likely(now):
             return _PRIMARY_LOST_S
-        return STREAMING_S if streams else IDLE_S
+        return STREAMING_S if has_primary else IDLE_S
