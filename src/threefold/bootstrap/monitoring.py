@@ -12,10 +12,12 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.monitoring.endpoint import Endpoint, serve_metrics
 from threefold.monitoring.notifier import Notifier
+from threefold.monitoring.source_fault import SourceFault
 from threefold.monitoring.stored_facts import StoreAccess
 from threefold.monitoring.system_monitor import MonitorLimits, SystemMonitor
 from threefold.protect.background import background_tasks
 from threefold.protect.leader_feed import LeaderFeed
+from threefold.protect.protection import Reason
 from threefold.settings.sections import Settings
 from threefold.telemetry import report
 
@@ -65,12 +67,25 @@ async def monitoring(process: str, system: str | None, listen: str | None) -> As
             yield monitors
 
 
+def _source_fault(settings: Settings) -> SourceFault | None:
+    if settings.source is None:
+        return None
+    from threefold.bootstrap.source import copy_condition  # noqa: PLC0415 - only with [source]
+
+    async def measure(site: str) -> tuple[Reason, ...]:
+        dsn = next((each.dsn for each in settings.sites() if each.name == site), None)
+        return (await copy_condition(settings, dsn, timeout_s=15)).faults
+
+    return SourceFault(measure, 3 * settings.source.interval.total_seconds())
+
+
 def _configure(monitor: SystemMonitor, settings: Settings) -> None:
     alerts = settings.alerts
     max_ages = {"snapshot": alerts.max_snapshot_age, "scrub": alerts.max_scrub_age, "drill": alerts.max_drill_age}
     max_ages_s = {task: age.total_seconds() for task, age in max_ages.items()}
     monitor.limits = MonitorLimits(alerts.delay.total_seconds(), alerts.refresh.total_seconds(), max_ages_s)
     monitor.notifier.channels = channels_of(settings) if alerts.faults else {}
+    monitor.source = _source_fault(settings) if monitor.notifier.channels else None
     try:
         if alerts.faults:
             check_secrets(settings)

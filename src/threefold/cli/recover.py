@@ -151,7 +151,8 @@ async def _recover(
                 parts.recorder.recovered(sum(recovery.seconds.values()), recovery.bytes_fetched)
         finally:
             output.finish(progress)
-    output.result(facts(recovery), table(recovery), sentence(recovery, port))
+    promote = f"The managed database's copy is read-only until: threefold source promote --port {port or 'PORT'}"
+    output.result(facts(recovery), table(recovery), sentence(recovery, port), *([promote] if settings.source else []))
 
 
 def facts(done: RecoveryResult) -> dict[str, Any]:

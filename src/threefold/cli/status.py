@@ -13,7 +13,7 @@ import typer
 from rich.console import RenderableType
 from rich.markup import escape
 
-from threefold.cli import status_alerts, status_check, status_sites, status_view
+from threefold.cli import source_view, status_alerts, status_check, status_sites, status_view
 from threefold.cli.common import execute
 from threefold.cli.list_points import facts as points_facts
 from threefold.cli.options import AllSystems, KeyOptions, opens_the_stores
@@ -108,6 +108,7 @@ async def _status(settings: Settings, output: Output, opener: Opener | None) -> 
         **status_sites.facts(observed.sites, assessment),
         **protection_facts(observed.stores, assessment, now),
         **status_alerts.facts(watcher, now),
+        **({"source": source_view.status_facts(observed.source)} if observed.source else {}),
     }
     output.result(
         facts,
@@ -175,7 +176,8 @@ def _protection_lines(
             f"    threefold up {quote(str(settings.folder))}",
         ]
     if observed.leader is not None and observed.leader_seen is not None:
-        lines.append(status_view.leader_table(observed.leader, observed.leader_seen, assessment))
+        rpo = source_view.rpo_of_both_steps(observed.source, assessment, observed.leader)
+        lines.append(status_view.leader_table(observed.leader, observed.leader_seen, assessment, rpo))
         lines.append(status_view.stores_table(observed.leader, observed.stores, lives=observed.leader_seen.lives))
     return lines
 

@@ -7,7 +7,7 @@ import time
 from collections.abc import AsyncIterator, Coroutine, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
-from typing import Any, Final, TypeVar
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from threefold.bootstrap.components import Components, named_stores, open_stores, primary_of
 from threefold.bootstrap.keys import load_keyring
@@ -37,8 +37,12 @@ from threefold.stores.store import Page, Unknown
 from threefold.vault.chunk_store import Catalogue
 from threefold.vault.manifest import PREFIX as SNAPSHOTS
 
+if TYPE_CHECKING:
+    from threefold.source.assessment import CopyCondition
+
 _TOTAL_TIMEOUT_S: Final = 1.8  # for the whole process: the processor time that its start has taken is subtracted
 _MIN_TIMEOUT_S: Final = 0.8
+_COPY_TIMEOUT_S: Final = 1.5  # for the copy of a managed database and its source
 _GRACE_S: Final = 0.3  # for the other stores, once two have answered
 _JOURNAL_TIMEOUT_S: Final = 5.0  # for the journal of switches, if two stores answer
 _LOG_TIMEOUT_S: Final = 10.0  # for a long log, if all stores answer
@@ -58,10 +62,11 @@ class Observed:
     sites: Sites
     snapshots: int | None
     upgrade: str = ""  # see `assess`
+    source: CopyCondition | None = None
 
     def assessment(self) -> Assessment:
         pending = self.leader is not None and self.leader.snapshot_pending
-        return assess(
+        of_server = assess(
             self.commits,
             self.leader_seen,
             self.stores,
@@ -69,6 +74,7 @@ class Observed:
             snapshot_pending=pending,
             upgrade=self.upgrade,
         )
+        return self.source.added_to(of_server) if self.source else of_server
 
 
 @asynccontextmanager
@@ -112,6 +118,7 @@ class StatusQueries:
         """
         configured_dsn = self._settings.system.dsn
         queries = {configured_dsn: asyncio.create_task(self._query_primary(configured_dsn))}
+        source = asyncio.create_task(self._query_source(configured_dsn))
         membership = asyncio.create_task(self._read_membership())
         answers = await self._read_beacons()
         beacons = decode_each(answers, self._parts.keyring, len(self._all_stores))
@@ -135,6 +142,8 @@ class StatusQueries:
         dsn = self._active_dsn(sites, leader) or configured_dsn
         if dsn not in queries:
             queries[dsn] = asyncio.create_task(self._query_primary(dsn))
+            source.cancel()
+            source = asyncio.create_task(self._query_source(dsn))
         primary = await queries[dsn]
         seen = leader_seen(leader, primary, self._clock.now())
         return Observed(
@@ -145,6 +154,7 @@ class StatusQueries:
             sites,
             await snapshots,
             await self._before_deadline(upgrade, ""),
+            source=await source,
         )
 
     async def recovery_points(self, *, extend_deadline: bool) -> tuple[Extent | None, Catalogue]:
@@ -221,6 +231,13 @@ class StatusQueries:
                 link.close()
         except ThreefoldError as error:
             return error
+
+    async def _query_source(self, dsn: str) -> CopyCondition | None:
+        if self._settings.source is None:
+            return None
+        from threefold.bootstrap.source import copy_condition  # noqa: PLC0415 - only with [source]
+
+        return await copy_condition(self._settings, dsn, _COPY_TIMEOUT_S)
 
     def _active_dsn(self, sites: Sites, leader: LeaderStatus | None) -> str | None:
         """The DSN of the site that the last switch made active.

@@ -53,7 +53,7 @@ def format_since(reason: Reason, now: datetime) -> str:
     return f"{at:%Y-%m-%d %H:%M:%S} UTC ({span(reason.since_s)})"
 
 
-def leader_table(leader: LeaderStatus, seen: LeaderSeen, assessment: Assessment) -> Table:
+def leader_table(leader: LeaderStatus, seen: LeaderSeen, assessment: Assessment, rpo: str = "") -> Table:
     rows = facts_table()
     report_age = "at an unknown time" if seen.age_s is None else f"{span(seen.age_s)} ago"
     rows.add_row("leader", f"epoch {leader.epoch} on {leader.host}, process {leader.pid}, last report {report_age}")
@@ -61,7 +61,7 @@ def leader_table(leader: LeaderStatus, seen: LeaderSeen, assessment: Assessment)
     rows.add_row("on two stores", f"{leader.settled} on timeline {leader.timeline}")
     behind = leader.received - leader.settled
     rows.add_row("received", f"{leader.received}" + (f" ({size(behind)} under way)" if behind else ""))
-    rows.add_row("RPO now", _rpo(leader, assessment))
+    rows.add_row("RPO now", rpo or _rpo(leader, assessment))
     return rows
 
 

@@ -19,6 +19,7 @@ from threefold.monitoring import faults, system_metrics
 from threefold.monitoring.condition import Condition, condition_of
 from threefold.monitoring.notifier import Notifier
 from threefold.monitoring.slow_facts import SHORT_INTERVAL_S, SlowFacts
+from threefold.monitoring.source_fault import SourceFault
 from threefold.monitoring.stored_facts import StoreAccess
 from threefold.protect.active_site import PrimaryAddress
 from threefold.protect.background import background_tasks
@@ -44,6 +45,7 @@ class SystemMonitor:
         self.feed = LeaderFeed()
         self.limits = MonitorLimits()
         self.notifier = notifier
+        self.source: SourceFault | None = None
         self._clock = clock
         self._report = report
         self._access: StoreAccess | None = None
@@ -57,6 +59,8 @@ class SystemMonitor:
         """Use these stores until the block ends. ``primary`` returns the address of a site's PostgreSQL."""
         self._access = self.notifier.access = access
         refresh = {"the ages for the metrics": partial(self._refresh_facts, access, primary)}
+        if self.source is not None:
+            refresh["the state of the copy"] = partial(self.source.run, self._led_site, self._clock)
         try:
             async with background_tasks(refresh, self._clock, self._report):
                 yield
@@ -104,6 +108,10 @@ class SystemMonitor:
         # Only the leader: the caches of two processes would contradict each other for minutes.
         if self.feed.leads(self._clock.monotonic()):
             yield from faults.of_tasks(self._facts.ages_s(), self.limits.max_ages_s)
+            yield from self.source.findings if self.source else ()
+
+    def _led_site(self) -> str | None:
+        return self.feed.status.site if self.feed.status and self.feed.leads(self._clock.monotonic()) else None
 
     async def _read_beacon(self) -> None:
         """Read the leader's beacon if the process's own work does not, for example while it cannot connect."""
