@@ -3,17 +3,20 @@
 from __future__ import annotations
 
 from datetime import UTC, datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from rich.console import RenderableType
 from rich.markup import escape
 
 from threefold.cli.words import count, facts_table, moment, size, span, table
-from threefold.protect.protection import Protection
-from threefold.source.assessment import CopyCondition
-from threefold.source.promotion import Promotion
-from threefold.source.publication import SourceFinding
-from threefold.source.rows.compare import TableComparison
+from threefold.protect.beacon import LeaderStatus
+from threefold.protect.protection import Assessment, Protection
+
+if TYPE_CHECKING:  # `threefold status` loads these only with [source]
+    from threefold.source.assessment import CopyCondition
+    from threefold.source.promotion import Promotion
+    from threefold.source.publication import SourceFinding
+    from threefold.source.rows.compare import TableComparison
 
 
 def finding_lines(findings: list[SourceFinding]) -> list[str]:
@@ -55,7 +58,7 @@ def status_lines(system: str, condition: CopyCondition) -> list[RenderableType]:
     if facts.state is None or facts.state.recovered:
         return lines
     rows = facts_table()
-    rows.add_row("RPO now", rpo(condition))
+    rows.add_row("RPO now", _rpo(condition))
     if facts.lag_s is not None:
         rows.add_row("lag", f"{span(facts.lag_s)}, {size(facts.lag_bytes or 0)}")
     if complete_at := time_of(facts.complete_at):
@@ -67,7 +70,15 @@ def status_lines(system: str, condition: CopyCondition) -> list[RenderableType]:
     return [*lines, rows]
 
 
-def rpo(condition: CopyCondition) -> str:
+def rpo_of_both_steps(condition: CopyCondition | None, assessment: Assessment, leader: LeaderStatus) -> str:
+    """Empty if the protected server's own RPO is the whole answer."""
+    if condition is None or condition.rpo_s is None or condition.facts.synchronous or assessment.protection is not Protection.DEGRADED:
+        return ""
+    own_s = leader.rpo_seconds if leader.durability == "async" else 0.0
+    return f"{span(condition.rpo_s + own_s)}: the lag behind the source"
+
+
+def _rpo(condition: CopyCondition) -> str:
     if condition.rpo_s is None:
         return "unknown: see above"
     if condition.facts.synchronous:

@@ -70,7 +70,7 @@ async def _dump(pg_dump: Path, config: SourceConfig, dsn: str, password: str, op
         reason = errors.decode(errors="replace").partition("\n")[0].removeprefix("pg_dump: error: ")
         raise Unavailable(
             f"pg_dump cannot read the schema: {reason}",
-            hint=f"a running migration causes a timeout; to use another program than {pg_dump}, set [recovery] binaries",
+            hint=f"a running migration causes a timeout; for another program than {pg_dump}, set [recovery] binaries",
         )
     return [each for each in entries(archive) if _is_object(each)]
 

@@ -114,8 +114,8 @@ def _tracking(table: Table, local: Table, before: state.TrackedTable | None, *, 
     storage = f"ARRAY[{', '.join(map(literal, table.storage))}]"
     values = f"{local.oid}, {literal(json.dumps(columns))}, '{table.shape}', {storage}, {copied}, '{pending}'"
     return [
-        f"INSERT INTO threefold_source.tables AS t VALUES ({table.oid}, {values}) ON CONFLICT (source_oid) "
-        f"DO UPDATE SET (local_oid, columns, shape, storage, copied, pending, version) = ({values}, t.version + 1)"
+        (f"INSERT INTO threefold_source.tables AS t VALUES ({table.oid}, {values}) ON CONFLICT (source_oid) "
+        f"DO UPDATE SET (local_oid, columns, shape, storage, copied, pending, version) = ({values}, t.version + 1)")
     ]
 
 
