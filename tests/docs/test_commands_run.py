@@ -9,7 +9,9 @@ from tests.docs.pages import ROOT, commands, guides
 
 
 def test_each_page_is_followed() -> None:
-    tests = [path for folder in ("docs", "scenarios") for path in (ROOT / "tests" / folder).glob("test_*.py")]
+    tests = [
+        path for folder in ("docs", "scenarios", "service") for path in (ROOT / "tests" / folder).glob("test_*.py")
+    ]
     sources = "\n".join(path.read_text() for path in tests)
     pages = {page for page in guides() if any(not why_not_run(command) for command in commands(page))}
     assert {page for page in pages if page not in sources} == set(), "follow these pages in a test"

@@ -14,7 +14,7 @@ import os
 import sys
 import threading
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 from threefold import telemetry
@@ -45,9 +45,19 @@ def capture_output() -> Iterator[None]:
         reader.join(_DRAIN_TIMEOUT_S)
 
 
+class _LossyFile(io.FileIO):
+    """Drops what a full disk or a closed pipe refuses: a server must not end because of its log."""
+
+    def write(self, data: Any, /) -> int:
+        rest = memoryview(data)
+        with suppress(OSError):
+            while rest:
+                rest = rest[os.write(self.fileno(), rest) :]
+        return len(data)
+
+
 def _unbuffered(descriptor: int) -> io.TextIOWrapper:
-    """A buffer would keep the lines that a full disk refuses, and Python would exit with 120 because of them."""
-    file = io.FileIO(descriptor, "w", closefd=False)
+    file = _LossyFile(descriptor, "w", closefd=False)
     return io.TextIOWrapper(file, encoding="utf-8", errors="backslashreplace", write_through=True)
 
 

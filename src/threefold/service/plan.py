@@ -13,7 +13,7 @@ from threefold.postgres.conninfo import database_name
 from threefold.service.roles import SHARED_ROLES, Role, service_name
 from threefold.service.system_settings import SystemSettings, check_shared_environment
 from threefold.service.units import Schedule, Service
-from threefold.settings.sections import Settings
+from threefold.settings.sections import Settings, Site
 
 AGENT_SERVICES: Final = "THREEFOLD_AGENT_SERVICES"  # `protect` starts no agent for these systems
 _STORES: Final = ("system", "keys", "store")
@@ -96,7 +96,7 @@ def _service(system: SystemSettings, role: Role, site: str | None) -> Service:
         case Role.PROTECT:
             return _protect(service, system, settings)
         case Role.STANDBY:
-            return _with_postgres(service, system, data_dir_of(settings, site_of(settings, site)))
+            return _standby(service, system, settings, site_of(settings, site))
         case Role.SOURCE:
             return _source(service, system, settings)
         case Role.RECORDS:
@@ -121,9 +121,10 @@ def _source(service: Service, system: SystemSettings, settings: Settings) -> Ser
     return replace(service, final_exit_code=Fenced.exit_code)  # the copy was promoted
 
 
-def _with_postgres(service: Service, system: SystemSettings, data_dir: Path) -> Service:
+def _standby(service: Service, system: SystemSettings, settings: Settings, site: Site) -> Service:
     """The server's log, its tablespaces and the agent's lock are next to the data folder."""
-    data_dir = system.path(data_dir)
+    section = settings.system if site == settings.sites()[0] else settings.recovery
+    data_dir = system.path(section.data_dir or data_dir_of(settings, site))  # the second raises the error
     if system.file.parent.resolve().is_relative_to(data_dir.parent.resolve()):
         raise BadInput(
             f"the data folder {data_dir} would let a service change the settings of all systems",

@@ -1,0 +1,64 @@
+# Start on each host the services that belong there. See docs/howto/run-as-a-service.md.
+name: threefold
+
+x-threefold: &threefold
+  build:
+    context: .
+    dockerfile: Containerfile
+  restart: unless-stopped
+  stop_grace_period: 40s
+  read_only: true
+  tmpfs: [/tmp]
+  cap_drop: [ALL]
+  security_opt: ["no-new-privileges:true"]
+
+x-health: &health
+  interval: 30s
+  timeout: 5s
+  start_period: 1m
+
+services:
+  protect:
+    <<: *threefold
+    command: [protect, --wait, --metrics-listen, "0.0.0.0:9780"]
+    volumes:
+      - ${THREEFOLD_DIR:-/etc/threefold/crm}:/etc/threefold:ro
+      - ${THREEFOLD_DIR:-/etc/threefold/crm}/spool:/etc/threefold/spool
+    ports: ["127.0.0.1:9780:9780"]
+    healthcheck:
+      <<: *health
+      test: [CMD, curl, -fsS, --noproxy, "*", "http://127.0.0.1:9780/readyz"]
+
+  crm:
+    <<: *threefold
+    command: [crm, serve, --listen, "0.0.0.0:8080", --metrics-listen, "0.0.0.0:9784"]
+    volumes:
+      - ${THREEFOLD_DIR:-/etc/threefold/crm}:/etc/threefold:ro
+      - ${THREEFOLD_DIR:-/etc/threefold/crm}/crm:/etc/threefold/crm  # the erasure ledger
+    ports: ["127.0.0.1:8080:8080", "127.0.0.1:9784:9784"]  # for a proxy with TLS on this host
+    healthcheck:
+      <<: *health
+      test: [CMD, curl, -fsS, --noproxy, "*", "http://127.0.0.1:9784/readyz"]
+
+  # One of the three stores. It has a folder of its own, because it must not see the master key.
+  storage:
+    <<: *threefold
+    command:
+      - storage
+      - serve
+      - --data=/var/lib/threefold/data
+      - --listen=0.0.0.0:9101
+      - --credentials=/etc/threefold/credentials
+      - --tls-cert=/etc/threefold/cert.pem
+      - --tls-key=/etc/threefold/key.pem
+      - --metrics-listen=0.0.0.0:9783
+    volumes:
+      - ${THREEFOLD_STORAGE_DIR:-/etc/threefold/storage}:/etc/threefold:ro
+      - storage:/var/lib/threefold
+    ports: ["9101:9101", "127.0.0.1:9783:9783"]
+    healthcheck:
+      <<: *health
+      test: [CMD, curl, -fsS, --noproxy, "*", "http://127.0.0.1:9783/readyz"]
+
+volumes:
+  storage:

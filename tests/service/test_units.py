@@ -1,0 +1,164 @@
+"""The units that `threefold service install` writes, and the mistakes that it finds before."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.pg import folder
+from tests.service.command import Done, threefold, write_secret
+from threefold.kernel.errors import BadInput
+from threefold.service import account
+from threefold.service.system_settings import read_variables
+from threefold.service.unit_folder import delete_units
+from threefold.service.units import Runtime, Service, unit_files, values_of
+
+WARM = '[recovery]\nstandby = "warm"\ndata_dir = "standby/data"\n'
+CRM = '[crm]\ndsn = "dbname=crm"\nrecords_url = "http://127.0.0.1:1"\nrecords_token = "file:token"\n'
+SOURCE = '[source]\ndsn = "host=managed dbname=app"\n'
+
+
+class Systems:
+    def __init__(self, home: Path) -> None:
+        self.folder, self.units, self.state = home / '50%h $HOME "it\'s" é [x]', home / "units", home / "state"
+        self.folder.mkdir()
+
+    def add(self, name: str = "crm", more: str = "", variables: str = "PASSWORD='hunter2'\n") -> None:
+        text = f'[system]\nname = "{name}"\ndsn = "host=db"\npassword = "env:PASSWORD"\n[keys]\nmaster = "file:key"\n'
+        text += "".join(f'[[store]]\nname = "S{n}"\nurl = "s3://bucket{n}"\n' for n in range(3))
+        (self.folder / f"{name}.toml").write_text(text + more)
+        write_secret(self.folder / f"{name}.env", variables)
+
+    def install(self, *arguments: str) -> Done:
+        options = ["--unit-dir", self.units, "--state-dir", self.state]
+        shell = {"THREEFOLD_SYSTEMS_DIR": str(self.folder), "PASSWORD": "services do not get this"}
+        return threefold("service", "install", *arguments, *options, **shell)
+
+    def changes(self, *arguments: str) -> dict[str, str]:
+        return {each["unit"]: each["change"] for each in self.install(*arguments, "--json").result["units"]}
+
+    def values(self, unit: str, key: str) -> list[str]:
+        return values_of((self.units / f"threefold-{unit}.service").read_text(), key)
+
+
+@pytest.fixture
+def systems(tmp_path: Path) -> Systems:
+    return Systems(tmp_path)
+
+
+@pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="needs systemd-analyze")
+def test_systemd_accepts_every_unit_and_reads_its_paths(systems: Systems) -> None:
+    systems.add(more=WARM + CRM + SOURCE)
+    for arguments in (["crm"], ["crm", "--role", "watch,sentinel"], ["--all", "--role", "protect,sentinel"]):
+        assert systems.changes(*arguments)
+    keys = write_secret(systems.folder / "keys", f"id hunter2{'s' * 32}")
+    storage = ["s1", "--data", systems.folder / "s1", "--credentials", keys, "--listen", "127.0.0.1:443"]
+    assert threefold("service", "install-storage", *storage, "--unit-dir", systems.units).code == 0
+    files = sorted(systems.units.iterdir())
+    assert len(files) == 16
+    assert not any("hunter2" in file.read_text() for file in files)
+
+    done = subprocess.run(["systemd-analyze", "verify", *files], capture_output=True, text=True, check=False)
+    assert (done.returncode, [line for line in done.stderr.splitlines() if "threefold" in line]) == (0, [])
+    standby = ["systemd-analyze", "verify", systems.units / "threefold-standby@crm.service"]
+    debug = {**os.environ, "SYSTEMD_LOG_LEVEL": "debug"}
+    parsed = subprocess.run(standby, env=debug, capture_output=True, text=True, check=True).stdout
+    for fact in ("Type: notify", "Restart: always", "KillMode: process", "User: threefold", "ProtectSystem: strict"):
+        assert fact in parsed
+    assert "After: network-online.target" in parsed
+    assert f"RequiresMountsFor: {systems.folder}/standby " in parsed
+    assert f" -{systems.folder}/standby " in parsed
+
+
+def test_a_dry_run_writes_nothing_and_a_second_run_changes_only_what_differs(systems: Systems) -> None:
+    systems.add()
+    assert "[Service]\nExecStart=" in systems.install("crm", "--dry-run").stdout
+    assert not systems.units.exists()
+    assert list(systems.changes("crm").values()) == ["new"] * 7
+    systems.add(more='[failover]\nwithout_quorum = "spool"\n')
+    changed = [unit for unit, change in systems.changes("crm").items() if change != "unchanged"]
+    assert changed == ["threefold-protect@crm.service"]
+    writable = {f"-{systems.folder}/spool", f"-{systems.state}", f"-{systems.state}-metrics"}
+    assert set(systems.values("protect@crm", "ReadWritePaths")) == writable
+
+
+def test_all_systems_share_one_draas_server(systems: Systems) -> None:
+    systems.add()
+    systems.add("shop", WARM)
+    systems.changes("crm")
+    assert systems.install("--all", "--json").result["replaced"] == ["threefold-protect@crm.service"]
+    assert "THREEFOLD_AGENT_SERVICES=shop" in systems.values("protect-all", "Environment")
+    assert systems.values("standby@shop", "KillMode") == systems.values("protect-all", "KillMode") == ["process"]
+    assert "hint: to add a system: threefold service install --all" in systems.install("shop").stderr
+    systems.add("shop", variables="PASSWORD=another")
+    assert "PASSWORD has different values" in systems.install("--all").stderr
+
+
+@pytest.mark.parametrize(
+    ("arguments", "settings", "message"),
+    [
+        ([], {}, "either NAME or --all"),
+        (["crm", "--role", "backup"], {}, "unknown role 'backup'"),
+        (["crm", "--role", "crm"], {}, "requires [crm]"),
+        (["crm", "--user", "a\nUser=root"], {}, "invalid user name"),
+        (["crm", "--role", "sentinel", "--site", "a\nb"], {}, "control character"),
+        (["crm"], {"variables": "export PASSWORD=hunter2"}, "services do not have: PASSWORD"),
+        (["crm"], {"more": WARM.replace("standby/", "")}, "change the settings of all systems"),
+        (["crm"], {"more": WARM.replace("standby/", "~/")}, "write the absolute path"),
+        (["--all"], {"variables": "PASSWORD=x\nTHREEFOLD_SYSTEM__SITE=a"}, "would apply to every system"),
+    ],
+)
+def test_a_mistake_is_reported_before_anything_is_written(systems: Systems, arguments, settings, message) -> None:
+    systems.add(**settings)
+    done = systems.install(*arguments)
+    assert (done.code, message in done.stderr, "hint: " in done.stderr) == (2, True, True), done
+    assert not systems.units.exists()
+
+
+def test_only_its_own_files_are_replaced_or_deleted(systems: Systems) -> None:
+    systems.add()
+    names = list(systems.changes("crm"))
+    foreign, target = systems.units / "threefold-prune@crm.timer", Path(f"{systems.state}-metrics/protect-crm.json")
+    foreign.write_text("[Timer]\n")
+    target.parent.mkdir()
+    target.touch()
+    assert systems.install("crm").code == 3
+    delete_units(systems.units, names)
+    assert (list(systems.units.iterdir()), target.exists()) == ([foreign], False)
+
+
+def test_variables_are_read_as_systemd_reads_them(tmp_path: Path) -> None:
+    file = write_secret(tmp_path / "env", "# A=1\nB = two words \r\nC='{\nD=4\n}'\nE=\"$x\"\nexport F=6\nG=\n")
+    assert read_variables(file) == {"B": "two words", "C": "{\nD=4\n}", "E": "$x", "G": ""}
+
+
+def test_a_program_with_a_quote_is_refused(tmp_path: Path) -> None:
+    with pytest.raises(BadInput, match="contains a quote"):
+        unit_files(Service("a", "a", ()), Runtime(Path("/opt/it's/python"), "threefold", tmp_path, "text"))
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root to become another user")
+def test_missing_rights_are_found_and_the_hint_grants_them(request: pytest.FixtureRequest) -> None:
+    home, nobody = folder(), account.find_account("nobody")
+    request.addfinalizer(lambda: shutil.rmtree(home))
+    closed = home / "closed folder"
+    closed.mkdir(mode=0o700)
+    (closed / "python").symlink_to(sys.executable)
+    runtime = Runtime(closed / "python", "nobody", home / "state", "text")
+    with pytest.raises(BadInput, match=r"nobody cannot run .*permission denied"):
+        account.check_program(runtime, nobody)
+
+    services = [Service("a", "a", (), reads=(write_secret(closed / "key", ""),), files=(home / "crm" / "ledger",))]
+    with pytest.raises(BadInput, match="nobody cannot read") as refused:
+        account.check_access(services, runtime, nobody)
+    subprocess.run(refused.value.hint, shell=True, check=True)
+    account.create_paths(account.missing_paths(services, runtime), runtime, nobody)
+    account.check_access(services, runtime, nobody)
+    assert (home / "crm" / "ledger").owner() == "nobody"
+    with pytest.raises(BadInput, match="nobody cannot write"):
+        account.check_access([Service("a", "a", (), folders=(closed,))], runtime, nobody)
