@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import subprocess
 import tempfile
 from dataclasses import dataclass
 from pathlib import Path
@@ -42,3 +43,10 @@ def write_secret(path: Path, text: str) -> Path:
     path.touch(mode=0o600)
     path.write_text(text)
     return path
+
+
+def write_certificate(folder: Path) -> None:
+    """Writes s1.pem and s1.key, self-signed for 127.0.0.1."""
+    options = "-x509 -newkey rsa:2048 -nodes -subj /CN=s1 -out s1.pem -keyout s1.key"
+    options += " -addext subjectAltName=IP:127.0.0.1 -addext basicConstraints=CA:FALSE"
+    subprocess.run(["openssl", "req", *options.split()], cwd=folder, capture_output=True, check=True)

@@ -15,11 +15,10 @@ import yaml
 
 from tests.docs.grammar import problem
 from tests.docs.pages import ROOT
-from tests.integration.storage_server.test_storage_clients import certificates
 from tests.pg import SUPERUSER
 from tests.ports import free_port
 from tests.protect_process import Site, commit_clients, site, until
-from tests.service.command import write_secret
+from tests.service.command import write_certificate, write_secret
 from tests.service.containers import build
 from tests.service.host import http_get
 
@@ -37,8 +36,8 @@ def _write_settings(here: Site, ports: dict[str, int]) -> None:
     system, storage = here.home / "THREEFOLD_DIR", here.home / "THREEFOLD_STORAGE_DIR"
     for path in (system / "crm", system / "spool", storage):
         path.mkdir(parents=True)
-    certificates(here.home)
-    here.places["S1"] = f'url = "s3://crm-dr"\nendpoint = "https://127.0.0.1:{ports["9101"]}"\nca_file = "ca.pem"'
+    write_certificate(here.home)
+    here.places["S1"] = f'url = "s3://crm-dr"\nendpoint = "https://127.0.0.1:{ports["9101"]}"\nca_file = "s1.pem"'
     here.secrets["S1_SECRET"] = "s" * 32
     dsn = f"host=127.0.0.1 port={here.primary.server.port} user={SUPERUSER} dbname=postgres"
     crm = f'[crm]\ndsn = "{dsn}"\npassword = "env:PRIMARY_PASSWORD"\npublic_url = "http://localhost:{ports["8080"]}"\n'
@@ -47,9 +46,10 @@ def _write_settings(here: Site, ports: dict[str, int]) -> None:
     for name, value in here.environment().items():
         write_secret(system / name, value)
     write_secret(storage / "credentials", f"S1 {here.secrets['S1_SECRET']}")
-    copies = {"ca.pem": system, "master.key": system, "s1.pem": storage / "cert.pem", "s1.key": storage / "key.pem"}
+    copies = {"master.key": system, "s1.pem": storage / "cert.pem", "s1.key": storage / "key.pem"}
     for name, target in copies.items():
         shutil.copy(here.home / name, target)
+    shutil.copy(here.home / "s1.pem", system)
     subprocess.run(["chown", "-R", "10001:10001", system, storage], check=True)
 
 

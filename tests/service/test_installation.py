@@ -14,12 +14,11 @@ import pytest
 
 from tests.docs.guide import why_not_run
 from tests.docs.pages import ROOT, commands
-from tests.integration.storage_server.test_storage_clients import certificates
 from tests.pg import PASSWORD, SUPERUSER
 from tests.ports import free_port
 from tests.protect_process import Site, site, until
 from tests.service.clean_root import CleanRoot, clean_root, running
-from tests.service.command import write_secret
+from tests.service.command import write_certificate, write_secret
 from tests.service.host import http_get
 from threefold.local.processes import accepts_connections
 from threefold.service.units import values_of
@@ -123,7 +122,7 @@ async def test_an_installation_outside_the_checkout_works(kind: str) -> None:
         stack.close()
 
         assert "removed    threefold-protect@crm.service" in admin.follow("threefold service install --all")
-        certificates(root / "/etc/threefold")
+        write_certificate(root / "/etc/threefold")
         write_secret(root / "/etc/threefold/s1.keys", f"id {'s' * 32}")
         root.run("chown threefold: /etc/threefold/s1.*")
         admin.follow("threefold service install-storage")
