@@ -55,7 +55,7 @@ def accept(seen: Situation, now: str, *, back: bool = False, force: bool = False
     _require_no_switch(seen)
     if primary.segment_size != stored.segment_size:
         raise Refused(
-            f"the primary's wal_segment_size is {primary.segment_size >> 20} MB, the log's {stored.segment_size >> 20} MB",
+            f"wal_segment_size is {primary.segment_size >> 20} MB, the log's {stored.segment_size >> 20} MB",
             hint="create the cluster with the log's size (initdb --wal-segsize), or use a new [system] name",
         )
     reason = _going_back(seen, primary) if back else _going_on(seen, primary, force=force)
@@ -86,7 +86,7 @@ def _going_back(seen: Situation, primary: RunningCluster) -> str:
 def _going_on(seen: Situation, primary: RunningCluster, *, force: bool) -> str:
     if primary.system_identifier in seen.stored.systems:
         raise Refused(
-            f"the primary is an earlier cluster, PostgreSQL {primary.version}: it lacks the changes since it was replaced",
+            f"the primary is an earlier cluster, PostgreSQL {primary.version}: it lacks the newer changes",
             hint="start the newest cluster; to continue without those changes: threefold upgrade accept --back",
         )
     doubt = _doubt(seen, primary)

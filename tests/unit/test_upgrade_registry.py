@@ -1,0 +1,178 @@
+"""Which processes count, and the notice of an upgrade, with stores that are silent, behind or damaged."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from datetime import timedelta
+from typing import Any
+
+import psutil
+import pytest
+
+from threefold.cost import traffic
+from threefold.failover.upgrade_hold import UpgradeHold
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import NotFound, Refused, Unavailable
+from threefold.kernel.features import Feature
+from threefold.kernel.keys import Keyring
+from threefold.kernel.sealed_document import DocumentFormat
+from threefold.protect.succession import part_for_successor
+from threefold.quorum.upgrade_notice import KEY, Successor, UpgradeNotice, read_notice, write_notice
+from threefold.stores.memory import MemoryStore
+from threefold.stores.store import Unknown
+from threefold.upgrade import registry
+from threefold.upgrade.registration import register
+from threefold.upgrade.registry import Registry
+
+KEYRING, CLOCK = Keyring(bytes(32)), SystemClock()
+
+
+class _Silent(MemoryStore):
+    async def read(self, *_: Any, **__: Any) -> Unknown:
+        return Unknown("silent")
+
+    list = write = delete = read
+
+
+class _System:
+    def __init__(self) -> None:
+        self.stores = {name: MemoryStore(name) for name in ("S1", "S2", "S3")}
+
+    def without(self, *silent: str) -> dict[str, MemoryStore]:
+        return self.stores | {name: _Silent(name) for name in silent}
+
+    def registry(self, *silent: str) -> Registry:
+        return Registry(self.without(*silent), KEYRING, CLOCK)
+
+    async def held(self, *silent: str) -> str:
+        return await self.registry(*silent).gate(Feature.INCREMENTAL_SNAPSHOTS)
+
+    def put(self, form: DocumentFormat, key: str, record: object, on: str = "S1 S2") -> None:
+        for name in on.split():
+            self.stores[name].objects[key] = form.seal(record, key, KEYRING, bytes(12))
+
+    def older(self, role: str, *, days: int = 0, key: str = "") -> None:
+        record = {"role": role, "host": "h", "at": _ago(days), "version": "0.0.9", "features": ["log-parts"], "more": 1}
+        self.put(DocumentFormat("version"), key or f"beacons/version-{role}-h", record)
+
+    def released_counts(self, verb: str, *, days: int) -> None:
+        record = {"since": _ago(days), "until": _ago(days), "beat": 1, "days": {}, "recovered": []}
+        self.put(DocumentFormat("traffic", compressed=True), traffic.key_of(verb), record)
+
+
+def _ago(days: int) -> str:
+    return (CLOCK.now() - timedelta(days=days)).isoformat()
+
+
+@pytest.fixture
+def system() -> _System:
+    return _System()
+
+
+@pytest.mark.parametrize("silent", ["S1", "S2", "S3"])
+async def test_a_stopped_service_holds_back_only_what_it_lacks_until_it_is_forgotten(
+    system: _System, silent: str
+) -> None:
+    system.older("sentinel", days=400)
+    assert "sentinel@h" in await system.held(silent)
+    assert await system.registry(silent).gate(Feature.LOG_PARTS) == ""
+    assert await system.registry(silent).forget("sentinel@h") == [silent]
+    assert await system.held(silent) == ""
+    with pytest.raises(NotFound):
+        await system.registry(silent).forget("sentinel@h")
+
+
+async def test_two_silent_stores_or_an_unreadable_registration_hold_a_feature_back(system: _System) -> None:
+    assert "too few stores" in await system.held("S1", "S2")
+    system.stores["S1"].objects["beacons/version-crm-h"] = b"damaged"
+    assert "crm-h" in await system.held()
+
+
+async def test_a_process_with_the_key_of_another_system_does_not_count(system: _System) -> None:
+    await register("commands", system.stores, Keyring(bytes(range(32))), CLOCK)
+    assert await system.registry().processes() == []
+
+
+async def test_a_service_replaces_only_an_ended_one_on_its_host(system: _System) -> None:
+    await register("protect", system.stores, KEYRING, CLOCK)
+    shared = next(iter(system.stores["S1"].objects)).rsplit("-", 2)[0]
+    other = await asyncio.create_subprocess_exec("cat", stdin=asyncio.subprocess.PIPE)
+    system.older("protect", key=f"{shared}-{other.pid}-{int(psutil.Process(other.pid).create_time())}")
+    await register("protect", system.stores, KEYRING, CLOCK)
+    held = await system.held()
+    other.kill()
+    await other.wait()
+    await register("protect", system.stores, KEYRING, CLOCK)
+    assert "protect@h" in held
+    assert await system.held() == ""
+
+
+async def test_an_old_agent_counts_until_two_stores_have_its_successor(system: _System) -> None:
+    keys = ("beacons/agent-eu", "beacons/sentinel-agent-eu")
+    for key in keys:
+        system.put(DocumentFormat("beacon"), key, {}, "S1 S2 S3")
+    assert [(each.name, each.role, each.keys) for each in await system.registry().processes()] == [
+        ("agent-eu", "standby", keys)
+    ]
+    for key in keys:
+        system.put(DocumentFormat("beacon", marked=True), key, {})
+    assert await system.held() == ""
+
+
+async def test_an_old_leader_counts_except_for_its_successor(system: _System) -> None:
+    system.put(DocumentFormat("beacon"), "beacons/leader", {})
+    assert "leader" in await system.held()
+    assert await system.registry().gate(Feature.LOG_PARTS, takes_over=True) == ""
+    with pytest.raises(Refused):
+        await system.registry().forget("leader")
+
+
+@pytest.mark.parametrize(
+    ("verb", "days", "counts"),
+    [("prune", 31, True), ("prune", 36, False), ("protect", 0, True), ("protect", 1, False), ("list", 0, False)],
+)
+async def test_request_counts_show_an_earlier_build_for_a_time(
+    system: _System, verb: str, days: int, counts: bool
+) -> None:
+    system.released_counts(verb, days=days)
+    assert bool(await system.held()) is counts
+
+
+async def test_the_review_warns_and_deletes_expired_commands(system: _System, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(registry, "_FIRST_REVIEW_S", 0.0)
+    system.older("commands", days=36)
+    system.older("crm")
+    reasons: asyncio.Queue[str] = asyncio.Queue()
+    task = asyncio.create_task(system.registry().review(lambda _, **facts: reasons.put_nowait(facts["reason"])))
+    assert await asyncio.wait_for(reasons.get(), 30) == "the feature incremental-snapshots is unknown to crm@h"
+    task.cancel()
+    assert list(system.stores["S1"].objects) == ["beacons/version-crm-h"]
+
+
+async def test_an_agent_acts_only_if_two_stores_show_no_upgrade(system: _System) -> None:
+    async def reason(*silent: str) -> str:
+        return await UpgradeHold(system.without(*silent), KEYRING, CLOCK).reason()
+
+    assert await reason("S1") == ""
+    assert "too few stores" in await reason("S1", "S2")
+    begun = await write_notice(system.without("S1"), KEYRING, CLOCK, UpgradeNotice(since=_ago(0)))
+    assert "in progress" in await reason("S3")
+    await write_notice(system.without("S2"), KEYRING, CLOCK, replace(begun, since=""))
+    assert await reason("S1") == ""
+    with pytest.raises(Unavailable):
+        await write_notice(system.without("S1", "S2"), KEYRING, CLOCK, begun)
+
+
+async def test_a_damaged_notice_is_no_answer_while_a_store_is_silent(system: _System) -> None:
+    system.stores["S1"].objects[KEY] = b"damaged"
+    with pytest.raises(Unavailable):
+        await read_notice(system.without("S2"), KEYRING)
+
+
+async def test_an_acceptance_is_for_one_system_and_one_part(system: _System) -> None:
+    await write_notice(system.stores, KEYRING, CLOCK, UpgradeNotice(successor=Successor(1, 8, "upgraded")))
+    assert (await part_for_successor(system.stores, KEYRING, part=1, protected=7, primary=8)).successor == 8
+    for part, primary in ((1, 9), (3, 8)):
+        with pytest.raises(Refused, match="another database"):
+            await part_for_successor(system.stores, KEYRING, part=part, protected=7, primary=primary)
