@@ -40,7 +40,7 @@ def human(seen: WatchSeen, now: datetime) -> list[str]:
         lines.append("There are more mass changes: threefold records changes --since 24h")
     if isinstance(seen, WatchState) and seen.webhook_trouble:
         pending = count(sum(each.pending for each in seen.alerts), "alert")
-        lines.append(f"[yellow]The webhook has not accepted {pending}:[/] {escape(seen.webhook_trouble)}")
+        lines.append(f"[yellow]A receiver has not accepted {pending}:[/] {escape(seen.webhook_trouble)}")
     match _condition(seen, now):
         case "watching", _:
             return [*lines, f"Mass changes are watched{'' if alerts else ': no alert in the last 24 hours'}."]

@@ -54,7 +54,11 @@ def _protection() -> list[Panel]:
         f'{code} * (threefold_protection_state{{system=~"$system", state="{state}"}} == 1)'
         for code, state in enumerate(states)
     )
-    worst = f"max by (system) ({known}) or {_unknown('protected', 0)}"
+    # The copy of a managed PostgreSQL can be protected while it does not follow its source.
+    following = f"threefold_source_up{_OF_SYSTEM} == 1"
+    not_following = f"{_unknown('source_up', 1)} unless on (system) {following}"
+    measured = f"max by (system) ({known})"
+    worst = f"{measured} == 3 or {measured} unless ({not_following}) or {_unknown('protected', 0)}"
     unprotected = f"min by (system) (increase(threefold_unprotected_seconds_total{_OF_SYSTEM}[$__range]))"
     return [
         _state("Protection", worst, dict(enumerate(states.items()))),
