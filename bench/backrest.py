@@ -46,7 +46,7 @@ def compare(folder: Path | None, megabytes: int, rounds: int, *, full_only: bool
     ``full_only``: only the full backup and its recovery, and pgBackRest only with encryption.
     """
     program = pgbackrest.find()
-    with Rig(folder, major=pgbackrest.MAJOR, secure=pgbackrest.STORE, settings=_SETTINGS) as rig:
+    with Rig(folder, major=pgbackrest.MAJOR, secure=(pgbackrest.STORE,), settings=_SETTINGS) as rig:
         plain, encrypted = (pgbackrest.Repository(rig, program, encrypted=each) for each in (False, True))
         plain.end()
         with backrest_data.without_wal(rig):

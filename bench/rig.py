@@ -55,7 +55,7 @@ SERVER_SETTINGS: Final = {
 class Rig:
     """A context manager that stops all processes and removes all data at the end.
 
-    ``secure``: the store that uses TLS, with a certificate of a temporary authority. The other stores use plain HTTP.
+    ``secure``: the stores that use TLS, with a certificate of a temporary authority. The others use plain HTTP.
     """
 
     def __init__(
@@ -63,7 +63,7 @@ class Rig:
         folder: Path | None = None,
         *,
         major: int = 18,
-        secure: str = "",
+        secure: tuple[str, ...] = (),
         settings: Mapping[str, str] | None = None,
     ) -> None:
         # If this process runs as root, PostgreSQL runs as another user, who needs access to the folder.
@@ -75,7 +75,8 @@ class Rig:
         self._secure = secure
         if secure:
             self.tls = make_certificate(self.base / "tls")
-            self._use_tls(secure, self.tls.authority)
+            for name in secure:
+                self._use_tls(name, self.tls.authority)
         self.config = self.home.config
         self.binaries = find_binaries(major)
         sockets = self.base / "sockets"
@@ -173,7 +174,7 @@ class Rig:
         """Start a storage server. ``inside``: the command prefix that runs it on another host (network.py)."""
         address = address or self.address(name)
         command = ["storage", "serve", "--data", str(self.home.storage(name)), "--listen", address]
-        if self.tls is not None and name == self._secure:
+        if self.tls is not None and name in self._secure:
             command += ["--tls-cert", str(self.tls.certificate), "--tls-key", str(self.tls.key)]
         elif not address.startswith("127."):
             command += ["--allow-http"]
