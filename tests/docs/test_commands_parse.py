@@ -12,7 +12,7 @@ import pytest
 from tests.docs.grammar import options, problem, readings
 from tests.docs.pages import blocks, commands, every_page, guides, programs, spans
 
-LANGUAGES = {"console", "ini", "json", "mermaid", "sh", "sql", "text", "toml"}
+LANGUAGES = {"console", "ini", "json", "mermaid", "sh", "sql", "text", "toml", "yaml"}
 OTHER_PROGRAMS = {"--max-buckets", "--object-lock-enabled-for-bucket"}  # options in the text that are not ours
 
 
