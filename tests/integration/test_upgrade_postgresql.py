@@ -13,9 +13,14 @@ from tests.protect_process import MASTER, PASSPHRASE, Process, Site, commit_clie
 from tests.two_sites import AWAY, HOME, TwoSites, two_sites
 from tests.upgrading import BEFORE_REGISTRATION, RELEASED, Build, earlier_build, empty_cluster, pg_upgrade
 
+from threefold.bootstrap.failover import site_of, standby_manager_of
 from threefold.kernel.keys import Keyring
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.progress import NoProgress
+from threefold.kernel.report import discard_event
 from threefold.kernel.wrapped_keys import Passphrase, wrap
 from threefold.postgres.binaries import major_of
+from threefold.postgres.control import system_identifier_of
 from threefold.postgres.server import Server
 from threefold.stores.store import list_keys
 
@@ -319,3 +324,15 @@ async def test_records_prune_and_a_damaged_log_after_the_upgrade() -> None:
             for store in parts.stores.values():
                 await store.delete(["format", *await list_keys(store, "log"), *await list_keys(store, "epochs")])
         assert await _recovered(here, "--to", snapshots[0]["stop"]) == (18, ["kept"])
+
+
+@pytest.mark.nightly
+async def test_a_fence_takes_no_wal_from_the_standby_of_another_system() -> None:
+    """After going back, the standby of the upgraded cluster is ahead of the log, on a timeline of the same number."""
+    async with two_sites(15) as sites, sites.here.parts() as parts:
+        manager = standby_manager_of(parts, site_of(parts.settings, AWAY), NoProgress(), discard_event)
+        standby = await manager.ready()
+        end, system = Lsn((await standby.position()).replayed - 8), system_identifier_of(standby.data_dir)
+        assert await manager.surplus(end, 1, system)
+        assert await manager.surplus(end, 1, system + 1) == b""
+        await standby.stop()

@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 from tests.protect_process import Process, commit_clients, site, until
+from tests.two_sites import AWAY, two_sites
 from tests.upgrading import RELEASED, Build, earlier_build
 
 _ORDERS = list(permutations(("stores", "sentinel", "protect")))
@@ -96,3 +97,20 @@ async def test_a_new_part_waits_until_an_old_process_is_forgotten() -> None:
         for name in await _unregistered(new):
             await new.run("upgrade", "forget", name)
         await protect.wait_for_output("a new part of the log began")
+
+
+@pytest.mark.nightly
+async def test_a_released_agent_cannot_be_paused_and_fails_over_among_new_processes() -> None:
+    async with two_sites(policy="automatic") as sites:
+        here = sites.here
+        old, new = Build(here, earlier_build(RELEASED, here.home)), Build(here)
+        await _start(new, "sentinel")
+        await sites.ready(process=old.start("standby", "--site", AWAY))
+        assert f"unknown to agent-{AWAY}" in (await new.run("upgrade", "begin", code=3))["error"]
+        async with commit_clients(here, 2) as clients:
+            await clients.progress(5)
+            here.primary.server.kill()
+            await sites.step("protected")
+            sites.move_to(AWAY)
+            await clients.progress(5)
+        await clients.check_commits()

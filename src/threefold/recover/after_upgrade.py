@@ -36,10 +36,10 @@ async def check_not_superseded(
             f"the log that was read ends before {notice.successor.reason}",
             hint=f"{last_state_command(plan.snapshot, plan.end)} gives the last state before that",
         )
-    if notice.in_progress and notice.to_major > plan.snapshot.major:
+    if notice.in_progress and notice.to_major != plan.snapshot.major:
         note(
-            f"{notice.sentence}: this is the last state of PostgreSQL {plan.snapshot.major}, without any change that "
-            "was made in the new cluster"
+            f"{notice.sentence}: this is the last state of PostgreSQL {plan.snapshot.major}; the stores have no changes "
+            "of a cluster that is not accepted yet"
         )
 
 

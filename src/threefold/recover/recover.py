@@ -220,7 +220,7 @@ class _Work:
             self.log = log = await self._part(log, snapshot)
             plan = self.chosen = choose(catalogue.summaries, log.extent, self.target, snapshot=snapshot)
             plan = await self._check_end(plan, log, newest=log is opened)
-            if snapshot is None and isinstance(plan.target, Latest | Immediate) and log is opened:
+            if snapshot is None and isinstance(self.target, Latest | Immediate):
                 await check_not_superseded(self.all_stores, self.vault.keyring, plan, self.progress_log.note)
             if only is not None:
                 self.progress_log.note(_single_store_note(only, log.extent.end))

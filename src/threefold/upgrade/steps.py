@@ -49,7 +49,7 @@ def _is_newer(one: str, other: str) -> bool:
 
 def _process_step(process: KnownProcess) -> UpgradeStep:
     if process.name == EARLIER_BUILDS:
-        text = f"An earlier build has run {process.role}. When no host has one any more, say so."
+        text = f"An earlier build has run {process.role}. When no host has one any more, remove this entry."
         return UpgradeStep(text, f"threefold upgrade forget {shlex.quote(process.name)}")
     if process.role == COMMANDS:
         return UpgradeStep(f"Install this version on {process.host}, and register it there.", "threefold upgrade check")
