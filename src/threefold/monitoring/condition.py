@@ -36,8 +36,8 @@ class Condition:
         return self.assessment.reasons[0] if faulty else None
 
 
-def condition_of(feed: LeaderFeed, now: float, snapshots: int | None) -> Condition:
-    """``snapshots``: their number; None: unknown."""
+def condition_of(feed: LeaderFeed, now: float, snapshots: int | None, upgrade: str = "") -> Condition:
+    """``snapshots``: their number; None: unknown. ``upgrade``: see `assess`."""
     if not feed.observes(now):
         return _only(Protection.UNKNOWN, "cannot read the DRaaS server's status from the stores", "threefold status")
     if feed.status is not None and feed.status.state == "stopped":
@@ -53,7 +53,9 @@ def condition_of(feed: LeaderFeed, now: float, snapshots: int | None) -> Conditi
         if line.state not in _NOT_MEMBERS
     )
     leader = LeaderSeen(status.state, status.reason, 0.0)
-    assessment = assess(_commits(status), leader, stores, snapshots=snapshots, snapshot_pending=status.snapshot_pending)
+    assessment = assess(
+        _commits(status), leader, stores, snapshots=snapshots, snapshot_pending=status.snapshot_pending, upgrade=upgrade
+    )
     return Condition(assessment, {store.name: _store_problem(store) for store in stores})
 
 

@@ -17,6 +17,7 @@ from threefold.monitoring.stored_facts import (
     read_drill_time,
     read_scrub_time,
     read_snapshots,
+    read_upgrade,
 )
 from threefold.postgres.sql import read_only_session
 from threefold.protect.active_site import PrimaryAddress
@@ -60,6 +61,7 @@ class SlowFacts:
         self._clock = clock
         self.snapshots = Cached[Snapshots](clock)
         self.slot_bytes = Cached[float](clock)
+        self.upgrade = Cached[str](clock)
         self._scrub = Cached[float](clock)
         self._drill = Cached[float](clock)
 
@@ -71,6 +73,7 @@ class SlowFacts:
             self.snapshots.refresh(
                 lambda: read_snapshots(access, known), interval_s, force=known is not None and not known.times
             ),
+            self.upgrade.refresh(lambda: read_upgrade(access), interval_s, force=bool(self.upgrade.value)),
             self._scrub.refresh(lambda: read_scrub_time(access), interval_s),
             self._drill.refresh(lambda: read_drill_time(access), interval_s),
         )

@@ -96,7 +96,9 @@ class SystemMonitor:
     def _evaluate(self) -> Condition:
         """The current condition. Also counts the time without protection."""
         now, snapshots = self._clock.monotonic(), self._facts.snapshots.value
-        condition = condition_of(self.feed, now, len(snapshots.times) if snapshots else None)
+        condition = condition_of(
+            self.feed, now, len(snapshots.times) if snapshots else None, self._facts.upgrade.value or ""
+        )
         elapsed, self._evaluated_at = now - self._evaluated_at, now
         self._unprotected_s += elapsed if condition.problem else 0.0
         self._unprotected_for_s = self._unprotected_for_s + elapsed if condition.problem else 0.0
