@@ -3,18 +3,31 @@
 from __future__ import annotations
 
 import os
+import re
 import shutil
 
+import httpx
 import pytest
 
 from tests.docs.guide import Guide
 from tests.docs.terminal import terminal
 from tests.pg import SUPERUSER, Cluster, binaries
-from tests.protect_process import commit_clients, site
+from tests.ports import free_port
+from tests.protect_process import commit_clients, site, until
 from tests.upgrading import Build, write_settings
 from threefold.postgres.server import Server
 
 pytestmark = [pytest.mark.long, pytest.mark.postgres15]
+
+
+async def _metrics_become(address: str, state: str) -> None:
+    async with httpx.AsyncClient(trust_env=False, timeout=30) as client:
+
+        async def reported() -> bool:
+            text = (await client.get(f"http://{address}/metrics")).text
+            return bool(re.search(rf'threefold_protection_state.*"{state}".* 1', text))
+
+        await until(reported, f"{state} in the metrics", 60)
 
 
 async def test_minor_and_major_upgrade() -> None:
@@ -32,7 +45,9 @@ async def test_minor_and_major_upgrade() -> None:
             "-U postgres": f"-U {SUPERUSER} --no-sync",
         }
         guide = Guide("docs/howto/upgrade.md", shell, words)
-        protect = await here.protect()
+        here.configure(more='[alerts]\nrefresh = "1s"')
+        metrics = f"127.0.0.1:{free_port()}"
+        protect = await here.protect("--metrics-listen", metrics)
         await here.done("snapshot")
         async with commit_clients(here, 2) as clients:
             assert "Every process has this version" in await guide.run()
@@ -43,6 +58,7 @@ async def test_minor_and_major_upgrade() -> None:
 
             await guide.to("sudo -u postgres $OLD_BIN/pg_ctl stop")
             await build.status_becomes("degraded", "an upgrade to PostgreSQL 18 is in progress")
+            await _metrics_become(metrics, "degraded")
             await guide.run()
             await build.status_becomes("unknown", "in progress")
             confirmed = len(clients.acked)
@@ -57,6 +73,7 @@ async def test_minor_and_major_upgrade() -> None:
             await build.status_becomes("degraded", "in progress")
             await guide.run()
             await build.status_becomes("protected")
+            await _metrics_become(metrics, "protected")
             assert "with the programs of PostgreSQL 15" in await guide.run()
             await guide.rest()
             await clients.progress()

@@ -38,8 +38,8 @@ async def check_not_superseded(
         )
     if notice.in_progress and notice.to_major != plan.snapshot.major:
         note(
-            f"{notice.sentence}: this is the last state of PostgreSQL {plan.snapshot.major}; the stores have no changes "
-            "of a cluster that is not accepted yet"
+            f"{notice.sentence}: this is the last state of PostgreSQL {plan.snapshot.major}; the stores have no "
+            "changes of a cluster that is not accepted yet"
         )
 
 
