@@ -50,6 +50,7 @@ def source_config(
         passwords={role: settings.secret(reference) for role, reference in passwords.items()},
         replica_identity=source.replica_identity,
         exclude_schemas=source.exclude_schemas,
+        exclude_extensions=source.exclude_extensions,
         exclude_tables=source.exclude_tables,
         exclude_large_objects=source.exclude_large_objects,
         interval_s=source.interval.total_seconds(),

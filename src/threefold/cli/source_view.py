@@ -72,7 +72,12 @@ def status_lines(system: str, condition: CopyCondition) -> list[RenderableType]:
 
 def rpo_of_both_steps(condition: CopyCondition | None, assessment: Assessment, leader: LeaderStatus) -> str:
     """Empty if the protected server's own RPO is the whole answer."""
-    if condition is None or condition.rpo_s is None or condition.facts.synchronous or assessment.protection is not Protection.DEGRADED:
+    if (
+        condition is None
+        or condition.rpo_s is None
+        or condition.facts.synchronous
+        or assessment.protection is not Protection.DEGRADED
+    ):
         return ""
     own_s = leader.rpo_seconds if leader.durability == "async" else 0.0
     return f"{span(condition.rpo_s + own_s)}: the lag behind the source"

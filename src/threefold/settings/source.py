@@ -37,6 +37,9 @@ class Source(Section):
         description="Which tables of the source get REPLICA IDENTITY FULL: those without a key, all, or none.",
     )
     exclude_schemas: tuple[str, ...] = Field(default=(), description="Schemas that are not copied.")
+    exclude_extensions: tuple[str, ...] = Field(
+        default=(), description="Extensions that are left out, besides those that the copy's server lacks."
+    )
     exclude_tables: tuple[str, ...] = Field(
         default=(), description="Tables whose rows are not copied, as schema.table; * matches any text."
     )

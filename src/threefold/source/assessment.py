@@ -91,7 +91,7 @@ def _losses(facts: CopyFacts, config: SourceConfig) -> Iterator[tuple[str, str]]
         )
         return
     if not facts.error and facts.slot is None:
-        yield "the source has lost the copy's replication slot", f"`{_RUN}` makes a new copy"
+        yield "the source has lost the copy's replication slot", f"`{_RUN}` makes a new copy; see its log"
     elif not facts.streaming:
         yield "the copy receives no changes", _SEE_LOG
     if (facts.lag_s or 0.0) > config.max_lag_s:

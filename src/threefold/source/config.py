@@ -28,6 +28,7 @@ class SourceConfig:
     passwords: Mapping[str, str] = field(repr=False)
     replica_identity: Literal["keyless", "all", "keep"]
     exclude_schemas: tuple[str, ...]
+    exclude_extensions: tuple[str, ...]
     exclude_tables: tuple[str, ...]
     exclude_large_objects: bool
     interval_s: float

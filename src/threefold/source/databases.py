@@ -18,7 +18,7 @@ from threefold.source import state
 from threefold.source.config import SourceConfig
 from threefold.source.session import Session, is_transient, message_of, on_copy
 from threefold.source.state import CopyState
-from threefold.source.subscription import Subscription, drop_slot
+from threefold.source.subscription import Subscription, drop_slot, refuse_if_synchronous
 
 _LOCK_CLASS: Final = 0x33666F6C
 _LOCALE: Final = """
@@ -67,6 +67,7 @@ class CopyDatabases:
     async def begin(self, source: Session) -> None:
         """Create an empty new copy, in the place of an unfinished one."""
         name = self.config.new_database
+        await refuse_if_synchronous(source)
         await self.disconnect(name, source)
         await self.drop(name)
         try:

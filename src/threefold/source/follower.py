@@ -8,8 +8,8 @@ copy's database: after a lost connection, as after a crash, the work begins agai
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Coroutine
-from contextlib import AsyncExitStack, suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
 from typing import Any, Final
 
@@ -84,27 +84,36 @@ class Follower:
 
     async def _follow_with_retries(self) -> None:
         while True:
-            try:
-                async with on_copy(self._config) as control:
-                    if await self._follow(CopyDatabases(control, self._config, self._clock)):
-                        return
-            except _FAILURES as error:
-                self.measurement.failed(message_of(error))
-                await self._pause_after(error)
+            async with self._retrying(), on_copy(self._config) as control:
+                databases = CopyDatabases(control, self._config, self._clock)
+                await databases.lock()
+                while not control.closed:  # the lock is kept while the source is away
+                    async with self._retrying():
+                        if await self._follow(databases):
+                            return
+
+    @asynccontextmanager
+    async def _retrying(self) -> AsyncIterator[None]:
+        try:
+            yield
+        except _FAILURES as error:
+            self.measurement.failed(message_of(error))
+            await self._pause_after(error)
 
     async def _follow(self, databases: CopyDatabases) -> bool:
         """Returns when the copy's database changes. True: `initialise` is done."""
         config = self._config
-        await databases.lock()
         name, slot = await self._choose(databases)
         try:
             await self._work(databases, name, slot)
         except SlotLost:
             async with on_source(config) as source:
                 await self._check_source(source)
-                self._report("the replication slot is lost: making a new copy", level="warning", slot=slot)
                 await databases.begin(source)
+                self._report("the replication slot is lost: making a new copy", level="warning", slot=slot)
         except CopyComplete:
+            if databases.control.closed:  # by the cancellation of a measurement; the lock has to be taken again
+                return False
             async with on_copy(config, name) as copy:
                 await Subscription(copy, config, slot, self._clock).stop()
             await databases.complete()

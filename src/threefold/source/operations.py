@@ -5,18 +5,18 @@ from __future__ import annotations
 from typing import Final
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import NotFound, Refused
+from threefold.kernel.errors import NotFound
 from threefold.kernel.progress import Progress
 from threefold.kernel.report import discard_event
 from threefold.kernel.sql_text import identifier
 from threefold.source import catalog, state
-from threefold.source.config import STANDBY_NAME, SourceConfig
+from threefold.source.config import SourceConfig
 from threefold.source.databases import CopyDatabases
 from threefold.source.publication import Publication
 from threefold.source.rows.compare import TableComparison
 from threefold.source.rows.table_check import TableCheck
 from threefold.source.session import on_copy, on_source
-from threefold.source.subscription import drop_slot, slot_status, slots_of
+from threefold.source.subscription import drop_slot, refuse_if_synchronous, slot_status, slots_of
 
 _ATTEMPTS: Final = 3
 _RELEASE_POLLS: Final = 20
@@ -53,11 +53,7 @@ async def remove(config: SourceConfig, clock: Clock, *, dry_run: bool) -> list[s
         removed = [f"slot {each}" for each in slots]
         if await Publication(source, config).exists():
             removed.append(f"publication {config.publication}")
-        if STANDBY_NAME in await source.value("SHOW synchronous_standby_names"):
-            raise Refused(
-                "the source's commits wait for the copy",
-                hint=f"first remove {STANDBY_NAME} from its synchronous_standby_names",
-            )
+        await refuse_if_synchronous(source)
         if dry_run:
             return removed
         databases = CopyDatabases(control, config, clock)

@@ -44,7 +44,7 @@ async def check(config: SourceConfig, find_pg_dump: Callable[[int], Path], clock
             found += [each async for each in _of_content(source, control, config, tables)]
             found += _of_roles(await roles.read(source), await roles.read(control), config, source.info.user)
             try:
-                await dump_source(find_pg_dump(ours.major), config, [e.name for e in tables if not e.readable])
+                await dump_source(source, find_pg_dump(ours.major), config, [e.name for e in tables if not e.readable])
             except ThreefoldError as error:
                 found.append(SourceFinding(error.message, error.hint))
     return sorted(found, key=lambda each: not each.blocks)

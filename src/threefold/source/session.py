@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from typing import Any, Final
@@ -51,6 +52,9 @@ _COPY: Final = {
 }
 # SQLSTATE classes after which the same statement may succeed: connection, deadlock, resources, shutdown, I/O.
 _TRANSIENT: Final = ("08", "40", "53", "55P03", "57", "58")
+
+# psycopg warns of the connection that `Session.cancel_safe` ends on purpose.
+logging.getLogger("psycopg").addFilter(lambda record: not str(record.msg).startswith("query cancellation interrupted"))
 
 
 class Session(psycopg.AsyncConnection[Any]):

@@ -47,7 +47,7 @@ class StreamKeeper:
         status = await self._subscription.status()
         if status is None:
             raise SlotLost
-        if not (status.streaming and status.waits):
+        if status.blocked or not (status.streaming and status.waits):
             async with self.lock:
                 await self._restart()
         if self._clock.monotonic() - self._started_at < _QUICK_FOR_S:

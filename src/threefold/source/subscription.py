@@ -7,6 +7,9 @@ its transaction committed locally, and the next worker would confirm it with the
 So a worker cannot connect by itself. The subscription has no password, only the name of a password file. `start`
 creates that file after the stores have everything, and removes it when the worker has connected. The file is among the
 server's temporary files, which a restart deletes and a snapshot omits: a recovered copy cannot consume the slot.
+
+One case is beyond this: if only the postmaster is killed, a waiting worker stops waiting and sends its feedback before
+it exits. `stream.py` therefore ends a worker that has waited for several seconds.
 """
 
 from __future__ import annotations
@@ -16,7 +19,7 @@ from contextlib import asynccontextmanager
 from typing import Any, Final
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import Unavailable
+from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.sql_text import identifier, literal
 from threefold.postgres.conninfo import checked_conninfo
@@ -26,6 +29,7 @@ from threefold.source.session import Session
 
 _POLL_S: Final = 0.05
 _MAX_POLL_S: Final = 1.0
+_MAX_WAIT_S: Final = 3.0
 _START_TIMEOUT_S: Final = 20.0
 _CATCH_UP_TIMEOUT_S: Final = 30.0
 _TEMPORARY: Final = "base/pgsql_tmp"
@@ -45,6 +49,8 @@ class Subscription:
         return await self._copy.row(
             "SELECT 'pg_' || s.oid AS origin, s.subenabled AS enabled, w.pid, "
             "s.subenabled AND w.received_lsn IS NOT NULL AS streaming, s.subsynccommit = 'on' AS waits, "
+            "EXISTS (SELECT FROM pg_stat_activity a WHERE a.pid = w.pid AND wait_event = 'SyncRep') "
+            f"AND w.last_msg_receipt_time < now() - interval '{_MAX_WAIT_S} s' AS blocked, "
             "coalesce(o.remote_lsn, '0/0')::text AS position FROM pg_subscription s "
             "LEFT JOIN pg_stat_subscription w ON w.subid = s.oid AND w.relid IS NULL "
             "LEFT JOIN pg_replication_origin_status o ON o.external_id = 'pg_' || s.oid "
@@ -63,9 +69,15 @@ class Subscription:
             f"WITH (connect = false, synchronous_commit = on, streaming = off, disable_on_error = true{as_owner})"
         )
 
+    async def _end_worker(self) -> None:
+        query = f"SELECT pg_terminate_backend(pid) FROM pg_stat_subscription WHERE subname = {literal(self._slot)}"
+        await self._copy.rows(query)
+
     async def stop(self) -> None:
         """Returns when the worker has ended and two stores have what it applied."""
         await self._remove_password()
+        if (await self.status()).blocked:
+            await self._end_worker()
         if (await self.status()).enabled:
             await self._copy.rows(f"ALTER SUBSCRIPTION {self._name} DISABLE")
         while (await self.status()).pid is not None:
@@ -98,13 +110,14 @@ class Subscription:
         """Subscribe to the tables that are published now. Their rows are loaded by `rows.load`."""
         await state.wait_for_stores(self._copy)
         async with self._password():
-            # The password file must not outlast this call by a wait for the stores.
-            await self._copy.rows("SET synchronous_commit = local")
+            # The password file must not outlast this call by a wait for the stores. On the source, the refresh may
+            # wait for the lock of a migration, whose commit may wait for this subscription.
+            await self._copy.rows("SET synchronous_commit = local; SET statement_timeout = '10s'")
             try:
                 await self._copy.rows(f"ALTER SUBSCRIPTION {self._name} REFRESH PUBLICATION WITH (copy_data = false)")
             finally:
                 if not self._copy.closed:
-                    await self._copy.rows("SET synchronous_commit = on")
+                    await self._copy.rows("SET synchronous_commit = on; SET statement_timeout = 0")
 
     async def drop(self) -> None:
         """Does not connect to the source, and leaves the slot."""
@@ -155,6 +168,15 @@ async def slot_status(source: Session, slot: str) -> Any:
         "FROM pg_replication_slots s LEFT JOIN pg_stat_replication r ON r.pid = s.active_pid "
         f"WHERE s.slot_name = {literal(slot)} AND s.wal_status <> 'lost' AND s.confirmed_flush_lsn IS NOT NULL"
     )
+
+
+async def refuse_if_synchronous(source: Session) -> None:
+    """Without the slot, commits would wait forever; and the creation of a new slot waits for those commits."""
+    if STANDBY_NAME in await source.value("SHOW synchronous_standby_names"):
+        raise Refused(
+            "the source's commits wait for the copy, so its slot cannot be replaced or removed",
+            hint=f"first remove {STANDBY_NAME} from synchronous_standby_names of the source",
+        )
 
 
 async def slots_of(source: Session, config: SourceConfig) -> list[str]:

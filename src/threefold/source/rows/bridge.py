@@ -39,15 +39,17 @@ async def apply_next(config: SourceConfig, database: str, slot: str, origin: str
         await _confirm(source, slot, Lsn.parse(applied))
         bridge = _Bridge(source, copy, config, {each.source_oid: each for each in await state.tables(copy)})
         end = Lsn.parse(applied)
-        async with copy.transaction():
-            async for message in peek(stream, slot, config.publication, limit=_MIN_MESSAGES):
-                if isinstance(message, SentCommit):
-                    end = message.end
-                else:
-                    await bridge.add(message)
-            await bridge.flush()
-            await copy.rows(f"SELECT pg_replication_origin_xact_setup('{end}', now())")
-            await state.wait_for_stores(copy)
+        await copy.rows("BEGIN")
+        async for message in peek(stream, slot, config.publication, limit=_MIN_MESSAGES):
+            if isinstance(message, SentCommit):
+                end = message.end
+            else:
+                await bridge.add(message)
+        await bridge.flush()
+        await copy.rows("SELECT pg_current_xact_id(); SET client_connection_check_interval = 0")
+        # One query: after the first statement, a rollback by the death of this process would also move the position.
+        await copy.rows(f"SELECT pg_replication_origin_xact_setup('{end}', now()); COMMIT")
+        await state.wait_for_stores(copy)
         await copy.rows("SELECT pg_replication_origin_session_reset()")
 
 

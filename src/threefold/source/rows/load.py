@@ -41,7 +41,7 @@ async def load(
             names = source_table.sent_columns
             columns = ", ".join(map(identifier, names))
             types = (f"{identifier(e.name)} {e.type}" for e in source_table.columns if not e.generated)
-            await copy.rows(f"CREATE TABLE {_STAGE} ({', '.join(types)}) ON COMMIT DROP")
+            await copy.rows(f"CREATE TEMP TABLE {_STAGE} ({', '.join(types)}) ON COMMIT DROP")
             await _transfer(snapshot.session, f"SELECT {columns} FROM ONLY {table.name}", copy, advance)
         equality = (await target_of(copy, table.local_oid)).equality
         if indexed := [identifier(each) for each in equality if each in names]:
@@ -105,7 +105,7 @@ async def _replace_rows(copy: Session, name: str, columns: str) -> None:
         return f"(SELECT *, row_number() OVER (PARTITION BY hash) AS number FROM ({hashes}) hashes)"
 
     await copy.rows(
-        "CREATE TABLE pg_temp.difference ON COMMIT DROP AS SELECT a.address AS surplus, b.address AS absent "
+        "CREATE TEMP TABLE pg_temp.difference ON COMMIT DROP AS SELECT a.address AS surplus, b.address AS absent "
         f"FROM {numbered(name)} a FULL JOIN {numbered(_STAGE)} b USING (hash, number) "
         "WHERE a.address IS NULL OR b.address IS NULL; ANALYZE pg_temp.difference; "
         f"DELETE FROM ONLY {name} WHERE ctid IN (SELECT surplus FROM pg_temp.difference); "

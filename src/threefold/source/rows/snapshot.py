@@ -1,12 +1,10 @@
 """A snapshot of the source together with all changes after it, from a temporary slot.
 
-A table is locked only while it is read, and the read is cancelled when a migration waits for that lock: the
-application's queries would queue behind the migration.
+A table is locked only while it is read, so a migration may change the others in the meantime.
 """
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -23,8 +21,8 @@ from threefold.source.rows.changes import peek
 from threefold.source.rows.pgoutput import RowChange
 from threefold.source.session import Session, on_source
 from threefold.source.state import TrackedTable
+from threefold.source.yielding import yielding
 
-_BLOCKING_POLL_S: Final = 0.5
 _MIGRATION_ERRORS: Final = (
     psycopg.errors.LockNotAvailable,
     psycopg.errors.QueryCanceled,
@@ -62,22 +60,8 @@ class SourceSnapshot:
             now = await catalog.table(self.current, self.config, table.source_oid)
             if not then or not now or any(each.migrated_since(table.shape, table.storage) for each in (then, now)):
                 raise TableChanging
-            done = asyncio.Event()
-            watch = asyncio.create_task(self._cancel_when_blocking(done))
-            try:
+            async with yielding(self.current, f"pid = {self.session.info.backend_pid}"):
                 yield then
-            finally:
-                done.set()
-                await watch
-
-    async def _cancel_when_blocking(self, done: asyncio.Event) -> None:
-        pid = self.session.info.backend_pid
-        blocks = f"SELECT FROM pg_locks WHERE NOT granted AND {pid} = ANY (pg_blocking_pids(pid))"
-        while not done.is_set():
-            try:
-                await asyncio.wait_for(done.wait(), _BLOCKING_POLL_S)
-            except TimeoutError:
-                await self.current.rows(f"SELECT pg_cancel_backend({pid}) WHERE EXISTS ({blocks})")
 
 
 @asynccontextmanager

@@ -13,8 +13,10 @@ from threefold.kernel.sql_text import identifier
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.source.config import STATE_SCHEMA, SourceConfig
 from threefold.source.schema.archive import DumpEntry, entries
-from threefold.source.session import APPLICATION
+from threefold.source.session import APPLICATION, Session
+from threefold.source.yielding import yielding
 
+_APPLICATION: Final = f"{APPLICATION} pg_dump"
 _OPTIONS: Final = (
     "--schema-only",
     "--format=custom",
@@ -39,10 +41,12 @@ _PROPERTIES: Final = {
 }
 
 
-async def dump_source(pg_dump: Path, config: SourceConfig, unreadable: Iterable[str]) -> list[DumpEntry]:
-    # It gives up before deadlock_timeout, so that a deadlock with a migration does not abort the migration.
+async def dump_source(
+    source: Session, pg_dump: Path, config: SourceConfig, unreadable: Iterable[str]
+) -> list[DumpEntry]:
     options = ["--lock-wait-timeout=500", *(f"--exclude-table={name}" for name in unreadable)]
-    return await _dump(pg_dump, config, config.source_dsn, config.source_password, options)
+    async with yielding(source, f"application_name = '{_APPLICATION}'"):
+        return await _dump(pg_dump, config, config.source_dsn, config.source_password, options)
 
 
 async def dump_copy(pg_dump: Path, config: SourceConfig, database: str) -> list[DumpEntry]:
@@ -55,7 +59,7 @@ async def _dump(pg_dump: Path, config: SourceConfig, dsn: str, password: str, op
         *_OPTIONS,
         *options,
         *(f"--exclude-schema={identifier(name)}" for name in (STATE_SCHEMA, *config.exclude_schemas)),
-        f"--dbname={checked_conninfo(dsn, application_name=APPLICATION)}",
+        f"--dbname={checked_conninfo(dsn, application_name=_APPLICATION)}",
         env={**os.environ, "PGTZ": "UTC", **({"PGPASSWORD": password} if password else {})},
         stdin=asyncio.subprocess.DEVNULL,
         stdout=asyncio.subprocess.PIPE,
@@ -70,9 +74,12 @@ async def _dump(pg_dump: Path, config: SourceConfig, dsn: str, password: str, op
         reason = errors.decode(errors="replace").partition("\n")[0].removeprefix("pg_dump: error: ")
         raise Unavailable(
             f"pg_dump cannot read the schema: {reason}",
-            hint=f"a running migration causes a timeout; for another program than {pg_dump}, set [recovery] binaries",
+            hint=f"a running migration interrupts it; for another program than {pg_dump}, set [recovery] binaries",
         )
-    return [each for each in entries(archive) if _is_object(each)]
+    objects = [each for each in entries(archive) if _is_object(each)]
+    # A provider's event trigger has its function in an excluded schema or in an extension.
+    functions = {each.id for each in objects if each.kind == "FUNCTION"}
+    return [each for each in objects if each.kind != "EVENT TRIGGER" or not functions.isdisjoint(each.needs)]
 
 
 def _is_object(entry: DumpEntry) -> bool:

@@ -43,7 +43,7 @@ class SchemaSync:
         fingerprint = await catalog.fingerprint(source, config)
         tables = await catalog.tables(source, config)
         unreadable = [each for each in tables if not each.readable]
-        entries = await dump_source(self.pg_dump, config, [each.name for each in unreadable])
+        entries = await dump_source(source, self.pg_dump, config, [each.name for each in unreadable])
         omitted = await omitted_extensions(source, self.copy, config)
         schema = SourceSchema(
             fingerprint,
@@ -114,13 +114,16 @@ def _tracking(table: Table, local: Table, before: state.TrackedTable | None, *, 
     storage = f"ARRAY[{', '.join(map(literal, table.storage))}]"
     values = f"{local.oid}, {literal(json.dumps(columns))}, '{table.shape}', {storage}, {copied}, '{pending}'"
     return [
-        (f"INSERT INTO threefold_source.tables AS t VALUES ({table.oid}, {values}) ON CONFLICT (source_oid) "
-        f"DO UPDATE SET (local_oid, columns, shape, storage, copied, pending, version) = ({values}, t.version + 1)")
+        (
+            f"INSERT INTO threefold_source.tables AS t VALUES ({table.oid}, {values}) ON CONFLICT (source_oid) "
+            f"DO UPDATE SET (local_oid, columns, shape, storage, copied, pending, version) = ({values}, t.version + 1)"
+        )
     ]
 
 
 async def omitted_extensions(source: Session, copy: Session, config: SourceConfig) -> list[str]:
-    """The source's extensions that the copy's server lacks, or that are in an excluded schema."""
+    """The source's extensions that the copy's server lacks, or that the settings exclude."""
     available = {name for (name,) in await copy.rows("SELECT name FROM pg_available_extensions")}
+    available -= set(config.exclude_extensions)
     used = await source.rows("SELECT extname, nspname FROM pg_extension JOIN pg_namespace n ON n.oid = extnamespace")
     return sorted(name for name, schema in used if name not in available or schema in config.exclude_schemas)

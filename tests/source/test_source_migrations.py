@@ -1,0 +1,102 @@
+"""The copy follows migrations without a person while the application writes. pg_dump and the rows decide."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+import re
+from pathlib import Path
+
+import pytest
+
+from tests.managed import ManagedSite, managed_site
+
+pytestmark = pytest.mark.long
+RELEASES = re.split(r"(?m)^(?=-- )", Path(__file__).with_name("migrations.sql").read_text())[2:]
+_WRITTEN = ("public.orders", "public.totals", "public.visits")
+
+
+async def _release(managed: ManagedSite, release: str) -> None:
+    for transaction in release.strip().split("\n\n"):
+        await managed.migrate(transaction)
+
+
+@pytest.mark.parametrize(
+    ("major", "synchronous"),
+    [(18, True), *(pytest.param(*each, marks=pytest.mark.nightly) for each in [(18, False), (15, True)])],
+)
+async def test_each_release_is_followed(major: int, synchronous: bool) -> None:
+    """With a synchronous copy, a migration is invisible on the source until the copy has applied its rows."""
+    async with managed_site(major, major) as managed:
+        await managed.follow()
+        if synchronous:
+            await managed.make_synchronous()
+        async with managed.application():
+            for release in RELEASES:
+                await _release(managed, release)
+                await managed.check_equal(written=_WRITTEN)
+        await managed.check_equal()
+        assert "new copy" not in managed.follower.output
+        assert "a table differs" not in managed.follower.output
+        assert await managed.on_copy("TABLE threefold_source.unapplied") == []
+
+
+@pytest.mark.postgres15
+async def test_all_releases_are_followed_at_once_from_an_older_version() -> None:
+    async with managed_site(15, 18) as managed:
+        await _release(managed, RELEASES[0])
+        await managed.result("source", "init")
+        async with managed.application():
+            for release in RELEASES[1:]:
+                await _release(managed, release)
+            await managed.fault("does not have the newest schema change")
+            managed.start()
+            await managed.following()
+        await managed.check_equal()
+
+
+@pytest.mark.parametrize("seed", [1, *(pytest.param(each, marks=pytest.mark.nightly) for each in range(2, 6))])
+async def test_kill_at_any_statement(seed: int) -> None:
+    """The process is killed after a random number of its statements, in the first copy and in migrations."""
+    chance = random.Random(seed)
+    async with managed_site() as managed:
+        await managed.site.primary.set(log_min_duration_statement="0", log_line_prefix="%a|")
+        log = managed.site.primary.server.log_file
+
+        async def kill_soon(verb: str) -> None:
+            start, statements = log.stat().st_size, chance.randrange(10, 500)
+            process = managed.run("source", verb)
+            while process.code is None and log.read_bytes()[start:].count(b"threefold source|") < statements:
+                await asyncio.sleep(0.01)
+            assert process.code in {None, 0}, process.output
+            process.kill()
+
+        async with managed.application():
+            await _release(managed, RELEASES[0])
+            for _ in range(3):
+                await kill_soon("init")
+            await managed.result("source", "init")
+            for release in RELEASES[1:]:
+                await _release(managed, release)
+                for _ in range(2):
+                    await kill_soon("run")
+            managed.start()
+            await managed.following()
+        await managed.check_equal()
+
+
+async def test_a_change_that_fails_stops_with_its_statement() -> None:
+    async with managed_site() as managed:
+        managed.configure('exclude_schemas = ["provider"]', interval="200ms")
+        await managed.follow()
+        helper = "CREATE SCHEMA provider; CREATE FUNCTION provider.zone() RETURNS text RETURN 'eu'"
+        await managed.migrate(f"{helper}; ALTER TABLE orders ALTER item SET DEFAULT provider.zone()")
+
+        await managed.fault('cannot apply a schema change: schema "provider" does not exist')
+        status = await managed.result("source", "status", code=1)
+        assert status["statement"] == "ALTER TABLE ONLY public.orders ALTER item SET DEFAULT provider.zone()"
+        assert (status["state"], status["rpo_seconds"]) == ("unprotected", None)
+
+        await managed.migrate("INSERT INTO orders DEFAULT VALUES")
+        await managed.change_copy(f"SET ROLE shop; {helper}; {status['statement']}")
+        await managed.check_equal()
