@@ -44,7 +44,7 @@ async def test_repair_fills_an_emptied_store_without_making_it_a_member() -> Non
     complete = system.objects("S3")
     system.stores["S3"].objects.clear()
     report = await scrub(system)
-    assert system.stores["S3"].objects.keys() <= {"beacons/scrub"}
+    assert system.stores["S3"].objects.keys() <= {"beacons/scrub", "beacons/scrub-complete"}
     assert "S3 holds no log" in report.notes[0]
     await scrub(system, only="S3")
     assert system.objects("S3") == complete

@@ -13,6 +13,6 @@ MetricsListen = Annotated[
         help="Serve /metrics, /livez and /readyz at HOST:PORT, or at HOST with the default port; off disables them. "
         "Default: 127.0.0.1.",
         envvar="THREEFOLD_METRICS_LISTEN",
-        metavar="ADDRESS",
+        metavar="ADDR",
     ),
 ]

@@ -52,7 +52,7 @@ def serve(
         Path | None,
         typer.Option(
             help="A file with one line for each key, ACCESS_KEY_ID SECRET_ACCESS_KEY, that only its owner can read. "
-            "Default: the variables THREEFOLD_STORAGE_ACCESS_KEY_ID and THREEFOLD_STORAGE_SECRET_ACCESS_KEY.",
+            "Default: the THREEFOLD_STORAGE_ACCESS_KEY_ID and THREEFOLD_STORAGE_SECRET_ACCESS_KEY variables.",
             metavar="FILE",
         ),
     ] = None,

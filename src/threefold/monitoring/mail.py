@@ -73,8 +73,13 @@ class MailServer:
         mail["Subject"] = "[Threefold] " + " ".join(message.subject.replace("=?", "= ?").split())
         mail["Message-ID"] = f"<{message.id}@{self.sender.rpartition('@')[2]}>"
         mail["Auto-Submitted"] = "auto-generated"
-        mail.set_content(message.text, cte="quoted-printable")
+        mail.set_content(message.text, cte="7bit" if _is_plain(message.text) else "quoted-printable")
         return mail
+
+
+def _is_plain(text: str) -> bool:
+    """Whether SMTP can carry the text without an encoding (RFC 5321, 4.5.3.1.6)."""
+    return text.isascii() and len(text) <= 998
 
 
 def _reason(error: OSError) -> str:

@@ -46,7 +46,7 @@ class ScrubRecord:
 
     @property
     def is_complete(self) -> bool:
-        """Whether the scrub has finished, and has read every store."""
+        """Whether the scrub has finished, and no store was away."""
         return self.finished and not self.away
 
     def add(self, finding: Defect) -> None:
