@@ -5,8 +5,9 @@ from __future__ import annotations
 import os
 import re
 import shutil
+from contextlib import closing
+from http.client import HTTPConnection
 
-import httpx
 import pytest
 
 from tests.docs.guide import Guide
@@ -21,13 +22,13 @@ pytestmark = [pytest.mark.long, pytest.mark.postgres15]
 
 
 async def _metrics_become(address: str, state: str) -> None:
-    async with httpx.AsyncClient(trust_env=False, timeout=30) as client:
+    def reported() -> bool:
+        with closing(HTTPConnection(address, timeout=30)) as connection:
+            connection.request("GET", "/metrics")
+            text = connection.getresponse().read().decode()
+        return bool(re.search(rf'threefold_protection_state.*"{state}".* 1', text))
 
-        async def reported() -> bool:
-            text = (await client.get(f"http://{address}/metrics")).text
-            return bool(re.search(rf'threefold_protection_state.*"{state}".* 1', text))
-
-        await until(reported, f"{state} in the metrics", 60)
+    await until(reported, f"{state} in the metrics", 60)
 
 
 async def test_minor_and_major_upgrade() -> None:
