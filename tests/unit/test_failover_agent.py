@@ -57,6 +57,8 @@ async def test_a_refusal_ends_a_new_agent_but_not_a_reloaded_one(goes_on: bool) 
     dependencies: Any = SimpleNamespace(
         clock=SystemClock(),
         others=(),
+        stores={},
+        keyring=None,
         place=SimpleNamespace(site="here"),
         standby_manager=_OtherDatabase(),
         report=_silent,
@@ -73,7 +75,7 @@ async def test_a_refusal_ends_a_new_agent_but_not_a_reloaded_one(goes_on: bool) 
 
 
 async def test_an_order_that_arrives_during_an_action_ends_the_pause(monkeypatch: pytest.MonkeyPatch) -> None:
-    dependencies: Any = SimpleNamespace(clock=SystemClock(), others=())
+    dependencies: Any = SimpleNamespace(clock=SystemClock(), others=(), stores={}, keyring=None)
     agent, actions = Agent(dependencies), 0
 
     async def act() -> None:
