@@ -27,6 +27,7 @@ from threefold.failover.detection.monitor_report import (
     ServerCondition,
     WriteWait,
 )
+from threefold.failover.detection.monitoring_session import MonitoringSession
 from threefold.failover.detection.postgres_monitor import PostgresMonitor
 from threefold.failover.detection.store_monitor import read_reports
 from threefold.kernel.clock import SystemClock
@@ -290,3 +291,17 @@ async def test_sentinel_name_is_validated(name: str) -> None:
     async with site(18, start=False) as env:
         error = await env.refused("sentinel", f"--name={name}")
         assert error["exit_code"] == 2
+
+
+async def test_an_unused_address_gets_few_connections_until_a_server_starts(monkeypatch) -> None:
+    attempts, connect = [], MonitoringSession.open
+    monkeypatch.setattr(MonitoringSession, "open", lambda *given: attempts.append(given) or connect(*given))
+    async with cluster(18) as primary:
+        await primary.server.stop()
+        async with monitoring(primary.dsn()) as probe:
+            await until_observed(probe, lambda seen: seen.process is ProbeResult.REFUSED)
+            await asyncio.sleep(2.5)
+            assert len(attempts) <= 2
+            assert probe.seen().sql is ProbeResult.FAILED
+            await primary.server.start()
+            await until_observed(probe, lambda seen: seen.sql is ProbeResult.OK, within=6)

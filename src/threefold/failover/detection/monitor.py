@@ -32,7 +32,7 @@ from threefold.kernel.sealed_document import nonce_from
 from threefold.protect.leader_feed import LeaderFeed
 from threefold.stores.store import ObjectStore
 
-_CLOCK_INTERVAL_S: Final = 0.1
+_CLOCK_INTERVAL_S: Final = 0.25  # half of the longest step that the awake clock counts
 _DIAGNOSIS_INTERVAL_S: Final = 0.2
 
 

@@ -49,6 +49,7 @@ _CONNECTION_TIMEOUT_S: Final = 5.0
 _MAX_ACK_AGE_S: Final = 2.5
 _MAX_CONCURRENT_SSL_REQUESTS: Final = 4
 _DISK_INTERVAL_S: Final = 5.0
+_SKIPPED_QUERIES: Final = 20
 _TICK_S: Final = 0.1
 # Wait events of PostgreSQL ("The Statistics Collector", table of wait events).
 _DISK_WAIT_TYPES: Final = frozenset({"IO"})
@@ -133,7 +134,8 @@ class PostgresMonitor:
         try:
             while True:
                 self._start_ssl_request()
-                await self._clock.sleep(_SSL_REQUEST_INTERVAL_S if self._is_healthy() else _SSL_REQUEST_FAST_INTERVAL_S)
+                calm = self._is_healthy() or self._is_unused()
+                await self._clock.sleep(_SSL_REQUEST_INTERVAL_S if calm else _SSL_REQUEST_FAST_INTERVAL_S)
         finally:
             for task in self._ssl_requests:
                 task.cancel()
@@ -164,6 +166,11 @@ class PostgresMonitor:
         at = self._at()
         return self._sql.result(at) is ProbeResult.OK and self._process.result(at) is ProbeResult.OK
 
+    def _is_unused(self) -> bool:
+        """Whether no server has run at this address since the monitor began, as at a cold recovery site."""
+        at = self._at()
+        return self._process.ok_age(at) is None and self._process.result(at) is ProbeResult.REFUSED
+
     # --- SQL ---
 
     async def _queries(self) -> None:
@@ -180,6 +187,7 @@ class PostgresMonitor:
                     self._start_ssl_request()
                     await self._close_session()
                     await self._wait_after_rejection()
+                    await self._wait_while_unused()
                 await self._drop_replaced()
                 await self._clock.sleep(QUERY_INTERVAL_S)
         finally:
@@ -254,6 +262,15 @@ class PostgresMonitor:
             if self._process.result(at) is not ProbeResult.OK:
                 return
             self._sql.answer(ProbeResult.REFUSED, started=at, at=at)
+
+    async def _wait_while_unused(self) -> None:
+        """Leave out queries while the SSLRequests show that their connections would be refused."""
+        for _ in range(_SKIPPED_QUERIES):
+            if self._answers or self._condition is not ServerCondition.UNKNOWN or not self._is_unused():
+                return
+            at = self._at()
+            self._sql.answer(ProbeResult.FAILED, started=at, at=at)
+            await self._clock.sleep(QUERY_INTERVAL_S)
 
     def _answered(self, session: MonitoringSession, state: ServerState, started: float, began: float) -> None:
         at = self._at()

@@ -21,7 +21,7 @@ from threefold.failover.detection.monitor_report import (
 )
 from threefold.kernel.report import Report as LogReport
 
-_LOG_INTERVAL_S: Final = 0.5
+_LOG_INTERVAL_S: Final = 1.0
 
 
 async def run_sentinel(watch: Monitor, log: LogReport, stop: asyncio.Event) -> None:
