@@ -22,6 +22,7 @@ from threefold.bootstrap.components import open_parts
 from threefold.cost.traffic_recorder import read_record
 from threefold.stores.store import ObjectStore, Page
 
+_IMPORT: Final = "CREATE TABLE imported AS SELECT * FROM interactions"
 _TRIM_S: Final = 5.0  # until the entries that segments cover are deleted
 
 
@@ -38,7 +39,7 @@ def main() -> None:
         _measure(rig, lambda: rig.sql("CHECKPOINT"))  # creates the log
         found = {
             "small commits": _measure(rig, lambda: commit.measure(rig, 8, options.seconds)),
-            "import": _measure(rig, lambda: rig.sql("CREATE TABLE imported AS SELECT * FROM interactions")),
+            "import": _measure(rig, lambda: rig.sql(_IMPORT, backrest_data.DATABASE)),
         }
     if options.json:
         print(json.dumps({"machine": described, **found}))

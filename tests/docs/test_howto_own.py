@@ -118,3 +118,18 @@ async def test_a_store_on_a_disk_of_ones_own() -> None:
         assert made.code == 0, made.output
         server = await guide.start("serving")
         assert await server.interrupt() == 0
+
+
+@pytest.mark.nightly
+async def test_many_systems() -> None:
+    async with own() as (here, shell):
+        (shell.home / "crm.toml").symlink_to(here.config)
+        shell.variable("THREEFOLD_SYSTEMS_DIR", str(shell.home))
+        guide = Guide("docs/howto/many-systems.md", shell)
+        await guide.run()
+        protect = await guide.start(STREAMING)
+        await guide.run()
+        await here.whole()
+        assert "1 system: 1 protected" in await guide.run()
+        await guide.rest()
+        assert await protect.interrupt() == 0
