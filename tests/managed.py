@@ -197,11 +197,14 @@ interval = "{interval}"
             r"""CONSTRAINT (\S+|"([^"]|"")*") NOT NULL""", "NOT NULL", text
         )  # names that version 18 generates
         text = re.sub(r"ANY \(+ARRAY.*", lambda found: str(re.findall("'.*?'", found[0])), text)  # parsed differently
+        text = text.replace(" users.", " ")  # version 15 qualifies the columns of views
         return [line for line in text.splitlines() if line and not line.startswith(("--", "\\"))]
 
 
 @asynccontextmanager
-async def managed_site(major: int = 18, copy_major: int = 18, *, protected: bool = False) -> AsyncIterator[ManagedSite]:
+async def managed_site(
+    major: int = 18, copy_major: int = 18, *, protected: bool = False, sections: str = ""
+) -> AsyncIterator[ManagedSite]:
     """``protected``: with stores and a DRaaS server, for which the copy's commits wait."""
     settings = {"wal_retrieve_retry_interval": "200ms", "log_statement": "ddl"}
     settings |= {} if protected else {"synchronous_standby_names": ""}
@@ -216,7 +219,7 @@ async def managed_site(major: int = 18, copy_major: int = 18, *, protected: bool
         await source.sql("CREATE DATABASE shop OWNER shop")
         managed = ManagedSite(source, here)
         await managed.migrate(SCHEMA)
-        managed.configure()
+        managed.configure(sections=sections)
         if protected:
             managed.protect = await here.protect()
         yield managed

@@ -13,7 +13,6 @@ from tests.docs.pages import blocks
 from tests.invariant import check_invariant
 from tests.pg import PASSWORD, QUICK, SUPERUSER, binaries
 from tests.scenarios import clients
-from tests.scenarios.checker import Ledger
 from tests.scenarios.netns import missing_requirement
 from tests.scenarios.page_testbed import STORE_SECRET, PageTestbed, first_block, page_testbed
 from tests.scenarios.testbed import PORT, run_without_waiting
@@ -44,7 +43,7 @@ async def test_from_cloud_survives_the_loss_of_the_provider() -> None:
         assert testbed.commands == []
 
         items = await _psql(testbed, "app2", "dr", "SELECT item FROM entries UNION ALL SELECT item FROM transfers")
-        promised = {each.item for each in _acks(testbed, "managed") if each.at < safe_until}
+        promised = {each["ack"] for each in _acks(testbed, "managed") if each["at"] < safe_until}
         assert promised
         check_invariant(promised <= set(items.split()), "a change that is older than the reported RPO is lost")
         _start_application(testbed, "app2", "dr")
@@ -135,6 +134,5 @@ async def _wait_for(testbed: PageTestbed, command: str, text: str) -> str:
 
 
 def _acks(testbed: PageTestbed, server: str) -> list:
-    ledger = Ledger()
-    ledger.add((testbed.home / "ledger").read_text())
-    return ledger.acks_since(0, testbed.addresses[server])
+    lines = map(json.loads, (testbed.home / "ledger").read_text().split("\n")[:-1])
+    return [each for each in lines if each.get("site") == testbed.addresses[server]]

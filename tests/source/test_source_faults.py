@@ -5,10 +5,11 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+from contextlib import suppress
 
+import psutil
 import psycopg
 import pytest
-
 from tests.managed import TIMEOUT_S, ManagedSite, as_application, managed_site
 from tests.processes import until
 
@@ -27,17 +28,17 @@ async def _until_rows(managed: ManagedSite, query: str, *, present: bool = True)
 async def test_a_migration_during_the_first_copy_does_not_wait_for_it() -> None:
     async with managed_site() as managed:
         # The check makes the loading of this table take longer than the migration waits.
-        slow = f"inet_server_port() = {managed.source.server.port} OR VALUE IS NULL OR pg_sleep(0.002) IS NOT NULL"
+        slow = f"inet_server_port() = {managed.source.server.port} OR VALUE IS NULL OR pg_sleep(0.01) IS NOT NULL"
         await managed.migrate(
             f"CREATE DOMAIN slow AS text CHECK ({slow}); CREATE TABLE archive (id int PRIMARY KEY, body slow); "
-            "INSERT INTO archive SELECT n, repeat('x', 10000) FROM generate_series(1, 40000) n"
+            "INSERT INTO archive SELECT n, repeat('x', 50000) FROM generate_series(1, 3000) n"
         )
         async with managed.application():
             init = managed.run("source", "init")
             await _until_rows(managed, "SELECT 1 FROM pg_stat_activity WHERE query ~ '^COPY .*archive'")
             await managed.fault("a new copy is being made")
             await managed.migrate(
-                "SET lock_timeout = '30s'; ALTER TABLE archive DROP body, ADD size int DEFAULT 7; "
+                "SET lock_timeout = '10s'; ALTER TABLE archive DROP body, ADD size int DEFAULT 7; "
                 "ALTER TABLE archive RENAME TO papers; ALTER TABLE orders ALTER amount TYPE bigint USING amount + 1; "
                 "CREATE TABLE late AS SELECT 1 AS id"
             )
@@ -85,6 +86,38 @@ async def test_a_dropped_slot_leaves_the_old_copy_until_the_new_one_is_complete(
         await managed.check_equal()
         assert len(await managed.source.sql(_SLOTS)) == 1
         assert await managed.site.primary.sql("SELECT datname FROM pg_database WHERE datname ~ 'shop'") == [("shop",)]
+
+
+@pytest.mark.nightly
+async def test_a_slot_that_exceeds_its_limit_is_replaced() -> None:
+    async with managed_site() as managed:
+        await managed.follow()
+        await managed.site.primary.server.stop()
+        await managed.source.set(max_slot_wal_keep_size="1MB")
+        for _ in range(3):
+            await managed.migrate("INSERT INTO orders (item) VALUES ('unsent')")
+            await managed.source.sql("SELECT pg_switch_wal(); CHECKPOINT")
+        await managed.source.set(max_slot_wal_keep_size="-1")
+        await managed.site.primary.server.start()
+        await managed.follower.wait_for_output("the replication slot is lost", TIMEOUT_S)
+        await managed.check_equal()
+        assert len(await managed.source.sql(_SLOTS)) == 1
+
+
+async def test_the_password_is_in_no_command_line_and_no_error() -> None:
+    """`managed_site` checks the output of all processes."""
+    async with managed_site() as managed:
+        async with await psycopg.AsyncConnection.connect(managed.source.dsn(dbname="shop")) as migration:
+            await migration.execute("LOCK orders")  # pg_dump waits, and fails
+            check, seen = managed.run("source", "check"), ""
+            while check.code is None:
+                with suppress(psutil.Error):
+                    seen += str([each.cmdline() for each in psutil.Process(check.pid).children()])
+                await asyncio.sleep(0.02)
+        assert "--schema-only" in seen
+        assert "hidden" not in seen
+        await managed.source.sql("ALTER ROLE copier PASSWORD 'another'")
+        assert "password authentication failed" in (await managed.result("source", "init", code=1))["error"]
 
 
 async def test_a_subscriber_that_was_away_for_an_hour() -> None:

@@ -8,10 +8,8 @@ import re
 from pathlib import Path
 
 import pytest
+from tests.managed import ORDER, ManagedSite, managed_site
 
-from tests.managed import ManagedSite, managed_site
-
-pytestmark = pytest.mark.long
 RELEASES = re.split(r"(?m)^(?=-- )", Path(__file__).with_name("migrations.sql").read_text())[2:]
 _WRITTEN = ("public.orders", "public.totals", "public.visits")
 
@@ -21,6 +19,7 @@ async def _release(managed: ManagedSite, release: str) -> None:
         await managed.migrate(transaction)
 
 
+@pytest.mark.long
 @pytest.mark.parametrize(
     ("major", "synchronous"),
     [(18, True), *(pytest.param(*each, marks=pytest.mark.nightly) for each in [(18, False), (15, True)])],
@@ -41,6 +40,7 @@ async def test_each_release_is_followed(major: int, synchronous: bool) -> None:
         assert await managed.on_copy("TABLE threefold_source.unapplied") == []
 
 
+@pytest.mark.long
 @pytest.mark.postgres15
 async def test_all_releases_are_followed_at_once_from_an_older_version() -> None:
     async with managed_site(15, 18) as managed:
@@ -55,6 +55,7 @@ async def test_all_releases_are_followed_at_once_from_an_older_version() -> None
         await managed.check_equal()
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("seed", [1, *(pytest.param(each, marks=pytest.mark.nightly) for each in range(2, 6))])
 async def test_kill_at_any_statement(seed: int) -> None:
     """The process is killed after a random number of its statements, in the first copy and in migrations."""
@@ -85,6 +86,7 @@ async def test_kill_at_any_statement(seed: int) -> None:
         await managed.check_equal()
 
 
+@pytest.mark.long
 async def test_a_change_that_fails_stops_with_its_statement() -> None:
     async with managed_site() as managed:
         managed.configure('exclude_schemas = ["provider"]', interval="200ms")
@@ -100,3 +102,64 @@ async def test_a_change_that_fails_stops_with_its_statement() -> None:
         await managed.migrate("INSERT INTO orders DEFAULT VALUES")
         await managed.change_copy(f"SET ROLE shop; {helper}; {status['statement']}")
         await managed.check_equal()
+
+
+async def test_rows_around_a_migration_apply_exactly_once_without_a_reload() -> None:
+    async with managed_site() as managed:
+        await managed.migrate(
+            "INSERT INTO orders (item) SELECT string_agg(md5(n::text), '') FROM generate_series(1, 900) n"
+        )
+        await managed.result("source", "init")
+        writes = (
+            f"{ORDER}; {ORDER}; UPDATE orders SET id = -id; INSERT INTO visits VALUES (NULL, NULL), (E'''\\\\', true)"
+        )
+        await managed.migrate(
+            f"{writes}; TRUNCATE visits; {writes}; ALTER TABLE orders RENAME amount TO cents; "
+            f"ALTER TABLE orders ADD at timestamptz DEFAULT now(); {writes}; DELETE FROM visits WHERE page IS NULL"
+        )
+        await managed.migrate(writes)
+        managed.start()
+        await managed.check_equal()
+        assert "table loaded" not in managed.follower.output
+
+
+def _random_change(chance: random.Random) -> str:
+    """Few names, so that they are reused and exchanged. Many of these statements fail."""
+    table, other = chance.sample(["t1", "t2", "t3"], 2)
+    column, second = chance.sample("abc", 2)
+    kind = chance.choice(["int", "bigint", "text", "numeric(12, 1)"])
+    alterations = [
+        f"RENAME TO {other}",
+        f"RENAME TO spare; ALTER TABLE {other} RENAME TO {table}; ALTER TABLE spare RENAME TO {other}",
+        f"ADD {column} {kind} DEFAULT {chance.choice(['7', '(random() * 99)::int'])}",
+        f"DROP {column}",
+        f"RENAME {column} TO {second}",
+        f"ALTER {column} TYPE {kind} USING {column}::numeric + 1",
+        f"ALTER {column} {chance.choice(['SET NOT NULL', 'DROP NOT NULL', 'DROP DEFAULT'])}",
+        f"ADD UNIQUE ({column})",
+    ]
+    statements = [
+        f"CREATE TABLE {table} (id serial PRIMARY KEY, {column} {kind})",
+        f"INSERT INTO {table} SELECT FROM generate_series(1, 3)",
+        f"UPDATE {table} SET {column} = id + {chance.randrange(99)} WHERE id % 2 = {chance.randrange(2)}",
+        f"DELETE FROM {table} WHERE id % 7 = {chance.randrange(7)}",
+    ]
+    return chance.choice(
+        [f"DROP TABLE {table}", *statements * 4, *[f"ALTER TABLE {table} {e}" for e in alterations] * 2]
+    )
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("seed", range(6))
+async def test_random_migrations(seed: int) -> None:
+    chance = random.Random(seed)
+    async with managed_site() as managed:
+        await managed.follow()
+        if seed % 2:
+            await managed.make_synchronous()
+        for _ in range(8):
+            for _ in range(4):
+                steps = (f"BEGIN {_random_change(chance)}; EXCEPTION WHEN OTHERS THEN END;" for _ in range(8))
+                await managed.migrate(f"DO $$BEGIN {' '.join(steps)} END$$")
+                await asyncio.sleep(chance.random())
+            await managed.check_equal()

@@ -10,12 +10,13 @@ from typing import Any
 import psutil
 import psycopg
 import pytest
-
 from tests.invariant import check_invariant
 from tests.managed import APP_PASSWORD, ORDER, TIMEOUT_S, ManagedSite, as_application, managed_site
+from tests.monitoring.receivers import webhook
 from tests.pg import Cluster, folder
 from tests.ports import free_port
 from tests.processes import until
+
 from threefold.postgres.server import Server
 
 pytestmark = pytest.mark.long
@@ -84,6 +85,22 @@ async def test_the_source_gets_no_confirmation_beyond_the_stores() -> None:
         await managed.fault("the copy receives no changes")
         psutil.Process(copy.server.pid).kill()
         await _stays_unconfirmed(managed, position)
+
+
+@pytest.mark.nightly
+async def test_the_draas_server_reports_a_dead_follower() -> None:
+    with webhook() as hook:
+        async with managed_site(protected=True, sections=f'[alerts]\nwebhook = "{hook.url}"\ndelay = "1s"') as managed:
+
+            def events() -> list[str]:
+                return [each["event"] for each in hook.accepted if each["fault"] == "source"]
+
+            await until(lambda: events() == ["fault_began"], "message about the missing copy", TIMEOUT_S)
+            await managed.follow()
+            await until(lambda: events()[1:] == ["fault_ended"], "end of the fault", TIMEOUT_S)
+            managed.follower.kill()
+            await until(lambda: events()[2:] == ["fault_began"], "message about the follower", TIMEOUT_S)
+            assert "is not running" in str(hook.accepted[-1])
 
 
 async def _drill(managed: ManagedSite, *options: str) -> Cluster:

@@ -29,6 +29,7 @@ SELECT current_setting('server_version_num')::int / 10000 AS major, current_sett
   pg_has_role('pg_read_all_stats', 'USAGE') AS reads_statistics,
   current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots) AS free_slots,
   current_setting('max_slot_wal_keep_size') = '-1' AS keeps_all_wal,
+  current_setting('synchronous_standby_names') <> '' AS waits,
   current_setting('max_logical_replication_workers')::int AS workers"""
 
 
@@ -66,6 +67,9 @@ def _of_servers(source: Session, theirs: Any, ours: Any) -> Iterator[SourceFindi
     if ours.standby or not ours.workers:
         hint = "it must be a primary with max_logical_replication_workers of 1 or more"
         yield SourceFinding("the copy's server cannot run a subscription", hint)
+    if not ours.waits:
+        text = "the copy's server does not wait for the stores, so it confirms changes that they lack"
+        yield SourceFinding(text, "see `threefold check`", blocks=False)
     if not theirs.reads_statistics:
         text = f"{role} cannot see whether the source's commits wait for the copy"
         yield SourceFinding(text, f"GRANT pg_monitor TO {role}", blocks=False)

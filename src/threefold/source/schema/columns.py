@@ -58,7 +58,8 @@ def _append(table: str, column: Column, expressions: Mapping[str, str], *, exist
         return add
     return (
         f"{alter} RENAME {name} TO threefold_moved; {add}; "
-        f"{alter} ALTER {name} TYPE {column.type}{column.collation} USING threefold_moved; {alter} DROP threefold_moved CASCADE"
+        f"{alter} ALTER {name} TYPE {column.type}{column.collation} USING threefold_moved; "
+        f"{alter} DROP threefold_moved CASCADE"
     )
 
 
