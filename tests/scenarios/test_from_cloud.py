@@ -84,7 +84,7 @@ async def _protect(testbed: PageTestbed) -> None:
     await _start_server(testbed, "dr", "host all,replication all all", fsync="on")
     await testbed.sql("dr", role.replace("...", PASSWORD))
     await testbed.start_stores()
-    testbed.write("dr", "/etc/threefold/shop.toml", testbed.localize("dr", first_block(testbed.page, "toml")))
+    testbed.write("dr", "/etc/threefold/crm.toml", testbed.localize("dr", first_block(testbed.page, "toml")))
     testbed.write("dr", "/etc/ssl/provider-ca.pem", testbed.authority.read_text())
     while not testbed.commands[0].startswith("threefold protect"):
         await testbed.run("dr", testbed.commands.pop(0), THREEFOLD_PASSPHRASE="kept on paper in another town")

@@ -43,6 +43,7 @@ async def test_a_migration_during_the_first_copy_does_not_wait_for_it() -> None:
                 "CREATE TABLE late AS SELECT 1 AS id"
             )
             assert await init.ended(TIMEOUT_S) == 0, init.output
+            assert "savepoint" not in init.output
             managed.start()
         await managed.check_equal()
 

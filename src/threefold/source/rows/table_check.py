@@ -19,7 +19,7 @@ from threefold.source.rows.load import load
 from threefold.source.rows.snapshot import SourceSnapshot, TableChanging, source_snapshot
 from threefold.source.session import Session, is_transient, message_of
 from threefold.source.state import TrackedTable
-from threefold.source.subscription import Subscription, catch_up
+from threefold.source.subscription import Subscription, catch_up, slot_status
 
 _SNAPSHOT_USE_S: Final = 10.0  # after this time, no further table begins
 
@@ -87,10 +87,17 @@ class TableCheck:
             return False
         async with source_snapshot(self.source, self.config, self.clock) as snapshot:
             await catch_up(self.source, self.slot, self.clock)
-            return any([await self._load_table(snapshot, each) for each in self._in_time(tables)])
+            loaded = False
+            for table in self._in_time(tables):
+                if await self._load_table(snapshot, table):
+                    loaded = True
+                elif await slot_status(self.source, snapshot.slot) is None:  # an error drops a temporary slot
+                    break
+            return loaded
 
     async def _load_table(self, snapshot: SourceSnapshot, table: TrackedTable) -> bool:
         self.progress.step("load", f"loading {table.name}")
+        self.errors.pop(table.local_oid, None)
         try:
             await load(snapshot, self.copy, self._subscription, table, self.progress.advance)
         except TableChanging:
