@@ -6,11 +6,18 @@ import os
 import subprocess
 from pathlib import Path
 
+import psutil
 import pytest
 
 from tests.pg import cluster
+from tests.protect_process import PASSPHRASE, until
+from tests.service.command import threefold
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.cores import compute_threads
+from threefold.local.home import Home
+from threefold.local.shutdown import names_folder
+from threefold.local.stack import Stack
+from threefold.local.up_lock import hold_up_lock
 from threefold.postgres.stale_locks import remove_if_stale
 from threefold.service.backoff import back_off
 
@@ -57,6 +64,16 @@ async def test_postgresql_starts_despite_the_lock_files_of_the_last_boot() -> No
         os.utime(locks[0], (0, 0))
         await server.start()
         assert await database.sql("SELECT 1") == [(1,)]
+
+
+async def test_up_does_not_take_its_own_watcher_for_a_server_of_the_last_boot(tmp_path: Path) -> None:
+    assert threefold("init", tmp_path / "crm", THREEFOLD_PASSPHRASE=PASSPHRASE).code == 0
+    home = Home.at(tmp_path / "crm")
+    with hold_up_lock(home.folder, None):
+        watcher = max(psutil.Process().children(), key=psutil.Process.create_time)
+        await until(lambda: names_folder(watcher.pid, home.folder), "watcher")
+        home.note_process("protect", watcher.pid)
+        Stack(home, SystemClock(), print)._refuse_if_running()
 
 
 @pytest.mark.parametrize(

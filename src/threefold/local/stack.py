@@ -18,6 +18,8 @@ from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
 
+import psutil
+
 from threefold.bootstrap.components import agent_lock
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, Fenced, NotFound, Refused, Unavailable
@@ -342,9 +344,12 @@ class Stack:
         self.home.note_process(name, pid)
 
     def _refuse_if_running(self) -> None:
+        # After a reboot, an old id may belong to this command, its shell or its watcher, which all name the folder.
+        this = psutil.Process()
+        own = {each.pid for each in (this, *this.parents(), *this.children())} | {each.id for each in this.threads()}
         for file in sorted(self.home.pid_file("x").parent.glob("*.pid")):
             pid = running_pid(file)
-            if pid is not None and names_folder(pid, self.home.folder):
+            if pid is not None and pid not in own and names_folder(pid, self.home.folder):
                 raise Refused(
                     f"{file.stem} of {self.home.folder} is already running, as process {pid}",
                     hint=f"threefold down {shlex.quote(str(self.home.folder))}",
