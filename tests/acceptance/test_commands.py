@@ -92,7 +92,7 @@ def test_every_verb_has_help_with_an_example(
         (["status", "--jsn"], 2, "no such option: --jsn", "threefold status --help"),
         (["status"], 2, "threefold.toml not found", "threefold init"),
         (["recover", "--to", "yesterday"], 2, "not a recovery target", "latest"),
-        (["storage", "serve", "--data", "x", "--listen", "nowhere"], 2, "invalid address", "127.0.0.1:9101"),
+        (["service", "install"], 2, "either NAME or --all", "threefold service install crm"),
     ],
 )
 def test_user_errors_have_a_message_and_a_hint(

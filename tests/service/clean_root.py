@@ -41,7 +41,8 @@ class CleanRoot:
         steps = [["mount", "--bind", root, root], ["mount", "-t", "proc", "proc", f"{root}/proc"]]
         for source, target, mode in (("tmpfs", "/dev/shm", "rw"), *mounts):
             kind = ["-t", "tmpfs"] if source == "tmpfs" else ["--bind"]
-            steps += [["mkdir", "-p", root + target], ["mount", *kind, "-o", mode, source, root + target]]
+            steps += [] if (self / target).exists() else [["mkdir", "-p", root + target]]
+            steps.append(["mount", *kind, "-o", mode, source, root + target])
         steps += [["mount", "-o", "remount,bind,ro", root]] if read_only else []
         variables = [f"{name}={value}" for name, value in {"PATH": PATH, **environment}.items()]
         steps.append(["exec", "chroot", f"--userspec={user}", root, "/usr/bin/env", "-i", *variables, *arguments])

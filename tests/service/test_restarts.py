@@ -100,7 +100,11 @@ class Faults:
 
     async def restart_next_to_a_promoted_server(self) -> None:
         host = self.host
+        await self.each("stop", ["standby"])
         host.primary.server.kill()
+        agent, length = self.units["standby"], len(self.units["standby"].log)
+        agent.start()
+        await host.wait(lambda: "threefold failover" in agent.log[length:], "proposal of the new agent")
         assert (await host.command("failover", "--yes")).result
         self.active, postmaster = host.standby, host.standby.server.pid
         await self.each("stop", ("protect", "standby"))

@@ -97,12 +97,14 @@ def activate(plan: Installation, *, start: bool) -> None:
 
 async def wait_until_started(units: Sequence[str], clock: Clock) -> None:
     """Wait until all units have run for some seconds. Raises ThreefoldError if one fails or does not start."""
-    before = unit_states(units)
+    fewest: dict[str, int] = {}  # a manual restart resets systemd's counter
     began = stable_since = clock.monotonic()
     while clock.monotonic() - stable_since < _STABLE_S:
         await clock.sleep(_POLL_S)
         for unit, state in unit_states(units).items():
-            restarts = (state.restarts or 0) - (before[unit].restarts or 0)
+            count = state.restarts or 0
+            fewest[unit] = min(count, fewest.get(unit, count))
+            restarts = count - fewest[unit]
             if state.word in {"running", "waiting"} and restarts < 2:  # one restart may follow an earlier failure
                 continue
             stable_since = clock.monotonic()

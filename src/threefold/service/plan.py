@@ -60,7 +60,7 @@ def _roles(system: SystemSettings, chosen: Sequence[Role]) -> list[Role]:
     if not isinstance(settings, Settings):
         return list(chosen or [Role.CRM])
     implied = {
-        Role.SOURCE: getattr(settings, "source", None),
+        Role.SOURCE: settings.source,
         Role.CRM: settings.crm,
         Role.RECORDS: settings.crm and settings.crm.records_url,
     }
@@ -116,7 +116,7 @@ def _protect(service: Service, system: SystemSettings, settings: Settings) -> Se
 
 
 def _source(service: Service, system: SystemSettings, settings: Settings) -> Service:
-    if getattr(settings, "source", None) is None:
+    if settings.source is None:
         raise _missing(system, Role.SOURCE, "[source]")
     return replace(service, final_exit_code=Fenced.exit_code)  # the copy was promoted
 
