@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import os
 import shutil
+import subprocess
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +21,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
 from threefold.kernel.report import discard_event
 from threefold.kernel.wrapped_keys import Passphrase, wrap
-from threefold.postgres.binaries import major_of
+from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.control import system_identifier_of
 from threefold.postgres.server import Server
 from threefold.stores.store import list_keys
@@ -75,6 +77,8 @@ async def test_link_upgrade_with_crashes_never_returns_the_old_state_as_the_newe
         new = await empty_cluster(here, waits=False)
         await new.server.start()  # too early: pg_upgrade has not run, and no upgrade is announced
         assert await protect.ended() == 3
+        unannounced = await build.run("recover", "--into", here.home / "files", "--production")
+        assert "another database than the protected one" in str(unannounced["notes"])
         assert "not the result of pg_upgrade" in (await build.run("upgrade", "accept", code=3))["error"]
         await new.server.stop()
         await pg_upgrade(here.primary, new, "--link")
@@ -152,6 +156,56 @@ async def test_going_back_before_and_after_the_acceptance() -> None:
         await _note(here, "back")
         assert await _recovered(here) == (15, ["stayed", "back"])
         assert await _recovered(here, "--to", upgraded) == (18, ["stayed", "in 18"])
+
+
+@pytest.mark.long
+async def test_an_upgraded_copy_that_lacks_one_commit_is_refused() -> None:
+    async with site(15) as here:
+        build, real, home = Build(here), here.primary, folder("tf-rehearsal-")
+        await here.protect()
+        await here.done("snapshot")
+        await _note(here, "copied")
+        await build.run("upgrade", "begin", "--to", "18")
+        await real.server.stop()
+        copy = Cluster(Server(binaries(15), home / "data", real.server.port), home)
+        here.servers.append(copy.server)
+        subprocess.run(["cp", "-a", real.server.data_dir, copy.server.data_dir], check=True)
+        await real.server.start()
+        await _note(here, "after the copy")
+        await real.server.stop()
+
+        rehearsal = await empty_cluster(here)
+        await pg_upgrade(copy, rehearsal, "--link")
+        await rehearsal.server.start()
+        assert "an older copy" in (await build.run("upgrade", "accept", "--no-wait", code=3))["error"]
+
+
+@pytest.mark.nightly
+@pytest.mark.skipif("THREEFOLD_TEST_OTHER_MINOR" not in os.environ, reason="needs a second release of PostgreSQL 15")
+async def test_another_minor_release_continues_the_log() -> None:
+    other = find_binaries(15, Path(os.environ["THREEFOLD_TEST_OTHER_MINOR"]))
+    async with two_sites(15, policy="automatic") as sites:
+        here, build = sites.here, Build(sites.here)
+        old = here.primary.server
+        assert other.version != old.binaries.version
+        await sites.agent()
+        async with commit_clients(here, 2) as clients:
+            await clients.progress(5)
+            await build.run("upgrade", "begin")
+            await old.stop()
+            await _until_paused(sites)
+            here.primary.server = Server(other, old.data_dir, old.port, settings=old.settings)
+            here.servers.append(here.primary.server)
+            await here.primary.server.start()
+            assert (await build.run("upgrade", "finish"))["version"] == other.version
+            await clients.progress(5)
+            assert (await build.run("list"))["earlier_parts"] == []
+            assert await sites.switches() == ()
+            here.primary.server.kill()
+            await sites.step("serving")
+            sites.move_to(AWAY)
+            await clients.progress(5)
+        await clients.check_commits()
 
 
 async def _until_paused(sites: TwoSites) -> None:

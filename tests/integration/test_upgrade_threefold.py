@@ -93,6 +93,7 @@ async def test_a_new_part_waits_until_an_old_process_is_forgotten() -> None:
             await here.primary.sql(statement)
         protect = here.begin_protecting()
         await protect.wait_for_output("log-parts is unknown to")
+        await new.status_becomes("unprotected", "log-parts is unknown to", "threefold upgrade forget")
         assert (await old.run("list"))["log"]
         for name in await _unregistered(new):
             await new.run("upgrade", "forget", name)

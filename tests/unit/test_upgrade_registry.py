@@ -150,6 +150,16 @@ async def test_the_review_warns_and_deletes_expired_commands(system: _System, mo
     assert list(system.stores["S1"].objects) == ["beacons/version-crm-h"]
 
 
+async def test_one_of_many_long_silent_services_stands_for_those_of_its_role_and_version(system: _System) -> None:
+    for days in (1, 2, 40, 50, 60):
+        system.older("crm", days=days, key=f"beacons/version-crm-{days}")
+    system.older("sentinel", days=70, key="beacons/version-sentinel-70")
+    kept = [each.keys[0].rpartition("-")[2] for each in await system.registry().processes()]
+    assert kept == ["1", "2", "40", "70"]
+    await system.registry().forget("crm@h")
+    assert "crm" not in await system.held()
+
+
 async def test_an_agent_acts_only_if_two_stores_show_no_upgrade(system: _System) -> None:
     async def reason(*silent: str) -> str:
         return await UpgradeHold(system.without(*silent), KEYRING, CLOCK).reason()

@@ -76,6 +76,15 @@ def test_force_does_not_accept_everything(seen: Situation, why: str) -> None:
         rules.accept(seen, NOW, force=True)
 
 
+def test_transaction_ids_are_compared_across_the_wraparound() -> None:
+    seen = replace(STARTED, stored=replace(IDLE.stored, next_xid=2**32 + 10))
+    for first in (10, 11):
+        assert rules.accept(replace(seen, primary=replace(NEW, first_xid=first)), NOW).ends(0)
+    for first in (9, 2**32 - 5):
+        with pytest.raises(Refused, match="older copy"):
+            rules.accept(replace(seen, primary=replace(NEW, first_xid=first)), NOW)
+
+
 def test_a_minor_upgrade_needs_new_agents_and_a_major_one_all_processes() -> None:
     assert rules.begin(replace(IDLE, processes=EARLIER[1:]), 0, NOW).in_progress
     for processes, major in ((EARLIER[:1], 0), (EARLIER[1:], 18)):

@@ -27,7 +27,13 @@ def protected_server(parts: Components) -> ProtectedServer:
             return None  # the recovery reads the log with the same key, and reports the error
         if leader is None:
             return None
-        return LeaderReport((leader.epoch, leader.beat), datetime.fromisoformat(leader.at), leader.state == "streaming")
+        return LeaderReport(
+            (leader.epoch, leader.beat),
+            datetime.fromisoformat(leader.at),
+            streaming=leader.state == "streaming",
+            stopped=leader.state == "stopped",
+            reason=leader.reason,
+        )
 
     async def answering() -> str:
         answers = await asyncio.gather(*(_answering_address(dsn) for dsn in await _addresses(parts)))

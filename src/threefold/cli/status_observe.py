@@ -7,6 +7,7 @@ import time
 from collections.abc import AsyncIterator, Coroutine, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
+from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from threefold.bootstrap.components import Components, named_stores, open_stores, primary_of
@@ -24,7 +25,7 @@ from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.wrapped_keys import Opener
 from threefold.protect.beacon import LEADER, LeaderStatus, decode_each
 from threefold.protect.primary_watch import PrimaryAnswer, PrimaryLink
-from threefold.protect.protection import Assessment, Commits, LeaderSeen, StoreSeen, assess
+from threefold.protect.protection import Assessment, Commits, LeaderSeen, Protection, Reason, StoreSeen, assess
 from threefold.quorum.announcements import newest_announcement
 from threefold.quorum.driver import Driver
 from threefold.quorum.majority import QUORUM
@@ -63,6 +64,7 @@ class Observed:
     snapshots: int | None
     upgrade: str = ""  # see `assess`
     source: CopyCondition | None = None
+    held_back: Reason | None = None  # why no DRaaS server can lead
 
     def assessment(self) -> Assessment:
         pending = self.leader is not None and self.leader.snapshot_pending
@@ -74,6 +76,8 @@ class Observed:
             snapshot_pending=pending,
             upgrade=self.upgrade,
         )
+        if self.held_back is not None:
+            of_server = Assessment(Protection.UNPROTECTED, False, (self.held_back, *of_server.reasons))
         return self.source.added_to(of_server) if self.source else of_server
 
 
@@ -146,6 +150,10 @@ class StatusQueries:
             source = asyncio.create_task(self._query_source(dsn))
         primary = await queries[dsn]
         seen = leader_seen(leader, primary, self._clock.now())
+        leads = seen is not None and seen.lives and seen.state != "between-epochs"
+        could_lead = (
+            leader is not None and not leads and sites.active is not None and isinstance(primary, PrimaryAnswer)
+        )
         return Observed(
             leader,
             seen,
@@ -155,6 +163,7 @@ class StatusQueries:
             await snapshots,
             await self._before_deadline(upgrade, ""),
             source=await source,
+            held_back=await self._before_deadline(self._held_back(dsn), None) if could_lead else None,
         )
 
     async def recovery_points(self, *, extend_deadline: bool) -> tuple[Extent | None, Catalogue]:
@@ -216,6 +225,15 @@ class StatusQueries:
     async def _read_upgrade(self) -> str:
         notice, _ = await find_notice(self._parts.stores, self._parts.keyring)
         return notice.sentence if notice.in_progress else ""
+
+    async def _held_back(self, dsn: str) -> Reason | None:
+        """A DRaaS server that waits for older processes has no epoch, and so no beacon that could say it."""
+        from threefold.protect.log_check import held_back  # noqa: PLC0415 - only without a leader
+
+        parts, primary = self._parts, primary_of(self._settings, dsn)
+        gate = partial(parts.registry.gate, takes_over=True)
+        error = await held_back(parts.stores, parts.keyring, parts.clock, primary, parts.membership, gate)
+        return Reason(Protection.UNPROTECTED, error.message, error.hint) if error else None
 
     async def _count_snapshots(self) -> int | None:
         pages = await asyncio.gather(*(store.list(SNAPSHOTS, limit=1) for store in self._parts.stores.values()))

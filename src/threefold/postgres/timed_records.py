@@ -6,7 +6,7 @@ data's own length (2 or 5 bytes):
 
     end of a transaction    time i64, in microseconds since 2000, ...
     restore point           the same, then the name, 64 bytes
-    checkpoint              64 bytes, then the time i64, in seconds since 1970, when it began
+    checkpoint              at 24 the next transaction id u64; at 64 its start time i64, in seconds since 1970
 
 Parsing every record takes a minute and a half for a gigabyte, and a bulk load or a new index writes many gigabytes
 without a commit. So the bytes are searched for a pattern that such a record's header matches, and only pages with a
@@ -32,6 +32,7 @@ _RESTORE_POINT: Final = 0x70
 _HEADER_BYTES: Final = 24
 _ORIGIN, _TOPLEVEL, _SHORT, _LONG = 253, 252, 255, 254  # XLR_BLOCK_ID_*
 _CHECKPOINT_TIME_OFFSET: Final = 64
+_CHECKPOINT_NEXT_XID: Final = slice(24, 32)
 _NAME_BYTES: Final = 64
 _DATA_BYTES: Final = 13 + _CHECKPOINT_TIME_OFFSET + _NAME_BYTES  # an upper bound for all of them
 _SHORT_PAGE_HEADER, _LONG_PAGE_HEADER = 24, 40
@@ -60,13 +61,14 @@ _TRANSACTION_ENDS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class TimedRecord:
-    """A WAL record with its timestamp. ``name``: the name of a restore point."""
+    """A WAL record with its timestamp. ``name``: the name of a restore point. ``next_xid``: of a checkpoint."""
 
     kind: TimedKind
     at: datetime
     start: Lsn
     end: Lsn
     name: bytes = b""
+    next_xid: int = 0
 
 
 def timed_records(
@@ -164,7 +166,8 @@ def _timed(kind: TimedKind, record: Record, data: bytes) -> TimedRecord | None:
     except (OverflowError, ValueError, OSError):
         return None
     name = data[8 : 8 + _NAME_BYTES].partition(b"\0")[0] if kind is TimedKind.RESTORE_POINT else b""
-    return TimedRecord(kind, time, record.start, record.end, name)
+    next_xid = int.from_bytes(data[_CHECKPOINT_NEXT_XID], "little") if kind is TimedKind.CHECKPOINT else 0
+    return TimedRecord(kind, time, record.start, record.end, name, next_xid)
 
 
 def _main_data(view: memoryview, start: int, record: Record, segment_size: int) -> bytes:

@@ -104,7 +104,7 @@ class Comparison:
         ):
             raise HeldBack(
                 f"a new part of the log has to begin ({decision.reason}), but {held}",
-                hint="upgrade or forget those processes, and protection continues: threefold upgrade check",
+                hint="upgrade those processes; for each that is lost or retired: threefold upgrade forget PROCESS",
             )
         return decision
 

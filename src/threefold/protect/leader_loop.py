@@ -362,6 +362,7 @@ class LeaderLoop:
         """Raises NewEpochError for an accepted successor, and as `part_for_successor` for any other database system."""
         deps, part, protected = self._deps, part_of(leader.line), leader.system_identifier
         if primary != protected:
+            leader.reason = "the primary is another database than the protected one"  # for the last beacon
             await part_for_successor(deps.stores, deps.keyring, part=part, protected=protected, primary=primary)
             raise NewEpochError
 

@@ -8,7 +8,7 @@ from typing import Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError
-from threefold.kernel.features import FeatureGate, allow_all
+from threefold.kernel.features import Feature, FeatureGate, allow_all
 from threefold.kernel.keys import Keyring
 from threefold.kernel.report import discard_event
 from threefold.postgres.replication import ReplicationLink
@@ -56,6 +56,23 @@ async def check_log(
         detail = f"unknown whether the primary continues the log: {error.message}"
         return PreflightFinding(_NAME, Level.WARNING, detail, error.hint)
     return finding(decision, lost or "")
+
+
+async def held_back(
+    stores: Mapping[str, ObjectStore],
+    keyring: Keyring,
+    clock: Clock,
+    primary: PrimaryAddress,
+    membership: Membership,
+    gate: FeatureGate,
+) -> HeldBack | None:
+    """The error with which `threefold protect` waits for older processes; None if it does not, or that is unknown."""
+    try:
+        if await gate(Feature.LOG_PARTS):
+            await _decide(stores, keyring, clock, primary, membership, gate)
+    except (ThreefoldError, MembershipChangedError) as error:
+        return error if isinstance(error, HeldBack) else None
+    return None
 
 
 def finding(decision: Continuation | NewPart | None, lost_slot: str) -> PreflightFinding:

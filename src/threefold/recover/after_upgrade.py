@@ -11,6 +11,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import Binaries
 from threefold.quorum.upgrade_notice import find_notice
 from threefold.recover.plan import Plan
+from threefold.recover.protected_server import LeaderReport
 from threefold.stores.store import ObjectStore
 from threefold.vault.manifest import Summary
 from threefold.vault.revisions import original
@@ -41,6 +42,15 @@ async def check_not_superseded(
             f"{notice.sentence}: this is the last state of PostgreSQL {plan.snapshot.major}; the stores have no "
             "changes of a cluster that is not accepted yet"
         )
+
+
+def stopped_note(report: LeaderReport) -> str:
+    """The leader's last beacon is the only trace of a pg_upgrade that was neither announced nor accepted."""
+    why = f" ({report.reason})" if report.reason else ""
+    return (
+        f"the DRaaS server stopped at {report.at.isoformat(' ', 'seconds')}{why}: if the database has changed since, "
+        "for example after pg_upgrade, the stores lack those changes"
+    )
 
 
 def programs_for(snapshot: Summary, newest_major: int, find: Callable[[int], Binaries]) -> Binaries:

@@ -17,6 +17,8 @@ class LeaderReport:
     number: tuple[int, int]
     at: datetime
     streaming: bool
+    stopped: bool = False
+    reason: str = ""  # why it did not stream
 
 
 @dataclass(frozen=True, slots=True)

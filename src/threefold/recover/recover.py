@@ -21,7 +21,7 @@ from threefold.kernel.progress import Progress
 from threefold.postgres.binaries import Binaries
 from threefold.postgres.server import Server
 from threefold.postgres.timeline import parse_history
-from threefold.recover.after_upgrade import check_not_superseded, last_state_command, programs_for
+from threefold.recover.after_upgrade import check_not_superseded, last_state_command, programs_for, stopped_note
 from threefold.recover.connections import Connections
 from threefold.recover.destination import Destination, disk_errors, write_durably
 from threefold.recover.first_checks import check_first
@@ -288,6 +288,8 @@ class _Work:
     async def _check_end(self, plan: Plan, log: OpenLog, *, newest: bool) -> Plan:
         """``newest``: ``log`` is the part that the leader writes, and is undamaged."""
         report = await self.protected.last_report() if self.protected and newest else None
+        if report is not None and report.stopped and isinstance(self.target, Latest):
+            self.progress_log.note(stopped_note(report))
         try:
             return await check_end(plan, log, self.snapshots, report, self.vault.clock.now())
         except BadInput as error:

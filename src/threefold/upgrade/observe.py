@@ -10,17 +10,18 @@ from typing import Final
 
 from threefold.failover.agent_beacon import read_agent
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import Unavailable
+from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
 from threefold.postgres.sql import read_only_session
+from threefold.postgres.timed_records import timed_records
 from threefold.postgres.wal import parse_size
 from threefold.protect.active_site import PrimaryAddress
 from threefold.protect.beacon import read_leader, sequence
 from threefold.protect.commit_wait import problems
 from threefold.protect.primary_watch import PrimaryLink
-from threefold.quorum.recovery_reader import read_extent
+from threefold.quorum.recovery_reader import Extent, read_extent, read_wal
 from threefold.stores.store import ObjectStore
 from threefold.upgrade.situation import RunningCluster, StoredCluster
 from threefold.upgrade.steps import KEPT_SETTINGS
@@ -31,11 +32,14 @@ _TIMEOUT_S: Final = 10.0
 _POLL_S: Final = 0.5
 _LEADER_TIMEOUT_S: Final = 60.0
 _AGENT_SILENCE_S: Final = 60.0
+_TAIL_BYTES: Final = 16 * 2**20
+_CHECKPOINT_BYTES: Final = 160  # the record, and a page header within it
 _CLUSTER: Final = """
 SELECT (SELECT system_identifier FROM pg_control_system()) AS system,
        current_setting('server_version_num')::int AS version,
        (CASE WHEN pg_is_in_recovery() THEN pg_last_wal_replay_lsn() ELSE pg_current_wal_lsn() END)::text AS position,
        ARRAY(SELECT datname::text FROM pg_database WHERE datallowconn ORDER BY 1) AS databases,
+       (SELECT datfrozenxid::text::bigint FROM pg_database WHERE datname = 'template0') AS first_xid,
        EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = %s AND active) AS streams,
        (SELECT json_object_agg(name, current_setting(name)) FROM unnest(%s::text[]) name) AS settings
 """
@@ -59,6 +63,7 @@ async def running_cluster(primary: PrimaryAddress, clock: Clock, *, sync: bool) 
         streams=row["streams"],
         settings=row["settings"] | {"synchronous_commit": state.synchronous_commit or "on"},  # not our role's value
         problems=problems(state, sync=sync),
+        first_xid=row["first_xid"] or 0,
     )
 
 
@@ -78,7 +83,21 @@ async def stored_cluster(vault: Vault, primary: RunningCluster | None) -> Stored
         has_snapshot=newest is not None and newest.part == extent.part,
         databases=tuple(each.name for each in server.databases) if server else (),
         majors=tuple(sorted({each.major for each in catalogue.summaries})),
+        next_xid=await _next_xid(vault, extent) if other else 0,
     )
+
+
+async def _next_xid(vault: Vault, extent: Extent) -> int:
+    """The next transaction id of the last checkpoint in the log's tail, normally that of the shutdown; 0: none."""
+    size = min(extent.segment_size, _TAIL_BYTES)  # a prune may have deleted the segment before the last one
+    start = Lsn(max(extent.start, (extent.end - _CHECKPOINT_BYTES) // size * size))
+    pieces = read_wal(vault.stores, vault.keyring, vault.clock, extent, start=start, end=extent.end)
+    try:
+        data = b"".join([piece async for _, _, piece in pieces])
+    except (Damaged, NotFound):
+        return 0  # damage to the old log must not keep the new cluster unprotected
+    found = timed_records(data, start=start, segment_size=extent.segment_size)
+    return max((each.next_xid for each in found), default=0)
 
 
 async def alarmed_agents(

@@ -4,7 +4,9 @@ Earlier builds do not register. They are found by their beacons, which lack the 
 request counts (cost/traffic.py), and count as knowing no feature.
 
 A service with a name counts until it is upgraded or an operator removes it. Short commands, and services that are known
-by their request counts only, have no successor that could replace them, so they count for a limited time.
+by their request counts only, have no successor that could replace them, so they count for a limited time. Containers
+that get a new host name at each start would fill the list: of the long silent services of one role and version, only
+the newest is kept.
 
 This keeps old processes working. The data's safety does not depend on it: a process that was missed refuses a format
 that it does not know.
@@ -57,7 +59,7 @@ class Registry:
 
     async def processes(self) -> list[KnownProcess]:
         """The processes that count, by name. Raises Unavailable."""
-        return sorted((each for each in await self._all() if not self._expired(each)), key=lambda each: each.name)
+        return sorted(self._counting(await self._all()), key=lambda each: each.name)
 
     async def gate(self, feature: Feature, *, takes_over: bool = False) -> str:
         """A `FeatureGate`. ``takes_over``: the caller is about to replace the leader, whose beacon does not count."""
@@ -69,7 +71,8 @@ class Registry:
 
     async def forget(self, name: str) -> list[str]:
         """Remove a retired process. Returns the stores that still show it. Raises NotFound, Refused, Unavailable."""
-        keys = [key for each in await self.processes() if each.name == name for key in each.keys]
+        found = await self._all()
+        keys = [key for each in found if each.name == name for key in each.keys]
         if not keys:
             raise NotFound(f"process {name} not found", hint="`threefold upgrade check` lists the names")
         if name == LEADER:
@@ -80,7 +83,7 @@ class Registry:
         if name == EARLIER_BUILDS:
             done = set(self._stores).intersection(*await asyncio.gather(*map(self._clear_counts, keys)))
         else:
-            done = await self._delete(keys)
+            done = await self._delete(sorted({*keys, *self._expired_keys(found)}))
         if len(done) < QUORUM:
             raise Unavailable(f"fewer than two stores removed {name}", hint="see `threefold store status`")
         return [] if name == EARLIER_BUILDS else sorted(self._stores.keys() - done)
@@ -95,10 +98,10 @@ class Registry:
             except Unavailable:
                 continue
             pause = _REVIEW_INTERVAL_S
-            if expired := [key for each in found if self._expired(each) for key in each.keys]:
+            if expired := self._expired_keys(found):
                 await self._delete(expired)
             for feature in Feature:
-                if reason := why_held_back((each for each in found if not self._expired(each)), feature):
+                if reason := why_held_back(self._counting(found), feature):
                     report("a feature is held back", level="warning", reason=reason, hint="threefold upgrade check")
 
     async def _all(self) -> list[KnownProcess]:
@@ -168,8 +171,15 @@ class Registry:
     async def _delete(self, keys: Sequence[str]) -> set[str]:
         return _succeeded(await answers_before_deadline(self._stores, lambda store: store.delete(keys), _TIMEOUT_S))
 
-    def _expired(self, process: KnownProcess) -> bool:
-        return process.role == COMMANDS and self._age(process.seen) > _COMMAND_SILENCE
+    def _counting(self, found: Sequence[KnownProcess]) -> list[KnownProcess]:
+        silent = {each for each in found if each.version and self._age(each.seen) > _COMMAND_SILENCE}
+        services = sorted((each for each in silent if each.role != COMMANDS), key=lambda each: (each.seen, each.keys))
+        newest = {(each.role, each.version, each.features): each for each in services}
+        expired = silent - set(newest.values())
+        return [each for each in found if each not in expired]
+
+    def _expired_keys(self, found: Sequence[KnownProcess]) -> list[str]:
+        return [key for each in set(found) - set(self._counting(found)) for key in each.keys]
 
     def _age(self, at: str) -> timedelta:
         return self._clock.now() - datetime.fromisoformat(at)

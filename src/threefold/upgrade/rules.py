@@ -1,7 +1,7 @@
 """Decides whether a step of an upgrade of PostgreSQL may be taken, and returns the notice that records it. Pure.
 
-pg_upgrade leaves no record of the cluster that it started from. It does keep the databases, and it continues the WAL
-after the old cluster's last segment. A cluster of a newer version with both properties is taken for the upgraded one.
+pg_upgrade leaves no record of the cluster that it started from. It does keep the databases, and it continues the old
+cluster's WAL positions and transaction ids. A newer version with these properties is taken for the upgraded cluster.
 """
 
 from __future__ import annotations
@@ -110,6 +110,11 @@ def _doubt(seen: Situation, primary: RunningCluster) -> str:
         return f"it lacks the database {', '.join(missing)}"
     if primary.position < stored.end:
         return f"its WAL is at {primary.position}, before the end of the log, {stored.end}"
+    if primary.first_xid and stored.next_xid and 0 < (stored.next_xid - primary.first_xid) % 2**32 < 2**31:
+        return (
+            f"it began at transaction {primary.first_xid}, the log ends at {stored.next_xid % 2**32}; "
+            "it may come from an older copy"
+        )
     return ""
 
 

@@ -36,6 +36,7 @@ class RunningCluster:
     streams: bool = False
     settings: Mapping[str, str] = field(default_factory=dict)
     problems: Sequence[CommitWaitProblem] = ()
+    first_xid: int = 0  # template0's datfrozenxid, which pg_upgrade sets to the old cluster's next transaction id
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +51,7 @@ class StoredCluster:
     has_snapshot: bool
     databases: tuple[str, ...] = ()  # in the newest snapshot; read only if the primary is another system
     majors: tuple[int, ...] = ()  # of all snapshots
+    next_xid: int = 0  # of a checkpoint near the log's end; 0: none. Read only if the primary is another system
 
     @property
     def system_identifier(self) -> int:
