@@ -6,6 +6,7 @@ import signal
 from contextlib import asynccontextmanager
 
 import pytest
+from tests.monitoring.receivers import webhook
 from tests.pg import cluster
 from tests.protect_process import HANG_S, SYNC, Process, site, until
 
@@ -125,3 +126,37 @@ async def test_reload_and_take_over_touch_only_their_system():
         protect.signal(signal.SIGTERM)
         assert await protect.ended(HANG_S) == 0
         assert (await host.here.leader()).state == "stopped"
+
+
+async def test_reload_follows_the_secrets_and_keeps_the_open_faults():
+    with webhook() as hook:
+        async with site() as here:
+            host = Host(here, None)
+            host.add("crm", here.primary)
+            file, secret = host.folder / "crm.toml", host.folder / "password"
+            text = file.read_text().replace("env:S1_KEY", "file:password")
+            text += f'[alerts]\nwebhook = "{hook.url}"\ndelay = "1s"\n'
+            file.write_text(text)
+
+            def messages():
+                return [each["event"] for each in hook.accepted if each["fault"] == "protection"]
+
+            protect = host.run("protect", "--all")
+            await logged(protect, "alert delivered", "crm")
+            secret.touch(0o600)
+            secret.write_text(here.secrets["S1_KEY"])
+            protect.signal(signal.SIGHUP)
+            await until(lambda: len(messages()) >= 2, "the end of the fault", HANG_S, lambda: protect.output)
+            assert messages()[:2] == ["fault_began", "fault_ended"]
+
+            file.write_text(text.replace("file:password", "file:typo"))
+            protect.signal(signal.SIGHUP)
+            await logged(protect, "cannot use the changed settings", "crm")
+            await commit(here.primary, "never interrupted")
+            assert len(events(protect, "streaming", "crm")) == 1
+
+            file.write_text(text)
+            secret.write_text("another")
+            protect.signal(signal.SIGHUP)
+            await logged(protect, "streaming", "crm", times=2)
+            await commit(here.primary, "with two stores")

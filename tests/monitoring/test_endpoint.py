@@ -55,6 +55,7 @@ async def test_many_systems_share_each_metric_and_unknown_values_are_absent() ->
                 systems.enter_context(endpoint.publishing(lambda: samples, str, system=f"s{number}"))
             families = list(text_string_to_metric_families((await get(address, "/metrics"))[1]))
             assert await get(address, "/readyz", "HEAD") == (200, "")
+            assert (await get(address, "/readyz?system=s1&system=other"))[0] == 503
             assert await get(address, "/readyz?system=other") == (503, "system not found\n")
         assert "wait_seconds" not in (await get(address, "/metrics"))[1]
         assert [(await get(address, path))[0] for path in ("/livez", "/readyz", "/")] == [200, 503, 404]

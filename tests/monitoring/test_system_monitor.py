@@ -17,9 +17,10 @@ from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.report import discard_event
 from threefold.monitoring.notifier import Notifier
+from threefold.monitoring.source_fault import SourceFault
 from threefold.monitoring.stored_facts import StoreAccess
 from threefold.monitoring.system_monitor import MonitorLimits, SystemMonitor
-from threefold.protect.beacon import LeaderStatus, StoreLine, write_leader
+from threefold.protect.beacon import LEADER, LeaderStatus, StoreLine, write_leader
 from threefold.protect.commit_wait import CommitReport, CommitWaitProblem, Effect
 from threefold.stores.health import HealthBook
 from threefold.stores.memory import MemoryStore
@@ -92,6 +93,9 @@ class Node:
 
     def value(self, name: str):
         return next((each.value for each in self.monitor.samples() if each.metric.name == f"threefold_{name}"), None)
+
+    def state(self) -> str:
+        return next(each.labels["state"] for each in self.monitor.samples() if "state" in each.labels and each.value)
 
     async def _run(self, leads: bool) -> None:
         def no_primary(site):
@@ -249,3 +253,42 @@ async def test_an_idle_leader_sends_few_requests_and_a_scrape_none(world: World)
         await world.after(1)
         assert leader.value("protected")
     assert leader.links["S1"].requests <= 15
+
+
+async def test_one_outdated_store_does_not_prove_that_the_leader_is_dead(world: World) -> None:
+    leader, observer = Node(world, leads=True), Node(world, leads=False)
+    await world.after(40)
+    leader.cut("S3")
+    observer.cut("S1", "S2")
+    await world.after(60)
+    assert observer.state() == "unknown"
+
+
+async def test_a_newer_copy_in_a_store_that_returns_does_not_revive_a_dead_leader(world: World) -> None:
+    leader = Node(world, leads=True)
+    await world.after(20)
+    old = await world.stores["S1"].read(LEADER)
+    await world.after(4)
+    leader.task.cancel()
+    for name in ("S1", "S2"):  # it was killed while it wrote
+        await world.stores[name].write(LEADER, old)
+    observer = Node(world, leads=False)
+    observer.cut("S3")
+    await world.after(60)
+    observer.cut()
+    for _ in range(30):
+        await world.after(1)
+        assert not observer.value("protected")
+    assert observer.state() == "unprotected"
+
+
+async def test_a_source_that_cannot_be_measured_has_no_finding() -> None:
+    results = [()]
+
+    async def measure(site):
+        return results.pop()
+
+    source = SourceFault(measure, 0)
+    with pytest.raises(IndexError):
+        await source.run(lambda: "primary", SystemClock())
+    assert source.findings == []

@@ -29,6 +29,7 @@ class Monitors:
         self.endpoint = endpoint
         self._process = process
         self._systems: dict[str, SystemMonitor] = {}
+        self._settings: dict[str, Settings] = {}
 
     @asynccontextmanager
     async def system(self, name: str) -> AsyncIterator[None]:
@@ -43,13 +44,18 @@ class Monitors:
                     yield
         finally:
             del self._systems[name]
+            self._settings.pop(name, None)
 
     @asynccontextmanager
     async def observing(
         self, settings: Settings, opening: AbstractAsyncContextManager[Components]
     ) -> AsyncIterator[tuple[Components, LeaderFeed]]:
         """Enter ``opening``, and monitor through its stores. The settings also apply if that fails."""
-        monitor = self._systems[settings.system.name]
+        name = settings.system.name
+        monitor = self._systems[name]
+        if self._settings.get(name, settings).store != settings.store:
+            monitor.forget_observations()
+        self._settings[name] = settings
         _configure(monitor, settings)
         dsns = {site.name: site.dsn for site in settings.sites()}
         async with opening as parts:

@@ -1,20 +1,24 @@
 """Runs the same work for many systems in one process, each in its own task.
 
 A system whose work fails is restarted alone, with back-off. A reload starts the systems of new files, restarts those of
-changed files and stops those of removed files. A file that became invalid stops nothing: commits would wait.
+changed files or secrets, and stops those of removed files. A file that became invalid, or that refers to an unreadable
+secret, stops nothing: commits would wait.
 """
 
 from __future__ import annotations
 
 import asyncio
+import hashlib
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, suppress
-from dataclasses import dataclass, field
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, suppress
+from dataclasses import astuple, dataclass, field
 from pathlib import Path
 from typing import Final
 
-from structlog.contextvars import bind_contextvars
+from structlog.contextvars import bound_contextvars
 
+from threefold.bootstrap.components import primary_conninfo, store_configs
+from threefold.bootstrap.keys import keyring_from, opener_of_environment
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.settings.sections import Settings, load
@@ -23,7 +27,7 @@ from threefold.telemetry import report
 
 # Runs one system, with its settings and their file, until the event is set.
 SystemWork = Callable[[Settings, Path, asyncio.Event], Awaitable[None]]
-# Open as long as the system of this name exists, also while its work fails.
+# Open as long as the system of this name exists, also while its work fails or a reload restarts it.
 SystemScope = Callable[[str], AbstractAsyncContextManager[None]]
 
 _MIN_PAUSE_S: Final = 1.0
@@ -49,9 +53,11 @@ class _System:
     name: str
     file: Path
     settings: Settings | None = None  # the last valid ones
+    secrets: bytes | None = None  # their `_digest_of_secrets`; None: not readable yet
+    scope: AsyncExitStack = field(default_factory=AsyncExitStack)
     running: bool = False
     stop: asyncio.Event = field(default_factory=asyncio.Event)
-    task: asyncio.Task[None] = field(init=False)
+    task: asyncio.Task[None] | None = None
 
 
 class Supervisor:
@@ -75,7 +81,7 @@ class Supervisor:
                 await stop.wait()
                 reloads.cancel()
         finally:
-            await asyncio.gather(*map(self._stop, list(self._systems.values())))
+            await asyncio.gather(*map(self._remove, list(self._systems.values())))
 
     async def _reloads(self, reload: asyncio.Event) -> None:
         while True:
@@ -89,17 +95,23 @@ class Supervisor:
     async def _apply(self, files: Mapping[str, Path]) -> None:
         """One system after another, so that the commits of each wait only for its own restart."""
         for name, file in files.items():
-            before = self._systems.get(name)
-            if before is None or _needs_restart(before):
-                if before is not None:
-                    await self._stop(before)
-                system = self._systems[name] = _System(name, file, before.settings if before else None)
-                system.task = asyncio.create_task(self._keep(system))
-                await self._until_loop_has_time()
+            with bound_contextvars(system=name):  # for each log line, also of the tasks that start here
+                await self._start_if_needed(name, file)
         for system in [each for name, each in self._systems.items() if name not in files]:
-            await self._stop(system)
+            await self._remove(system)
             report("system stopped: its settings file is gone", level="warning", system=system.name)
         report("settings files read", systems=len(files))
+
+    async def _start_if_needed(self, name: str, file: Path) -> None:
+        system = self._systems.get(name)
+        if system is None:
+            system = self._systems[name] = _System(name, file)
+            await system.scope.enter_async_context(self._scope(name))
+        if _needs_restart(system):
+            await self._stop(system)
+            system.stop = asyncio.Event()
+            system.task = asyncio.create_task(self._restart_until_stopped(system))
+            await self._until_loop_has_time()
 
     async def _until_loop_has_time(self) -> None:
         """Wait until a timer is on time. A hundred starts at once would miss the time limits of their requests."""
@@ -111,16 +123,17 @@ class Supervisor:
                 return
 
     async def _stop(self, system: _System) -> None:
+        if system.task is None:
+            return
         system.stop.set()
         await asyncio.wait({system.task}, timeout=_STOP_TIMEOUT_S)
         system.task.cancel()
         await asyncio.wait({system.task})
-        del self._systems[system.name]
 
-    async def _keep(self, system: _System) -> None:
-        bind_contextvars(system=system.name)  # for each log line of this task and of the tasks that it starts
-        async with self._scope(system.name):
-            await self._restart_until_stopped(system)
+    async def _remove(self, system: _System) -> None:
+        await self._stop(system)
+        await system.scope.aclose()
+        del self._systems[system.name]
 
     async def _restart_until_stopped(self, system: _System) -> None:
         pause = 0.0
@@ -136,7 +149,7 @@ class Supervisor:
                 await asyncio.wait_for(system.stop.wait(), max(pause, _MIN_PAUSE_S))
 
     async def _run_once(self, system: _System) -> None:
-        settings = _current_settings(system)
+        settings, system.secrets = _current_settings(system)
         for warning in settings.warnings() if settings != system.settings else ():
             report(warning, level="warning")
         system.settings, system.running = settings, True
@@ -147,19 +160,38 @@ class Supervisor:
 
 
 def _needs_restart(system: _System) -> bool:
-    return not system.running or _current_settings(system) != system.settings
+    return not system.running or _current_settings(system) != (system.settings, system.secrets)
 
 
-def _current_settings(system: _System) -> Settings:
-    """The settings in the file; if it is invalid, the last valid ones. Raises BadInput if there are none."""
+def _current_settings(system: _System) -> tuple[Settings, bytes | None]:
+    """The settings in the file and the digest of their secrets; if these are unusable, the previous ones.
+
+    Raises BadInput if the file was never valid.
+    """
+    settings = None
     try:
-        return load_system(system.name, system.file)
+        settings = load_system(system.name, system.file)
+        settings.sites()
+        return settings, _digest_of_secrets(settings)
     except Exception as error:
+        if settings is not None and system.secrets is None:
+            return settings, None  # the work fails, and sends a message to the receivers in these settings
         if system.settings is None:
             raise
-        event = "cannot use the changed settings: the previous ones stay in use"
-        report(event, level="error", system=system.name, **_explained(error))
-        return system.settings
+        report("cannot use the changed settings: the previous ones stay in use", level="error", **_explained(error))
+        return system.settings, system.secrets
+
+
+def _digest_of_secrets(settings: Settings) -> bytes:
+    """Changes with each file that is read to open the stores and the primary. Raises BadInput, Refused, OSError."""
+    stores = [(astuple(each), each.ca_file and each.ca_file.read_bytes()) for each in store_configs(settings)]
+    try:
+        keys = list(keyring_from(settings).ids)
+    except BadInput:
+        if opener_of_environment() is None:
+            raise
+        keys = []
+    return hashlib.sha256(repr((stores, keys, primary_conninfo(settings))).encode()).digest()
 
 
 def _explained(error: Exception) -> dict[str, str]:

@@ -52,7 +52,7 @@ def condition_of(feed: LeaderFeed, now: float, snapshots: int | None, upgrade: s
         for line in status.stores
         if line.state not in _NOT_MEMBERS
     )
-    leader = LeaderSeen(status.state, status.reason, 0.0)
+    leader = LeaderSeen(status.state, status.reason, feed.age_s(now))
     assessment = assess(
         _commits(status), leader, stores, snapshots=snapshots, snapshot_pending=status.snapshot_pending, upgrade=upgrade
     )

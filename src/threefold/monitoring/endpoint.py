@@ -104,7 +104,7 @@ class Endpoint:
 
     def _not_ready(self, systems: list[str] | None) -> str:
         chosen = [each for each in self._publishers if systems is None or each.system in systems]
-        if not chosen:
+        if not chosen or set(systems or ()) - {each.system for each in chosen}:
             return "system not found\n" if self._publishers else "starting\n"
         return "".join(f"{each.system or self._process}: {why}\n" for each in chosen if (why := each.not_ready()))
 

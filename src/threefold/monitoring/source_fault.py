@@ -22,10 +22,13 @@ class SourceFault:
 
     async def run(self, led_site: Callable[[], str | None], clock: Clock) -> None:
         """``led_site``: the active site; None while this process does not lead."""
-        while True:
-            site = led_site()
-            self.findings = [] if site is None else [self._finding(await self._measure(site))]
-            await clock.sleep(self._interval_s)
+        try:
+            while True:
+                site = led_site()
+                self.findings = [] if site is None else [self._finding(await self._measure(site))]
+                await clock.sleep(self._interval_s)
+        finally:
+            self.findings = []
 
     def _finding(self, faults: tuple[Reason, ...]) -> Finding:
         if not faults:

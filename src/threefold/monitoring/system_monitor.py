@@ -67,6 +67,10 @@ class SystemMonitor:
         finally:
             self._access = self.notifier.access = None
 
+    def forget_observations(self) -> None:
+        """For other stores, which may hold another log."""
+        self.feed, self._facts = LeaderFeed(), SlowFacts(self._clock)
+
     async def run(self) -> None:
         while True:
             await self._clock.sleep(min(max(self.limits.delay_s, _MIN_INTERVAL_S), _MAX_INTERVAL_S))
@@ -82,7 +86,7 @@ class SystemMonitor:
         yield system_metrics.UNPROTECTED_FOR.of(self._unprotected_for_s)
         yield from system_metrics.of_leader(self.feed, self._access, self._clock.monotonic())
         yield from system_metrics.of_slow_facts(self._facts, self.limits.max_ages_s)
-        yield system_metrics.FAILING_CHANNELS.of(len(self.notifier.failures))
+        yield system_metrics.FAILING_CHANNELS.of(len(self.notifier.failures.keys() & self.notifier.channels))
 
     def not_protecting(self) -> str:
         """Why this process does not protect the system; empty if it does."""
@@ -120,8 +124,9 @@ class SystemMonitor:
         access, now = self._access, self._clock.monotonic()
         if access is not None and not self.feed.leads(now) and now - self.feed.read_at > _MAX_READ_AGE_S:
             with suppress(BadInput):  # an outdated key file: the state becomes unknown
-                status, certain = await find_leader(access.stores, access.keyring)
-                self.feed.read(status, self._clock.monotonic(), certain=certain)
+                await find_leader(
+                    access.stores, access.keyring, lambda copies: self.feed.read_all(copies, self._clock.monotonic())
+                )
 
     async def _refresh_facts(self, access: StoreAccess, primary: Callable[[str], PrimaryAddress]) -> None:
         def active() -> PrimaryAddress:

@@ -14,7 +14,7 @@ part as one of the first part.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields
 from typing import Any, Final
 
@@ -126,9 +126,14 @@ async def read_leader(stores: Mapping[str, ObjectStore], keyring: Keyring) -> Le
     return (await _read(stores, keyring)).newest(sequence)
 
 
-async def find_leader(stores: Mapping[str, ObjectStore], keyring: Keyring) -> tuple[LeaderStatus | None, bool]:
+async def find_leader(
+    stores: Mapping[str, ObjectStore],
+    keyring: Keyring,
+    on_copies: Callable[[BeaconCopies[LeaderStatus]], None] = lambda _: None,
+) -> tuple[LeaderStatus | None, bool]:
     """As `read_leader`, and whether the answer is certain: a beacon was read, or two stores have none."""
     copies = await _read(stores, keyring)
+    on_copies(copies)
     leader = copies.newest(sequence)
     return leader, leader is not None or copies.absent >= QUORUM
 

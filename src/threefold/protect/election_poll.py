@@ -46,8 +46,9 @@ async def wait_for_leadership(
     waited = warned = False
     async with _PrimaryView(primary) as view:
         while True:
-            leader, known = await beacon.find_leader(deps.stores, deps.keyring)
-            deps.feed.read(leader, clock.monotonic(), certain=known)
+            leader, known = await beacon.find_leader(
+                deps.stores, deps.keyring, lambda copies: deps.feed.read_all(copies, clock.monotonic())
+            )
             ours = leader is not None and leader.machine == deps.machine and leader.pid == os.getpid()
             if ours and not fenced:
                 return waited

@@ -125,10 +125,11 @@ class StoreMonitor:
             return
         self.answers[name] += 1
         self.ms[name] = round((self._clock.monotonic() - began) * 1000, 1)
-        if isinstance(body, bytes):
-            self._record_leader(name, body)
-        answering = sum(seen is ProbeResult.OK for seen in self.seen().values())
-        self.feed.read(self.leader, self._clock.monotonic(), certain=answering >= QUORUM)
+        leaders = self._record_leader(name, body) if isinstance(body, bytes) else {}
+        readable = sum(
+            seen is ProbeResult.OK and not self._unknown_keys.get(each) for each, seen in self.seen().items()
+        )
+        self.feed.read(leaders, self._clock.monotonic(), certain=readable >= QUORUM)
         if not self._reads_reports:
             return
         if with_listing:
@@ -151,7 +152,7 @@ class StoreMonitor:
                 self._unchanged[key] = 0
                 self._on_news(report)
 
-    def _record_leader(self, name: str, body: bytes) -> None:
+    def _record_leader(self, name: str, body: bytes) -> Mapping[str, LeaderStatus]:
         copies = decode_copies({name: body}, lambda each: beacon.decode(each, self._keyring))
         self._unknown_keys[name] = copies.unknown_keys
         leader, known = copies.by_store.get(name), self.leader
@@ -159,6 +160,7 @@ class StoreMonitor:
             self.leader = leader
             self._leader_changed = known is not None
             self._leader_beats.beat(self._at())
+        return copies.by_store
 
 
 def _decoder(key: str, keyring: Keyring) -> Callable[[bytes], MonitorReport]:
