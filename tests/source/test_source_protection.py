@@ -82,7 +82,7 @@ async def test_the_source_gets_no_confirmation_beyond_the_stores() -> None:
         ((position,),) = await managed.migrate(
             "INSERT INTO orders (item) VALUES ('b') RETURNING pg_current_wal_insert_lsn()"
         )
-        await managed.fault("the copy receives no changes")
+        await until(lambda: managed.on_copy("SELECT 1 FROM orders WHERE item = 'b'"), "end of the worker", TIMEOUT_S)
         psutil.Process(copy.server.pid).kill()
         await _stays_unconfirmed(managed, position)
 

@@ -47,6 +47,8 @@ class StreamKeeper:
         status = await self._subscription.status()
         if status is None:
             raise SlotLost
+        if status.blocked:  # without the lock, whose holder may also be waiting for the stores
+            await self._subscription.end_worker()
         if status.blocked or not (status.streaming and status.waits):
             async with self.lock:
                 await self._restart()

@@ -69,15 +69,14 @@ class Subscription:
             f"WITH (connect = false, synchronous_commit = on, streaming = off, disable_on_error = true{as_owner})"
         )
 
-    async def _end_worker(self) -> None:
+    async def end_worker(self) -> None:
+        await self._remove_password()
         query = f"SELECT pg_terminate_backend(pid) FROM pg_stat_subscription WHERE subname = {literal(self._slot)}"
         await self._copy.rows(query)
 
     async def stop(self) -> None:
         """Returns when the worker has ended and two stores have what it applied."""
         await self._remove_password()
-        if (await self.status()).blocked:
-            await self._end_worker()
         if (await self.status()).enabled:
             await self._copy.rows(f"ALTER SUBSCRIPTION {self._name} DISABLE")
         while (await self.status()).pid is not None:
