@@ -45,6 +45,7 @@ async def test_each_alert_fires_and_resolves_and_each_panel_has_data() -> None:
                 scenario = Scenario(sites, server, hook, disk)
                 await scenario.first_start(managed)
                 await scenario.overdue_tasks()
+                await scenario.forgotten_upgrade()
                 await scenario.endpoints()
                 await scenario.dashboard()
                 await asyncio.gather(scenario.full_disk(), scenario.slow_stores(), scenario.dead_source(managed))
@@ -80,6 +81,7 @@ webhook = "{hook.url}"
 delay = "1s"
 refresh = "1s"
 interval = "1s"
+max_upgrade_age = "1s"
 [crm]
 listen = "{self.crm.replace("localhost", "127.0.0.1")}"
 public_url = "http://{self.crm}"
@@ -129,6 +131,14 @@ password = "env:PRIMARY_PASSWORD"
         await run(self.here, "recover", *drill)
         await self.server.resolves("DrillOverdue")
         await self.server.has("0 < time() - threefold_oldest_recoverable_timestamp_seconds < 600")
+
+    async def forgotten_upgrade(self) -> None:
+        await run(self.here, "upgrade", "begin")
+        await self.server.fires("UpgradeUnfinished")
+        await self.announced("upgrade", "fault_began")
+        await run(self.here, "upgrade", "finish")
+        await self.server.resolves("UpgradeUnfinished")
+        await self.announced("upgrade", "fault_ended")
 
     async def endpoints(self) -> None:
         for process in self.processes.values():

@@ -87,7 +87,12 @@ def _source_fault(settings: Settings) -> SourceFault | None:
 
 def _configure(monitor: SystemMonitor, settings: Settings) -> None:
     alerts = settings.alerts
-    max_ages = {"snapshot": alerts.max_snapshot_age, "scrub": alerts.max_scrub_age, "drill": alerts.max_drill_age}
+    max_ages = {
+        "snapshot": alerts.max_snapshot_age,
+        "scrub": alerts.max_scrub_age,
+        "drill": alerts.max_drill_age,
+        "upgrade": alerts.max_upgrade_age,
+    }
     max_ages_s = {task: age.total_seconds() for task, age in max_ages.items()}
     monitor.limits = MonitorLimits(alerts.delay.total_seconds(), alerts.refresh.total_seconds(), max_ages_s)
     monitor.notifier.channels = channels_of(settings) if alerts.faults else {}

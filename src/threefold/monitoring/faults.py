@@ -73,6 +73,17 @@ def of_tasks(ages_s: Mapping[str, float | None], max_ages_s: Mapping[str, float]
             yield Finding(task, False, f"the newest {task} is {_duration(age)} old")
 
 
+def of_upgrade(age_s: float | None, limit_s: float) -> Iterator[Finding]:
+    """A forgotten `threefold upgrade finish`. ``age_s``: 0 if no upgrade is in progress."""
+    if age_s is None:
+        return
+    if 0 < limit_s < age_s:
+        text = f"automatic fail-over is paused: an upgrade of PostgreSQL began {_duration(age_s)} ago"
+        yield Finding("upgrade", True, text, "threefold upgrade check")
+    else:
+        yield Finding("upgrade", False, f"the upgrade of PostgreSQL is {'no longer overdue' if age_s else 'finished'}")
+
+
 def _duration(seconds: float) -> str:
     for unit, size in (("days", 86400), ("hours", 3600), ("minutes", 60)):
         if seconds >= 2 * size:

@@ -132,6 +132,17 @@ groups:
           summary: '{{ $labels.system }}: a drill is overdue'
           description: 'Run: threefold recover --into DIR --start --port 5433'
 
+      - alert: ThreefoldUpgradeUnfinished
+        expr: |
+          max by (system) (threefold_upgrade_age_seconds) > (max by (system) (threefold_upgrade_max_age_seconds) > 0)
+          or max by (system) (threefold:held{alert="UpgradeUnfinished"})
+            unless on (system) threefold_upgrade_age_seconds
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.system }}: an unfinished upgrade of PostgreSQL pauses fail-over'
+          description: 'For the remaining steps, run: threefold upgrade check'
+
       - alert: ThreefoldAlertsUndelivered
         expr: |
           max by (system, instance) (threefold_alert_receivers_failing) > 0

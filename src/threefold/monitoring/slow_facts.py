@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
+from datetime import datetime
 from math import inf
 from typing import Final, Generic, TypeVar
 
@@ -21,6 +22,7 @@ from threefold.monitoring.stored_facts import (
 )
 from threefold.postgres.sql import read_only_session
 from threefold.protect.active_site import PrimaryAddress
+from threefold.quorum.upgrade_notice import UpgradeNotice
 
 SHORT_INTERVAL_S: Final = 60.0  # for the slot, for retries, and until the first snapshot
 _GRACE_S: Final = 10.0
@@ -61,7 +63,7 @@ class SlowFacts:
         self._clock = clock
         self.snapshots = Cached[Snapshots](clock)
         self.slot_bytes = Cached[float](clock)
-        self.upgrade = Cached[str](clock)
+        self._notice = Cached[UpgradeNotice](clock)
         self._scrub = Cached[float](clock)
         self._drill = Cached[float](clock)
 
@@ -73,10 +75,24 @@ class SlowFacts:
             self.snapshots.refresh(
                 lambda: read_snapshots(access, known), interval_s, force=known is not None and not known.times
             ),
-            self.upgrade.refresh(lambda: read_upgrade(access), interval_s, force=bool(self.upgrade.value)),
+            self._notice.refresh(lambda: read_upgrade(access), interval_s, force=bool(self.upgrade)),
             self._scrub.refresh(lambda: read_scrub_time(access), interval_s),
             self._drill.refresh(lambda: read_drill_time(access), interval_s),
         )
+
+    @property
+    def upgrade(self) -> str:
+        """Says that an upgrade of PostgreSQL is in progress; empty if none is known."""
+        notice = self._notice.value
+        return notice.sentence if notice and notice.in_progress else ""
+
+    def upgrade_age_s(self) -> float | None:
+        """For how long an upgrade has been in progress. 0: none is. None: unknown."""
+        notice = self._notice.value
+        if notice is None:
+            return None
+        since = datetime.fromisoformat(notice.since).timestamp() if notice.in_progress else inf
+        return max(self._clock.now().timestamp() - since, 0.0)
 
     def ages_s(self) -> dict[str, float | None]:
         """The age of the newest snapshot, scrub and drill. Infinite: there is none. None: unknown."""

@@ -12,7 +12,7 @@ from threefold.cost import traffic
 from threefold.kernel.clock import Clock
 from threefold.kernel.keys import Keyring
 from threefold.kernel.majority import QUORUM
-from threefold.quorum.upgrade_notice import find_notice
+from threefold.quorum.upgrade_notice import UpgradeNotice, find_notice
 from threefold.stores.beacons import read_beacon
 from threefold.stores.fan_out import answers_before_deadline
 from threefold.stores.health import HealthBook
@@ -91,10 +91,9 @@ async def read_drill_time(access: StoreAccess) -> float | None:
     return await _newest_time(access, traffic.key_of("recover"), times)
 
 
-async def read_upgrade(access: StoreAccess) -> str | None:
-    """Says that an upgrade of PostgreSQL is in progress; empty if none is."""
+async def read_upgrade(access: StoreAccess) -> UpgradeNotice | None:
     notice, certain = await find_notice(access.stores, access.keyring)
-    return (notice.sentence if notice.in_progress else "") if certain else None
+    return notice if certain else None
 
 
 async def _newest_time(access: StoreAccess, key: str, times: Callable[[bytes], list[str]]) -> float | None:

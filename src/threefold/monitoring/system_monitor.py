@@ -33,7 +33,7 @@ _MAX_READ_AGE_S: Final = 3.0
 
 @dataclass(frozen=True, slots=True)
 class MonitorLimits:
-    """From [alerts]. ``max_ages_s``: by snapshot, scrub and drill."""
+    """From [alerts]. ``max_ages_s``: by snapshot, scrub, drill and upgrade."""
 
     delay_s: float = _MAX_INTERVAL_S
     refresh_s: float = SHORT_INTERVAL_S
@@ -100,9 +100,7 @@ class SystemMonitor:
     def _evaluate(self) -> Condition:
         """The current condition. Also counts the time without protection."""
         now, snapshots = self._clock.monotonic(), self._facts.snapshots.value
-        condition = condition_of(
-            self.feed, now, len(snapshots.times) if snapshots else None, self._facts.upgrade.value or ""
-        )
+        condition = condition_of(self.feed, now, len(snapshots.times) if snapshots else None, self._facts.upgrade)
         elapsed, self._evaluated_at = now - self._evaluated_at, now
         self._unprotected_s += elapsed if condition.problem else 0.0
         self._unprotected_for_s = self._unprotected_for_s + elapsed if condition.problem else 0.0
@@ -114,6 +112,7 @@ class SystemMonitor:
         # Only the leader: the caches of two processes would contradict each other for minutes.
         if self.feed.leads(self._clock.monotonic()):
             yield from faults.of_tasks(self._facts.ages_s(), self.limits.max_ages_s)
+            yield from faults.of_upgrade(self._facts.upgrade_age_s(), self.limits.max_ages_s.get("upgrade", 0.0))
             yield from self.source.findings if self.source else ()
 
     def _led_site(self) -> str | None:

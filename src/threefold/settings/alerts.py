@@ -81,6 +81,10 @@ class Alerts(Section):
     max_drill_age: Duration = Field(
         default=timedelta(days=100), description="A drill is overdue after this time, by default 100d. 0s: never."
     )
+    max_upgrade_age: Duration = Field(
+        default=timedelta(hours=6),
+        description="`threefold upgrade finish` is overdue after this time, by default 6h. 0s: never.",
+    )
     refresh: Duration = Field(
         default=timedelta(minutes=5),
         ge=timedelta(seconds=1),
