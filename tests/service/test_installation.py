@@ -64,7 +64,11 @@ class Administrator:
 def _package(kind: str, root: CleanRoot) -> str:
     """pip's argument for the committed source. The root directory has no compiler: only the wheel has compiled code."""
     clone = root / "/srv/repository"
-    subprocess.run(["git", "clone", "--quiet", "--depth=1", ROOT.as_uri(), clone], check=True)
+    # A new repository, because pip's partial clone of a shallow one can start thousands of git processes.
+    clone.mkdir()
+    commit = "git -c user.name=test -c user.email=test@localhost commit -qm source"
+    script = f'git -C "$0" archive HEAD | tar -x; git init -q; git add .; {commit}; git config uploadpack.allowFilter 1'
+    subprocess.run(["sh", "-ec", script, ROOT], cwd=clone, check=True)
     if kind == "git":
         return "git+file:///srv/repository"
     build = [sys.executable, "-m", "pip", "wheel", "--quiet", "--no-deps", "--no-build-isolation"]
