@@ -240,3 +240,22 @@ async def test_a_planned_move_to_the_copy() -> None:
 
         await managed.result("source", "remove")
         assert await managed.migrate(f"SELECT pubname FROM pg_publication UNION {_SLOTS}") == []
+
+
+@pytest.mark.nightly
+async def test_a_placeholder_row_does_not_exhaust_its_sequence() -> None:
+    async with managed_site() as managed:
+        await managed.migrate(f"INSERT INTO orders VALUES ({2**63 - 1}, 'none'), (DEFAULT, 'tea')")
+        await managed.result("source", "init")
+        await managed.result("source", "promote", "--force")
+        insert = "INSERT INTO orders (item) VALUES ('tea') RETURNING id"
+        assert await as_application(managed.site.primary, insert) == [(1002,)]
+
+
+@pytest.mark.nightly
+async def test_the_slot_of_a_lost_copy_is_removed() -> None:
+    async with managed_site() as managed:
+        await managed.result("source", "init")
+        await managed.site.primary.server.stop()
+        await managed.result("source", "remove")
+        assert await managed.source.sql(_SLOTS) == []

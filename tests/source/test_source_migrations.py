@@ -11,6 +11,7 @@ import pytest
 from tests.managed import ORDER, ManagedSite, managed_site
 
 RELEASES = re.split(r"(?m)^(?=-- )", Path(__file__).with_name("migrations.sql").read_text())[2:]
+_UNUSUAL = re.split(r"(?m)^(?=-- )", Path(__file__).with_name("unusual.sql").read_text())[2:]
 _WRITTEN = ("public.orders", "public.totals", "public.visits")
 
 
@@ -121,6 +122,16 @@ async def test_rows_around_a_migration_apply_exactly_once_without_a_reload() -> 
         managed.start()
         await managed.check_equal()
         assert "table loaded" not in managed.follower.output
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("case", _UNUSUAL, ids=lambda case: case.splitlines()[0][3:])
+async def test_unusual_schemas(case: str) -> None:
+    async with managed_site() as managed:
+        await managed.follow()
+        for transaction in case.strip().split("\n\n"):
+            await managed.migrate(transaction)
+            await managed.check_equal()
 
 
 def _random_change(chance: random.Random) -> str:

@@ -38,7 +38,7 @@ class Table:
     hides_rows: bool  # by row-level security, from this role
     replica_trigger: bool
     published: bool
-    shape: str  # changes with the table's name, its columns and its membership in the publication
+    shape: str  # changes with the table's name, its columns, their types and its membership in the publication
     storage: list[str]  # its file, and the versions of its columns: ALTER TYPE ... USING changes both
     columns: list[Column]
 
@@ -52,7 +52,18 @@ class Table:
         return self.shape != shape or all(new != old for new, old in zip(self.storage, storage, strict=True))
 
 
+# A change of an enum or a composite type changes stored values, also within arrays, domains and other composite types.
+# The version of a table's row type shows a rename that was undone, during which rows may have gone to another table.
 _TABLES: Final = """
+WITH RECURSIVE parts(whole, part) AS (
+  SELECT oid, greatest(typelem, typbasetype) FROM pg_type WHERE oid >= 16384
+  UNION ALL SELECT reltype, atttypid FROM pg_class JOIN pg_attribute ON attrelid = oid WHERE relkind = 'c'),
+type_versions(type, version) AS (
+  SELECT enumtypid, xmin::text::bigint FROM pg_enum
+  UNION SELECT reltype, a.xmin::text::bigint FROM pg_class JOIN pg_attribute a ON attrelid = oid WHERE relkind = 'c'
+  UNION SELECT whole, version FROM type_versions JOIN parts ON part = type),
+types AS MATERIALIZED (
+  SELECT jsonb_object_agg(type, sum) FROM (SELECT type, sum(version) FROM type_versions GROUP BY 1) s)
 SELECT c.oid, n.nspname, c.relname, format('%I.%I', n.nspname, c.relname) AS name, c.relowner::regrole::text AS owner,
   c.relkind = 'p' AS partitioned, EXISTS (SELECT FROM pg_inherits WHERE inhrelid = c.oid) AS has_parent,
   c.relpersistence = 'u' AS unlogged,
@@ -62,13 +73,15 @@ SELECT c.oid, n.nspname, c.relname, format('%I.%I', n.nspname, c.relname) AS nam
   (has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(n.oid, 'USAGE')) IS NOT FALSE AS readable,
   row_security_active(c.oid) AS hides_rows,
   EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgenabled IN ('A', 'R')) AS replica_trigger,
-  p.oid IS NOT NULL AS published, hashtextextended((n.nspname, c.relname, p.oid, a.shape)::text, 0)::text AS shape,
+  p.oid IS NOT NULL AS published, hashtextextended(
+    (n.nspname, c.relname, (SELECT xmin FROM pg_type WHERE oid = c.reltype), p.oid, a.shape)::text, 0)::text AS shape,
   ARRAY[c.relfilenode::text, coalesce(a.versions, '')] AS storage, coalesce(a.columns, '[]') AS columns
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
 LEFT JOIN pg_publication_rel p
   ON p.prrelid = c.oid AND p.prpubid = (SELECT oid FROM pg_publication WHERE pubname = {publication}),
 LATERAL (
-  SELECT array_agg((attnum, attname, atttypid, atttypmod, attgenerated) ORDER BY attnum)::text AS shape,
+  SELECT array_agg((attnum, attname, atttypid, atttypmod, attgenerated, (TABLE types) -> atttypid::text)
+      ORDER BY attnum)::text AS shape,
     sum(a.xmin::text::bigint)::text AS versions,
     json_agg(json_build_array(attnum, attname, format_type(atttypid, atttypmod),
       CASE WHEN attcollation <> t.typcollation THEN ' COLLATE ' || attcollation::regcollation ELSE '' END,

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+from contextlib import AsyncExitStack
 from typing import Final
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import NotFound
+from threefold.kernel.errors import NotFound, Unavailable
 from threefold.kernel.progress import Progress
 from threefold.kernel.report import discard_event
 from threefold.kernel.sql_text import identifier
@@ -48,7 +49,7 @@ def _is_left(table: state.TrackedTable, results: dict[str, TableComparison]) -> 
 
 async def remove(config: SourceConfig, clock: Clock, *, dry_run: bool) -> list[str]:
     """Drop the subscription, the slots and the publication. Returns what the source had. The copy's data stays."""
-    async with on_source(config) as source, on_copy(config) as control:
+    async with on_source(config) as source, AsyncExitStack() as stack:
         slots = await slots_of(source, config)
         removed = [f"slot {each}" for each in slots]
         if await Publication(source, config).exists():
@@ -56,10 +57,14 @@ async def remove(config: SourceConfig, clock: Clock, *, dry_run: bool) -> list[s
         await refuse_if_synchronous(source)
         if dry_run:
             return removed
-        databases = CopyDatabases(control, config, clock)
-        await databases.lock()
-        for name in (config.new_database, config.database):
-            await databases.disconnect(name)
+        try:
+            databases = CopyDatabases(await stack.enter_async_context(on_copy(config)), config, clock)
+        except Unavailable:
+            pass  # the slot of a lost copy would fill the source's disk; PostgreSQL keeps a slot that is in use
+        else:
+            await databases.lock()
+            for name in (config.new_database, config.database):
+                await databases.disconnect(name)
         for slot in slots:
             for _ in range(_RELEASE_POLLS):
                 if (status := await slot_status(source, slot)) and status.active_pid:

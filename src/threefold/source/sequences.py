@@ -56,10 +56,10 @@ async def advance(copy: Session, config: SourceConfig) -> tuple[int, list[str]]:
         furthest, limit = (max, sequence.high) if sequence.step > 0 else (min, sequence.low)
         last = used = await copy.value(f"SELECT last_value FROM {sequence.name}")
         columns = [] if sequence.cycles else await copy.rows(_COLUMNS.format(oid=sequence.oid))
-        for column in columns:
+        for column in columns:  # a row with the sequence's last value is a placeholder, and must not exhaust it
             found = await copy.value(
                 f"SELECT {furthest.__name__}({column.name})::numeric FROM {column.relation} "
-                f"WHERE {column.name} BETWEEN {sequence.low} AND {sequence.high}"
+                f"WHERE {column.name} BETWEEN {sequence.low} AND {sequence.high} AND {column.name} <> {limit}"
             )
             used = used if found is None else furthest(used, int(found))
         steps, left = -((last - used) // sequence.step), (limit - last) // sequence.step

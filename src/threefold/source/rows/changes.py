@@ -56,7 +56,13 @@ class ChangeTarget:
             for name, value in change.new.items()
             if name not in self.unassignable or change.key.get(name, value) != value
         )
-        return f"UPDATE ONLY {self.name} SET {assignments} {where}" if assignments else ""
+        # The old value of an identity outside the key is unknown. If it has changed, the statement must fail.
+        checks = "".join(
+            f"SELECT 1 / ({self._matches(name, change.new[name])})::int FROM ONLY {self.name} {where};"
+            for name in self.unassignable
+            if name in change.new and name not in change.key
+        )
+        return checks + (f"UPDATE ONLY {self.name} SET {assignments} {where}" if assignments else "")
 
     def _matches(self, column: str, value: str | None) -> str:
         name = identifier(column)

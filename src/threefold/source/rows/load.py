@@ -22,10 +22,16 @@ _STAGE: Final = "pg_temp.stage"
 _BUFFER_BYTES: Final = 2**17
 # Old rows may violate a constraint that is NOT VALID.
 _UNVALIDATED: Final = """
+WITH RECURSIVE ancestors(id) AS (
+  SELECT {oid}::oid UNION SELECT inhparent FROM pg_inherits JOIN ancestors ON inhrelid = id)
 SELECT format('ALTER TABLE %s DROP CONSTRAINT %I', conrelid::regclass, conname) AS remove,
   format('ALTER TABLE %s ADD CONSTRAINT %I %s', conrelid::regclass, conname, pg_get_constraintdef(oid)) AS restore
-FROM pg_constraint WHERE contype = 'c' AND NOT convalidated AND coninhcount = 0
-  AND (conrelid = {oid} OR conrelid IN (SELECT relid FROM pg_partition_ancestors({oid})))"""
+FROM pg_constraint WHERE contype IN ('c', 'n') AND NOT convalidated AND coninhcount = 0
+  AND conrelid IN (TABLE ancestors)"""
+_UNVALIDATED_DOMAINS: Final = """
+SELECT format('ALTER DOMAIN %s DROP CONSTRAINT %I', contypid::regtype, conname) AS remove,
+  format('ALTER DOMAIN %s ADD CONSTRAINT %I %s', contypid::regtype, conname, pg_get_constraintdef(oid)) AS restore
+FROM pg_constraint WHERE contypid <> 0 AND NOT convalidated"""
 
 
 async def load(
@@ -37,6 +43,8 @@ async def load(
 ) -> None:
     """The subscription must have passed the snapshot. Raises TableChanging."""
     async with copy.transaction():
+        domains = await copy.rows(_UNVALIDATED_DOMAINS)
+        await copy.rows(";".join(each.remove for each in domains))
         async with snapshot.reading(table) as source_table:
             names = source_table.sent_columns
             columns = ", ".join(map(identifier, names))
@@ -53,7 +61,7 @@ async def load(
         unvalidated = await copy.rows(_UNVALIDATED.format(oid=table.local_oid))
         await copy.rows(";".join(each.remove for each in unvalidated))
         await _replace_rows(copy, table.name, columns)
-        await copy.rows(";".join(each.restore for each in unvalidated))
+        await copy.rows(";".join(each.restore for each in unvalidated + domains))
         await state.mark_equal(copy, table)
 
 

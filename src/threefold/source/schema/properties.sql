@@ -69,7 +69,7 @@ properties(rank, statement, undo) AS (
   FROM sequences WHERE deptype = 'a' AND attname IS NOT NULL
   UNION ALL SELECT 30, format('ALTER TABLE %s ADD CONSTRAINT %I %s', name, conname, pg_get_constraintdef(c.oid)),
     format('ALTER TABLE %s DROP CONSTRAINT %I', name, conname)
-  FROM tables t JOIN pg_constraint c ON conrelid = t.oid WHERE contype = 'c'
+  FROM tables t JOIN pg_constraint c ON conrelid = t.oid WHERE contype = 'c' AND (conislocal OR relispartition)
   UNION ALL SELECT 30, format('ALTER DOMAIN %s ADD CONSTRAINT %I %s', contypid::regtype, conname, pg_get_constraintdef(oid)),
     format('ALTER DOMAIN %s DROP CONSTRAINT %I', contypid::regtype, conname)
   FROM pg_constraint WHERE contypid <> 0 AND contype = 'c' AND connamespace IN (TABLE schemas)

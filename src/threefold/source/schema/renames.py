@@ -48,6 +48,8 @@ async def _rename_columns(copy: Session, have: Table, want: Table, source_number
     names = {each.number: each.name for each in want.columns}
     new = {each: names.get(source_numbers.get(str(each.number), 0)) for each in have.columns if not each.inherited}
     moving = [each for each, name in new.items() if name != each.name and (name or each.name in new.values())]
+    # A generated column is dropped and added again to change the type of a column that it reads.
+    moving += [each for each, name in new.items() if each.generated and not name and each not in moving]
     for column in moving:
         await copy.attempt(f"ALTER TABLE {want.name} RENAME {identifier(column.name)} TO {spare_name(column.number)}")
     for column in moving:
