@@ -29,6 +29,7 @@ from threefold.settings.sections import load
 from threefold.source.assessment import CopyCondition
 
 SOURCE_PASSWORD = 'hidden:by\\the "provider", $HOME'
+STANDBY_NAME = "threefold_source_crm"
 APP_PASSWORD = "password-of-the-shop"
 TIMEOUT_S = 90 * float(os.environ.get("TIMEOUT_FACTOR", "1"))
 ROLES = f"""
@@ -173,7 +174,7 @@ interval = "{interval}"
         await self.until_condition(lambda seen: not seen.faults and seen.facts.complete_at >= now, "following copy")
 
     async def make_synchronous(self) -> None:
-        await self.source.set(synchronous_standby_names="threefold_source")
+        await self.source.set(synchronous_standby_names=STANDBY_NAME)
         await self.until_condition(lambda seen: seen.facts.synchronous, "synchronous copy")
 
     async def check_equal(self, *, written: tuple[str, ...] = ()) -> None:

@@ -133,7 +133,8 @@ def status(config: Config = CONFIG, as_json: Json = False, quiet: Quiet = False)
     output = Output(as_json, quiet)
     source = source_config(settings(config, output), purpose="observe")
     condition = assess_copy(execute(observe(source, SystemClock(), _STATUS_TIMEOUT_S), output), source)
-    output.result(source_view.status_facts(condition), *source_view.status_lines(source.system, condition))
+    facts = {**source_view.status_facts(condition), "standby_name": source.standby_name}
+    output.result(facts, *source_view.status_lines(source, condition))
     raise typer.Exit(1 if condition.faults else 0)
 
 

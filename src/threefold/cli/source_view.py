@@ -14,6 +14,7 @@ from threefold.protect.protection import Assessment, Protection
 
 if TYPE_CHECKING:  # `threefold status` loads these only with [source]
     from threefold.source.assessment import CopyCondition
+    from threefold.source.config import SourceConfig
     from threefold.source.promotion import Promotion
     from threefold.source.publication import SourceFinding
     from threefold.source.rows.compare import TableComparison
@@ -46,10 +47,10 @@ def status_facts(condition: CopyCondition) -> dict[str, Any]:
     }
 
 
-def status_lines(system: str, condition: CopyCondition) -> list[RenderableType]:
+def status_lines(config: SourceConfig, condition: CopyCondition) -> list[RenderableType]:
     facts, state = condition.facts, _state(condition)
     colour = "red" if state == Protection.UNPROTECTED else "yellow" if condition.faults else "green"
-    lines: list[RenderableType] = [f"[bold]{system}[/]: [{colour}]{state}[/]"]
+    lines: list[RenderableType] = [f"[bold]{config.system}[/]: [{colour}]{state}[/]"]
     for each in condition.faults:
         lines.append(f"  {escape(each.text)}")
         lines += [f"  [bold]hint:[/] {escape(each.hint)}"] if each.hint else []
@@ -65,6 +66,7 @@ def status_lines(system: str, condition: CopyCondition) -> list[RenderableType]:
         rows.add_row("confirmed up to", moment(complete_at))
     if facts.retained_bytes is not None:
         rows.add_row("slot", f"{facts.state.slot}, keeps {size(facts.retained_bytes)} on the source")
+    rows.add_row("standby name", config.standby_name)
     compared = "" if facts.compared_s is None or facts.pending else f", all compared within {span(facts.compared_s)}"
     rows.add_row("tables", f"{len(facts.tables)}{compared}")
     return [*lines, rows]

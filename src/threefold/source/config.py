@@ -10,7 +10,6 @@ from typing import Final, Literal
 
 from threefold.kernel.sql_text import literal
 
-STANDBY_NAME: Final = "threefold_source"  # for synchronous_standby_names of the source
 STATE_SCHEMA: Final = "threefold_source"
 _MAX_STEM_BYTES: Final = 36  # a name of PostgreSQL has at most 63
 
@@ -39,6 +38,11 @@ class SourceConfig:
     @property
     def publication(self) -> str:
         return f"threefold_{_stem(self.system.replace('-', '_'))}"
+
+    @property
+    def standby_name(self) -> str:
+        """For synchronous_standby_names of the source. That setting is shared by the copies of all its databases."""
+        return f"threefold_source_{_stem(self.system.replace('-', '_'))}"
 
     @property
     def new_database(self) -> str:

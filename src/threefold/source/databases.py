@@ -67,7 +67,7 @@ class CopyDatabases:
     async def begin(self, source: Session) -> None:
         """Create an empty new copy, in the place of an unfinished one."""
         name = self.config.new_database
-        await refuse_if_synchronous(source)
+        await refuse_if_synchronous(source, self.config)
         await self.disconnect(name, source)
         await self.drop(name)
         try:

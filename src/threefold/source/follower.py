@@ -180,7 +180,8 @@ class Follower:
 
     async def _measure(self, databases: CopyDatabases, keeper: StreamKeeper, source: Session, copy: Session) -> float:
         facts = await self.measurement.take(databases, source, copy)
-        keeper.synchronous = keeper.synchronous or facts.synchronous
+        if facts.slot is not None and facts.slot.sync_state in {"sync", "quorum"}:
+            keeper.synchronous = True
         return self._config.interval_s
 
     async def _save(self, slot: str, source: Session, copy: Session) -> float:

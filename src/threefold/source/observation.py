@@ -11,7 +11,7 @@ import psycopg
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.sql_text import literal
-from threefold.source import catalog, state
+from threefold.source import catalog, standbys, state
 from threefold.source.config import SourceConfig
 from threefold.source.databases import CopyDatabases
 from threefold.source.publication import Publication, SourceFinding
@@ -24,14 +24,12 @@ _COMPLETE_AT: Final = f"{APPLICATION}: complete at "
 _CONFIRM_POLLS: Final = 4
 _CONFIRM_POLL_S: Final = 0.05
 _MIN_SILENCE_S: Final = 30.0
-# Whether every commit waits for this copy: no other standby can confirm in its place, and no role is exempt.
-_WAITS: Final = r"""
+# Whether the commits of all roles wait for the synchronous standbys.
+_WAITS: Final = """
 SELECT (SELECT reset_val FROM pg_settings WHERE name = 'synchronous_commit') IN ('on', 'remote_apply')
   AND NOT EXISTS (SELECT FROM pg_db_role_setting, pg_options_to_table(setconfig)
     WHERE setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
-    AND option_name = 'synchronous_commit' AND lower(option_value) NOT IN ('on', 'true', 'remote_apply'))
-  AND (SELECT count(*) FROM pg_stat_replication WHERE sync_state = 'quorum')
-    <= coalesce(substring(current_setting('synchronous_standby_names') FROM '(\d+)\s*\(')::int, 1)"""
+    AND option_name = 'synchronous_commit' AND lower(option_value) NOT IN ('on', 'true', 'remote_apply'))"""
 
 
 @dataclass(slots=True)
@@ -48,7 +46,7 @@ class CopyFacts:
     tables: list[TrackedTable] = field(default_factory=list)  # whose rows are copied
     complete_at: float | None = None
     slot: Any = None  # from `slot_status`
-    synchronous: bool = False
+    synchronous: bool = False  # every commit of the source needs this copy's confirmation
     schema_current: bool = False
     gaps: list[SourceFinding] = field(default_factory=list)
 
@@ -125,7 +123,12 @@ async def read_source(facts: CopyFacts, source: Session, config: SourceConfig, c
     if slot is not None:
         facts.complete_at = first.clock if slot.confirmed >= first.flushed else facts.complete_at
         facts.streaming = facts.streaming and slot.active_pid is not None
-        facts.synchronous = slot.sync_state in {"sync", "quorum"} and await source.value(_WAITS)
+        facts.synchronous = (
+            slot.sync_state in {"sync", "quorum"}
+            and slot.application_name == config.standby_name
+            and await standbys.is_required(source, config.standby_name)
+            and await source.value(_WAITS)
+        )
     facts.schema_current = facts.state.fingerprint == await catalog.fingerprint(source, config)
     facts.gaps = await Publication(source, config).gaps(await catalog.tables(source, config))
     facts.slot, facts.error = slot, ""

@@ -54,7 +54,7 @@ async def remove(config: SourceConfig, clock: Clock, *, dry_run: bool) -> list[s
         removed = [f"slot {each}" for each in slots]
         if await Publication(source, config).exists():
             removed.append(f"publication {config.publication}")
-        await refuse_if_synchronous(source)
+        await refuse_if_synchronous(source, config)
         if dry_run:
             return removed
         try:

@@ -23,8 +23,8 @@ from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.sql_text import identifier, literal
 from threefold.postgres.conninfo import checked_conninfo
-from threefold.source import state
-from threefold.source.config import STANDBY_NAME, SourceConfig
+from threefold.source import standbys, state
+from threefold.source.config import SourceConfig
 from threefold.source.session import Session
 
 _POLL_S: Final = 0.05
@@ -133,7 +133,7 @@ class Subscription:
 
     def _connection(self) -> str:
         """The empty password overrides PGPASSWORD of the server's environment."""
-        options = {"application_name": STANDBY_NAME, "passfile": self._password_file, "password": ""}
+        options = {"application_name": self._config.standby_name, "passfile": self._password_file, "password": ""}
         return literal(checked_conninfo(self._config.source_dsn, **options))
 
     @asynccontextmanager
@@ -162,19 +162,19 @@ async def slot_status(source: Session, slot: str) -> Any:
     return await source.row(
         "SELECT s.active_pid, (s.confirmed_flush_lsn - '0/0')::bigint AS confirmed, "
         "(pg_current_wal_flush_lsn() - '0/0')::bigint AS flushed, "
-        "(pg_current_wal_flush_lsn() - s.restart_lsn)::bigint AS retained, r.sync_state, "
+        "(pg_current_wal_flush_lsn() - s.restart_lsn)::bigint AS retained, r.sync_state, r.application_name, "
         "extract(epoch FROM statement_timestamp())::float8 AS clock "
         "FROM pg_replication_slots s LEFT JOIN pg_stat_replication r ON r.pid = s.active_pid "
         f"WHERE s.slot_name = {literal(slot)} AND s.wal_status <> 'lost' AND s.confirmed_flush_lsn IS NOT NULL"
     )
 
 
-async def refuse_if_synchronous(source: Session) -> None:
+async def refuse_if_synchronous(source: Session, config: SourceConfig) -> None:
     """Without the slot, commits would wait forever; and the creation of a new slot waits for those commits."""
-    if STANDBY_NAME in await source.value("SHOW synchronous_standby_names"):
+    if await standbys.is_listed(source, config.standby_name):
         raise Refused(
             "the source's commits wait for the copy, so its slot cannot be replaced or removed",
-            hint=f"first remove {STANDBY_NAME} from synchronous_standby_names of the source",
+            hint=f"first remove {config.standby_name} from synchronous_standby_names of the source",
         )
 
 

@@ -1,0 +1,48 @@
+"""The status and `promote` claim no more than they know."""
+
+from __future__ import annotations
+
+import pytest
+from tests.managed import STANDBY_NAME, managed_site
+from tests.pg import cluster
+from tests.processes import until
+
+pytestmark = pytest.mark.long
+
+
+async def test_the_copy_is_synchronous_only_if_no_other_standby_can_confirm() -> None:
+    async with managed_site() as managed, cluster(18) as other:
+        await managed.follow()
+        assert (await managed.result("source", "status"))["standby_name"] == STANDBY_NAME
+        await managed.source.sql("CREATE PUBLICATION other")
+
+        async def connect(slot: str, name: str) -> None:
+            await managed.source.sql(f"SELECT pg_create_logical_replication_slot('{slot}', 'pgoutput')")
+            dsn = managed.source.dsn(application_name=name)
+            await other.sql(f"CREATE SUBSCRIPTION {slot} CONNECTION '{dsn}' PUBLICATION other WITH (create_slot = off)")
+            streams = "SELECT 1 FROM pg_replication_slots JOIN pg_stat_replication ON pid = active_pid "
+            await until(lambda: managed.source.sql(f"{streams} WHERE slot_name = '{slot}' AND flush_lsn > '0/0'"), slot)
+
+        async def synchronous(names: str) -> bool:
+            await managed.source.set(synchronous_standby_names=names)
+            return (
+                await managed.until_condition(lambda seen: seen.facts.slot.sync_state != "async", names)
+            ).facts.synchronous
+
+        assert await synchronous(STANDBY_NAME)
+        for names in (f"FIRST 1 ({STANDBY_NAME}, away)", f"ANY 1 ({STANDBY_NAME}, away)", "*"):
+            assert not await synchronous(names), names
+
+        both = f"FIRST 2 ({STANDBY_NAME}, {STANDBY_NAME}_2)"
+        await connect("second", f"{STANDBY_NAME}_2")
+        assert await synchronous(both)
+        await managed.migrate("INSERT INTO orders (item) VALUES ('confirmed by both')")
+        await connect("third", f"{STANDBY_NAME}_2")
+        assert not await synchronous(both)
+
+        assert await synchronous(STANDBY_NAME)
+        await connect("namesake", STANDBY_NAME.upper())
+        assert not await synchronous(STANDBY_NAME)
+
+        await managed.source.set(synchronous_standby_names=f"{STANDBY_NAME}_2")
+        await managed.result("source", "remove", "--dry-run")
