@@ -67,11 +67,13 @@ class SlowFacts:
         self._scrub = Cached[float](clock)
         self._drill = Cached[float](clock)
 
-    async def refresh(self, access: StoreAccess, primary: Callable[[], PrimaryAddress], interval_s: float) -> None:
+    async def refresh(
+        self, access: StoreAccess, read_slot: Callable[[], Awaitable[float | None]], interval_s: float
+    ) -> None:
         """Read the facts that are due."""
         short_s, known = min(interval_s, SHORT_INTERVAL_S), self.snapshots.value
         await asyncio.gather(
-            self.slot_bytes.refresh(lambda: _read_slot_bytes(primary()), short_s),
+            self.slot_bytes.refresh(read_slot, short_s),
             self.snapshots.refresh(
                 lambda: read_snapshots(access, known), interval_s, force=known is not None and not known.times
             ),
@@ -102,7 +104,7 @@ class SlowFacts:
         return {task: None if at is None else max(now - at, 0.0) for task, at in times.items()}
 
 
-async def _read_slot_bytes(primary: PrimaryAddress) -> float | None:
+async def read_slot_bytes(primary: PrimaryAddress) -> float | None:
     async with read_only_session(primary.dsn, application_name="threefold metrics", timeout_s=3) as link:
         rows = await link.rows(_SLOT_QUERY, primary.slot)
     retained: float | None = rows[0]["retained"] if rows else None

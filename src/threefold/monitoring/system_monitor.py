@@ -18,7 +18,7 @@ from threefold.kernel.report import Report
 from threefold.monitoring import faults, system_metrics
 from threefold.monitoring.condition import Condition, condition_of
 from threefold.monitoring.notifier import Notifier
-from threefold.monitoring.slow_facts import SHORT_INTERVAL_S, SlowFacts
+from threefold.monitoring.slow_facts import SHORT_INTERVAL_S, SlowFacts, read_slot_bytes
 from threefold.monitoring.source_fault import SourceFault
 from threefold.monitoring.stored_facts import StoreAccess
 from threefold.protect.active_site import PrimaryAddress
@@ -128,10 +128,12 @@ class SystemMonitor:
                 )
 
     async def _refresh_facts(self, access: StoreAccess, primary: Callable[[str], PrimaryAddress]) -> None:
-        def active() -> PrimaryAddress:
-            return primary(self.feed.status.site if self.feed.status else "")
+        async def read_slot() -> float | None:
+            if (known := self.feed.slot_bytes(self._clock.monotonic())) is not None:
+                return known  # a login blocks the event loop for milliseconds
+            return await read_slot_bytes(primary(self.feed.status.site if self.feed.status else ""))
 
         await self._clock.sleep(min(self.limits.refresh_s, _MAX_INTERVAL_S))  # the protection starts first
         while True:
-            await self._facts.refresh(access, active, self.limits.refresh_s)
+            await self._facts.refresh(access, read_slot, self.limits.refresh_s)
             await self._clock.sleep(min(self.limits.refresh_s, SHORT_INTERVAL_S))

@@ -23,6 +23,8 @@ class LeaderFeed:
         self.behind_bytes: Mapping[str, int] = {}  # by voting store; known only to the leader
         self.read_at = -inf  # the last attempt to read the beacon
         self._own = False
+        self._slot_bytes: float | None = None
+        self._slot_measured_at = -inf
         self._copy_read_at: dict[str, float] = {}  # by store
         self._changed_at = -inf
         self._observed_at = -inf  # when the newest status was last known
@@ -51,6 +53,13 @@ class LeaderFeed:
             self._unchanged_since = now
         if newer or certain:
             self._observed_at = now
+
+    def slot_measured(self, retained_bytes: float | None, now: float) -> None:
+        self._slot_bytes, self._slot_measured_at = retained_bytes, now
+
+    def slot_bytes(self, now: float) -> float | None:
+        """The WAL that the primary keeps for the slot, if this process has measured it recently."""
+        return self._slot_bytes if now - self._slot_measured_at <= LEADER_SILENT_S else None
 
     def observes(self, now: float) -> bool:
         """Whether this process would have noticed a recent status."""

@@ -26,11 +26,13 @@ from threefold.postgres.dns import with_addresses
 from threefold.postgres.replication import ReplicationLink
 from threefold.protect.active_site import PrimaryAddress
 from threefold.protect.commit_wait import CommitReport, CommitWaitProblem, Effect, PrimaryState, WalSender, problems
+from threefold.protect.leader_feed import LeaderFeed
 from threefold.protect.primary_facts import Override
 
 PERIOD_S: Final = 1.0
 _ANSWER_S: Final = 3.0
 _RECONNECT_S: Final = 2.0
+_PREPARE_AFTER: Final = 2  # executions; planning the query takes the primary longer than running it
 # Settings of these sources (ALTER ROLE, ALTER DATABASE, PGOPTIONS) hide the server's own value from our session.
 _HIDING: Final = frozenset({"global", "user", "database", "database user", "client"})
 _QUERY: Final = """
@@ -39,6 +41,8 @@ SELECT clock_timestamp() AS clock, pg_is_in_recovery() AS in_recovery, current_u
        (SELECT system_identifier FROM pg_control_system()) AS system_identifier,
        pg_has_role('pg_read_all_stats', 'USAGE') AS sees_standbys,
        coalesce((SELECT wal_status = 'lost' FROM pg_replication_slots WHERE slot_name = %(slot)s), false) AS slot_lost,
+       (SELECT (pg_current_wal_lsn() - restart_lsn)::float8 FROM pg_replication_slots
+         WHERE slot_name = %(slot)s AND NOT pg_is_in_recovery()) AS slot_bytes,
        (SELECT coalesce(json_agg(json_build_array(d.datname, r.rolname, c.setting)), '[]')
           FROM pg_db_role_setting o CROSS JOIN unnest(o.setconfig) AS c(setting)
           LEFT JOIN pg_database d ON d.oid = o.setdatabase LEFT JOIN pg_roles r ON r.oid = o.setrole
@@ -56,10 +60,11 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class PrimaryAnswer:
-    """``clock``: the primary's own time when it answered."""
+    """``clock``: the primary's own time when it answered. ``slot_bytes``: the WAL that our slot keeps."""
 
     state: PrimaryState
     clock: datetime
+    slot_bytes: float | None = None
 
 
 class PrimaryLink:
@@ -94,7 +99,7 @@ class PrimaryLink:
         except BaseException:
             self.close()
             raise
-        return PrimaryAnswer(_state(row, self._primary.slot), row["clock"])
+        return PrimaryAnswer(_state(row, self._primary.slot), row["clock"], row["slot_bytes"])
 
     def close(self) -> None:
         """Close the connection without a message to the server."""
@@ -106,7 +111,7 @@ class PrimaryLink:
     async def _connect(self) -> psycopg.AsyncConnection[dict[str, Any]]:
         conninfo = await with_addresses(checked_conninfo(self._primary.dsn, application_name=self._name))
         return await psycopg.AsyncConnection[dict[str, Any]].connect(
-            conninfo, autocommit=True, row_factory=dict_row, prepare_threshold=None
+            conninfo, autocommit=True, row_factory=dict_row, prepare_threshold=_PREPARE_AFTER
         )
 
     async def _rows(self, connection: psycopg.AsyncConnection[dict[str, Any]]) -> list[dict[str, Any]]:
@@ -193,6 +198,8 @@ class WatchDeps(Protocol):
     def report(self) -> Report: ...
     @property
     def commit_log(self) -> CommitLog: ...
+    @property
+    def feed(self) -> LeaderFeed: ...
 
 
 class PrimaryWatch:
@@ -241,6 +248,7 @@ class PrimaryWatch:
             self._since = now
         self._problems, self._answered_at, self._error = found, now, ""
         self._clock_ahead_s = round((answer.clock - self._deps.clock.now()).total_seconds(), 1)
+        self._deps.feed.slot_measured(answer.slot_bytes, now)
         self._deps.commit_log.observe(found, self._deps.report)
         return True
 
