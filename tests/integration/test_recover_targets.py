@@ -20,7 +20,7 @@ from threefold.recover.targets import Immediate, Latest, Position, RestorePoint,
 
 async def test_each_target_is_reached_exactly() -> None:
     stores = three_stores()
-    async with cluster(18) as primary:
+    async with cluster(18, settings={"track_commit_timestamp": "on"}) as primary:
         await fill_table(primary, 10)
         info = await snapshot(primary, stores)
         await primary.sql("SELECT pg_create_restore_point('before')")
@@ -29,7 +29,7 @@ async def test_each_target_is_reached_exactly() -> None:
         ((at,),) = await primary.sql("SELECT clock_timestamp()")
         await asyncio.sleep(0.01)
         await primary.sql("INSERT INTO customer (name, note) VALUES ('two', 'y')")
-        ((last,),) = await primary.sql("SELECT clock_timestamp()")
+        ((last,),) = await primary.sql("SELECT timestamp + '1 microsecond' FROM pg_last_committed_xact()")
         log = await read_file_log(primary)
         primary.server.kill()
         for target, rows in (
