@@ -169,9 +169,11 @@ interval = "{interval}"
         return await self.until_condition(lambda seen: any(text in each.text for each in seen.faults), text)
 
     async def following(self) -> None:
-        """Waits until the status reports no fault, and all commits so far as confirmed."""
+        """Waits until the status reports no fault of the copy, and all commits so far as confirmed."""
         ((now,),) = await self.source.sql("SELECT extract(epoch FROM now())::float8")
-        await self.until_condition(lambda seen: not seen.faults and seen.facts.complete_at >= now, "following copy")
+        await self.until_condition(
+            lambda seen: not seen.faults_of_copy and seen.facts.complete_at >= now, "following copy"
+        )
 
     async def make_synchronous(self) -> None:
         await self.source.set(synchronous_standby_names=STANDBY_NAME)

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.long
 async def test_the_copy_is_synchronous_only_if_no_other_standby_can_confirm() -> None:
     async with managed_site() as managed, cluster(18) as other:
         await managed.follow()
-        assert (await managed.result("source", "status"))["standby_name"] == STANDBY_NAME
+        assert (await managed.result("source", "status", code=1))["standby_name"] == STANDBY_NAME
         await managed.source.sql("CREATE PUBLICATION other")
 
         async def connect(slot: str, name: str) -> None:
@@ -46,3 +46,15 @@ async def test_the_copy_is_synchronous_only_if_no_other_standby_can_confirm() ->
 
         await managed.source.set(synchronous_standby_names=f"{STANDBY_NAME}_2")
         await managed.result("source", "remove", "--dry-run")
+
+
+async def test_a_copy_whose_server_waits_for_no_store_is_unprotected() -> None:
+    async with managed_site() as managed:
+        await managed.follow()
+        await managed.make_synchronous()
+        for names in ("", "ANY 1 (threefold, other)"):
+            await managed.site.primary.set(synchronous_standby_names=names)
+            status = await managed.result("source", "status", code=1)
+            assert (status["state"], status["rpo_seconds"]) == ("unprotected", None)
+            assert "does not wait for the stores" in str(status["reasons"])
+        assert "does not wait for the stores" in str(await managed.result("source", "check"))

@@ -11,6 +11,11 @@ from threefold.source.config import SourceConfig
 from threefold.source.maintenance import problem_hint
 from threefold.source.observation import CopyFacts
 
+WITHOUT_STORES: Final = Reason(
+    Protection.UNPROTECTED,
+    "the copy's server does not wait for the stores, so it confirms changes that they lack",
+    "see `threefold check`",
+)
 RECOVERED: Final = "this copy was recovered, so it does not follow the source"
 RECOVERED_HINT: Final = "to work with it: `threefold source promote`; to follow again: `threefold source init --again`"
 _RUN: Final = "threefold source run"
@@ -30,6 +35,11 @@ class CopyCondition:
     @property
     def promoted(self) -> bool:
         return self.facts.state is not None and self.facts.state.promoted
+
+    @property
+    def faults_of_copy(self) -> tuple[Reason, ...]:
+        """The faults that concern the copy's own data, whatever the stores have."""
+        return tuple(each for each in self.faults if each != WITHOUT_STORES)
 
     @property
     def rpo_s(self) -> float | None:
@@ -57,10 +67,12 @@ def unknown(reason: str) -> CopyCondition:
 
 
 def assess_copy(facts: CopyFacts, config: SourceConfig) -> CopyCondition:
-    faults = [Reason(Protection.UNPROTECTED, *each) for each in _losses(facts, config)] if facts.copy_answered else []
+    losses = [Reason(Protection.UNPROTECTED, *each) for each in _losses(facts, config)] if facts.copy_answered else []
+    follows = facts.copy_answered and facts.state is not None and not (facts.state.promoted or facts.state.recovered)
+    faults = [*losses, WITHOUT_STORES] if follows and not facts.waits_for_stores else [*losses]
     if facts.error:
         faults += unknown(facts.error).faults
-    elif facts.streaming and facts.lag_s is None and not faults:
+    elif facts.streaming and facts.lag_s is None and not losses:
         faults += unknown("its lag is not measured yet").faults
     if (facts.compared_s or 0.0) > 2 * config.compare_every_s + _COMPARISON_GRACE_S:
         faults.append(Reason(Protection.DEGRADED, "the comparison of the rows is overdue", "threefold source compare"))

@@ -11,6 +11,7 @@ import psycopg
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.sql_text import literal
+from threefold.protect.active_site import APPLICATION_NAME
 from threefold.source import catalog, standbys, state
 from threefold.source.config import SourceConfig
 from threefold.source.databases import CopyDatabases
@@ -43,6 +44,7 @@ class CopyFacts:
     has_complete_copy: bool = False
     maintained: bool = False  # by `threefold source run` or `init`
     streaming: bool = False
+    waits_for_stores: bool = False  # the copy's server; otherwise it confirms changes that only its disk has
     tables: list[TrackedTable] = field(default_factory=list)  # whose rows are copied
     complete_at: float | None = None
     slot: Any = None  # from `slot_status`
@@ -108,6 +110,7 @@ async def read_copy(facts: CopyFacts, databases: CopyDatabases, copy: Session) -
     facts.complete_at = float(published) if published else found.complete_at
     status = await Subscription(copy, config, found.slot, databases.clock).status()
     facts.streaming = status is not None and status.streaming and status.waits
+    facts.waits_for_stores = await standbys.is_required(copy, APPLICATION_NAME)
     facts.tables = [each for each in await state.tables(copy) if each.copied]
     facts.error, facts.copy_answered = "the source did not answer in time", True
 

@@ -9,7 +9,9 @@ from typing import Any, Final
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.sql_text import identifier
-from threefold.source import catalog, sequences
+from threefold.protect.active_site import APPLICATION_NAME
+from threefold.source import catalog, sequences, standbys
+from threefold.source.assessment import WITHOUT_STORES
 from threefold.source.catalog import Table
 from threefold.source.config import SourceConfig
 from threefold.source.databases import CopyDatabases
@@ -29,7 +31,6 @@ SELECT current_setting('server_version_num')::int / 10000 AS major, current_sett
   pg_has_role('pg_read_all_stats', 'USAGE') AS reads_statistics,
   current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots) AS free_slots,
   current_setting('max_slot_wal_keep_size') = '-1' AS keeps_all_wal,
-  current_setting('synchronous_standby_names') <> '' AS waits,
   current_setting('max_logical_replication_workers')::int AS workers"""
 
 
@@ -38,6 +39,8 @@ async def check(config: SourceConfig, find_pg_dump: Callable[[int], Path], clock
     async with on_source(config) as source, on_copy(config) as control:
         theirs, ours = await source.row(_SERVER), await control.row(_SERVER)
         found = list(_of_servers(source, theirs, ours))
+        if not await standbys.is_required(control, APPLICATION_NAME):
+            found.append(SourceFinding(WITHOUT_STORES.text, WITHOUT_STORES.hint, blocks=False))
         if theirs.major >= _MIN_MAJOR:
             tables = await catalog.tables(source, config)
             found += await Publication(source, config).gaps(tables)
@@ -67,9 +70,6 @@ def _of_servers(source: Session, theirs: Any, ours: Any) -> Iterator[SourceFindi
     if ours.standby or not ours.workers:
         hint = "it must be a primary with max_logical_replication_workers of 1 or more"
         yield SourceFinding("the copy's server cannot run a subscription", hint)
-    if not ours.waits:
-        text = "the copy's server does not wait for the stores, so it confirms changes that they lack"
-        yield SourceFinding(text, "see `threefold check`", blocks=False)
     if not theirs.reads_statistics:
         text = f"{role} cannot see whether the source's commits wait for the copy"
         yield SourceFinding(text, f"GRANT pg_monitor TO {role}", blocks=False)

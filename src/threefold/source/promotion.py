@@ -11,6 +11,7 @@ from typing import Final
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import NotFound, Refused
 from threefold.kernel.sql_text import identifier
+from threefold.protect.protection import Protection
 from threefold.source import sequences, state
 from threefold.source.assessment import assess_copy
 from threefold.source.config import SourceConfig
@@ -63,8 +64,11 @@ async def promote(config: SourceConfig, clock: Clock, *, planned: bool, force: b
 
 async def _take_last_changes(config: SourceConfig, clock: Clock, found: CopyState) -> float | None:
     condition = assess_copy(await observe(config, clock, 6 * _SOURCE_TIMEOUT_S), config)
-    if condition.rpo_s is None:
-        raise Refused(f"the copy is not ready: {condition.faults[0].text}", hint="see `threefold source status`")
+    for fault in condition.faults_of_copy:
+        if fault.protection is not Protection.DEGRADED:
+            raise Refused(f"the copy is not ready: {fault.text}", hint="see `threefold source status`")
+    if condition.facts.slot is None:
+        raise Refused("the copy no longer follows the source", hint="see `threefold source status`")
     async with on_source(config) as source, on_copy(config, config.database) as copy:
         await catch_up(source, found.slot, clock)
         await sequences.copy_values(source, copy, config)
