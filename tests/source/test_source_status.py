@@ -58,3 +58,21 @@ async def test_a_copy_whose_server_waits_for_no_store_is_unprotected() -> None:
             assert (status["state"], status["rpo_seconds"]) == ("unprotected", None)
             assert "does not wait for the stores" in str(status["reasons"])
         assert "does not wait for the stores" in str(await managed.result("source", "check"))
+
+
+async def test_a_source_that_refuses_the_login_is_not_lost() -> None:
+    async with managed_site() as managed:
+        await managed.result("source", "init")
+        settings = managed.site.config.read_text()
+        for working, broken in (
+            ("env:SOURCE_PASSWORD", "file:missing"),
+            ("dbname=shop", "dbname=shop sslmode=require"),
+        ):
+            managed.site.config.write_text(settings.replace(working, broken))
+            assert "the source answers" in (await managed.result("source", "promote", code=3))["error"]
+        managed.configure()
+        await managed.source.sql("ALTER ROLE copier PASSWORD 'rotated'")
+        assert "--force" in (await managed.result("source", "promote", code=3))["hint"]
+
+        await managed.source.server.stop("immediate")
+        assert not (await managed.result("source", "promote"))["already"]

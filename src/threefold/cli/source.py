@@ -186,7 +186,7 @@ def promote(
     found = settings(config, output)
     address = {"host": host or "127.0.0.1", "hostaddr": ""} if host or port else {}
     dsn = checked_conninfo(found.system.dsn, **address, **({"port": str(port)} if port else {}))
-    source = source_config(found, dsn=dsn, purpose="promote")
+    source = source_config(found, dsn=dsn, purpose="follow" if planned else "promote")
     done = _execute(promotion.promote(source, SystemClock(), planned=planned, force=force), output)
     facts = {**asdict(done), "complete_at": source_view.time_of(done.complete_at)}
     output.result(facts, *source_view.promotion_lines(done))

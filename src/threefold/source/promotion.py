@@ -16,13 +16,14 @@ from threefold.source import sequences, state
 from threefold.source.assessment import assess_copy
 from threefold.source.config import SourceConfig
 from threefold.source.databases import CopyDatabases
+from threefold.source.liveness import source_answers
 from threefold.source.observation import observe
 from threefold.source.schema import roles
 from threefold.source.session import Session, on_copy, on_source
 from threefold.source.state import CopyState
 from threefold.source.subscription import catch_up
 
-_SOURCE_TIMEOUT_S: Final = 5.0
+_OBSERVE_TIMEOUT_S: Final = 30.0
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +51,7 @@ async def promote(config: SourceConfig, clock: Clock, *, planned: bool, force: b
             return Promotion(config.database, found.complete_at, already=True)
         if planned:
             found = replace(found, complete_at=await _take_last_changes(config, clock, found))
-        elif not (force or found.recovered) and not (await observe(config, clock, _SOURCE_TIMEOUT_S)).error:
+        elif not (force or found.recovered) and await source_answers(config):
             raise Refused(
                 "the source answers, and a promotion ends its protection",
                 hint="stop the application and add --planned; --force does not wait for the last changes",
@@ -63,7 +64,7 @@ async def promote(config: SourceConfig, clock: Clock, *, planned: bool, force: b
 
 
 async def _take_last_changes(config: SourceConfig, clock: Clock, found: CopyState) -> float | None:
-    condition = assess_copy(await observe(config, clock, 6 * _SOURCE_TIMEOUT_S), config)
+    condition = assess_copy(await observe(config, clock, _OBSERVE_TIMEOUT_S), config)
     for fault in condition.faults_of_copy:
         if fault.protection is not Protection.DEGRADED:
             raise Refused(f"the copy is not ready: {fault.text}", hint="see `threefold source status`")
