@@ -69,7 +69,8 @@ class Measurement:
             self._saved_position = position
 
     def not_ready(self) -> str:
-        return next((each.text for each in self.condition.faults), "")
+        """Whether the copy's server waits for the stores is in the metrics of the DRaaS server."""
+        return next((each.text for each in self.condition.faults_of_copy), "")
 
     def samples(self) -> Iterator[Sample]:
         facts = self.condition.facts
