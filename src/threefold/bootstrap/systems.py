@@ -17,12 +17,13 @@ from typing import Final
 
 from structlog.contextvars import bound_contextvars
 
-from threefold.bootstrap.components import primary_conninfo, store_configs
-from threefold.bootstrap.keys import keyring_from, opener_of_environment
+from threefold.bootstrap.components import conninfo_of, store_configs
+from threefold.bootstrap.keys import keyring_from, opener_of_environment, wrapped_key_of
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.settings.sections import Settings, load
 from threefold.stores.clients import shared_clients
+from threefold.stores.opening import open_store
 from threefold.telemetry import report
 
 # Runs one system, with its settings and their file, until the event is set.
@@ -48,12 +49,19 @@ def load_system(name: str, file: Path) -> Settings:
     return settings
 
 
+@dataclass(frozen=True, slots=True)
+class _Secrets:
+    digest: bytes = field(repr=False)
+    lacks_key_file: bool
+    lacks_wrapped_key: bool = field(compare=False)  # only a new log needs it, so it causes no restart
+
+
 @dataclass(slots=True)
 class _System:
     name: str
     file: Path
     settings: Settings | None = None  # the last valid ones
-    secrets: bytes | None = None  # their `_digest_of_secrets`; None: not readable yet
+    secrets: _Secrets | None = None  # None: the settings were never usable
     scope: AsyncExitStack = field(default_factory=AsyncExitStack)
     running: bool = False
     stop: asyncio.Event = field(default_factory=asyncio.Event)
@@ -107,7 +115,7 @@ class Supervisor:
         if system is None:
             system = self._systems[name] = _System(name, file)
             await system.scope.enter_async_context(self._scope(name))
-        if _needs_restart(system):
+        if await _needs_restart(system):
             await self._stop(system)
             system.stop = asyncio.Event()
             system.task = asyncio.create_task(self._restart_until_stopped(system))
@@ -149,7 +157,7 @@ class Supervisor:
                 await asyncio.wait_for(system.stop.wait(), max(pause, _MIN_PAUSE_S))
 
     async def _run_once(self, system: _System) -> None:
-        settings, system.secrets = _current_settings(system)
+        settings, system.secrets = await _current_settings(system)
         for warning in settings.warnings() if settings != system.settings else ():
             report(warning, level="warning")
         system.settings, system.running = settings, True
@@ -159,20 +167,21 @@ class Supervisor:
             system.running = False
 
 
-def _needs_restart(system: _System) -> bool:
-    return not system.running or _current_settings(system) != (system.settings, system.secrets)
+async def _needs_restart(system: _System) -> bool:
+    return not system.running or await _current_settings(system) != (system.settings, system.secrets)
 
 
-def _current_settings(system: _System) -> tuple[Settings, bytes | None]:
-    """The settings in the file and the digest of their secrets; if these are unusable, the previous ones.
+async def _current_settings(system: _System) -> tuple[Settings, _Secrets | None]:
+    """The settings in the file and their secrets; if these are unusable, the previous ones.
 
     Raises BadInput if the file was never valid.
     """
     settings = None
     try:
         settings = load_system(system.name, system.file)
-        settings.sites()
-        return settings, _digest_of_secrets(settings)
+        secrets = _read_secrets(settings, system.secrets)
+        if (settings, secrets) != (system.settings, system.secrets):
+            await _check_stores(settings)
     except Exception as error:
         if settings is not None and system.secrets is None:
             return settings, None  # the work fails, and sends a message to the receivers in these settings
@@ -180,18 +189,37 @@ def _current_settings(system: _System) -> tuple[Settings, bytes | None]:
             raise
         report("cannot use the changed settings: the previous ones stay in use", level="error", **_explained(error))
         return system.settings, system.secrets
+    return settings, secrets
 
 
-def _digest_of_secrets(settings: Settings) -> bytes:
-    """Changes with each file that is read to open the stores and the primary. Raises BadInput, Refused, OSError."""
+def _read_secrets(settings: Settings, before: _Secrets | None) -> _Secrets:
+    """Read each file that the work reads to open the stores and the primary. Raises BadInput, Refused, OSError.
+
+    A passphrase can replace the key file, and a sentinel needs no wrapped key. So these two may be unreadable, unless
+    they were readable ``before``.
+    """
     stores = [(astuple(each), each.ca_file and each.ca_file.read_bytes()) for each in store_configs(settings)]
+    sites = [conninfo_of(settings, site.dsn) for site in settings.sites()]
     try:
         keys = list(keyring_from(settings).ids)
     except BadInput:
-        if opener_of_environment() is None:
+        if opener_of_environment() is None or (before and not before.lacks_key_file):
             raise
         keys = []
-    return hashlib.sha256(repr((stores, keys, primary_conninfo(settings))).encode()).digest()
+    lacks_wrapped_key = False
+    try:
+        wrapped_key_of(settings)
+    except ThreefoldError:
+        if before and not before.lacks_wrapped_key:
+            raise
+        lacks_wrapped_key = True
+    return _Secrets(hashlib.sha256(repr((stores, keys, sites)).encode()).digest(), not keys, lacks_wrapped_key)
+
+
+async def _check_stores(settings: Settings) -> None:
+    """Create the clients, which sends no request. The work reuses them (`shared_clients`). Raises BadInput, OSError."""
+    for config in store_configs(settings):
+        await open_store(config).close()
 
 
 def _explained(error: Exception) -> dict[str, str]:
