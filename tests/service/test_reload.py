@@ -37,7 +37,7 @@ class System:
     async def running(self, text: str) -> AsyncIterator[None]:
         self.file.write_text(text)
         stop = asyncio.Event()
-        supervisor = Supervisor(lambda: {"crm": self.file}, self._work, lambda _: nullcontext(), SystemClock())
+        supervisor = Supervisor(lambda: {"crm": self.file}, self._work, lambda _: nullcontext(print), SystemClock())
         task = asyncio.create_task(supervisor.run(stop=stop, reload=self._reload))
         try:
             await self._until_read()

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import socket
-from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
+from collections.abc import AsyncIterator, Callable
+from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 
 from threefold.bootstrap.alerts import channels_of, check_secrets
 from threefold.bootstrap.components import Components, primary_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
+from threefold.monitoring.condition import WorkFailure
 from threefold.monitoring.endpoint import Endpoint, serve_metrics
 from threefold.monitoring.notifier import Notifier
 from threefold.monitoring.source_fault import SourceFault
@@ -30,10 +31,11 @@ class Monitors:
         self._process = process
         self._systems: dict[str, SystemMonitor] = {}
         self._settings: dict[str, Settings] = {}
+        self._open_stores: dict[str, AsyncExitStack] = {}
 
     @asynccontextmanager
-    async def system(self, name: str) -> AsyncIterator[None]:
-        """Report this system until the block ends, whether or not its work runs."""
+    async def system(self, name: str) -> AsyncIterator[Callable[[Exception], None]]:
+        """Report this system until the block ends, whether or not its work runs. Yields a callback for its errors."""
         clock = SystemClock()
         notifier = Notifier(name, f"threefold {self._process} on {socket.gethostname()}", clock, report)
         monitor = self._systems[name] = SystemMonitor(notifier, clock, report)
@@ -41,27 +43,43 @@ class Monitors:
         try:
             with self.endpoint.publishing(monitor.samples, not_ready, system=name):
                 async with background_tasks({"the monitoring": monitor.run, "the alerts": notifier.run}, clock, report):
-                    yield
+                    yield lambda error: monitor.work_failed(_failure(self._process, error))
         finally:
             del self._systems[name]
             self._settings.pop(name, None)
+            await self._replace_stores(name, None)
 
     @asynccontextmanager
     async def observing(
         self, settings: Settings, opening: AbstractAsyncContextManager[Components]
     ) -> AsyncIterator[tuple[Components, LeaderFeed]]:
-        """Enter ``opening``, and monitor through its stores. The settings also apply if that fails."""
+        """Enter ``opening``, and monitor through its stores. The settings also apply if that fails.
+
+        The stores stay open after the block, until the next ones are open or the system ends. Between two runs of its
+        work, the monitor needs them to read the leader's status, and the notifier to avoid duplicate messages.
+        """
         name = settings.system.name
         monitor = self._systems[name]
         if self._settings.get(name, settings).store != settings.store:
+            await self._replace_stores(name, None)
             monitor.forget_observations()
         self._settings[name] = settings
         _configure(monitor, settings)
-        dsns = {site.name: site.dsn for site in settings.sites()}
-        async with opening as parts:
+        async with AsyncExitStack() as stack:
+            parts = await stack.enter_async_context(opening)
             access = StoreAccess(parts.stores, parts.keyring, parts.health, parts.clock)
-            async with monitor.using(access, lambda site: primary_of(settings, dsns.get(site))):
-                yield parts, monitor.feed
+            await stack.enter_async_context(
+                monitor.using(access, lambda site: primary_of(settings, _dsn(settings, site)))
+            )
+            await self._replace_stores(name, stack.pop_all())
+        yield parts, monitor.feed
+
+    async def _replace_stores(self, name: str, new: AsyncExitStack | None) -> None:
+        previous = self._open_stores.pop(name, None)
+        if new is not None:
+            self._open_stores[name] = new
+        if previous is not None:
+            await previous.aclose()
 
 
 @asynccontextmanager
@@ -73,14 +91,26 @@ async def monitoring(process: str, system: str | None, listen: str | None) -> As
             yield monitors
 
 
+def _failure(process: str, error: Exception) -> WorkFailure:
+    """Only the text of a ThreefoldError is known to contain no secret."""
+    protects = process == "protect"
+    subject = "the DRaaS server" if protects else f"the {process}"
+    if isinstance(error, ThreefoldError):
+        return WorkFailure(f"{subject} failed: {error.message}", error.hint or "threefold check", protects)
+    return WorkFailure(f"{subject} failed: {type(error).__name__}", "see `system failed` in its log", protects)
+
+
+def _dsn(settings: Settings, site: str) -> str | None:
+    return next((each.dsn for each in settings.sites() if each.name == site), None)
+
+
 def _source_fault(settings: Settings) -> SourceFault | None:
     if settings.source is None:
         return None
     from threefold.bootstrap.source import copy_condition  # noqa: PLC0415 - only with [source]
 
     async def measure(site: str) -> tuple[Reason, ...]:
-        dsn = next((each.dsn for each in settings.sites() if each.name == site), None)
-        return (await copy_condition(settings, dsn, timeout_s=15)).faults
+        return (await copy_condition(settings, _dsn(settings, site), timeout_s=15)).faults
 
     return SourceFault(measure, 3 * settings.source.interval.total_seconds())
 

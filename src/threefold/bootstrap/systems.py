@@ -28,8 +28,9 @@ from threefold.telemetry import report
 
 # Runs one system, with its settings and their file, until the event is set.
 SystemWork = Callable[[Settings, Path, asyncio.Event], Awaitable[None]]
-# Open as long as the system of this name exists, also while its work fails or a reload restarts it.
-SystemScope = Callable[[str], AbstractAsyncContextManager[None]]
+# Open as long as the system of this name exists, also while its work fails or a reload restarts it. Its value
+# receives each error that ends the work.
+SystemScope = Callable[[str], AbstractAsyncContextManager[Callable[[Exception], None]]]
 
 _MIN_PAUSE_S: Final = 1.0
 _MAX_PAUSE_S: Final = 30.0
@@ -63,6 +64,7 @@ class _System:
     settings: Settings | None = None  # the last valid ones
     secrets: _Secrets | None = None  # None: the settings were never usable
     scope: AsyncExitStack = field(default_factory=AsyncExitStack)
+    on_failure: Callable[[Exception], None] = lambda _: None
     running: bool = False
     stop: asyncio.Event = field(default_factory=asyncio.Event)
     task: asyncio.Task[None] | None = None
@@ -114,7 +116,7 @@ class Supervisor:
         system = self._systems.get(name)
         if system is None:
             system = self._systems[name] = _System(name, file)
-            await system.scope.enter_async_context(self._scope(name))
+            system.on_failure = await system.scope.enter_async_context(self._scope(name))
         if await _needs_restart(system):
             await self._stop(system)
             system.stop = asyncio.Event()
@@ -153,6 +155,7 @@ class Supervisor:
                 ran_long = self._clock.monotonic() - began > 2 * _MAX_PAUSE_S
                 pause = _MIN_PAUSE_S if ran_long else min(max(pause * 2, _MIN_PAUSE_S), _MAX_PAUSE_S)
                 report("system failed", level="error", **_explained(error), again_in_s=pause)
+                system.on_failure(error)
             with suppress(TimeoutError):
                 await asyncio.wait_for(system.stop.wait(), max(pause, _MIN_PAUSE_S))
 

@@ -36,17 +36,34 @@ class Condition:
         return self.assessment.reasons[0] if faulty else None
 
 
-def condition_of(feed: LeaderFeed, now: float, snapshots: int | None, upgrade: str = "") -> Condition:
-    """``snapshots``: their number; None: unknown. ``upgrade``: see `assess`."""
+@dataclass(frozen=True, slots=True)
+class WorkFailure:
+    """The error that ended this process's work for the system. ``protects``: that work is the DRaaS server."""
+
+    text: str
+    hint: str
+    protects: bool
+
+
+def condition_of(
+    feed: LeaderFeed, now: float, snapshots: int | None, upgrade: str = "", failure: WorkFailure | None = None
+) -> Condition:
+    """``snapshots``: their number; None: unknown. ``upgrade``: see `assess`.
+
+    ``failure`` replaces a reason and never changes the state, because another DRaaS server may lead.
+    """
     if not feed.observes(now):
-        return _only(Protection.UNKNOWN, "cannot read the DRaaS server's status from the stores", "threefold status")
+        text = "cannot read the DRaaS server's status from the stores"
+        return _only(Protection.UNKNOWN, text, "threefold status", failure)
+    cause = failure if failure and failure.protects else None
     if feed.status is not None and feed.status.state == "stopped":
-        return _only(Protection.UNPROTECTED, "the DRaaS server was stopped", "threefold protect")
+        return _only(Protection.UNPROTECTED, "the DRaaS server was stopped", "threefold protect", cause)
     if feed.is_silent(now):
-        return _only(Protection.UNPROTECTED, "the DRaaS server does not report", "threefold protect")
+        return _only(Protection.UNPROTECTED, "the DRaaS server does not report", "threefold protect", cause)
     status = feed.current(now)
     if status is None or _precedes_first_write(status):
-        return _only(Protection.UNKNOWN, "the DRaaS server has not reported a measurement yet", "threefold status")
+        text = "the DRaaS server has not reported a measurement yet"
+        return _only(Protection.UNKNOWN, text, "threefold status", cause)
     stores = tuple(
         StoreSeen(line.name, line.state, line.state != "silent", status.accepted_s.get(line.name), line.reason)
         for line in status.stores
@@ -59,8 +76,9 @@ def condition_of(feed: LeaderFeed, now: float, snapshots: int | None, upgrade: s
     return Condition(assessment, {store.name: _store_problem(store) for store in stores})
 
 
-def _only(protection: Protection, text: str, hint: str) -> Condition:
-    return Condition(Assessment(protection, False, (Reason(protection, text, hint),)))
+def _only(protection: Protection, text: str, hint: str, cause: WorkFailure | None) -> Condition:
+    reason = Reason(protection, cause.text, cause.hint) if cause else Reason(protection, text, hint)
+    return Condition(Assessment(protection, False, (reason,)))
 
 
 def _precedes_first_write(status: LeaderStatus) -> bool:

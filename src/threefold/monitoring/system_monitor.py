@@ -1,6 +1,7 @@
 """Observes one system for its metrics and messages, in the DRaaS server, a sentinel or an agent.
 
-It outlives the restarts of the system's work within the process, so a system that cannot start is reported as unknown.
+It outlives the restarts of the system's work within the process, so a system that cannot start is reported, with its
+error.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from functools import partial
+from math import inf
 from typing import Final
 
 from threefold.kernel.clock import Clock
@@ -16,7 +18,7 @@ from threefold.kernel.errors import BadInput
 from threefold.kernel.metrics import Sample
 from threefold.kernel.report import Report
 from threefold.monitoring import faults, system_metrics
-from threefold.monitoring.condition import Condition, condition_of
+from threefold.monitoring.condition import Condition, WorkFailure, condition_of
 from threefold.monitoring.notifier import Notifier
 from threefold.monitoring.slow_facts import SHORT_INTERVAL_S, SlowFacts, read_slot_bytes
 from threefold.monitoring.source_fault import SourceFault
@@ -29,6 +31,7 @@ from threefold.protect.leader_feed import LeaderFeed
 _MAX_INTERVAL_S: Final = 5.0
 _MIN_INTERVAL_S: Final = 0.5
 _MAX_READ_AGE_S: Final = 3.0
+_RECOVERED_AFTER_S: Final = 30.0  # work that has run for this time has overcome its last error
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,6 +52,8 @@ class SystemMonitor:
         self._clock = clock
         self._report = report
         self._access: StoreAccess | None = None
+        self._failure: WorkFailure | None = None
+        self._retried_at = inf  # when the work opened the stores after that failure
         self._facts = SlowFacts(clock)
         self._debouncer = faults.Debouncer()
         self._evaluated_at = clock.monotonic()
@@ -56,8 +61,9 @@ class SystemMonitor:
 
     @asynccontextmanager
     async def using(self, access: StoreAccess, primary: Callable[[str], PrimaryAddress]) -> AsyncIterator[None]:
-        """Use these stores until the block ends. ``primary`` returns the address of a site's PostgreSQL."""
+        """Use these stores until the block ends or the next one begins. ``primary`` returns a site's address."""
         self._access = self.notifier.access = access
+        self._retried_at = self._clock.monotonic()
         refresh = {"the ages for the metrics": partial(self._refresh_facts, access, primary)}
         if self.source is not None:
             refresh["the state of the copy"] = partial(self.source.run, self._led_site, self._clock)
@@ -65,7 +71,12 @@ class SystemMonitor:
             async with background_tasks(refresh, self._clock, self._report):
                 yield
         finally:
-            self._access = self.notifier.access = None
+            if self._access is access:
+                self._access = self.notifier.access = None
+
+    def work_failed(self, failure: WorkFailure) -> None:
+        """Report this as the cause, also during the next attempt, until that leads or has lasted."""
+        self._failure, self._retried_at = failure, inf
 
     def forget_observations(self) -> None:
         """For other stores, which may hold another log."""
@@ -92,15 +103,23 @@ class SystemMonitor:
         """Why this process does not protect the system; empty if it does."""
         if problem := self._evaluate().problem:
             return problem.text
+        if self._failure is not None:
+            return self._failure.text
         return "" if self.feed.leads(self._clock.monotonic()) else "waiting: another DRaaS server leads"
 
     def not_observing(self) -> str:
+        if self._failure is not None and self._retried_at == inf:
+            return self._failure.text
         return "" if self.feed.observes(self._clock.monotonic()) else "too few stores answer"
 
     def _evaluate(self) -> Condition:
         """The current condition. Also counts the time without protection."""
         now, snapshots = self._clock.monotonic(), self._facts.snapshots.value
-        condition = condition_of(self.feed, now, len(snapshots.times) if snapshots else None, self._facts.upgrade)
+        running_s = now - self._retried_at
+        if running_s > _RECOVERED_AFTER_S or (self.feed.leads(now) and self.feed.age_s(now) <= running_s):
+            self._failure = None
+        count = len(snapshots.times) if snapshots else None
+        condition = condition_of(self.feed, now, count, self._facts.upgrade, self._failure)
         elapsed, self._evaluated_at = now - self._evaluated_at, now
         self._unprotected_s += elapsed if condition.problem else 0.0
         self._unprotected_for_s = self._unprotected_for_s + elapsed if condition.problem else 0.0
