@@ -99,6 +99,13 @@ def test_all_systems_share_one_draas_server(systems: Systems) -> None:
     assert "PASSWORD has different values" in systems.install("--all").stderr
 
 
+def test_a_file_of_a_crm_alone_gets_only_the_crm_service(systems: Systems) -> None:
+    systems.add()
+    (systems.folder / "web.toml").write_text('[crm]\ndsn = "dbname=crm"\n')
+    assert [unit for unit in systems.changes("--all") if "web" in unit] == ["threefold-crm@web.service"]
+    assert list(systems.changes("--all", "--role", "sentinel")) == ["threefold-sentinel-all.service"]
+
+
 @pytest.mark.parametrize(
     ("arguments", "settings", "message"),
     [

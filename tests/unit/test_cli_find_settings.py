@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 import typer
 
+from threefold.bootstrap.systems import load_system
 from threefold.cli.find_settings import all_systems, find_settings
 from threefold.cli.help import VerbCommand
 from threefold.cli.options import CONFIG, CURRENT_FOLDER, AllSystems, Config, HomeFolder
@@ -109,6 +110,18 @@ def test_an_unclear_system_is_refused(config_for, arguments, hint):
     with pytest.raises(BadInput) as error:
         config_for(*arguments)
     assert error.value.hint == hint
+
+
+@pytest.mark.usefixtures("config_for")
+def test_all_leaves_out_only_a_valid_file_of_a_crm_alone(tmp_path):
+    crm = '[crm]\ndsn = "dbname=crm"\n'
+    broken = {"no-stores": crm + '[system]\nname = "no-stores"', "not-toml": crm + "[", "typo": crm + "lisen = 1"}
+    for name, text in {"web": crm, **broken}.items():
+        (tmp_path / f"{name}.toml").write_text(text)
+    (tmp_path / "dangling.toml").symlink_to("absent")
+    assert set(all_systems()) == {"crm", "shop", "dangling", *broken}
+    with pytest.raises(BadInput, match=r"unknown key crm\.lisen"):
+        load_system("typo", tmp_path / "typo.toml")
 
 
 @pytest.mark.usefixtures("config_for")

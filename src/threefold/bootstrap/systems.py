@@ -21,7 +21,7 @@ from threefold.bootstrap.components import conninfo_of, store_configs
 from threefold.bootstrap.keys import keyring_from, opener_of_environment, wrapped_key_of
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.settings.sections import Settings, load
+from threefold.settings.sections import Settings, load, load_crm, read_tables
 from threefold.stores.clients import shared_clients
 from threefold.stores.opening import open_store
 from threefold.telemetry import report
@@ -39,8 +39,24 @@ _MAX_START_INTERVAL_S: Final = 1.0
 _STOP_TIMEOUT_S: Final = 30.0
 
 
+def is_crm_only(file: Path) -> bool:
+    """Whether the file has [crm], and no section of a protected system. Raises BadInput."""
+    tables = read_tables(file).keys()
+    return "crm" in tables and tables.isdisjoint({"system", "keys", "store"})
+
+
+def is_valid_crm_only(file: Path) -> bool:
+    """False for each invalid or unreadable file: it may be that of a system that needs protection."""
+    try:
+        return is_crm_only(file) and bool(load_crm(file))
+    except (ThreefoldError, OSError):
+        return False
+
+
 def load_system(name: str, file: Path) -> Settings:
     """The settings of NAME.toml. Raises BadInput, also for another name: two files could else claim one log."""
+    if is_crm_only(file):
+        load_crm(file)  # its error is more useful than that of the missing sections
     settings = load(file)
     if settings.system.name != name:
         raise BadInput(

@@ -37,9 +37,14 @@ def system_files() -> dict[str, Path]:
     return dict(sorted((each.stem, each) for each in files))
 
 
-def all_systems() -> dict[str, Path]:
-    """`system_files` for ``--all``. Raises BadInput if there is none, or if a variable would make them all one."""
-    files = system_files()
+def all_systems(*, with_crm_only: bool = False) -> dict[str, Path]:
+    """`system_files` for ``--all``. Raises BadInput if there is none, or if a variable would make them all one.
+
+    ``with_crm_only``: also the files that describe only a CRM, and so nothing to protect.
+    """
+    from threefold.bootstrap.systems import is_valid_crm_only  # noqa: PLC0415 - only with --all
+
+    files = {name: file for name, file in system_files().items() if with_crm_only or not is_valid_crm_only(file)}
     if not files:
         raise BadInput(
             f"{systems_folder()} has no system",

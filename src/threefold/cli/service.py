@@ -90,7 +90,7 @@ def install(
     _require_one(name, every, "install")
     roles = parse_roles(role)
     if name is None:
-        systems = [read_system(each, file) for each, file in all_systems().items()]
+        systems = [read_system(each, file) for each, file in all_systems(with_crm_only=True).items()]
         services, selection = shared_services(systems, roles, site), "--all"
     else:
         file = system_file(name)

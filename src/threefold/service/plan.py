@@ -46,8 +46,10 @@ def system_services(system: SystemSettings, roles: Sequence[Role], site: str | N
 def shared_services(systems: Sequence[SystemSettings], roles: Sequence[Role], site: str | None) -> list[Service]:
     """The services of all systems, with one process for each of the `SHARED_ROLES`. Raises BadInput."""
     services = []
+    protected = [system for system in systems if isinstance(system.settings, Settings)]
     for role in Role:
-        each = [_service(system, role, site) for system in systems if role in _roles(system, roles)]
+        concerned = protected if protected and role is not Role.CRM else systems
+        each = [_service(system, role, site) for system in concerned if role in _roles(system, roles)]
         if each and role in SHARED_ROLES:
             check_shared_environment(systems)
             each = [_merge(role, each, systems[0].file.parent)]

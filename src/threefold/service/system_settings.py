@@ -11,10 +11,10 @@ from pathlib import Path
 from typing import Any, Final
 
 from threefold.bootstrap.keys import PASSPHRASE, SHARE_FILES
-from threefold.bootstrap.systems import load_system
+from threefold.bootstrap.systems import is_crm_only, load_system
 from threefold.kernel import secret_file
 from threefold.kernel.errors import BadInput
-from threefold.settings.sections import CrmSettings, Settings, load_crm, read_tables
+from threefold.settings.sections import CrmSettings, Settings, load_crm
 
 # An assignment as systemd reads it: a value in quotes may have several lines, and there is no "export".
 _ASSIGNMENT: Final = re.compile(
@@ -60,9 +60,8 @@ class SystemSettings:
 def read_system(name: str, file: Path) -> SystemSettings:
     """Raises BadInput, and Refused if others can read NAME.env."""
     variables = read_variables(file.with_suffix(".env"))
-    tables = read_tables(file)
     with _overrides(variables):
-        settings = load_crm(file) if "crm" in tables and "store" not in tables else load_system(name, file)
+        settings = load_crm(file) if is_crm_only(file) else load_system(name, file)
     return SystemSettings(name, file.absolute(), settings, variables)
 
 
