@@ -44,11 +44,15 @@ groups:
           summary: '{{ $labels.system }}: commits wait, or are confirmed without the stores'
           description: 'For the reason and the remedy, run: threefold status'
 
+      # The second part keeps it pending while the state alternates with "unprotected" and neither state lasts.
       - alert: ThreefoldProtectionUnknown
         expr: |
           min by (system) (threefold_protection_state{state="unknown"}) == 1
+          or max by (system) (ALERTS{alertname="ThreefoldProtectionUnknown", alertstate="pending"})
+            and on (system) threefold_protection_state{state="unprotected"} == 1
+            unless on (system) threefold:firing{alert="Unprotected"}
           or max by (system) (threefold:held{alert="ProtectionUnknown"})
-            unless on (system) threefold_protection_state
+            unless on (system) threefold_protection_state{state=~"protected|degraded"} == 1
         for: 1m
         labels: {severity: critical}
         annotations:
