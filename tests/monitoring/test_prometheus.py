@@ -58,7 +58,8 @@ async def test_each_alert_fires_and_resolves_and_each_panel_has_data() -> None:
 
 def _dashboard_queries() -> dict[str, str]:
     """By the panel's title, with values for Grafana's variables."""
-    text = re.sub(r"\$__\w+", "5m", printed("alerts", "dashboard")).replace("$system", "crm")
+    text = printed("alerts", "dashboard").replace("$__range_s", "300").replace("$__interval", "1s")
+    text = re.sub(r"\$__\w+", "5m", text).replace("$system", "crm")
     queries = {
         panel["title"]: each["expr"] for panel in json.loads(text)["panels"] for each in panel.get("targets", ())
     }

@@ -10,6 +10,7 @@ _WIDTH: Final = 24
 _DATA_SOURCE: Final = {"type": "prometheus", "uid": "${datasource}"}
 _OF_SYSTEM: Final = '{system=~"$system"}'
 _NEVER_S: Final = 10**10  # replaces an infinite age
+_RANGE_STEPS: Final = 1440  # Grafana divides the time range by this to get $__interval
 
 
 def dashboard() -> dict[str, Any]:
@@ -59,11 +60,11 @@ def _protection() -> list[Panel]:
     not_following = f"{_unknown('source_up', 1)} unless on (system) {following}"
     measured = f"max by (system) ({known})"
     worst = f"{measured} == 3 or {measured} unless ({not_following}) or {_unknown('protected', 0)}"
-    unprotected = f"min by (system) (increase(threefold_unprotected_seconds_total{_OF_SYSTEM}[$__range]))"
+    unprotected = _time_without(f"0 < {measured} < 3 unless ({not_following})")
     return [
         _state("Protection", worst, dict(enumerate(states.items()))),
-        _stat("Time unprotected or unknown", unprotected, "s"),
-        _yes_no("Standby ready", "standby_ready"),
+        _stat("Time unprotected or unknown", unprotected, "s") | {"maxDataPoints": _RANGE_STEPS},
+        _yes_no("Standby ready", "standby_ready", "system, site"),  # the active site's agent is always ready
         _yes_no("Mass changes watched", "watcher_up"),
         _graph("Commit wait, 99th percentile", _quantile("commit_wait"), "s"),
         _graph("Oldest change not on two stores", _max("unsettled_age_seconds"), "s"),
@@ -86,8 +87,11 @@ def _stores() -> list[Panel]:
 
 
 def _recovery() -> list[Panel]:
-    oldest = f"1000 * {_max('oldest_recoverable_timestamp_seconds')}"
-    return [*map(_age, ("snapshot", "scrub", "drill")), _stat("Oldest recoverable moment", oldest, "dateTimeAsIso")]
+    oldest = f"1000 * {_max('oldest_recoverable_timestamp_seconds')} or {_unknown('protected', -1)}"
+    return [
+        *map(_age, ("snapshot", "scrub", "drill")),
+        _state("Oldest recoverable moment", oldest, {-1: ("unknown", "orange")}, unit="dateTimeAsIso"),
+    ]
 
 
 def _source() -> list[Panel]:
@@ -134,6 +138,18 @@ def _quantile(metric: str, by: str = "system") -> str:
 def _unknown(metric: str, code: int, by: str = "system") -> str:
     """``code`` for each series of the time range, so that one that has ended stays visible."""
     return f"{code} * group by ({by}) (last_over_time(threefold_{metric}{_OF_SYSTEM}[$__range]))"
+
+
+def _time_without(good: str) -> str:
+    """The seconds of the time range in which the query ``good`` has no result for a system.
+
+    A dead process counts nothing, so this is sampled. The processes' own counters add the faults between two samples.
+    """
+    steps = "[$__range:$__interval]"
+    good_steps = f"count_over_time(({good}){steps}) or {_unknown('protected', 0)}"
+    sampled = f"$__range_s * (1 - ({good_steps}) / scalar(count_over_time(vector(1){steps})))"
+    counted = f"min by (system) (increase(threefold_unprotected_seconds_total{_OF_SYSTEM}[$__range]))"
+    return f'max by (system) (label_replace({counted}, "from", "counter", "", "") or {sampled})'
 
 
 # --- panels ---
