@@ -2,12 +2,23 @@
 
 from __future__ import annotations
 
+import asyncio
+import shutil
+import subprocess
+
 import pytest
-from tests.managed import STANDBY_NAME, managed_site
-from tests.pg import cluster
+from tests.managed import STANDBY_NAME, TIMEOUT_S, managed_site
+from tests.pg import Cluster, cluster
 from tests.processes import until
 
 pytestmark = pytest.mark.long
+
+
+async def _allow_other_standby_names(copy: Cluster) -> None:
+    """The command line has priority over ALTER SYSTEM."""
+    del copy.server.settings["synchronous_standby_names"]
+    await copy.server.stop()
+    await copy.server.start()
 
 
 async def test_the_copy_is_synchronous_only_if_no_other_standby_can_confirm() -> None:
@@ -50,6 +61,7 @@ async def test_the_copy_is_synchronous_only_if_no_other_standby_can_confirm() ->
 
 async def test_a_copy_whose_server_waits_for_no_store_is_unprotected() -> None:
     async with managed_site() as managed:
+        await _allow_other_standby_names(managed.site.primary)
         await managed.follow()
         await managed.make_synchronous()
         for names in ("", "ANY 1 (threefold, other)"):
@@ -76,3 +88,51 @@ async def test_a_source_that_refuses_the_login_is_not_lost() -> None:
 
         await managed.source.server.stop("immediate")
         assert not (await managed.result("source", "promote"))["already"]
+
+
+async def test_a_copy_whose_disk_went_back_in_time_is_repaired_before_it_counts() -> None:
+    async with managed_site() as managed:
+        server = managed.site.primary.server
+        image = server.data_dir.with_name("image")
+        await managed.result("source", "init")
+        await server.stop()
+        await asyncio.to_thread(subprocess.run, ["cp", "-a", server.data_dir, image], check=True)
+        await server.start()
+        managed.start()
+        await managed.migrate("INSERT INTO orders (item) VALUES ('not in the image')")
+        await managed.following()
+        assert "table loaded" not in managed.follower.output
+
+        managed.follower.kill()
+        await server.stop()
+        shutil.rmtree(server.data_dir)
+        image.rename(server.data_dir)
+        await server.start()
+        await managed.fault("if its disk went back in time")
+        await managed.migrate("INSERT INTO orders (item) VALUES ('after the gap')")
+        managed.start()
+        await managed.check_equal()
+        assert "a table differs" in managed.follower.output
+
+        managed.follower.kill()
+        await server.stop()
+        await server.start()
+        assert "went back in time" in str((await managed.result("source", "promote", "--force"))["warnings"])
+
+
+async def test_a_restart_needs_no_comparison_if_the_slot_is_not_ahead() -> None:
+    async with managed_site() as managed:
+        copy = managed.site.primary
+        await _allow_other_standby_names(copy)
+        await managed.follow()
+        managed.follower.kill()
+        await copy.set(synchronous_standby_names="away")  # the worker commits, and does not confirm
+        await managed.migrate("INSERT INTO orders (item) VALUES ('a')")
+        waits = "SELECT 1 FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
+        await until(lambda: copy.sql(waits), "waiting worker", TIMEOUT_S)
+        await copy.server.stop()
+        await copy.server.start()
+        await copy.set(synchronous_standby_names="")
+        await managed.start().wait_for_output("subscription started", TIMEOUT_S)
+        await managed.check_equal()
+        assert "comparing all tables" not in managed.follower.output

@@ -18,6 +18,7 @@ WITHOUT_STORES: Final = Reason(
 )
 RECOVERED: Final = "this copy was recovered, so it does not follow the source"
 RECOVERED_HINT: Final = "to work with it: `threefold source promote`; to follow again: `threefold source init --again`"
+RESTARTED: Final = "the copy's server has restarted, and lacks confirmed changes if its disk went back in time"
 _RUN: Final = "threefold source run"
 _SEE_LOG: Final = "if this lasts, see the log of `threefold source run`"
 _GRAVEST: Final = (Protection.UNPROTECTED, Protection.UNKNOWN, Protection.DEGRADED)
@@ -91,6 +92,8 @@ def _losses(facts: CopyFacts, config: SourceConfig) -> Iterator[tuple[str, str]]
         return
     if not facts.maintained:
         yield "`threefold source run` is not running, so the copy misses schema changes", _RUN
+    if facts.state.restarted:
+        yield RESTARTED, _SEE_LOG
     if facts.state.problem:
         database = config.new_database if facts.building else config.database
         yield facts.state.problem, problem_hint(facts.state.statement, database)

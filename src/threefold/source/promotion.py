@@ -13,7 +13,7 @@ from threefold.kernel.errors import NotFound, Refused
 from threefold.kernel.sql_text import identifier
 from threefold.protect.protection import Protection
 from threefold.source import sequences, state
-from threefold.source.assessment import assess_copy
+from threefold.source.assessment import RESTARTED, assess_copy
 from threefold.source.config import SourceConfig
 from threefold.source.databases import CopyDatabases
 from threefold.source.liveness import source_answers
@@ -108,6 +108,8 @@ async def _open_for_writes(copy: Session, config: SourceConfig, found: CopyState
 async def _incomplete(copy: Session, found: CopyState) -> list[str]:
     tables = await state.tables(copy)
     warnings = [f"table {each.name} may lack changes: {each.pending}" for each in tables if each.pending]
+    if found.restarted and not found.recovered:
+        warnings.append(RESTARTED)
     if found.problem or not found.fingerprint:
         warnings.append(f"the last migration is incomplete: {found.statement or found.problem or 'check the schema'}")
     if kept := await copy.value("SELECT count(*) FROM threefold_source.unapplied"):

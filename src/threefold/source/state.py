@@ -12,6 +12,7 @@ from threefold.source.session import Session
 # The reasons for which a table is pending: its rows may differ from those of the source.
 NOT_LOADED: Final = "not loaded"
 MIGRATED: Final = "changed by a migration"
+UNVERIFIED: Final = "not compared since the restart of the copy's server"
 DIFFERS: Final = "differs from the source"
 
 # Every recovery and every promoted standby has a new timeline.
@@ -20,7 +21,8 @@ ELSE (pg_control_system()).system_identifier || '/' || left(pg_walfile_name(pg_c
 _TABLES: Final = """
 CREATE SCHEMA threefold_source;
 CREATE TABLE threefold_source.state (
-  slot text PRIMARY KEY, server text NOT NULL, promoted bool NOT NULL DEFAULT false,
+  slot text PRIMARY KEY, server text NOT NULL, started_at timestamptz NOT NULL DEFAULT pg_postmaster_start_time(),
+  promoted bool NOT NULL DEFAULT false,
   fingerprint text NOT NULL DEFAULT '', equivalents jsonb NOT NULL DEFAULT '{}',
   problem text NOT NULL DEFAULT '', statement text NOT NULL DEFAULT '', complete_at float8);
 CREATE TABLE threefold_source.tables (
@@ -37,6 +39,7 @@ CREATE TABLE threefold_source.unapplied (
 class CopyState:
     slot: str  # also the name of the subscription; each new copy has another
     recovered: bool  # this is not the server on which the copy was made
+    restarted: bool  # and `record_restart` has not run since: the server may have started from an older disk
     promoted: bool
     fingerprint: str  # of the source's schema when the copy last had the same
     problem: str  # why `statement` of a schema change fails
@@ -68,7 +71,10 @@ async def read(copy: Session) -> CopyState | None:
     """None: the database is not a copy."""
     if await copy.value("SELECT to_regclass('threefold_source.state')") is None:
         return None
-    columns = f"slot, server <> {_SERVER} AS recovered, promoted, fingerprint, problem, statement, complete_at"
+    columns = (
+        f"slot, server <> {_SERVER} AS recovered, started_at <> pg_postmaster_start_time() AS restarted, "
+        "promoted, fingerprint, problem, statement, complete_at"
+    )
     return CopyState(*await copy.row(f"SELECT {columns} FROM threefold_source.state"))
 
 
@@ -95,6 +101,15 @@ async def mark_pending(copy: Session, local_oid: int, reason: str) -> None:
         "UPDATE threefold_source.tables SET version = version + 1, "
         f"pending = CASE pending WHEN {literal(NOT_LOADED)} THEN pending ELSE {literal(reason)} END "
         f"WHERE copied AND (local_oid = {local_oid} OR local_oid IN (SELECT relid FROM pg_partition_tree({local_oid})))"
+    )
+
+
+async def record_restart(copy: Session, *, verified: bool) -> None:
+    """``verified``: the copy is known to have all that it confirmed. Otherwise every table becomes pending."""
+    await copy.rows(
+        "WITH restart AS (UPDATE threefold_source.state SET started_at = pg_postmaster_start_time()) "
+        "UPDATE threefold_source.tables SET version = version + 1, "
+        f"pending = coalesce(nullif(pending, ''), {literal(UNVERIFIED)}) WHERE copied AND NOT {verified}"
     )
 
 

@@ -50,7 +50,7 @@ class TableCheck:
         tables.sort(key=lambda each: self._tried_at.get(each.local_oid, 0.0))
         return bool(
             await self._load([each for each in tables if each.pending in {state.NOT_LOADED, state.DIFFERS}])
-            or await self.compare([each for each in tables if each.pending == state.MIGRATED])
+            or await self.compare([each for each in tables if each.pending in {state.MIGRATED, state.UNVERIFIED}])
             or await self.compare([each for each in tables if not each.pending and self._is_due(each)])
         )
 
@@ -74,7 +74,7 @@ class TableCheck:
             await state.mark_equal(self.copy, table)
             return True
         await state.mark_pending(self.copy, table.local_oid, state.DIFFERS)
-        if not table.pending:
+        if table.pending in {"", state.UNVERIFIED}:
             self.on_difference()
             counts = {"source_rows": result.source_rows, "copy_rows": result.copy_rows}
             self.report(
