@@ -118,7 +118,7 @@ def prometheus(home: Path) -> Iterator[Prometheus]:
     )
     (home / "targets").mkdir()
     documented = HOW_TO.read_text().split("```yaml\n")[1].split("```")[0]
-    config = yaml.safe_load(documented.replace("/var/lib/threefold-metrics", "targets"))
+    config = yaml.safe_load(documented.replace("/var/lib/threefold-metrics", "targets").replace("/var/lib/", ""))
     config["global"] = {"scrape_interval": "1s", "evaluation_interval": "500ms"}
     config["scrape_configs"][0]["file_sd_configs"][0]["refresh_interval"] = "1s"
     (home / "prometheus.yml").write_text(yaml.safe_dump(config))

@@ -10,13 +10,14 @@ from pathlib import Path
 
 import pytest
 
+from tests.monitoring.scraping import HOW_TO
 from tests.pg import folder
 from tests.service.command import Done, threefold, write_secret
 from threefold.kernel.errors import BadInput
 from threefold.service import account
 from threefold.service.system_settings import read_variables
 from threefold.service.unit_folder import delete_units
-from threefold.service.units import Runtime, Service, unit_files, values_of
+from threefold.service.units import Runtime, Service, targets_dir_of, unit_files, values_of
 
 WARM = '[recovery]\nstandby = "warm"\ndata_dir = "standby/data"\n'
 CRM = '[crm]\ndsn = "dbname=crm"\nrecords_url = "http://127.0.0.1:1"\nrecords_token = "file:token"\n'
@@ -85,6 +86,16 @@ def test_a_dry_run_writes_nothing_and_a_second_run_changes_only_what_differs(sys
     assert changed == ["threefold-protect@crm.service"]
     writable = {f"-{systems.folder}/spool", f"-{systems.state}", f"-{systems.state}-metrics"}
     assert set(systems.values("protect@crm", "ReadWritePaths")) == writable
+
+
+@pytest.mark.parametrize("user", ["threefold", "postgres"])
+def test_the_targets_of_each_user_are_printed_and_in_the_documented_configuration(systems: Systems, user: str) -> None:
+    systems.add()
+    options = ["--user", user, "--unit-dir", systems.units]
+    done = threefold("service", "install", "crm", *options, THREEFOLD_SYSTEMS_DIR=str(systems.folder))
+    targets = f"{targets_dir_of((systems.units / 'threefold-protect@crm.service').read_text())}/*.json"
+    assert targets in done.stdout
+    assert targets in HOW_TO.read_text().split("```yaml\n")[1].split("```")[0]
 
 
 def test_all_systems_share_one_draas_server(systems: Systems) -> None:

@@ -84,6 +84,8 @@ def _summary(plan: Installation, create: str, remove: str) -> Iterator[str]:
         yield f"{create:<10} the user {plan.runtime.user}"
     yield from (f"{create:<10} {path}{'/' if is_folder else ''}" for path, is_folder in plan.new_paths.items())
     yield ""
+    if any(service.schedule is None for service in plan.services):
+        yield f"For Prometheus, list in file_sd_configs:  {plan.runtime.targets_dir}/*.json"
 
 
 def _facts(plan: Installation) -> dict[str, Any]:
