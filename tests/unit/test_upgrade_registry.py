@@ -166,7 +166,8 @@ async def test_an_agent_acts_only_if_two_stores_show_no_upgrade(system: _System)
 
     assert await reason("S1") == ""
     assert "too few stores" in await reason("S1", "S2")
-    begun = await write_notice(system.without("S1"), KEYRING, CLOCK, UpgradeNotice(since=_ago(0)))
+    begun, missed = await write_notice(system.without("S1"), KEYRING, CLOCK, UpgradeNotice(since=_ago(0)))
+    assert missed == ["S1"]
     assert "in progress" in await reason("S3")
     await write_notice(system.without("S2"), KEYRING, CLOCK, replace(begun, since=""))
     assert await reason("S1") == ""

@@ -118,8 +118,13 @@ def _open(given: KeyOptions) -> AbstractAsyncContextManager[Components]:
     return open_parts(given.settings(), opener=given.opener(), ask=ask_opener, verb="upgrade")
 
 
-async def _write(parts: Components, notice: UpgradeNotice) -> None:
-    await write_notice(parts.stores, parts.keyring, parts.clock, notice)
+async def _write(given: KeyOptions, parts: Components, notice: UpgradeNotice) -> None:
+    _, missed = await write_notice(parts.stores, parts.keyring, parts.clock, notice)
+    for store in missed:
+        given.output.warn(
+            f"{store} did not record this step; when it answers again, the DRaaS server or "
+            f"`threefold store repair {store}` copies it"
+        )
 
 
 def _now(parts: Components) -> str:
@@ -147,7 +152,7 @@ async def _begin(given: KeyOptions, to_major: int) -> None:
     async with _open(given) as parts:
         seen = await situation_of(parts)
         notice = rules.begin(seen, to_major, _now(parts))
-        await _write(parts, notice)
+        await _write(given, parts, notice)
     if seen.primary is not None and not seen.primary.streams:
         given.output.warn("no DRaaS server streams from the primary: start `threefold protect` before you stop it")
     given.output.result(
@@ -164,7 +169,7 @@ async def _accept(given: KeyOptions, *, back: bool, force: bool, waits: bool) ->
         primary = rules.writable_primary(seen)
         _supported(primary.major)
         notice = rules.accept(seen, _now(parts), back=back, force=force)
-        await _write(parts, notice)
+        await _write(given, parts, notice)
         for problem in primary.problems:
             if problem.effect is Effect.UNCONFIRMED:
                 output.warn(f"{problem.text}; hint: {problem.hint}")
@@ -199,7 +204,7 @@ async def _finish(given: KeyOptions, *, force: bool) -> None:
                     reported = error.message
                     given.output.note(f"waiting: {reported}")
                 await parts.clock.sleep(_FINISH_POLL_S)
-        await _write(parts, notice)
+        await _write(given, parts, notice)
     finished = seen.notice.in_progress
     text = "The upgrade is finished, and fail-over is no longer paused." if finished else "No upgrade is in progress."
     given.output.result({"finished": finished, "version": seen.primary and seen.primary.version}, text)

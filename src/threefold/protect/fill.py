@@ -3,6 +3,8 @@
 A listing only says what may be missing. Each object is decrypted and verified before it is copied (invariant 6). Every
 object is created once, so a copy never replaces anything. An entry is copied only if it counts: it belongs to an epoch
 that is over, or is settled in the current one. Seals are copied only to the other slots.
+
+The notice of an upgrade is the one exception: it is a beacon, and a newer one replaces an older one.
 """
 
 from __future__ import annotations
@@ -18,6 +20,7 @@ from threefold.quorum import object_keys
 from threefold.quorum.check import EntryFilter, check_log_object, fits_slot
 from threefold.quorum.objects import Codec, LogObject, ObjectKind
 from threefold.quorum.obsolete_keys import obsolete_keys_on
+from threefold.quorum.upgrade_notice import copy_notice
 from threefold.stores.confirm import Stored, create_confirmed
 from threefold.stores.store import ObjectStore, Unknown, list_keys
 from threefold.vault.check import check_object
@@ -63,6 +66,8 @@ async def fill(
     """Copy what the sources have and ``target`` lacks. ``counts(epoch, slot)`` says whether an entry counts."""
     answering = list(sources)
     pass_ = _Pass(target, keyring, codec, counts, progress)
+    # First, because its readers count the answer of a store that is still being filled.
+    pass_.complete = await copy_notice({each.name: each for each in (target, *sources)}, [target.name], keyring)
     # Objects that were replaced or are being pruned must not be copied back from a store that still has them.
     replaced = await obsolete_keys_on([target, *sources], keyring) if "keys" in prefixes else frozenset[str]()
     for prefix in prefixes:

@@ -1,4 +1,4 @@
-"""The notice of an upgrade of PostgreSQL, ``beacons/upgrade``. Only `threefold upgrade` writes it.
+"""The notice of an upgrade of PostgreSQL, ``beacons/upgrade``. Only `threefold upgrade` changes it.
 
 While it is in progress, agents neither order a switch nor start PostgreSQL. Its *successor* permits the leader to begin
 a new part of the log for another database system.
@@ -6,26 +6,32 @@ a new part of the log for another database system.
 The notice is written to two stores and read from two, so a reader finds the last completed write. Confirmed changes do
 not depend on it (invariant 2): slot 0 states which system a part belongs to. A successor names the one part that it may
 end, so an old copy of the notice permits nothing once that part has ended.
+
+`copy_notice` keeps the newest notice on two stores when one of them is emptied or replaced. Stores have no conditional
+overwrite, so it could replace a notice that a command writes after its read. Both therefore read again after they have
+written, and the one that reads last restores the newer notice.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import asdict, dataclass, replace
 from typing import Any, Final
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import Unavailable
+from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
 from threefold.kernel.keys import Keyring
 from threefold.kernel.sealed_document import DocumentFormat, nonce_from
 from threefold.quorum.majority import QUORUM
 from threefold.stores.beacons import decode_copies, write_beacon
-from threefold.stores.store import ObjectStore, Unknown
+from threefold.stores.fan_out import answers_before_deadline
+from threefold.stores.store import ABSENT, ObjectStore, Unknown, Unreadable
 
 KEY: Final = "beacons/upgrade"
 _FORMAT: Final = DocumentFormat("upgrade")
 _TIMEOUT_S: Final = 5.0
+_MAX_COPY_ROUNDS: Final = 3
 _STORES_HINT: Final = "see `threefold store status`, then try again"
 
 
@@ -72,12 +78,12 @@ async def find_notice(
         while True:
             done, pending = await asyncio.wait(pending, timeout=within, return_when=asyncio.FIRST_COMPLETED)
             answers = {name: task.result() for name, task in tasks.items() if task.done()}
-            copies = decode_copies(answers, lambda body: _FORMAT.open(body, KEY, keyring, _notice_from))
+            copies = decode_copies(answers, lambda body: _open(body, keyring))
             # Damaged copies do not count, unless no other answer can follow: the notice could never be replaced.
             complete = not (pending or copies.unknown_keys or any(isinstance(a, Unknown) for a in answers.values()))
             certain = complete or len(copies.by_store) + copies.absent >= QUORUM
             if certain or not done or not pending:
-                return copies.newest(lambda each: (each.number, each.written)) or UpgradeNotice(), certain
+                return copies.newest(_order) or UpgradeNotice(), certain
     finally:
         for task in pending:
             task.cancel()
@@ -94,14 +100,57 @@ async def read_notice(stores: Mapping[str, ObjectStore], keyring: Keyring) -> Up
 
 async def write_notice(
     stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, changed: UpgradeNotice
-) -> UpgradeNotice:
-    """Store a changed result of `read_notice`. Raises Unavailable: it is unknown then which notice readers find."""
+) -> tuple[UpgradeNotice, list[str]]:
+    """Store a changed result of `read_notice`. Returns it, and the stores that missed it.
+
+    Raises Unavailable: it is unknown then which notice readers find.
+    """
     notice = replace(changed, number=changed.number + 1, written=clock.now().isoformat(timespec="milliseconds"))
     body = _FORMAT.seal(asdict(notice), KEY, keyring, nonce_from(clock.new_id()))
     answers = await write_beacon(stores, KEY, body, _TIMEOUT_S)
-    if sum(answer is None for answer in answers.values()) < QUORUM:
+    accepted = {name: stores[name] for name, answer in answers.items() if answer is None}
+    if len(accepted) < QUORUM:
         raise Unavailable("fewer than two stores accepted the notice of the upgrade", hint=_STORES_HINT)
-    return notice
+    await copy_notice(accepted, accepted, keyring)
+    return notice, [name for name in stores if name not in accepted]
+
+
+async def copy_notice(stores: Mapping[str, ObjectStore], targets: Collection[str], keyring: Keyring) -> bool:
+    """Bring the newest notice of ``stores`` to those of ``targets`` that have an older one, a damaged one or none.
+
+    Returns whether all stores answered, and no target is left behind.
+    """
+    for _ in range(_MAX_COPY_ROUNDS):
+        answers = await answers_before_deadline(stores, lambda store: store.read(KEY), _TIMEOUT_S)
+        known = {name: a for name, a in answers.items() if isinstance(a, Unreadable) or not isinstance(a, Unknown)}
+        copies = decode_copies(known, lambda body: _open(body, keyring)).by_store
+        newest = max(copies, key=lambda name: _order(copies[name]), default="")
+        body = known.get(newest)
+        if not isinstance(body, bytes):
+            return len(known) == len(stores)
+        behind = [name for name in targets if name in known and _is_behind(known[name], copies[newest], keyring)]
+        if not behind:
+            return len(known) == len(stores)
+        for name in behind:  # the next round shows the result
+            await (stores[name].create if known[name] is ABSENT else stores[name].write)(KEY, body)
+    return False
+
+
+def _is_behind(answer: object, newest: UpgradeNotice, keyring: Keyring) -> bool:
+    try:
+        return not isinstance(answer, bytes) or _order(_open(answer, keyring)) < _order(newest)
+    except UnknownMasterKey:
+        return False  # it may be newer
+    except Damaged:
+        return True
+
+
+def _order(notice: UpgradeNotice) -> tuple[int, str]:
+    return notice.number, notice.written
+
+
+def _open(body: bytes, keyring: Keyring) -> UpgradeNotice:
+    return _FORMAT.open(body, KEY, keyring, _notice_from)
 
 
 def _notice_from(record: Mapping[str, Any]) -> UpgradeNotice:

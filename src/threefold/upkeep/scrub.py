@@ -31,6 +31,7 @@ from threefold.quorum.objects import Codec
 from threefold.quorum.obsolete_keys import obsolete_keys_on
 from threefold.quorum.recovery_reader import Extent, agreed_format, expected_segments, read_extent
 from threefold.quorum.store_status import Format, read_store_statuses
+from threefold.quorum.upgrade_notice import copy_notice
 from threefold.stores.health import HealthBook
 from threefold.stores.store import ObjectStore
 from threefold.upkeep.listing import ListedCopies, holdings, union
@@ -135,6 +136,7 @@ class Scrub:
     async def _run(self, before: ScrubRecord, *, fresh: bool, only: str | None) -> ScrubReport:
         began = self._clock.monotonic()
         repairer = await self._begin(only)
+        await copy_notice(self._all, [only] if only else self._stores, self._keyring)
         resumed = bool(before.run) and not before.finished and not fresh
         known = {finding.key for finding in before.findings if finding.store == only and not finding.mended}
         self._record = (
