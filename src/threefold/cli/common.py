@@ -73,14 +73,13 @@ def execute(work: Coroutine[Any, Any, T], output: Output, *, logs: bool = False,
     ``logs``: log at the normal level, for verbs that run as servers. Otherwise only warnings are logged.
     ``ready``: a server reports to systemd that it has started. False if it calls `notify_ready` itself when it listens.
     """
-    import uvloop  # noqa: PLC0415 - needed only when a verb runs
-
-    from threefold import telemetry  # noqa: PLC0415
+    from threefold import telemetry  # noqa: PLC0415 - needed only when a verb runs
+    from threefold.kernel.event_loop import EventLoop  # noqa: PLC0415
     from threefold.service.notify import notify_ready  # noqa: PLC0415
 
     telemetry.configure(quiet=output.quiet or not (logs or output.as_log))
 
-    with asyncio.Runner(loop_factory=uvloop.new_event_loop) as runner:
+    with asyncio.Runner(loop_factory=EventLoop) as runner:
         if logs and ready:
             runner.get_loop().call_soon(notify_ready)
         return runner.run(work)

@@ -1,20 +1,14 @@
-"""Resolves the host names of a connection string in a daemon thread.
-
-psycopg resolves names in the event loop's thread pool, and a process waits for that pool when it exits. With a DNS
-server that does not answer, `threefold status` would print its output and then hang for half a minute.
-"""
+"""Adds the addresses of its hosts to a connection string."""
 
 from __future__ import annotations
 
-import asyncio
 import socket
-import threading
 from contextlib import suppress
-from ipaddress import ip_address
 
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.resolver import is_name, resolve
 
 
 async def with_addresses(conninfo: str) -> str:
@@ -34,32 +28,11 @@ async def with_addresses(conninfo: str) -> str:
 
 
 def _is_name(host: str) -> bool:
-    if not host or host.startswith(("/", "@")):  # a socket's folder
-        return False
-    with suppress(ValueError):
-        ip_address(host)
-        return False
-    return True
+    return is_name(host) and not host.startswith(("/", "@"))  # a socket's folder
 
 
 async def _addresses(host: str) -> list[str]:
-    loop = asyncio.get_running_loop()
-    found: asyncio.Future[list[str]] = loop.create_future()
-
-    def set_result(addresses: list[str]) -> None:
-        if not found.done():
-            found.set_result(addresses)
-
-    def look_up() -> None:
-        addresses: list[str] = []
-        with suppress(OSError, UnicodeError):
-            targets = socket.getaddrinfo(host, None, type=socket.SOCK_STREAM)
-            addresses = [str(place[4][0]) for place in targets]
-        with suppress(RuntimeError):  # the loop is closed
-            loop.call_soon_threadsafe(set_result, addresses)
-
-    threading.Thread(target=look_up, name="host lookup", daemon=True).start()
-    addresses = await found
-    if not addresses:
-        raise Unavailable(f"host {host!r} has no address", hint="check the host in system.dsn, and the DNS server")
-    return addresses
+    with suppress(OSError):
+        if found := await resolve(host, None, type=socket.SOCK_STREAM):
+            return [str(place[4][0]) for place in found]
+    raise Unavailable(f"host {host!r} has no address", hint="check the host in system.dsn, and the DNS server")
