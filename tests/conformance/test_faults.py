@@ -112,11 +112,32 @@ async def test_without_any_reply_the_result_is_unknown_after_the_timeout(store: 
     assert await store.read("log/1") is ABSENT
 
 
-async def test_an_incomplete_body_is_unknown(store: ObjectStore, proxy: FaultProxy) -> None:
-    assert await store.create("log/1", b"x" * 9000) is CreateResult.CREATED
+@pytest.mark.parametrize("key", ["log/1", "switches/1"])
+async def test_an_incomplete_body_is_unknown(store: ObjectStore, proxy: FaultProxy, key: str) -> None:
+    assert await store.read(key) is ABSENT
+    assert await store.create(key, b"x" * 9000) is CreateResult.CREATED
     proxy.do(Fault.HALF_BODY, times=1)
-    assert isinstance(await store.read("log/1"), Unknown)
-    assert await store.read("log/1") == b"x" * 9000
+    assert isinstance(await store.read(key), Unknown)
+    assert await store.read(key) == b"x" * 9000
+
+
+async def test_polling_over_direct_connections_gives_only_definite_answers(
+    store: ObjectStore, proxy: FaultProxy
+) -> None:
+    assert await store.read("format") is ABSENT  # the first answer, which always comes through obstore
+    assert await store.read("switches/1") is ABSENT
+    for status, code in ((404, ""), (404, "NoSuchBucket"), (403, "AccessDenied"), (503, "SlowDown")):
+        proxy.do(Fault.ANSWER, status=status, code=code)
+        assert isinstance(await store.read("switches/1"), Unknown)
+        assert isinstance(await store.write("beacons/1", b"x"), Unknown)
+    for fault in (Fault.BLACK_HOLE, Fault.CUT, Fault.LOSE_REPLY):
+        proxy.do(fault)
+        assert isinstance(await store.read("switches/1"), Unknown)
+        assert isinstance(await store.write("beacons/1", b"x"), Unknown)
+    proxy.heal()
+    for body in (b"first", bytes(range(256)) * 8192):
+        assert await store.write("beacons/a b", body) is None
+        assert await store.read("beacons/a b") == body
 
 
 async def test_a_late_first_byte_is_accepted_until_the_timeout(store: ObjectStore, proxy: FaultProxy) -> None:

@@ -15,11 +15,12 @@ def clients(**changes):
     return open_clients(config, location_of(config))
 
 
-def test_prefixes_share_a_client_but_no_connection_for_commits():
+def test_prefixes_share_a_client_and_the_direct_connections():
     with shared_clients():
         crm, shop = clients(), clients(name="first", url="s3://bucket/shop")
     assert crm.client is shop.client
-    assert crm.creates is not shop.creates
+    assert crm.direct.pool is shop.direct.pool
+    assert clients().direct.pool is not crm.direct.pool
     assert clients().client is not crm.client
 
 
@@ -30,3 +31,4 @@ def test_prefixes_share_a_client_but_no_connection_for_commits():
 def test_other_settings_get_their_own_client(change):
     with shared_clients():
         assert clients().client is not clients(**change).client
+        assert (clients().direct.pool is clients(**change).direct.pool) == ("endpoint" not in change)

@@ -242,8 +242,7 @@ def active_site_reader(parts: Components, overdue: StaleSwitchMonitor | None = N
 
 def write_requests(parts: Components) -> dict[str, int]:
     """The number of requests that created or overwrote an object, by store, since the start. They cost the most."""
-    writing = {StoreOperation.CREATE, StoreOperation.WRITE}
     return {
-        name: sum(traffic.requests for traffic in store.traffic() if traffic.operation in writing)
+        name: store.requests(StoreOperation.CREATE, StoreOperation.WRITE)
         for name, store in (parts.all_stores or parts.stores).items()
     }

@@ -27,9 +27,10 @@ from threefold.stores.address import (
     region_of,
 )
 from threefold.stores.environment import IDENTITY, provider_variables
+from threefold.stores.http_pool import ConnectionPool
 from threefold.stores.remote import Clients
 from threefold.stores.s3_bulk import S3BulkCreates
-from threefold.stores.s3_create import S3Creates
+from threefold.stores.s3_direct import DirectS3
 from threefold.stores.s3_lock import S3Locks
 
 # The network may drop an idle connection silently, and the next request on it would time out. So idle connections are
@@ -46,7 +47,8 @@ def shared_clients() -> Iterator[None]:
     """Within this context, stores that differ only in name and prefix share obstore's client and its connections.
 
     All stores with the same certificates share a TLS context. Reading the certificates is most of the time and of the
-    memory that it takes to open a store. The connections for commits are never shared.
+    memory that it takes to open a store. Stores at one endpoint also share the direct connections, whatever their
+    credentials, because each request has its own signature.
     """
     token = _shared.set({})
     try:
@@ -68,13 +70,19 @@ def open_clients(config: StoreConfig, place: StoreLocation) -> Clients:
     """Create the clients without connecting. Raises BadInput."""
     settings = repr(astuple(replace(config, name="", url=f"{place.scheme}://{place.bucket}")))
     client = _once((settings, _certificates(config)), partial(_provider_client, config, place))
-    direct = _direct_arguments(config, place)
-    if direct is None:
+    arguments = _direct_arguments(config, place)
+    if arguments is None:
         return Clients(client)
-    clock = SystemClock()
-    creates = S3Creates(**direct, clock=clock)
-    bulk = S3BulkCreates(direct["endpoint"], direct["tls"], creates.signed_head)
-    return Clients(client, creates, S3Locks(**direct, clock=clock, mode=config.lock_mode), bulk)
+    clock, endpoint, tls = SystemClock(), arguments["endpoint"], arguments.pop("tls")
+    pool = _once((endpoint, tls), partial(connection_pool, endpoint, tls))
+    direct = DirectS3(**arguments, pool=pool, clock=clock)
+    locks = S3Locks(**arguments, tls=tls, clock=clock, mode=config.lock_mode)
+    return Clients(client, direct, locks, S3BulkCreates(endpoint, tls, direct.signed_head))
+
+
+def connection_pool(endpoint: str, tls: ssl.SSLContext | None) -> ConnectionPool:
+    url = urlsplit(endpoint)
+    return ConnectionPool(url.hostname or "", url.port or PORTS[url.scheme], tls)
 
 
 def _provider_client(config: StoreConfig, place: StoreLocation) -> S3Store | GCSStore | AzureStore:

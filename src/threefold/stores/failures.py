@@ -104,7 +104,7 @@ def of_status(status: int, text: str) -> Failure:
 
 
 def not_connected(error: OSError) -> Failure:
-    """Interpret the error of a direct connection (s3_create.py, s3_lock.py) that could not be opened."""
+    """Interpret the error of a direct connection (http_pool.py, s3_lock.py) that could not be opened."""
     if isinstance(error, ssl.SSLCertVerificationError):
         reason, hint = hints.of_certificate(error.verify_message)
         return Failure(reason, hint=hint)

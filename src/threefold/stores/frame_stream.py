@@ -17,7 +17,7 @@ import httptools
 from threefold.kernel import frames
 from threefold.kernel.clock import Clock
 from threefold.stores.failures import SILENT
-from threefold.stores.s3_create import S3Creates
+from threefold.stores.s3_direct import DirectS3
 from threefold.stores.store import CreateResult, StreamAnswers, StreamListener, Unknown
 
 # The pause after an attempt to connect. It doubles until a frame creates an object: a proxy may never pass one.
@@ -32,7 +32,7 @@ class FrameStream:
     def __init__(
         self,
         name: str,
-        http: Callable[[], S3Creates | None],
+        http: Callable[[], DirectS3 | None],
         listener: StreamListener,
         *,
         root: str,
@@ -110,7 +110,7 @@ class FrameStream:
             self._timer = self._loop.call_later(max(left, 0.001), self._check_overdue)
             return
         if (http := self._http()) is not None:
-            http.close_idle()  # the network may have dropped these connections too
+            http.pool.close_idle()  # the network may have dropped these connections too
         self._disconnect(SILENT)
 
     def _lost(self, transport: asyncio.Transport) -> None:
@@ -133,7 +133,7 @@ class FrameStream:
 
     def _connect_soon(self, now: float) -> None:
         http = self._http()
-        if http is not None and http.offers_frames and now >= self._retry_at and not self._busy:
+        if http is not None and http.pool.offers_frames and now >= self._retry_at and not self._busy:
             self._retry_at = now + self._retry_s
             self._retry_s = min(2 * self._retry_s, _RETRY_MAX_S)
             self._connecting = self._loop.create_task(self._connect(http))
@@ -142,13 +142,13 @@ class FrameStream:
     def _busy(self) -> bool:
         return self._transport is not None or (self._connecting is not None and not self._connecting.done())
 
-    async def _connect(self, http: S3Creates) -> None:
+    async def _connect(self, http: DirectS3) -> None:
         """A failure is not reported: the creates over HTTP show whether the store works."""
-        protocol = _Protocol(http, self._loop.create_future(), self._received, self._lost)
         transport = None
         try:
-            async with asyncio.timeout(self._timeout_s):
-                transport = await http.connect(protocol)
+            async with http.pool.opening_stream, asyncio.timeout(self._timeout_s):
+                protocol = _Protocol(http, self._loop.create_future(), self._received, self._lost)
+                transport = await http.pool.connect(protocol)
                 self._listener.requested()
                 session = await protocol.opened
             if session and not transport.is_closing():
@@ -169,7 +169,7 @@ class _Protocol(asyncio.Protocol):
 
     def __init__(
         self,
-        http: S3Creates,
+        http: DirectS3,
         opened: asyncio.Future[bytes],
         received: Callable[[bytes], None],
         lost: Callable[[asyncio.Transport], None],

@@ -21,6 +21,7 @@ from collections import deque
 from collections.abc import Iterable
 from dataclasses import dataclass, field
 from enum import Enum
+from itertools import takewhile
 
 from threefold.kernel.metrics import Histogram
 
@@ -87,7 +88,8 @@ class _Track:
     samples: deque[tuple[float, float]] = field(default_factory=lambda: deque(maxlen=SAMPLES))  # (at, seconds)
 
     def recent(self, now: float) -> list[float]:
-        return sorted(seconds for at, seconds in self.samples if now - at <= WINDOW)
+        newest = takewhile(lambda sample: now - sample[0] <= WINDOW, reversed(self.samples))
+        return sorted(seconds for _, seconds in newest)
 
 
 @dataclass(slots=True)
@@ -190,6 +192,11 @@ class HealthBook:
             )
             for name, stats in self._stats.items()
         )
+
+    def latency(self, name: str, operation: StoreOperation, now: float) -> Latency | None:
+        """One line of `snapshot`; None if there was no such request."""
+        track = self._stats[name].tracks.get(operation)
+        return None if track is None else _latency(operation, track, now)
 
     def fastest_first(self, operation: StoreOperation, now: float) -> tuple[str, ...]:
         """All stores, ordered by state, number of consecutive failures and latency. Lost stores are last.

@@ -100,6 +100,10 @@ class ObservedStore:
             )
         )
 
+    def requests(self, *operations: StoreOperation) -> int:
+        """The number of these requests since the start of the process."""
+        return sum(count.requests for (operation, _), count in self._counts.items() if operation in operations)
+
     async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         return await self._watch(StoreOperation.CREATE, key, self._store.create(key, body), sent=len(body))
 

@@ -33,7 +33,7 @@ from threefold.kernel.clock import Clock
 from threefold.stores.failures import Failure, failure_of
 from threefold.stores.frame_stream import FrameStream
 from threefold.stores.s3_bulk import S3BulkCreates
-from threefold.stores.s3_create import S3Creates
+from threefold.stores.s3_direct import DirectS3
 from threefold.stores.s3_lock import S3Locks
 from threefold.stores.store import (
     ABSENT,
@@ -57,6 +57,7 @@ _MAYBE_REDIRECTED = frozenset({0, 400, 403})
 _EXPLANATION_VALID_S = 60.0  # the explanation of a refusal is reused for this time
 SMALL = 1 << 20  # bytes; a connection of 2 Mbit/s transfers this within the default log_timeout
 _SMALL_READ = "format"  # an object that every log has; "absent" also shows that the store works
+_POLLED = ("beacons/", "switches/", _SMALL_READ)  # small objects that idle processes read every few seconds
 _PAGE = 1000  # objects in one listing response of S3 and GCS
 _PAGE_AZURE = 5000
 T = TypeVar("T")
@@ -64,19 +65,19 @@ T = TypeVar("T")
 
 @dataclass(frozen=True, slots=True)
 class Clients:
-    """The clients for one address. ``creates`` handles small creates on S3 with fixed credentials."""
+    """The clients for one address. ``direct`` handles small requests to S3 with fixed credentials."""
 
     client: S3Store | GCSStore | AzureStore
-    creates: S3Creates | None = None
+    direct: DirectS3 | None = None
     locks: S3Locks | None = None
-    bulk: S3BulkCreates | None = None  # large creates, where there is ``creates``
+    bulk: S3BulkCreates | None = None  # large creates, where there is ``direct``
 
 
 class RemoteStore:
     """An ObjectStore that uses ``clients`` and adds ``prefix`` to every key.
 
     Until the store has answered once, ``redirected`` is called after a refusal. It returns clients for another address,
-    or an explanation of the failure.
+    or an explanation of the failure. Polled reads and overwrites use the direct connections after that first answer.
     """
 
     def __init__(
@@ -90,7 +91,7 @@ class RemoteStore:
         clock: Clock,
         redirected: Callable[[Failure], Awaitable[Clients | Failure]] | None = None,
     ) -> None:
-        self._client, self._creates, self._locks = clients.client, clients.creates, clients.locks
+        self._client, self._direct, self._locks = clients.client, clients.direct, clients.locks
         self._redirected = redirected
         self._bulk = clients.bulk
         self._answered = False
@@ -114,34 +115,37 @@ class RemoteStore:
         return self._create_answer(failure)
 
     async def _create(self, key: str, body: bytes) -> Failure | None:
-        if self._creates is not None and len(body) <= SMALL:
-            return await self._creates.create(f"{self._root}{key}", body, self._log_timeout)
-        if self._creates is not None and self._bulk is not None:
+        if self._direct is not None and len(body) <= SMALL:
+            return await self._direct.create(f"{self._root}{key}", body, self._log_timeout)
+        if self._direct is not None and self._bulk is not None:
             request = self._bulk.create(f"{self._root}{key}", body, self._log_timeout)
             return await self._ask_once(self._bulk_timeout, request)
         return await self._put(key, body, "create")
 
     def create_nowait(self, key: str, body: bytes, callback: Callable[[CreateResult | Unknown], None]) -> bool:
         """As `store.create_nowait`, for small bodies, if an idle connection is available."""
-        if self._creates is None or len(body) > SMALL:
+        if self._direct is None or len(body) > SMALL:
             return False
         path = f"{self._root}{key}"
-        return self._creates.create_nowait(
+        return self._direct.create_nowait(
             path, body, self._log_timeout, lambda failure: callback(self._create_answer(failure))
         )
 
     def create_stream(self, listener: StreamListener) -> CreateStream:
         """As `store.create_stream`. It connects only to Threefold's own storage server."""
         return FrameStream(
-            self._name, lambda: self._creates, listener, root=self._root, timeout_s=self._log_timeout, clock=self._clock
+            self._name, lambda: self._direct, listener, root=self._root, timeout_s=self._log_timeout, clock=self._clock
         )
 
     def _create_answer(self, failure: Failure | None) -> CreateResult | Unknown:
         if failure is None:
             return CreateResult.CREATED
+        return CreateResult.EXISTS if failure.exists else self._direct_unknown(failure)
+
+    def _direct_unknown(self, failure: Failure) -> Unknown:
         if 300 <= failure.status < 400:
-            self._creates, self._answered = None, False  # the next request determines the bucket's address
-        return CreateResult.EXISTS if failure.exists else self._unknown(failure)
+            self._direct, self._answered = None, False  # the next request determines the bucket's address
+        return self._unknown(failure)
 
     async def create_locked(self, key: str, body: bytes, until: datetime) -> CreateResult | Unknown:
         if self._locks is None:
@@ -173,10 +177,16 @@ class RemoteStore:
         return self._unknown(failure)
 
     async def write(self, key: str, body: bytes) -> None | Unknown:
+        if self._direct is not None and self._answered and len(body) <= SMALL:
+            failure = await self._direct.write(f"{self._root}{key}", body, self._log_timeout)
+            return None if failure is None else self._direct_unknown(failure)
         failure = await self._put(key, body, "overwrite")
         return None if failure is None else self._unknown(failure)
 
     async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
+        if self._direct is not None and self._answered and (start, length) == (0, None) and key.startswith(_POLLED):
+            whole = await self._direct.read(f"{self._root}{key}", self._log_timeout)
+            return whole if isinstance(whole, bytes) else ABSENT if whole.absent else self._direct_unknown(whole)
         # HTTP has no empty range. So for length 0 one byte is read, to find out whether the object exists.
         end = None if length is None else start + max(length, 1)
         wanted: Any = {"range": (start, end)} if end else {"range": {"offset": start}} if start else None
@@ -228,8 +238,8 @@ class RemoteStore:
 
     async def close(self) -> None:
         """Close the direct connections. obstore closes its own when the client is garbage-collected."""
-        if self._creates is not None:
-            await self._creates.close()
+        if self._direct is not None:
+            await self._direct.close()
         if self._bulk is not None:
             self._bulk.close()
 
@@ -294,7 +304,7 @@ class RemoteStore:
         if isinstance(found, Failure):
             self._refusal = now, failure, found
             return found
-        self._client, self._creates, self._locks = found.client, found.creates, found.locks
+        self._client, self._direct, self._locks = found.client, found.direct, found.locks
         self._bulk = found.bulk
         return None
 

@@ -3,8 +3,8 @@
 A signature covers the SHA-256 of the body. obstore computes it for each store; here the three requests share it. Each
 request has a thread with a blocking socket, so sending and TLS need neither the event loop nor the GIL.
 
-Invariant 7 applies as in s3_create.py: a result is definite only after the complete response was read, no request is
-sent twice, and cancelling a request closes its connection.
+Invariant 7 applies as in http_pool.py: a result is definite only after the complete response was read, and no request
+is sent twice. Cancelling a request closes its connection.
 """
 
 from __future__ import annotations

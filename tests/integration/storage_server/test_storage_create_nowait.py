@@ -12,21 +12,22 @@ from storage_clients import open_obstore
 from storage_process import BUCKET, KEY, SECRET, Launch, StorageProcess
 
 from threefold.kernel.clock import SystemClock
-from threefold.stores.s3_create import S3Creates
+from threefold.stores.clients import connection_pool
+from threefold.stores.s3_direct import DirectS3
 
 
 def _signed(server: StorageProcess, key: str, body: bytes, *, secret: str = SECRET) -> bytes:
     """The bytes of a complete signed request, as the DRaaS server sends it."""
-    creates = S3Creates(
+    creates = DirectS3(
         server.endpoint,
         BUCKET,
         region="khi",
         access_key_id=KEY,
         secret_access_key=secret,
-        tls=None,
+        pool=connection_pool(server.endpoint, None),
         clock=SystemClock(),
     )
-    return creates._head(key, body) + body
+    return creates._create_head(key, body) + body
 
 
 def _statuses(server: StorageProcess, *pieces: bytes, answers: int = 1) -> list[int]:

@@ -16,18 +16,19 @@ from storage_process import BUCKET, KEY, SECRET
 
 from threefold.kernel import frames
 from threefold.kernel.clock import SystemClock
-from threefold.stores.s3_create import S3Creates
+from threefold.stores.clients import connection_pool
+from threefold.stores.s3_direct import DirectS3
 
 
 class Client:
     def __init__(self, server, secret=SECRET, bucket=BUCKET, protocol=frames.PROTOCOL):
-        http = S3Creates(
+        http = DirectS3(
             server.endpoint,
             bucket,
             region="r",
             access_key_id=KEY,
             secret_access_key=secret,
-            tls=None,
+            pool=connection_pool(server.endpoint, None),
             clock=SystemClock(),
         )
         request, session_key = http.upgrade_request()

@@ -24,7 +24,7 @@ from threefold.quorum.slot_view import Scope
 from threefold.stores.health import HealthBook, StoreOperation
 from threefold.stores.observed import ObservedStore
 from threefold.stores.opening import StoreConfig, open_store
-from threefold.stores.s3_create import S3Creates
+from threefold.stores.s3_direct import DirectS3
 
 NAMES = ("S1", "S2", "S3")
 CLOCK = SystemClock()
@@ -92,7 +92,7 @@ async def test_entries_need_no_http_request_and_are_counted(launch, tmp_path, mo
     server = launch(tls_cert=str(tls.certificate), tls_key=str(tls.key)) if secure else launch()
     async with _log([server.endpoint] * 3, ca_file=tls.authority if secure else None) as log:
         await log.use_frames()
-        monkeypatch.delattr(S3Creates, "signed_head")
+        monkeypatch.delattr(DirectS3, "signed_head")
         await log.commit(60)
         await log.assert_three_copies()
         for store in log.stores.values():

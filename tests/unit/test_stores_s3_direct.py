@@ -1,4 +1,4 @@
-"""Small creates over our own connections: each response is assigned to its own request, or discarded."""
+"""Small requests over our own connections: each response is assigned to its own request, or discarded."""
 
 from __future__ import annotations
 
@@ -7,8 +7,10 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
 from threefold.kernel.clock import SystemClock
+from threefold.stores.clients import connection_pool
 from threefold.stores.failures import Failure
-from threefold.stores.s3_create import S3Creates
+from threefold.stores.http_pool import MAX_CONNECTING, MAX_OPEN
+from threefold.stores.s3_direct import DirectS3
 
 _CREATED = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"
 _EXISTS = b"HTTP/1.1 412 Precondition Failed\r\ncontent-length: 0\r\n\r\n"
@@ -20,13 +22,13 @@ Talk = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 async def _request(reader: asyncio.StreamReader) -> bytes:
     """Read a request with its body, and return its key."""
     head = await reader.readuntil(b"\r\n\r\n")
-    length = next(line for line in head.split(b"\r\n") if line.startswith(b"content-length:"))
+    length = next((line for line in head.split(b"\r\n") if line.startswith(b"content-length:")), b":0")
     await reader.readexactly(int(length.partition(b":")[2]))
     return head.split(b" ")[1].rpartition(b"/")[2]
 
 
 @asynccontextmanager
-async def _creates(talk: Talk) -> AsyncIterator[S3Creates]:
+async def _creates(talk: Talk) -> AsyncIterator[DirectS3]:
     async def serve(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         try:
             await talk(reader, writer)
@@ -37,13 +39,13 @@ async def _creates(talk: Talk) -> AsyncIterator[S3Creates]:
 
     server = await asyncio.start_server(serve, "127.0.0.1", 0)
     port = server.sockets[0].getsockname()[1]
-    creates = S3Creates(
+    creates = DirectS3(
         f"http://127.0.0.1:{port}",
         "bucket",
         region="r",
         access_key_id="id",
         secret_access_key="secret",
-        tls=None,
+        pool=connection_pool(f"http://127.0.0.1:{port}", None),
         clock=SystemClock(),
     )
     try:
@@ -53,7 +55,7 @@ async def _creates(talk: Talk) -> AsyncIterator[S3Creates]:
         server.close()
 
 
-async def _create_nowait(creates: S3Creates, key: str, seconds: float = _TIMEOUT_S) -> Failure | None:
+async def _create_nowait(creates: DirectS3, key: str, seconds: float = _TIMEOUT_S) -> Failure | None:
     """The result of `create_nowait`. Fails if no connection is idle."""
     received: asyncio.Future[Failure | None] = asyncio.get_running_loop().create_future()
     assert creates.create_nowait(key, b"body", seconds, received.set_result)
@@ -216,26 +218,83 @@ async def test_a_broken_connection_fails_the_request() -> None:
         assert not failure.absent
 
 
-async def test_a_cancelled_request_closes_its_connection() -> None:
-    closed = asyncio.Event()
-    errors: list[object] = []
-    asyncio.get_running_loop().set_exception_handler(lambda _, context: errors.append(context))
+async def test_a_cancelled_request_keeps_its_connection_and_its_response_is_discarded() -> None:
+    connections = 0
+    arrived, go = asyncio.Event(), asyncio.Event()
 
     async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        while await _request(reader) != b"late":
-            writer.write(_CREATED)
-        if not await reader.read():
-            closed.set()
+        nonlocal connections
+        connections += 1
+        while True:
+            if (key := await _request(reader)) == b"late":
+                arrived.set()
+                await go.wait()
+            writer.write(_EXISTS if key == b"taken" else _CREATED)
 
     async with _creates(talk) as creates:
-        await creates.create("first", b"body", _TIMEOUT_S)
         request = asyncio.create_task(creates.create("late", b"body", _TIMEOUT_S))
-        await asyncio.sleep(0.1)
+        await arrived.wait()
         request.cancel()
         await asyncio.gather(request, return_exceptions=True)
-        await asyncio.wait_for(closed.wait(), 1)
-        assert await creates.create("next", b"body", _TIMEOUT_S) is None
-    assert errors == []
+        assert not creates.pool.has_idle
+        go.set()
+        async with asyncio.timeout(_TIMEOUT_S):
+            while not creates.pool.has_idle:
+                await asyncio.sleep(0.01)
+        assert (await creates.create("taken", b"body", _TIMEOUT_S)).exists
+    assert connections == 1
+
+
+async def test_bursts_use_a_limited_number_of_connections_and_get_their_own_responses() -> None:
+    connections = 0
+
+    async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        nonlocal connections
+        connections += 1
+        while True:
+            key = await _request(reader)
+            await asyncio.sleep(0.1)
+            writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: %d\r\n\r\n%s" % (len(key), key))
+
+    async with _creates(talk) as direct:
+        for _ in range(2):
+            bodies = await asyncio.gather(*(direct.read(str(n), 30) for n in range(300)))
+            assert bodies == [b"%d" % n for n in range(300)]
+    assert MAX_CONNECTING < connections <= MAX_OPEN
+
+
+async def test_a_request_that_waits_for_a_connection_is_not_sent_after_its_timeout() -> None:
+    keys, go = [], asyncio.Event()
+
+    async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        while True:
+            keys.append(await _request(reader))
+            await go.wait()
+            writer.write(_CREATED)
+
+    async with _creates(talk) as creates:
+        busy = asyncio.gather(*(creates.create("busy", b"", 30) for _ in range(MAX_OPEN)))
+        await asyncio.sleep(0)
+        assert (await creates.create("late", b"", 0.2)).silent
+        go.set()
+        assert await busy == [None] * MAX_OPEN
+        assert await creates.create("last", b"", _TIMEOUT_S) is None
+    assert b"late" not in keys
+
+
+async def test_the_connections_stay_open_for_the_other_users_of_a_pool() -> None:
+    async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        while True:
+            await _request(reader)
+            writer.write(_CREATED)
+
+    async with _creates(talk) as creates:
+        creates.pool.add_user("another system")
+        await creates.create("first", b"", _TIMEOUT_S)
+        await creates.close()
+        assert creates.pool.has_idle
+        await creates.pool.remove_user("another system")
+        assert not creates.pool.has_idle
 
 
 async def test_a_response_during_the_cancellation_causes_no_error() -> None:
