@@ -135,6 +135,24 @@ async def test_a_completed_segment_is_announced_immediately_and_other_changes_pe
         await asyncio.gather(beacons, return_exceptions=True)
 
 
+async def test_a_late_beacon_does_not_delay_the_following_ones(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Otherwise the systems of a process would all write at the same moment after its event loop was busy."""
+    setup, now, written = _Setup(), [0.0], []
+
+    async def until_due(seconds: float) -> None:
+        written.append(now[0])
+        now[0] += seconds + (0.75 if len(written) == 1 else 0)
+        if len(written) == 4:
+            raise TimeoutError
+
+    monkeypatch.setattr(setup.leader._deps.clock, "monotonic", lambda: now[0])
+    monkeypatch.setattr(setup.leader.stream, "wait_connected", lambda: asyncio.sleep(0))
+    monkeypatch.setattr(setup.leader, "_until_due", until_due)
+    with pytest.raises(TimeoutError):
+        await setup.leader._beacons()
+    assert written == [0, 2.75, 4, 6]
+
+
 async def test_the_first_beacon_of_an_epoch_is_written_once_the_primary_is_connected() -> None:
     setup = _Setup()
     beacons = asyncio.create_task(setup.leader._beacons())

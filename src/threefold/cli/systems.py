@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import signal
 from collections.abc import Awaitable, Callable
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 from threefold.bootstrap.monitoring import Monitors, monitoring
 from threefold.bootstrap.systems import Supervisor
@@ -19,6 +21,10 @@ from threefold.settings.sections import Settings
 
 MonitoredWork = Callable[["Monitors", "Settings", Path, "asyncio.Event"], Awaitable[None]]
 
+# Above the number of objects that the requests of all systems hold at one time. Otherwise these reach the oldest
+# generation, whose collection delays the commits of every system.
+_GC_THRESHOLD: Final = 20_000
+
 
 def serve_systems(
     verb: str, work: MonitoredWork, config: Path | None, metrics_listen: str | None, output: Output
@@ -29,6 +35,7 @@ def serve_systems(
         return
     all_systems()  # an empty folder is an error at the start, but not at a reload
     raise_open_file_limit()
+    gc.set_threshold(_GC_THRESHOLD)
     execute(_serve_all(verb, work, metrics_listen), output, logs=True)
 
 

@@ -41,7 +41,7 @@ from threefold.quorum.parts import part_of, timeline_of
 from threefold.quorum.send_queue import SendQueue
 from threefold.quorum.store_status import Format, read_store_statuses
 from threefold.quorum.trim import trim
-from threefold.stores.health import StoreHealth, StoreOperation
+from threefold.stores.health import StoreOperation
 from threefold.stores.probe import probe
 from threefold.stores.store import ABSENT
 
@@ -240,7 +240,7 @@ class Leader:
         await self.stream.wait_connected()  # otherwise the first beacon would report that the primary is not connected
         if self.snapshot is not None:
             await self.snapshot.wait_until_checked()
-        waiting = False
+        waiting, due = False, self._deps.clock.monotonic()
         while True:
             began = self._deps.clock.monotonic()
             await self.look_for_newer()
@@ -255,8 +255,9 @@ class Leader:
             answers = await beacon.write_leader(self._deps.stores, status, self._deps.keyring, self._deps.clock)
             self._writes.record(self._deps.stores, answers, self._deps.clock.monotonic())
             # A store that hangs delays a round by a second. Subtract that: waiting servers measure beacon intervals.
-            took = self._deps.clock.monotonic() - began
-            await self._until_due(max(beacon.PERIOD_S - took, 0.1))
+            # Make up for a late start too, or all systems of a process would write together after it was busy.
+            due = max(min(due, began) + beacon.PERIOD_S, began + _MIN_BEACON_INTERVAL_S)
+            await self._until_due(max(due - self._deps.clock.monotonic(), 0.1))
 
     async def _until_due(self, seconds: float) -> None:
         """Sleep until the next beacon is due, or until a WAL segment is settled.
@@ -421,7 +422,6 @@ class Leader:
                 reason = "; ".join(silent) or "the stores take long to answer"
         self._beat += 1
         now = self._deps.clock.monotonic()
-        health = {line.name: line for line in self._deps.health.snapshot(now)}
         status = LeaderStatus(
             epoch=self._leadership.epoch,
             writer=self._leadership.scope.writer,
@@ -441,7 +441,7 @@ class Leader:
             durability="sync" if self._deps.durability.max_lag is None else "async",
             rpo_seconds=round(oldest, 3),
             puts_per_store=dict(self._deps.puts()),
-            stores=(*(self._line(name, health.get(name)) for name in self._deps.stores), *self._joining_line()),
+            stores=(*(self._line(name, now) for name in self._deps.stores), *self._joining_line()),
             memory_bytes=self._process.memory_info().rss,
             site=self._active.site,
             switch=self._active.switch,
@@ -460,14 +460,10 @@ class Leader:
             for name, queue in self.appender.queues.items()
         }
 
-    def _line(self, name: str, health: StoreHealth | None) -> StoreLine:
-        creates = (
-            next((each for each in health.latencies if each.operation is StoreOperation.CREATE), None)
-            if health
-            else None
-        )
+    def _line(self, name: str, now: float) -> StoreLine:
+        creates = self._deps.health.latency(name, StoreOperation.CREATE, now)
         queue = self.appender.queues.get(name)
-        refusal = self._writes.refusal(name, self._deps.clock.monotonic())
+        refusal = self._writes.refusal(name, now)
         return StoreLine(
             name=name,
             state=self._state_of(name, queue, refusal),

@@ -37,7 +37,8 @@ _PREPARE_AFTER: Final = 2  # executions; planning the query takes the primary lo
 _HIDING: Final = frozenset({"global", "user", "database", "database user", "client"})
 _QUERY: Final = """
 SELECT clock_timestamp() AS clock, pg_is_in_recovery() AS in_recovery, current_user AS role,
-       current_setting('synchronous_standby_names') AS standby_names, s.setting, s.source,
+       current_setting('synchronous_standby_names') AS standby_names,
+       current_setting('synchronous_commit') AS setting,
        (SELECT system_identifier FROM pg_control_system()) AS system_identifier,
        pg_has_role('pg_read_all_stats', 'USAGE') AS sees_standbys,
        coalesce((SELECT wal_status = 'lost' FROM pg_replication_slots WHERE slot_name = %(slot)s), false) AS slot_lost,
@@ -52,8 +53,9 @@ SELECT clock_timestamp() AS clock, pg_is_in_recovery() AS in_recovery, current_u
           FROM pg_stat_replication w
           LEFT JOIN pg_replication_slots l ON l.active_pid = w.pid AND l.slot_name = %(slot)s
          WHERE w.state IS NOT NULL) AS senders
-  FROM pg_settings s WHERE s.name = 'synchronous_commit'
 """  # noqa: E501 - a query reads best in whole lines
+# Once for each session, because pg_settings is slow, and a hiding source applies until the session ends.
+_SOURCE_QUERY: Final = "SELECT source FROM pg_settings WHERE name = 'synchronous_commit'"
 
 T = TypeVar("T")
 
@@ -75,6 +77,7 @@ class PrimaryLink:
         self._clock = clock
         self._name = application_name
         self._connection: psycopg.AsyncConnection[dict[str, Any]] | None = None
+        self._source: str | None = None
 
     async def ask(self, within: float = _ANSWER_S) -> PrimaryAnswer:
         """Query the primary. Raises Unavailable or BadInput after ``within`` seconds at the latest."""
@@ -84,7 +87,7 @@ class PrimaryLink:
                 self._connection = await self._deadline(self._connect(), within)
             rows = await self._deadline(self._rows(self._connection), until - self._clock.monotonic())
             row = rows[0]
-            if row["source"] in _HIDING:
+            if self._source in _HIDING:
                 row["setting"] = await self._deadline(self._of_server(), until - self._clock.monotonic())
         except psycopg.OperationalError as error:
             self.close()
@@ -103,7 +106,7 @@ class PrimaryLink:
 
     def close(self) -> None:
         """Close the connection without a message to the server."""
-        connection, self._connection = self._connection, None
+        connection, self._connection, self._source = self._connection, None, None
         if connection is not None:
             _shut_down(connection)
             connection.pgconn.finish()
@@ -115,6 +118,8 @@ class PrimaryLink:
         )
 
     async def _rows(self, connection: psycopg.AsyncConnection[dict[str, Any]]) -> list[dict[str, Any]]:
+        if self._source is None:
+            self._source = (await (await connection.execute(_SOURCE_QUERY)).fetchall())[0]["source"]
         cursor = await connection.execute(_QUERY, {"slot": self._primary.slot})
         return await cursor.fetchall()
 
