@@ -16,6 +16,7 @@ from tests.monitoring.receivers import webhook
 from tests.pg import Cluster, folder
 from tests.ports import free_port
 from tests.processes import until
+from tests.upgrading import Build, empty_cluster, pg_upgrade
 
 from threefold.postgres.server import Server
 
@@ -133,6 +134,33 @@ async def test_a_recovered_copy_leaves_the_slot_alone() -> None:
         await managed.result("source", "init", "--again")
         managed.start()
         await managed.check_equal()
+
+
+@pytest.mark.nightly
+@pytest.mark.postgres15
+async def test_the_copy_is_made_again_after_pg_upgrade() -> None:
+    async with managed_site(15, 15, protected=True) as managed:
+        here, build = managed.site, Build(managed.site)
+        await managed.result("source", "init")
+        await here.done("snapshot")
+        assert "source init --again" in str(await build.run("upgrade", "check", "--to", "18"))
+        await build.run("upgrade", "begin", "--to", "18")
+        assert "ends the copy" in here.processes[-1].output
+        new = await empty_cluster(here)
+        await here.primary.server.stop()
+        await managed.migrate(ORDER)
+        await pg_upgrade(here.primary, new)
+        await new.server.start()
+        here.primary = new
+        await build.run("upgrade", "accept")
+        await build.run("upgrade", "finish")
+        assert "source init --again" in here.processes[-1].output
+        assert await managed.start().ended(TIMEOUT_S) == 4
+
+        await managed.result("source", "init", "--again")
+        managed.start()
+        await managed.check_equal()
+        assert len(await managed.source.sql("SELECT 1 FROM pg_replication_slots WHERE NOT temporary")) == 1
 
 
 async def test_no_confirmed_order_is_lost_with_the_source_and_the_copy() -> None:

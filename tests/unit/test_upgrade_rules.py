@@ -143,3 +143,11 @@ def test_one_setting_names_the_programs_of_each_version(tmp_path: Path) -> None:
     with pytest.raises(BadInput) as missing:
         find_binaries(16, configured)
     assert "postgresql-16" in missing.value.hint
+
+
+@pytest.mark.parametrize("seen", [IDLE, BEGUN, STARTED, ACCEPTED, READY])
+def test_a_major_upgrade_makes_the_copy_of_a_source_again(seen: Situation) -> None:
+    assert "source" not in str(postgresql_steps(seen, 18))
+    steps = postgresql_steps(replace(seen, has_source=True), 18)
+    assert [each.command for each in steps[-2:]] == ["threefold source init --again", "threefold source run"]
+    assert ("ends the copy" in str(steps)) == (seen in (IDLE, BEGUN))

@@ -42,4 +42,5 @@ async def situation_of(parts: Components) -> Situation:
         switching=switches.newest is not None and not switches.newest.concluded,
         alarmed_agents=alarmed,
         folder_system=system_identifier_of(folder) if folder and local else None,
+        has_source=settings.source is not None,
     )

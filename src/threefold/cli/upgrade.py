@@ -20,6 +20,8 @@ from threefold.upgrade import rules
 from threefold.upgrade.observe import until_recoverable
 from threefold.upgrade.processes import COMMANDS
 from threefold.upgrade.registration import register
+from threefold.upgrade.situation import Stage
+from threefold.upgrade.steps import COPY_AGAIN, RELEASE_SOURCE
 from threefold.vault.chunk_store import Vault
 
 app = typer.Typer(no_args_is_help=True)
@@ -155,6 +157,8 @@ async def _begin(given: KeyOptions, to_major: int) -> None:
         await _write(given, parts, notice)
     if seen.primary is not None and not seen.primary.streams:
         given.output.warn("no DRaaS server streams from the primary: start `threefold protect` before you stop it")
+    if seen.has_source and notice.to_major:
+        given.output.warn(RELEASE_SOURCE.text)
     given.output.result(
         {"since": notice.since, "to": notice.to_major or None},
         "The upgrade is announced, and automatic fail-over is paused.",
@@ -206,6 +210,8 @@ async def _finish(given: KeyOptions, *, force: bool) -> None:
                 await parts.clock.sleep(_FINISH_POLL_S)
         await _write(given, parts, notice)
     finished = seen.notice.in_progress
+    if seen.has_source and seen.stage is Stage.READY:
+        given.output.warn(f"the new cluster does not continue the copy of the managed database: {COPY_AGAIN.command}")
     text = "The upgrade is finished, and fail-over is no longer paused." if finished else "No upgrade is in progress."
     given.output.result({"finished": finished, "version": seen.primary and seen.primary.version}, text)
 

@@ -16,7 +16,7 @@ WITHOUT_STORES: Final = Reason(
     "the copy's server does not wait for the stores, so it confirms changes that they lack",
     "see `threefold check`",
 )
-RECOVERED: Final = "this copy was recovered, so it does not follow the source"
+RECOVERED: Final = "this copy was recovered or upgraded, so it does not follow the source"
 RECOVERED_HINT: Final = "to work with it: `threefold source promote`; to follow again: `threefold source init --again`"
 RESTARTED: Final = "the copy's server has restarted, and lacks confirmed changes if its disk went back in time"
 _RUN: Final = "threefold source run"

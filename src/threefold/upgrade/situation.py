@@ -70,6 +70,7 @@ class Situation:
     switching: bool = False  # the newest switch is not concluded
     alarmed_agents: Sequence[str] = ()  # the sites whose agent takes the primary for failed
     folder_system: int | None = None  # the system in the active site's data_dir, if that is on this host
+    has_source: bool = False  # the primary keeps the copy of a managed database, which a new cluster cannot continue
 
     @property
     def stage(self) -> Stage:

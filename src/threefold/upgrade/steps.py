@@ -30,6 +30,17 @@ class UpgradeStep:
 _ACCEPT: Final = UpgradeStep("Accept the new cluster, and wait for its first snapshot.", "threefold upgrade accept")
 _FINISH: Final = UpgradeStep("Verify the protection and resume automatic fail-over.", "threefold upgrade finish")
 _START: Final = UpgradeStep("Start the applications.")
+RELEASE_SOURCE: Final = UpgradeStep(
+    "The upgrade ends the copy of the managed database. Remove the copy from synchronous_standby_names of the source, "
+    "if it is there, and stop `threefold source run`."
+)
+COPY_AGAIN: Final = UpgradeStep(
+    "Make a new copy, unless it was promoted. Until then, the source's new changes are unprotected.",
+    "threefold source init --again",
+)
+_FOLLOW: Final = UpgradeStep(
+    "Start the service of the copy, and restore synchronous_standby_names of the source.", "threefold source run"
+)
 
 
 def threefold_steps(processes: Sequence[KnownProcess], version: str) -> list[UpgradeStep]:
@@ -60,17 +71,22 @@ def _process_step(process: KnownProcess) -> UpgradeStep:
 
 def postgresql_steps(seen: Situation, to_major: int) -> list[UpgradeStep]:
     """The remaining steps of the upgrade in progress; otherwise all steps to ``to_major``, or of a minor upgrade."""
+    last = _last_steps(seen)
     match seen.stage:
         case Stage.NOT_ACCEPTED if seen.primary and seen.primary.system_identifier in seen.stored.systems:
             text = "Start the newest cluster. Or stay with this earlier one, without the changes since it was replaced."
-            return [UpgradeStep(text, "threefold upgrade accept --back"), _FINISH, _START]
+            return [UpgradeStep(text, "threefold upgrade accept --back"), *last]
         case Stage.NOT_ACCEPTED | Stage.ACCEPTED:
-            return [_ACCEPT, _FINISH, _START]
+            return [_ACCEPT, *last]
         case Stage.READY:
-            return [_FINISH, _START]
+            return last
         case _:
             major = to_major or seen.notice.to_major
             return list(_major_steps(seen, major) if major else _minor_steps(seen))
+
+
+def _last_steps(seen: Situation) -> list[UpgradeStep]:
+    return [_FINISH, _START, *([COPY_AGAIN, _FOLLOW] if seen.has_source else [])]
 
 
 def _minor_steps(seen: Situation) -> Iterator[UpgradeStep]:
@@ -99,9 +115,11 @@ def _major_steps(seen: Situation, major: int) -> Iterator[UpgradeStep]:
         yield UpgradeStep(
             "Announce the stop. This pauses automatic fail-over.", f"threefold upgrade begin --to {major}"
         )
+    if seen.has_source:
+        yield RELEASE_SOURCE
     yield UpgradeStep("Stop the applications, then the old cluster. Leave Threefold running.")
     yield UpgradeStep("Run pg_upgrade, and start the new cluster at the old one's address.")
-    yield from (_ACCEPT, _FINISH, _START)
+    yield from (_ACCEPT, *_last_steps(seen))
 
 
 def _initdb(primary: RunningCluster | None, major: int) -> str:
