@@ -174,3 +174,37 @@ async def test_random_migrations(seed: int) -> None:
                 await managed.migrate(f"DO $$BEGIN {' '.join(steps)} END$$")
                 await asyncio.sleep(chance.random())
             await managed.check_equal()
+
+
+@pytest.mark.long
+@pytest.mark.parametrize("major", [18, pytest.param(15, marks=[pytest.mark.postgres15, pytest.mark.nightly])])
+async def test_properties_that_the_dump_has_no_object_for(major: int) -> None:
+    async with managed_site(major, major) as managed:
+        await managed.migrate(
+            "CREATE TABLE p (k int PRIMARY KEY, v text COMPRESSION pglz) PARTITION BY LIST (k); "
+            "CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1); CREATE TABLE p2 PARTITION OF p FOR VALUES IN (2); "
+            "CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'; "
+            "CREATE TRIGGER t BEFORE INSERT ON p FOR EACH ROW EXECUTE FUNCTION f(); ALTER TABLE p1 DISABLE TRIGGER t; "
+            "CREATE TEXT SEARCH CONFIGURATION c (COPY = english); CREATE TEXT SEARCH DICTIONARY d (TEMPLATE = simple); "
+            "CREATE OPERATOR === (FUNCTION = int4eq, LEFTARG = int, RIGHTARG = int); "
+            "CREATE CONVERSION v FOR 'LATIN1' TO 'UTF8' FROM iso8859_1_to_utf8"
+        )
+        await managed.source.sql(
+            "CREATE OPERATOR CLASS o FOR TYPE int USING hash AS OPERATOR 1 =, FUNCTION 1 hashint4(int); "
+            "ALTER OPERATOR CLASS o USING hash OWNER TO shop; ALTER OPERATOR FAMILY o USING hash OWNER TO shop",
+            dbname="shop",
+        )
+        await managed.follow()
+        await managed.check_equal()
+        creates_roles = "SELECT rolname FROM pg_roles WHERE rolcreaterole AND NOT rolsuper"
+        assert await managed.on_copy(creates_roles) == ([("shop",)] if major >= 16 else [])
+
+        await managed.source.sql("ALTER ROLE shop NOCREATEROLE")
+        for statement in (
+            "ALTER TABLE p DISABLE TRIGGER t; ALTER TABLE p1 ENABLE TRIGGER t",
+            "ALTER TABLE orders ALTER item SET COMPRESSION pglz, ALTER item SET (n_distinct = 5)",
+            "ALTER TABLE orders ALTER item SET COMPRESSION default, ALTER item RESET (n_distinct)",
+        ):
+            await managed.migrate(statement)
+            await managed.check_equal()
+        assert await managed.on_copy(creates_roles) == []

@@ -106,9 +106,11 @@ _BY_RELATION: Final = {
 _BY_SCHEMA: Final = {
     "pg_collation": "collnamespace",
     "pg_constraint": "connamespace",
+    "pg_conversion": "connamespace",
     "pg_namespace": "oid",
     "pg_opclass": "opcnamespace",
     "pg_operator": "oprnamespace",
+    "pg_opfamily": "opfnamespace",
     "pg_proc": "pronamespace",
     "pg_statistic_ext": "stxnamespace",
     "pg_ts_config": "cfgnamespace",

@@ -34,6 +34,15 @@ objects(name, owner, acl, has_own_owner) AS (
   FROM pg_statistic_ext WHERE stxrelid IN (SELECT oid FROM relations)
   UNION ALL SELECT 'COLLATION ' || oid::regcollation, collowner, NULL, true
   FROM pg_collation WHERE collnamespace IN (TABLE schemas) AND (tableoid, oid) NOT IN (TABLE members)
+  UNION ALL SELECT upper(o.type) || ' ' || o.identity, owner, NULL, true
+  FROM (SELECT tableoid, oid, cfgnamespace, cfgowner FROM pg_ts_config
+    UNION ALL SELECT tableoid, oid, dictnamespace, dictowner FROM pg_ts_dict
+    UNION ALL SELECT tableoid, oid, oprnamespace, oprowner FROM pg_operator
+    UNION ALL SELECT tableoid, oid, opcnamespace, opcowner FROM pg_opclass
+    UNION ALL SELECT tableoid, oid, opfnamespace, opfowner FROM pg_opfamily
+    UNION ALL SELECT tableoid, oid, connamespace, conowner FROM pg_conversion) e(class, id, namespace, owner),
+    pg_identify_object(class, id, 0) o
+  WHERE namespace IN (TABLE schemas) AND (class, id) NOT IN (TABLE members)
   UNION ALL SELECT 'DATABASE ' || quote_ident((TABLE copy_database)), datdba,
     coalesce(datacl, acldefault('d', datdba)), true
   FROM pg_database WHERE datname = current_database()),
@@ -95,6 +104,14 @@ properties(rank, statement, undo) AS (
   FROM columns WHERE attstattarget >= 0
   UNION ALL SELECT 50, alter_only || ' SET STORAGE ' || CASE attstorage WHEN 'p' THEN 'PLAIN' WHEN 'e' THEN 'EXTERNAL'
     WHEN 'm' THEN 'MAIN' ELSE 'EXTENDED' END, NULL FROM columns WHERE attlen = -1 AND relkind IN ('r', 'p')
+  UNION ALL SELECT 50, alter_only || ' SET COMPRESSION ' || CASE attcompression WHEN 'l' THEN 'lz4' ELSE 'pglz' END,
+    alter_only || ' SET COMPRESSION default' FROM columns WHERE attcompression <> '' AND relkind IN ('r', 'p')
+  UNION ALL SELECT 50, format('%s SET (%I = %L)', alter_only, option_name, option_value),
+    format('%s RESET (%I)', alter_only, option_name) FROM columns, pg_options_to_table(attoptions)
+  -- The dump has the state of all other triggers. These are created with their parent's.
+  UNION ALL SELECT 50, format('%s %s TRIGGER %I', alter_only, CASE tgenabled WHEN 'D' THEN 'DISABLE'
+    WHEN 'A' THEN 'ENABLE ALWAYS' WHEN 'R' THEN 'ENABLE REPLICA' ELSE 'ENABLE' END, tgname), NULL
+  FROM tables t JOIN pg_trigger ON tgrelid = t.oid WHERE tgparentid <> 0 AND NOT tgisinternal
   -- Owners have MAINTAIN since version 17, so a source and its copy may differ in it.
   UNION ALL SELECT 60, format('%sGRANT %s %s TO %s%s', prefix, privilege_type, target, role,
       CASE WHEN is_grantable THEN ' WITH GRANT OPTION' END),

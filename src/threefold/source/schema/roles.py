@@ -1,7 +1,8 @@
 """Copies roles, their memberships and their settings. Passwords come from the settings: providers hide them.
 
 No copied role becomes a superuser or may replicate. Roles of the copy's server that have one of these rights are its
-own, and are never changed.
+own, and are never changed. CREATEROLE is copied only to version 16 or newer: before, it allows a role to give itself
+access to the server's host.
 """
 
 from __future__ import annotations
@@ -17,7 +18,7 @@ _PROVIDER: Final = "^(rds_|rds[a-z]*admin$|cloudsql|alloydb|azure_|azuresu$|neon
 _HOST_ACCESS: Final = {"pg_execute_server_program", "pg_read_server_files", "pg_write_server_files"}
 _ROLES: Final = f"""
 SELECT rolname AS name, rolsuper OR rolreplication AS privileged, provider, rolcanlogin AND NOT provider AS login,
-  shobj_description(oid, 'pg_authid') = '{_MARK}' AS copied,
+  shobj_description(oid, 'pg_authid') = '{_MARK}' AS copied, rolcreaterole AND NOT provider AS creates_roles,
   format('%sLOGIN %sINHERIT %sCREATEDB %sBYPASSRLS CONNECTION LIMIT %s VALID UNTIL %L',
     CASE WHEN provider OR NOT rolcanlogin THEN 'NO' END, CASE WHEN NOT rolinherit THEN 'NO' END,
     CASE WHEN NOT rolcreatedb THEN 'NO' END, CASE WHEN NOT rolbypassrls THEN 'NO' END, rolconnlimit,
@@ -54,6 +55,9 @@ async def update(source: Session, copy: Session, config: SourceConfig) -> None:
                 await copy.rows(f"CREATE ROLE {identifier(name)}; COMMENT ON ROLE {identifier(name)} IS '{_MARK}'")
             if name not in have or have[name].options != want[name].options:
                 await copy.rows(f"ALTER ROLE {identifier(name)} {want[name].options}")
+            creates_roles = want[name].creates_roles and copy.info.server_version >= 160000
+            if creates_roles != (name in have and have[name].creates_roles):
+                await copy.rows(f"ALTER ROLE {identifier(name)} {'' if creates_roles else 'NO'}CREATEROLE")
         for name, role in have.items():
             if role.copied and role.login and name not in want and name not in own:
                 await copy.rows(f"ALTER ROLE {identifier(name)} NOLOGIN")
