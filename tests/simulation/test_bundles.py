@@ -16,7 +16,7 @@ from threefold.quorum.history import encode_start
 from threefold.quorum.objects import Header, LogObject, ObjectKind
 from threefold.quorum.read_procedure import read_log
 from threefold.quorum.requests import FanOut, Read
-from threefold.quorum.slot_view import Scope, SlotView
+from threefold.quorum.slot_view import Scope, SlotView, read_slots
 from threefold.quorum.store_status import Format
 from threefold.quorum.trim import trim
 from threefold.stores.store import ABSENT
@@ -151,6 +151,20 @@ def test_bundle_in_a_slot_is_not_an_entry() -> None:
     view.learn(scope.codec, "S1", _bundles(scope, _log(scope))[1].body)
     assert view.entry is None
     assert view.damaged == {"S1"}
+
+
+def test_equal_copies_of_a_slot_are_decoded_once_and_a_different_one_on_its_own(monkeypatch) -> None:
+    scope = _scope()
+    body, opened, decode = _log(scope)[1].body, [], scope.codec.open
+    monkeypatch.setattr(scope.codec, "open", lambda body: opened.append(body) or decode(body))
+    procedure = read_slots(scope, 1, [1])
+    answers = {0: body, 1: body[:-1], 2: bytes(bytearray(body))}
+    assert next(procedure).enough(answers)
+    with pytest.raises(StopIteration) as done:
+        procedure.send(answers)
+    (view,) = done.value.value
+    assert (view.copies, view.damaged) == ({"S1", "S3"}, {"S2"})
+    assert opened.count(body) == 1
 
 
 def test_large_entries_are_not_bundled() -> None:

@@ -27,6 +27,8 @@ from threefold.stores.store import ABSENT, CreateResult
 # How long to wait for further answers when there are already enough (seconds).
 GRACE_S = 0.3
 
+_Decoded = dict[bytes, LogObject]  # by body
+
 
 @dataclass(frozen=True, slots=True)
 class Scope:
@@ -112,7 +114,7 @@ class SlotView:
         """The error message for a `is_unrecoverable` slot."""
         return f"{self.key} is damaged on {', '.join(sorted(self.damaged))}, and no store has an undamaged copy"
 
-    def learn(self, codec: Codec, store: str, answer: Answer) -> None:
+    def learn(self, codec: Codec, store: str, answer: Answer, decoded: _Decoded | None = None) -> None:
         """Process the answer to a read of this slot. Raises Refused if the slot has entries of two writers."""
         if answer is ABSENT:
             self.absent.add(store)
@@ -120,7 +122,7 @@ class SlotView:
         if not isinstance(answer, bytes):
             return
         self.absent.discard(store)
-        found = decode_answer(codec, answer)
+        found = decode_answer(codec, answer, decoded)
         if (
             found is None
             or found.header.kind in {ObjectKind.SEGMENT, ObjectKind.BUNDLE}
@@ -160,6 +162,7 @@ def read_positions(
     decided = [0] * len(positions)
     foreign = [0] * len(positions)
     judged, undecided = 0, len(positions)
+    decoded: _Decoded = {}
 
     def enough(answers: Answers) -> bool:
         nonlocal judged, undecided
@@ -167,7 +170,7 @@ def read_positions(
             judged += 1
             # A damaged copy is not counted: otherwise the wait could end before a store with an intact one answers.
             tally, other = decided, foreign
-            if answers[place] is not ABSENT and decode_answer(scope.codec, answers[place]) is None:
+            if answers[place] is not ABSENT and decode_answer(scope.codec, answers[place], decoded) is None:
                 if named_key(scope.codec, answers[place]) is None:
                     continue
                 tally, other = foreign, decided
@@ -178,7 +181,7 @@ def read_positions(
     answers: Answers = yield FanOut(requests, enough, grace)
     views = [SlotView(epoch, slot) for epoch, slot in positions]
     for place, answer in answers.items():
-        views[place // width].learn(scope.codec, requests[place].store, answer)
+        views[place // width].learn(scope.codec, requests[place].store, answer, decoded)
     for view in views:
         _refuse_other_key(scope, view)
     return views
@@ -197,14 +200,20 @@ def confirm_vacant(scope: Scope, view: SlotView) -> Procedure[SlotView]:
     return view if appended else again
 
 
-def decode_answer(codec: Codec, answer: Answer) -> LogObject | None:
-    """Decode the answer to a read; None if it is damaged or not an object."""
+def decode_answer(codec: Codec, answer: Answer, decoded: _Decoded | None = None) -> LogObject | None:
+    """Decode the answer to a read; None if it is damaged or not an object.
+
+    ``decoded``: the earlier results, so that the equal copies of an object are decoded once.
+    """
     if not isinstance(answer, bytes):
         return None
-    try:
-        return codec.open(answer)
-    except Damaged:
-        return None
+    decoded = {} if decoded is None else decoded
+    if answer not in decoded:
+        try:
+            decoded[answer] = codec.open(answer)
+        except Damaged:
+            return None
+    return decoded[answer]
 
 
 def named_key(codec: Codec, answer: Answer) -> str | None:
