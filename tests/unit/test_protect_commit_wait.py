@@ -58,6 +58,7 @@ def test_a_required_but_missing_second_standby_blocks_commits() -> None:
     assert _effects(both) == {Effect.BLOCKED}
     other = WalSender("other", "streaming", "quorum", ours=False)
     assert _effects(replace(both, senders=(OURS, other))) == set()
+    assert _effects(replace(both, senders=(OURS, other, other))) == {Effect.UNCONFIRMED}
 
 
 @pytest.mark.parametrize(

@@ -183,14 +183,17 @@ def _standbys(state: PrimaryState, us: str) -> Iterator[CommitWaitProblem]:
         text = f"commits do not wait for the stores: the primary counts the DRaaS server as {ours.sync_state}"
         yield CommitWaitProblem(Effect.UNCONFIRMED, text, "threefold check")
     else:
-        yield from _others_needed(state)
+        yield from _other_standbys(state, us)
 
 
-def _others_needed(state: PrimaryState) -> Iterator[CommitWaitProblem]:
+def _other_standbys(state: PrimaryState, us: str) -> Iterator[CommitWaitProblem]:
     count, _ = parse_standby_names(state.standby_names) or (1, ())
-    present = sum(each.sync_state in {"sync", "quorum", "potential"} for each in state.senders)
-    if present < count:
-        text = f"commits wait: {state.standby_names!r} needs {count} standbys, and {present} are connected"
+    present = [each.application_name for each in state.senders if each.sync_state in {"sync", "quorum", "potential"}]
+    if sum(name.lower() != us.lower() for name in present) >= count:
+        text = "commits do not always wait for the stores: several other standbys share an application_name"
+        yield CommitWaitProblem(Effect.UNCONFIRMED, text, "give each standby its own application_name")
+    elif len(present) < count:
+        text = f"commits wait: {state.standby_names!r} needs {count} standbys, and {len(present)} are connected"
         yield CommitWaitProblem(
             Effect.BLOCKED, text, "start the other standby, or take it out of synchronous_standby_names"
         )
