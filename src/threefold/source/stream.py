@@ -60,7 +60,7 @@ class StreamKeeper:
             await self._subscription.end_worker()
         if not self._restart_checked:
             async with self.lock:
-                await self._check_restart()
+                await self._check_restart(streaming=bool(status.streaming))
             self._restart_checked = True
         if status.blocked or not (status.streaming and status.waits):
             async with self.lock:
@@ -69,12 +69,13 @@ class StreamKeeper:
             return _QUICK_POLL_S
         return min(_SYNCHRONOUS_POLL_S, self._config.interval_s) if self.synchronous else self._config.interval_s
 
-    async def _check_restart(self) -> None:
+    async def _check_restart(self, *, streaming: bool) -> None:
         found = await state.read(self._copy)
         if found is None or not found.restarted:
             return
         # Without a password, the worker has connected by itself, and may have passed the skipped changes.
-        verified = bool(self._source.pgconn.used_password) and (
+        may_have_connected = streaming or not self._source.pgconn.used_password
+        verified = not may_have_connected and (
             (await self._wait_for_slot()).confirmed <= await self._subscription.position()
         )
         await state.record_restart(self._copy, verified=verified)
