@@ -8,6 +8,7 @@ import uuid
 from collections.abc import Iterator
 from dataclasses import replace
 
+import obstore
 import pytest
 from tests.conformance.servers import Server
 from tests.fault_proxy import Fault, FaultProxy
@@ -122,9 +123,11 @@ async def test_an_incomplete_body_is_unknown(store: ObjectStore, proxy: FaultPro
 
 
 async def test_polling_over_direct_connections_gives_only_definite_answers(
-    store: ObjectStore, proxy: FaultProxy
+    store: ObjectStore, server: Server, proxy: FaultProxy, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     assert await store.read("format") is ABSENT  # the first answer, which always comes through obstore
+    if server.config.url.startswith("s3:"):
+        monkeypatch.delattr(obstore, "get_async")
     assert await store.read("switches/1") is ABSENT
     for status, code in ((404, ""), (404, "NoSuchBucket"), (403, "AccessDenied"), (503, "SlowDown")):
         proxy.do(Fault.ANSWER, status=status, code=code)

@@ -7,6 +7,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
 from threefold.kernel.clock import SystemClock
+from threefold.stores import http_pool
 from threefold.stores.clients import connection_pool
 from threefold.stores.failures import Failure
 from threefold.stores.http_pool import MAX_CONNECTING, MAX_OPEN
@@ -236,10 +237,10 @@ async def test_a_cancelled_request_keeps_its_connection_and_its_response_is_disc
         await arrived.wait()
         request.cancel()
         await asyncio.gather(request, return_exceptions=True)
-        assert not creates.pool.has_idle
+        assert not creates.pool.has_idle()
         go.set()
         async with asyncio.timeout(_TIMEOUT_S):
-            while not creates.pool.has_idle:
+            while not creates.pool.has_idle():
                 await asyncio.sleep(0.01)
         assert (await creates.create("taken", b"body", _TIMEOUT_S)).exists
     assert connections == 1
@@ -263,23 +264,38 @@ async def test_bursts_use_a_limited_number_of_connections_and_get_their_own_resp
     assert MAX_CONNECTING < connections <= MAX_OPEN
 
 
-async def test_a_request_that_waits_for_a_connection_is_not_sent_after_its_timeout() -> None:
+async def test_at_the_limit_a_create_gets_a_connection_and_a_poll_times_out_unsent() -> None:
     keys, go = [], asyncio.Event()
 
     async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while True:
             keys.append(await _request(reader))
-            await go.wait()
+            if keys[-1] != b"commit":
+                await go.wait()
             writer.write(_CREATED)
 
     async with _creates(talk) as creates:
-        busy = asyncio.gather(*(creates.create("busy", b"", 30) for _ in range(MAX_OPEN)))
+        busy = asyncio.gather(*(creates.write("busy", b"", 30) for _ in range(2 * MAX_OPEN)))
         await asyncio.sleep(0)
-        assert (await creates.create("late", b"", 0.2)).silent
+        assert (await creates.write("late", b"", 0.2)).silent
+        assert await creates.create("commit", b"", _TIMEOUT_S) is None
         go.set()
-        assert await busy == [None] * MAX_OPEN
+        assert await busy == [None] * 2 * MAX_OPEN
         assert await creates.create("last", b"", _TIMEOUT_S) is None
     assert b"late" not in keys
+
+
+async def test_a_connection_that_was_idle_for_long_is_not_used(monkeypatch) -> None:
+    async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
+        await _request(reader)
+        writer.write(_CREATED)
+        await reader.read()  # as if the network had dropped the connection
+
+    monkeypatch.setattr(http_pool, "MAX_IDLE_S", 0.05)
+    async with _creates(talk) as creates:
+        for key in ("first", "second"):
+            assert await creates.create(key, b"", _TIMEOUT_S) is None
+            await asyncio.sleep(0.1)
 
 
 async def test_the_connections_stay_open_for_the_other_users_of_a_pool() -> None:
@@ -292,9 +308,9 @@ async def test_the_connections_stay_open_for_the_other_users_of_a_pool() -> None
         creates.pool.add_user("another system")
         await creates.create("first", b"", _TIMEOUT_S)
         await creates.close()
-        assert creates.pool.has_idle
+        assert creates.pool.has_idle()
         await creates.pool.remove_user("another system")
-        assert not creates.pool.has_idle
+        assert not creates.pool.has_idle()
 
 
 async def test_a_response_during_the_cancellation_causes_no_error() -> None:

@@ -31,4 +31,4 @@ def test_prefixes_share_a_client_and_the_direct_connections():
 def test_other_settings_get_their_own_client(change):
     with shared_clients():
         assert clients().client is not clients(**change).client
-        assert (clients().direct.pool is clients(**change).direct.pool) == ("endpoint" not in change)
+        assert (clients().direct.pool is clients(**change).direct.pool) == change.keys().isdisjoint({"endpoint", "url"})

@@ -27,15 +27,11 @@ from threefold.stores.address import (
     region_of,
 )
 from threefold.stores.environment import IDENTITY, provider_variables
-from threefold.stores.http_pool import ConnectionPool
+from threefold.stores.http_pool import MAX_IDLE_S, ConnectionPool
 from threefold.stores.remote import Clients
 from threefold.stores.s3_bulk import S3BulkCreates
 from threefold.stores.s3_direct import DirectS3
 from threefold.stores.s3_lock import S3Locks
-
-# The network may drop an idle connection silently, and the next request on it would time out. So idle connections are
-# closed early.
-_POOL_IDLE = timedelta(seconds=15)
 
 _shared: ContextVar[dict[Hashable, Any] | None] = ContextVar("shared clients", default=None)
 
@@ -47,7 +43,7 @@ def shared_clients() -> Iterator[None]:
     """Within this context, stores that differ only in name and prefix share obstore's client and its connections.
 
     All stores with the same certificates share a TLS context. Reading the certificates is most of the time and of the
-    memory that it takes to open a store. Stores at one endpoint also share the direct connections, whatever their
+    memory that it takes to open a store. Stores in one bucket also share the direct connections, whatever their
     credentials, because each request has its own signature.
     """
     token = _shared.set({})
@@ -74,7 +70,7 @@ def open_clients(config: StoreConfig, place: StoreLocation) -> Clients:
     if arguments is None:
         return Clients(client)
     clock, endpoint, tls = SystemClock(), arguments["endpoint"], arguments.pop("tls")
-    pool = _once((endpoint, tls), partial(connection_pool, endpoint, tls))
+    pool = _once((endpoint, place.bucket, tls), partial(connection_pool, endpoint, tls))
     direct = DirectS3(**arguments, pool=pool, clock=clock)
     locks = S3Locks(**arguments, tls=tls, clock=clock, mode=config.lock_mode)
     return Clients(client, direct, locks, S3BulkCreates(endpoint, tls, direct.signed_head))
@@ -161,7 +157,7 @@ def _options(config: StoreConfig) -> dict[str, Any]:
         "allow_http": may_speak_http(config),
         "connect_timeout": timedelta(seconds=config.log_timeout),
         "timeout": timedelta(seconds=config.bulk_timeout),
-        "pool_idle_timeout": _POOL_IDLE,
+        "pool_idle_timeout": timedelta(seconds=MAX_IDLE_S),
     }
     if config.headers:
         client["default_headers"] = dict(config.headers)

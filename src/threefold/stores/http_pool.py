@@ -7,7 +7,8 @@ dropped all, and each would make another request time out.
 
 A TLS handshake takes as much processor time as dozens of requests. If a busy process replaced the connection of each
 request that its caller stops waiting for, it would never catch up. So cancelling a request ends neither its connection
-nor the attempt to open one, and only a limited number of connections are opened at the same time.
+nor the attempt to open one, and only a limited number of connections are opened at the same time. Commits wait for
+urgent requests, so these get the next free connection, and the limit of open connections does not apply to them.
 """
 
 from __future__ import annotations
@@ -17,6 +18,7 @@ import ssl
 from collections.abc import Callable
 from dataclasses import dataclass
 from functools import partial
+from operator import attrgetter
 from typing import Any, Final, cast
 
 import httptools
@@ -24,14 +26,18 @@ import httptools
 from threefold.kernel import frames
 from threefold.stores.failures import SILENT, Failure, not_connected, of_status
 
-MAX_CONNECTING: Final = 20  # enough for the race of probe.py
+MAX_CONNECTING: Final = 10
+_MAX_CONNECTING_URGENT: Final = MAX_CONNECTING + 20  # enough for the race of probe.py
 MAX_OPEN: Final = 96  # `threefold storage serve` accepts 512 connections of all its clients
-_MAX_IDLE_S: Final = 60.0  # for connections that a busy moment needed; the network may drop older ones silently
+MAX_IDLE_S: Final = 15.0  # the network may drop an idle connection silently
 _MAX_BODY_BYTES: Final = 64 << 20
 _MAX_ERROR_BYTES: Final = 4096  # of an error response, which contains the error code
 _ANNOUNCEMENT: Final = frames.ANNOUNCEMENT.encode()
+_LENGTH_HEADERS: Final = (b"content-length", b"transfer-encoding")
 
 Outcome = bytes | Failure  # the body of a successful response
+# Only the end of the connection marks the end of such a response, so a truncated one would look complete.
+NO_LENGTH: Final = Failure("sent a response without a length")
 
 
 @dataclass(eq=False, slots=True)
@@ -39,6 +45,7 @@ class _Request:
     head: bytes
     body: bytes
     seconds: float
+    urgent: bool
     callback: Callable[[Outcome], None]
 
 
@@ -55,22 +62,24 @@ class ConnectionPool:
         self._waiting: dict[_Request, bool] = {}  # oldest first; the value: a connection is being opened for it
         self._connecting: set[asyncio.Task[None]] = set()
 
-    @property
     def has_idle(self) -> bool:
+        """Whether a connection is idle. Closes those that have been idle for too long."""
+        while self._idle and self._idle[0].expired:
+            self._idle[0].close()
         return bool(self._idle)
 
     def send_nowait(self, head: bytes, body: bytes, seconds: float, callback: Callable[[Outcome], None]) -> None:
         """Send a request on an idle connection (`has_idle`). ``callback`` is called later, not from here."""
         self._idle.pop().send(head, body, seconds, callback)
 
-    async def send(self, head: bytes, body: bytes, seconds: float) -> Outcome:
+    async def send(self, head: bytes, body: bytes, seconds: float, *, urgent: bool = False) -> Outcome:
         """Send a request on the first connection that is free. ``seconds``: the timeout, including that wait."""
         answer: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
         callback = partial(_set_result, answer)
-        if self._idle:
+        if self.has_idle():
             self.send_nowait(head, body, seconds, callback)
             return await answer
-        request = _Request(head, body, seconds, callback)
+        request = _Request(head, body, seconds, urgent, callback)
         self._waiting[request] = False
         self._start_connecting()
         try:
@@ -111,9 +120,8 @@ class ConnectionPool:
 
     def _start_connecting(self) -> None:
         for request, started in self._waiting.items():
-            if len(self._connecting) >= min(MAX_CONNECTING, MAX_OPEN - len(self._open)):
-                return
-            if not started:
+            limit = _MAX_CONNECTING_URGENT if request.urgent else min(MAX_CONNECTING, MAX_OPEN - len(self._open))
+            if not started and len(self._connecting) < limit:
                 self._waiting[request] = True
                 task = asyncio.create_task(self._connect_for(request))
                 self._connecting.add(task)
@@ -129,7 +137,7 @@ class ConnectionPool:
                 request.callback(not_connected(error))
         else:
             self.release(connection)
-            if request in self._waiting:  # an older request got the connection
+            if request in self._waiting:  # another request got the connection
                 self._waiting[request] = False
 
     def _attempt_ended(self, task: asyncio.Task[None]) -> None:
@@ -139,15 +147,13 @@ class ConnectionPool:
     # For the connections
 
     def release(self, connection: _Connection) -> None:
-        """Give a free connection to the oldest waiting request, or keep it for a later one."""
+        """Give a free connection to the oldest waiting request, an urgent one first, or keep it for a later one."""
         if self._waiting:
-            request = next(iter(self._waiting))
+            request = max(self._waiting, key=attrgetter("urgent"))
             del self._waiting[request]
             connection.send(request.head, request.body, request.seconds, request.callback)
         elif connection in self._open:
             self._idle.append(connection)
-            if connection.used_at - self._idle[0].used_at > _MAX_IDLE_S:
-                self._idle[0].close()
 
     def opened(self, connection: _Connection) -> None:
         self._open.add(connection)
@@ -163,7 +169,7 @@ class _Connection(asyncio.Protocol):
     """One connection, for one request at a time. After a complete response it returns to its pool."""
 
     def __init__(self, pool: ConnectionPool, loop: asyncio.AbstractEventLoop) -> None:
-        self.used_at = loop.time()
+        self._used_at = loop.time()
         self._pool = pool
         self._loop = loop  # cached: before Python 3.12, looking it up costs a system call
         self._offers_frames = False  # the current response announces them
@@ -172,14 +178,19 @@ class _Connection(asyncio.Protocol):
         self._transport: asyncio.Transport | None = None
         self._timer: asyncio.TimerHandle | None = None
         self._body = bytearray()
+        self._has_length: bool | None = None  # of the current response; None: not known yet
         # The responses in the last received data, each with whether the connection can be reused.
         self._answers: list[tuple[Outcome, bool]] = []
+
+    @property
+    def expired(self) -> bool:
+        return self._loop.time() - self._used_at > MAX_IDLE_S
 
     def send(self, head: bytes, body: bytes, seconds: float, callback: Callable[[Outcome], None]) -> None:
         """Send a request. ``callback`` is called later, not from here."""
         self._callback = callback
-        self.used_at = self._loop.time()
-        self._timer = self._loop.call_at(self.used_at + seconds, self._time_out)
+        self._used_at = self._loop.time()
+        self._timer = self._loop.call_at(self._used_at + seconds, self._time_out)
         if self._transport is None or self._transport.is_closing():
             self._loop.call_soon(self._end, Failure("closed the connection early"))
         else:
@@ -228,19 +239,25 @@ class _Connection(asyncio.Protocol):
 
     def connection_lost(self, _exc: Exception | None) -> None:
         self._transport = None
-        self._end(Failure("closed the connection early"))
+        self._end(NO_LENGTH if self._has_length is False else Failure("closed the connection early"))
 
     # httptools
 
     def on_header(self, name: bytes, value: bytes) -> None:
-        if name.lower() == _ANNOUNCEMENT:
+        name = name.lower()
+        if name in _LENGTH_HEADERS:
+            self._has_length = True
+        elif name == _ANNOUNCEMENT:
             self._offers_frames = frames.PROTOCOL in value.decode("latin-1").replace(",", " ").split()
+
+    def on_headers_complete(self) -> None:
+        self._has_length = bool(self._has_length)
 
     def on_body(self, piece: bytes) -> None:
         self._body += piece
 
     def on_message_complete(self) -> None:
-        status = self._parser.get_status_code()
+        status, self._has_length = self._parser.get_status_code(), None
         if status < 200:  # interim response: the final one follows (RFC 9110, 15.2)
             return
         self._pool.offers_frames, self._offers_frames = self._offers_frames, False

@@ -1,7 +1,7 @@
 """A store at a provider, accessed with obstore: S3 and compatible stores, Google Cloud Storage, Azure Blob Storage.
 
 This class implements invariant 7: an answer is definite only if failures.py says so; everything else is Unknown.
-Neither this class nor the client below it retries a request (``max_retries=0`` in clients.py), because a retried create
+Neither this class nor the client below it retries a create (``max_retries=0`` in clients.py), because a retried create
 would find its own object and report "exists". The only exception raised is for an invalid key, which is a bug of the
 caller.
 
@@ -24,6 +24,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 from datetime import datetime
+from math import inf
 from typing import Any, TypeVar
 
 import obstore
@@ -32,6 +33,7 @@ from obstore.store import AzureStore, GCSStore, S3Store
 from threefold.kernel.clock import Clock
 from threefold.stores.failures import Failure, failure_of
 from threefold.stores.frame_stream import FrameStream
+from threefold.stores.http_pool import NO_LENGTH
 from threefold.stores.s3_bulk import S3BulkCreates
 from threefold.stores.s3_direct import DirectS3
 from threefold.stores.s3_lock import S3Locks
@@ -58,6 +60,7 @@ _EXPLANATION_VALID_S = 60.0  # the explanation of a refusal is reused for this t
 SMALL = 1 << 20  # bytes; a connection of 2 Mbit/s transfers this within the default log_timeout
 _SMALL_READ = "format"  # an object that every log has; "absent" also shows that the store works
 _POLLED = ("beacons/", "switches/", _SMALL_READ)  # small objects that idle processes read every few seconds
+_FALLBACK_S = 600.0
 _PAGE = 1000  # objects in one listing response of S3 and GCS
 _PAGE_AZURE = 5000
 T = TypeVar("T")
@@ -94,6 +97,8 @@ class RemoteStore:
         self._client, self._direct, self._locks = clients.client, clients.direct, clients.locks
         self._redirected = redirected
         self._bulk = clients.bulk
+        self._to_close = [clients.direct]
+        self._fallback_until = -inf
         self._answered = False
         self._refusal: tuple[float, Failure, Failure] | None = None  # time, failure, explained failure
         self._name = name
@@ -140,12 +145,9 @@ class RemoteStore:
     def _create_answer(self, failure: Failure | None) -> CreateResult | Unknown:
         if failure is None:
             return CreateResult.CREATED
-        return CreateResult.EXISTS if failure.exists else self._direct_unknown(failure)
-
-    def _direct_unknown(self, failure: Failure) -> Unknown:
         if 300 <= failure.status < 400:
             self._direct, self._answered = None, False  # the next request determines the bucket's address
-        return self._unknown(failure)
+        return CreateResult.EXISTS if failure.exists else self._unknown(failure)
 
     async def create_locked(self, key: str, body: bytes, until: datetime) -> CreateResult | Unknown:
         if self._locks is None:
@@ -177,16 +179,20 @@ class RemoteStore:
         return self._unknown(failure)
 
     async def write(self, key: str, body: bytes) -> None | Unknown:
-        if self._direct is not None and self._answered and len(body) <= SMALL:
-            failure = await self._direct.write(f"{self._root}{key}", body, self._log_timeout)
-            return None if failure is None else self._direct_unknown(failure)
+        if len(body) <= SMALL and (direct := self._for_polling()):
+            failure = await direct.write(f"{self._root}{key}", body, self._log_timeout)
+            if failure is None or not self._falls_back(failure):
+                return None if failure is None else self._unknown(failure)
         failure = await self._put(key, body, "overwrite")
         return None if failure is None else self._unknown(failure)
 
     async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
-        if self._direct is not None and self._answered and (start, length) == (0, None) and key.startswith(_POLLED):
-            whole = await self._direct.read(f"{self._root}{key}", self._log_timeout)
-            return whole if isinstance(whole, bytes) else ABSENT if whole.absent else self._direct_unknown(whole)
+        if (start, length) == (0, None) and key.startswith(_POLLED) and (direct := self._for_polling()):
+            whole = await direct.read(f"{self._root}{key}", self._log_timeout)
+            if isinstance(whole, bytes):
+                return whole
+            if not self._falls_back(whole):
+                return ABSENT if whole.absent else self._unknown(whole)
         # HTTP has no empty range. So for length 0 one byte is read, to find out whether the object exists.
         end = None if length is None else start + max(length, 1)
         wanted: Any = {"range": (start, end)} if end else {"range": {"offset": start}} if start else None
@@ -200,6 +206,16 @@ class RemoteStore:
         first, last = answer.range
         body = await self._ask_once(self._timeout_for(last - first), answer.bytes_async())
         return self._unknown(body) if isinstance(body, Failure) else bytes(body)[:length]
+
+    def _for_polling(self) -> DirectS3 | None:
+        return self._direct if self._answered and self._clock.monotonic() >= self._fallback_until else None
+
+    def _falls_back(self, failure: Failure) -> bool:
+        """Whether only obstore handles this response. It then repeats the request, and does the polling for a while."""
+        if failure != NO_LENGTH and not 300 <= failure.status < 400:
+            return False
+        self._fallback_until = self._clock.monotonic() + _FALLBACK_S
+        return True
 
     async def list(self, prefix: str, *, after: str = "", limit: int = 1000) -> Page | Unknown:
         page = await self._send(self._bulk_timeout, lambda: self._list(prefix, after, limit))
@@ -238,8 +254,8 @@ class RemoteStore:
 
     async def close(self) -> None:
         """Close the direct connections. obstore closes its own when the client is garbage-collected."""
-        if self._direct is not None:
-            await self._direct.close()
+        for direct in filter(None, self._to_close):
+            await direct.close()
         if self._bulk is not None:
             self._bulk.close()
 
@@ -306,6 +322,7 @@ class RemoteStore:
             return found
         self._client, self._direct, self._locks = found.client, found.direct, found.locks
         self._bulk = found.bulk
+        self._to_close.append(found.direct)
         return None
 
     async def _ask_once(self, seconds: float, request: Awaitable[T]) -> T | Failure:

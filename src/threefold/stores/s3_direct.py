@@ -54,14 +54,14 @@ class DirectS3:
 
     async def create(self, key: str, body: bytes, seconds: float) -> Failure | None:
         """Create the object, unless it exists. Returns None when it is durable."""
-        return _failure(await self.pool.send(self._create_head(key, body), body, seconds))
+        return _failure(await self.pool.send(self._create_head(key, body), body, seconds, urgent=True))
 
     def create_nowait(self, key: str, body: bytes, seconds: float, callback: Callable[[Failure | None], None]) -> bool:
         """As `create`, without a task and on an idle connection. Returns False if there is none.
 
         ``callback`` receives the result later.
         """
-        if not self.pool.has_idle:
+        if not self.pool.has_idle():
             return False
         self.pool.send_nowait(self._create_head(key, body), body, seconds, lambda outcome: callback(_failure(outcome)))
         return True
