@@ -31,10 +31,10 @@ def reads_without_sealing() -> Any:
 
 def treats_a_timeout_as_absent() -> Any:
     def make(learn: Any) -> Any:
-        def learn_timeout(self: Any, codec: Any, store: str, answer: Any) -> None:
+        def learn_timeout(self: Any, codec: Any, store: str, answer: Any, *rest: Any) -> None:
             if isinstance(answer, Unknown):
                 self.absent.add(store)
-            learn(self, codec, store, answer)
+            learn(self, codec, store, answer, *rest)
 
         return learn_timeout
 
