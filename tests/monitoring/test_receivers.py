@@ -12,6 +12,7 @@ import pytest
 from tests.monitoring.receivers import PASSWORD, UNKNOWN_ADDRESS, mail_server, webhook
 from tests.processes import Process
 from threefold.bootstrap.alerts import channels_of
+from threefold.cli import check
 from threefold.kernel.errors import BadInput
 from threefold.monitoring.channels import MassChangeSender, deliver
 from threefold.monitoring.messages import trial_message
@@ -70,6 +71,14 @@ async def test_a_mass_change_is_mailed_once_while_the_webhook_is_retried(tmp_pat
     assert mail["Subject"] == "[Threefold] crm: mass change in database büro Bcc: x@example.test"
     assert "`undo 2`" in mail.get_content()
     assert [each["event"] for each in hook.accepted] == ["mass_change"]
+
+
+def test_check_warns_of_a_receiver_whose_secret_is_missing(tmp_path, monkeypatch) -> None:
+    found = load(_settings(tmp_path, 'webhook = "env:ALERT_URL"'))
+    (finding,) = check._alerts(found)
+    assert "ALERT_URL" in finding.detail
+    monkeypatch.setenv("ALERT_URL", "https://chat.example/hook")
+    assert check._alerts(found) == []
 
 
 async def test_the_command_reports_each_receiver(tmp_path) -> None:

@@ -8,9 +8,11 @@ import pytest
 import typer
 
 from threefold.bootstrap.systems import load_system
+from threefold.cli.common import settings
 from threefold.cli.find_settings import all_systems, find_settings
 from threefold.cli.help import VerbCommand
 from threefold.cli.options import CONFIG, CURRENT_FOLDER, AllSystems, Config, HomeFolder
+from threefold.cli.output import Output
 from threefold.kernel.errors import BadInput
 
 
@@ -129,3 +131,13 @@ def test_all_refuses_a_variable_that_names_one_database(monkeypatch):
     monkeypatch.setenv("THREEFOLD_SYSTEM__DSN", "host=db")
     with pytest.raises(BadInput, match="every system"):
         all_systems()
+
+
+def test_a_command_without_a_system_lists_those_of_the_host(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    _write(tmp_path, "systems/alpha.toml", "systems/beta.toml")
+    monkeypatch.chdir(tmp_path)
+    for folder, hint in (("systems", "this host: alpha, beta"), ("none", "threefold init")):
+        monkeypatch.setenv("THREEFOLD_SYSTEMS_DIR", folder)
+        with pytest.raises(BadInput, match="not found") as raised:
+            settings(CONFIG, Output())
+        assert hint in raised.value.hint

@@ -7,8 +7,10 @@ import pytest
 from threefold.cli.check import _table
 from threefold.cli.output import Terminal
 from threefold.cli.status import _recovery_lines
+from threefold.cli.status_all import _reasons, _Row
 from threefold.kernel.errors import Unavailable
 from threefold.protect.preflight import Level, PreflightFinding
+from threefold.protect.protection import Assessment, Protection, Reason
 from threefold.vault.chunk_store import Catalogue
 
 
@@ -22,3 +24,13 @@ def test_check_prints_a_long_path_whole_at_80_columns(capsys: pytest.CaptureFixt
 def test_unknown_recovery_points_have_a_hint(hint: str, shown: str) -> None:
     lines = _recovery_lines(None, Catalogue((), {}, (), ()), Unavailable("too slow", hint=hint))
     assert lines[-1] == f"  hint: run `threefold {shown}`"
+
+
+def test_the_table_of_all_systems_names_each_serious_reason() -> None:
+    reasons = (
+        Reason(Protection.UNPROTECTED, "the DRaaS server was stopped"),
+        Reason(Protection.UNKNOWN, "password authentication failed"),
+        Reason(Protection.DEGRADED, "no snapshot yet"),
+    )
+    lines = _reasons([_Row("beta", Assessment(Protection.UNPROTECTED, False, reasons))])
+    assert [each.text in "".join(lines) for each in reasons] == [True, True, False]

@@ -42,3 +42,11 @@ def test_an_error_keeps_its_kind_in_json_when_its_class_is_renamed(capsys: pytes
         Output(as_json=True).error(error)
     kinds = [json.loads(line)["kind"] for line in capsys.readouterr().out.splitlines()]
     assert kinds == ["BadInput", "Refused", "Fenced", "Unavailable", "Damaged", "NotThere", "OtherKey"]
+
+
+def test_the_lines_of_a_table_have_no_trailing_spaces(capsys: pytest.CaptureFixture[str]) -> None:
+    rows = Table("text", box=None, pad_edge=False, show_header=False)
+    for text in ("short", "a much longer line"):
+        rows.add_row(text)
+    Output().result({}, rows)
+    assert capsys.readouterr().out == "short\na much longer line\n"

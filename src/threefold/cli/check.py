@@ -11,6 +11,7 @@ from typing import Final
 from rich.markup import escape
 from rich.table import Table
 
+from threefold.bootstrap.alerts import check_secrets
 from threefold.bootstrap.components import Components, active_site_reader, open_parts, primary_of
 from threefold.bootstrap.failover import failover_readiness
 from threefold.cli.common import execute, settings
@@ -63,7 +64,7 @@ async def _check(found: Settings, output: Output) -> None:
         finally:
             output.finish(progress)
         tried = [finding for report in stores for finding in _store(report)]
-        findings = [*primary, *tried, *locks, *await _keys(parts), *check_readiness(readiness)]
+        findings = [*primary, *tried, *locks, *await _keys(parts), *_alerts(found), *check_readiness(readiness)]
     failed = [finding for finding in findings if finding.level is Level.FAILED]
     facts = {
         "findings": [
@@ -188,6 +189,15 @@ async def _keys(parts: Components) -> list[PreflightFinding]:
         for warning in parts.settings.warnings()
     ]
     return findings
+
+
+def _alerts(found: Settings) -> list[PreflightFinding]:
+    """Only a warning: commits are protected without messages."""
+    try:
+        check_secrets(found)
+    except ThreefoldError as error:
+        return [PreflightFinding("alerts", Level.WARNING, f"cannot send messages: {error.message}", error.hint)]
+    return []
 
 
 async def _some_are_wrapped(parts: Components) -> bool:

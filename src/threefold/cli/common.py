@@ -9,6 +9,7 @@ from getpass import getpass
 from pathlib import Path
 from typing import Any, TypeVar
 
+from threefold.cli.find_settings import refuse_if_system_not_named
 from threefold.cli.output import Output
 from threefold.kernel import shares
 from threefold.kernel.errors import BadInput
@@ -21,6 +22,7 @@ T = TypeVar("T")
 
 def settings(config: Path, output: Output) -> Settings:
     """Read the settings, and print a warning for each valid but risky one."""
+    refuse_if_system_not_named(config)
     found = load(config)
     for warning in found.warnings():
         output.warn(warning)

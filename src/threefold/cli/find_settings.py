@@ -70,6 +70,18 @@ def system_file(name: str) -> Path:
     )
 
 
+def refuse_if_system_not_named(file: Path) -> None:
+    """Raises BadInput if the default settings file is missing on a host that has systems."""
+    if file != Path(NAME) or file.exists():
+        return
+    try:
+        names = list(system_files())
+    except BadInput:
+        return
+    if names:
+        raise BadInput(f"{file} not found", hint=f"add --system NAME; the systems of this host: {_some_of(names)}")
+
+
 def _some_of(names: list[str]) -> str:
     more = len(names) - _LISTED_NAMES
     return ", ".join(names[:_LISTED_NAMES]) + (f" and {more} more" if more > 0 else "")

@@ -31,6 +31,7 @@ from threefold.kernel.progress import NoProgress, Progress
 from threefold.kernel.report import Level
 
 _WIDE = 200
+_PADDING: Final = re.compile(r"(?<! ) +$", re.MULTILINE)  # of a table; in a narrower window, it adds empty lines
 _STYLES: Final = r"(?:bold|dim|red|green|yellow|blue|cyan|magenta)"
 _TEXT_BRACKET: Final = re.compile(rf"(?<!\\)\[(?!/?(?:{_STYLES}(?: {_STYLES})*)?\])")
 
@@ -65,8 +66,11 @@ class Output:
             return
         # Output to a pipe or file has no terminal width: use one that fits every table.
         console = Terminal(width=None if sys.stdout.isatty() else _WIDE)
-        for part in human:
-            console.print(part, soft_wrap=getattr(part, "soft_wrap", isinstance(part, str)))
+        with console.capture() as captured:
+            for part in human:
+                console.print(part, soft_wrap=getattr(part, "soft_wrap", isinstance(part, str)))
+        sys.stdout.write(_PADDING.sub("", captured.get()))
+        sys.stdout.flush()
 
     def line(self, kind: str, facts: Mapping[str, Any]) -> None:
         sys.stdout.write(json.dumps(_plain({"type": kind, **facts})) + "\n")

@@ -113,10 +113,10 @@ def _facts(rows: list[_Row]) -> dict[str, Any]:
 def _lines(rows: list[_Row]) -> list[RenderableType]:
     states = Counter(row.assessment.protection for row in rows)
     summary = f"{count(len(rows), 'system')}: " + ", ".join(f"{number} {state}" for state, number in states.items())
-    shown = table("system", "protection", "stores", "active site", spare=("active site",))
+    shown = table("system", "protection", "stores up", "active site", spare=("active site",))
     for row in rows:
         state = row.assessment.protection
-        stores = f"{sum(each.answers for each in row.stores)} answer" if row.stores else "unknown"
+        stores = f"{sum(each.answers for each in row.stores)} of {len(row.stores)}" if row.stores else "unknown"
         shown.add_row(
             escape(row.system), f"[{_COLOURS[state]}]{state}[/]", stores, escape(row.active_site or "unknown")
         )
@@ -124,10 +124,11 @@ def _lines(rows: list[_Row]) -> list[RenderableType]:
 
 
 def _reasons(rows: list[_Row]) -> list[str]:
-    """The worst reason of each system, once for all systems that have it."""
+    """The worst reason of each system and all its serious ones, once for all systems that have it."""
     systems: dict[tuple[str, str], list[str]] = {}
     for row in rows:
-        for reason in row.assessment.reasons[:1]:
+        reasons = row.assessment.reasons
+        for reason in [each for each in reasons if each.protection is not Protection.DEGRADED] or reasons[:1]:
             systems.setdefault((reason.text, reason.hint), []).append(row.system)
     lines = []
     for (text, hint), names in systems.items():

@@ -91,8 +91,8 @@ def stores_table(leader: LeaderStatus, stores: tuple[StoreSeen, ...], *, lives: 
             line.name,
             f"[{colour}]{state}[/]",
             wrote,
-            f"{line.p50_ms:.1f} ms",
-            f"{line.p99_ms:.1f} ms",
+            f"{line.p50_ms:.1f} ms" if line.p50_ms else "-",  # no create in the last minute
+            f"{line.p99_ms:.1f} ms" if line.p99_ms else "-",
             size(line.waiting_bytes),
             str(line.missing),
             str(leader.puts_per_store.get(line.name, 0)),

@@ -29,7 +29,7 @@ _HBA = (
 )
 
 _REJECTIONS: tuple[tuple[str, str], ...] = (
-    (r"password authentication failed|no password supplied", "check the role and the password in system.dsn"),
+    (r"password authentication failed|no password supplied", "check system.password, and the role in system.dsn"),
     (r"no pg_hba\.conf entry|pg_hba\.conf rejects|authentication failed", _HBA),
     (
         r"role .* does not exist",

@@ -69,7 +69,7 @@ def is_address(text: str) -> str:
     except ValueError:  # brackets that do not close, a port beyond 65535
         valid = False
     if not valid:
-        raise ValueError("not an http or https URL; write one like https://s1.example:9101")
+        raise ValueError("not an http or https URL; write one like https://host.example:8443")
     return text
 
 
