@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import signal
+import socket
 from itertools import permutations
 from typing import Any
 
@@ -71,6 +72,18 @@ async def test_rolling_upgrade_loses_nothing_and_holds_new_formats_back(order: t
         here.stores["S1"].kill()
         await here.recover()
         await clients.check_commits()
+
+
+@pytest.mark.long
+async def test_the_leader_is_forgotten_only_after_its_end() -> None:
+    async with site() as here:
+        build, name = Build(here), f"protect@{socket.gethostname()}"
+        protect = await here.protect()
+        processes = (await build.run("upgrade", "check"))["threefold"]["processes"]
+        assert [each["name"] for each in processes if each["running"]] == [name]
+        assert "is running" in (await build.run("upgrade", "forget", name, code=3))["error"]
+        protect.kill()
+        await build.run("upgrade", "forget", name)
 
 
 @pytest.mark.long

@@ -3,6 +3,9 @@
 from __future__ import annotations
 
 import asyncio
+import itertools
+import os
+import socket
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any
@@ -21,7 +24,7 @@ from threefold.protect.succession import part_for_successor
 from threefold.quorum.upgrade_notice import KEY, Successor, UpgradeNotice, read_notice, write_notice
 from threefold.stores.memory import MemoryStore
 from threefold.stores.store import Unknown
-from threefold.upgrade import registry
+from threefold.upgrade import liveness, registry
 from threefold.upgrade.registration import register
 from threefold.upgrade.registry import Registry
 
@@ -81,6 +84,46 @@ async def test_a_stopped_service_holds_back_only_what_it_lacks_until_it_is_forgo
     assert await system.held(silent) == ""
     with pytest.raises(NotFound):
         await system.registry(silent).forget("sentinel@h")
+
+
+@pytest.mark.parametrize(
+    ("role", "key"),
+    [("protect", "beacons/leader"), ("standby", "beacons/agent-eu"), ("sentinel", "beacons/sentinel-office")],
+)
+async def test_a_process_is_not_forgotten_while_its_beacon_changes(
+    system: _System, monkeypatch: pytest.MonkeyPatch, role: str, key: str
+) -> None:
+    monkeypatch.setattr(liveness, "_POLL_S", 0.01)
+    monkeypatch.setattr(liveness, "_WATCHED_PERIODS", 0.1)
+    await register(role, system.stores, KEYRING, CLOCK)
+    host = socket.gethostname()
+    system.older(role)  # of a lost site
+
+    async def beat() -> None:
+        for number in itertools.count():
+            system.put(DocumentFormat("beacon", marked=True), key, {"host": host, "pid": os.getpid(), "beat": number})
+            await asyncio.sleep(0.005)
+
+    beating = asyncio.create_task(beat())
+    await system.registry("S3").forget(f"{role}@h")
+    with pytest.raises(Refused, match="is running"):
+        await system.registry("S3").forget(f"{role}@{host}")
+    assert [each.running for each in await system.registry().processes(watch=True)] == [True]
+    beating.cancel()
+    assert [each.running for each in await system.registry().processes(watch=True)] == [False]
+    await system.registry().forget(f"{role}@{host}")
+    assert await system.registry().processes() == []
+
+
+async def test_a_sentinel_is_recognised_by_the_name_of_its_host(system: _System) -> None:
+    system.older("sentinel")
+    await register("sentinel", system.stores, KEYRING, CLOCK)
+    system.put(DocumentFormat("beacon", marked=True), "beacons/sentinel-h", {"beat": 1})
+    forgetting = asyncio.create_task(system.registry().forget("sentinel@h"))
+    for number in itertools.takewhile(lambda _: not forgetting.done(), itertools.count(2)):
+        system.put(DocumentFormat("beacon", marked=True), "beacons/sentinel-h", {"beat": number})
+        await asyncio.sleep(0.05)
+    assert isinstance(forgetting.exception(), Refused)
 
 
 async def test_two_silent_stores_or_an_unreadable_registration_hold_a_feature_back(system: _System) -> None:

@@ -14,8 +14,11 @@ from threefold.upgrade.situation import Situation
 from threefold.vault.chunk_store import Vault
 
 
-async def situation_of(parts: Components) -> Situation:
-    """Raises NotFound if the stores have no log, Unavailable if too few of them answer."""
+async def situation_of(parts: Components, *, detailed: bool = False) -> Situation:
+    """``detailed``: also the facts that no rule needs, which take some seconds.
+
+    Raises NotFound if the stores have no log, Unavailable if too few of them answer.
+    """
     settings, stores, keyring, clock = parts.settings, parts.stores, parts.keyring, parts.clock
     active, switches = await asyncio.gather(active_site_reader(parts)(), journal_of(parts).read())
     primary, error = None, ""
@@ -25,7 +28,7 @@ async def situation_of(parts: Components) -> Situation:
     except ThreefoldError as failure:
         error = failure.message
     processes, notice, stored, alarmed = await asyncio.gather(
-        parts.registry.processes(),
+        parts.registry.processes(watch=detailed),
         read_notice(stores, keyring),
         stored_cluster(Vault(stores, keyring, clock), primary),
         alarmed_agents((site.name for site in settings.sites()), stores, keyring, clock),

@@ -100,7 +100,8 @@ def forget(
 ) -> None:
     """Remove a retired process, so that it holds no new format back.
 
-    Stop it first: a process that still runs appears again.
+    Stop it first. A leader, agent or sentinel that is seen to run is refused. Any other service that still runs
+    registers again within ten minutes.
 
     [bold]Example:[/] threefold upgrade forget sentinel@office
     """
@@ -136,7 +137,7 @@ def _now(parts: Components) -> str:
 async def _check(given: KeyOptions, to_major: int) -> None:
     async with _open(given) as parts:
         await register(COMMANDS, parts.stores, parts.keyring, parts.clock)  # before the list is read
-        seen = await situation_of(parts)
+        seen = await situation_of(parts, detailed=True)
         rules.check_target(seen, to_major)
         majors = sorted({*seen.stored.majors, to_major, seen.notice.to_major} - {0})
         programs = {major: _installed(parts, major) for major in majors}

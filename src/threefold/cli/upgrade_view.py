@@ -42,7 +42,7 @@ def facts(seen: Situation, to_major: int, programs: Mapping[int, str | None]) ->
 
 def _process_facts(process: KnownProcess) -> dict[str, Any]:
     known = {name: getattr(process, name) or None for name in ("name", "role", "host", "version", "seen")}
-    return {**known, "features": sorted(process.features)}
+    return {**known, "running": process.running, "features": sorted(process.features)}
 
 
 def _held_back(processes: Sequence[KnownProcess]) -> dict[str, list[str]]:
@@ -72,7 +72,8 @@ def report(seen: Situation, to_major: int, programs: Mapping[int, str | None]) -
 def _processes(processes: Sequence[KnownProcess]) -> Table:
     rows = table("process", "version", "last seen", title=f"Threefold {__version__}", spare=("last seen",))
     for each in processes:
-        rows.add_row(each.name, each.version or "earlier", _time(each.seen) if each.seen else "unknown")
+        seen = "running" if each.running else _time(each.seen) if each.seen else "unknown"
+        rows.add_row(each.name, each.version or "earlier", seen)
     return rows
 
 

@@ -92,6 +92,11 @@ def decode(body: bytes, key: str, keyring: Keyring) -> KnownProcess:
     return _FORMAT.open(body, key, keyring, read)
 
 
+def pid_of(service: KnownProcess) -> str:
+    """The process id of a registered service, from the `_run_id` in its key."""
+    return service.keys[0].rsplit("-", 2)[1]
+
+
 async def _keep_registered(role: str, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> None:
     """Repeat the registration: a store may have been replaced, or an operator may have removed it by mistake."""
     while True:

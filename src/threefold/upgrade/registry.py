@@ -35,6 +35,7 @@ from threefold.stores.beacons import PREFIX, decode_copies, write_beacon
 from threefold.stores.fan_out import answers_before_deadline
 from threefold.stores.store import ObjectStore, Unknown, list_keys
 from threefold.upgrade import registration
+from threefold.upgrade.liveness import Liveness
 from threefold.upgrade.processes import COMMANDS, EARLIER_BUILDS, LEADER, KnownProcess, why_held_back
 
 _BEACON: Final = DocumentFormat("beacon")
@@ -57,9 +58,11 @@ class Registry:
         self._keyring = keyring
         self._clock = clock
 
-    async def processes(self) -> list[KnownProcess]:
-        """The processes that count, by name. Raises Unavailable."""
-        return sorted(self._counting(await self._all()), key=lambda each: each.name)
+    async def processes(self, *, watch: bool = False) -> list[KnownProcess]:
+        """The processes that count, by name. ``watch``: take some seconds to set ``running``. Raises Unavailable."""
+        found = sorted(self._counting(await self._all()), key=lambda each: each.name)
+        running = await Liveness(self._stores, self._keyring, self._clock, found).running(found) if watch else set()
+        return [replace(each, running=each in running) for each in found]
 
     async def gate(self, feature: Feature, *, takes_over: bool = False) -> str:
         """A `FeatureGate`. ``takes_over``: the caller is about to replace the leader, whose beacon does not count."""
@@ -72,7 +75,8 @@ class Registry:
     async def forget(self, name: str) -> list[str]:
         """Remove a retired process. Returns the stores that still show it. Raises NotFound, Refused, Unavailable."""
         found = await self._all()
-        keys = [key for each in found if each.name == name for key in each.keys]
+        named = [each for each in found if each.name == name]
+        keys = [key for each in named for key in each.keys]
         if not keys:
             raise NotFound(f"process {name} not found", hint="`threefold upgrade check` lists the names")
         if name == LEADER:
@@ -80,6 +84,8 @@ class Registry:
                 "cannot remove the leader: other DRaaS servers and agents need its beacon",
                 hint="start this version's `threefold protect` in its place",
             )
+        if name != EARLIER_BUILDS and await Liveness(self._stores, self._keyring, self._clock, found).running(named):
+            raise Refused(f"cannot remove {name}: it is running", hint="stop it first, or restart it with this version")
         if name == EARLIER_BUILDS:
             done = set(self._stores).intersection(*await asyncio.gather(*map(self._clear_counts, keys)))
         else:
