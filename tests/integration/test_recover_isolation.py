@@ -27,7 +27,7 @@ async def test_subscriptions_are_disabled_and_separated_from_their_slots() -> No
         await copy.server.stop("fast")
 
         disabled, remaining = await separate(
-            SingleUser(copy.server.binaries, copy.server.data_dir, copy.server.account)
+            SingleUser(copy.server.binaries, copy.server.data_dir, copy.server.account), copy.server.port
         )
         assert [(each.name, each.database) for each in disabled] == [("other", "Büro"), ("It's on", "postgres")]
         assert [(each.name, each.kind) for each in remaining] == [("warehouse (other)", "foreign server")]
@@ -38,3 +38,16 @@ async def test_subscriptions_are_disabled_and_separated_from_their_slots() -> No
         for statement in disabled[1].enable.split("; "):
             await copy.sql(statement)
         assert (await copy.sql(state))[0] == ("It's on", True, "production")
+
+
+async def test_the_subscription_of_a_managed_copy_is_not_offered_its_slot() -> None:
+    async with cluster(18, all_databases=True) as copy:
+        create = "CREATE SUBSCRIPTION %s CONNECTION 'host=127.0.0.1 port=1' PUBLICATION %s WITH (connect = false)"
+        await copy.sql(create % ("threefold_gamma_5b4756e3", "threefold_gamma"))
+        await copy.sql(create % ("threefold_of_a_user_20260101", "orders"))
+        await copy.server.stop("fast")
+        single = SingleUser(copy.server.binaries, copy.server.data_dir, copy.server.account)
+        (own, other), _ = await separate(single, 5433)
+        assert "threefold source promote --port 5433" in own.sentence
+        assert "ALTER SUBSCRIPTION" not in own.sentence + own.enable
+        assert "to enable it: ALTER SUBSCRIPTION" in other.sentence

@@ -61,7 +61,7 @@ def test_user_settings_do_not_start_the_workers_of_a_copy(tmp_path: Path) -> Non
 async def test_a_copy_runs_without_workers_if_subscriptions_cannot_be_disabled(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    async def separate(_: object) -> None:
+    async def separate(*_: object) -> None:
         raise Unavailable("single-user mode failed")
 
     class Stopped:

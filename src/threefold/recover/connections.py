@@ -104,7 +104,7 @@ class Connections:
         await server.stop("fast")
         single = SingleUser(server.binaries, server.data_dir, server.account, server.settings)
         try:
-            disabled, named = await separate(single)
+            disabled, named = await separate(single, server.port)
         except Unavailable as error:  # the copy is complete, and safe while its workers are disabled
             self.progress.note(error.message)
             self._workers_stay_off()

@@ -24,10 +24,12 @@ _LIBRARIES: Final = ("pg_cron", "pg_net", "pglogical", "spock", "bdr", "pgactive
 _SETTINGS: Final = ("archive_command", "archive_library", "primary_conninfo")  # emptied by overrides.SEVERED
 
 # pg_subscription is shared by all databases; ALTER SUBSCRIPTION works only in a subscription's own. No session can open
-# a database whose DROP was interrupted (datconnlimit -2), and such a database has no subscriptions.
+# a database whose DROP was interrupted (datconnlimit -2), and such a database has no subscriptions. `threefold source`
+# names its subscription after its publication (source/databases.py).
 _DATABASES: Final = """\
 SELECT d.datname AS database, s.subname AS name, s.subslotname AS slot, s.subenabled AS enabled, \
-quote_ident(s.subname) AS quoted, quote_literal(s.subslotname) AS quoted_slot \
+quote_ident(s.subname) AS quoted, quote_literal(s.subslotname) AS quoted_slot, \
+s.subname ~ '^threefold_.+_[0-9a-f]{8}$' AND s.subpublications = ARRAY[left(s.subname, -9)] AS follows_source \
 FROM pg_database d LEFT JOIN pg_subscription s ON s.subdbid = d.oid \
 WHERE d.datconnlimit <> -2 AND (s.oid IS NOT NULL OR (d.datallowconn AND NOT d.datistemplate)) ORDER BY 1, 2"""
 _FOREIGN: Final = """\
@@ -38,16 +40,22 @@ UNION ALL SELECT 'extension', extname, '' FROM pg_extension WHERE extname IN ('d
 
 @dataclass(frozen=True, slots=True)
 class OutboundConnection:
-    """Something that connects to other servers. ``enable``: the SQL that enables it again; "": it is enabled."""
+    """Something that connects to other servers. ``enable``: the SQL that enables it again.
+
+    ``advice``: what to do with one that must stay disabled. With neither, it is enabled.
+    """
 
     kind: str  # subscription, library, setting, foreign server, extension
     name: str
     database: str = ""
     enable: str = ""
+    advice: str = ""
 
     @property
     def sentence(self) -> str:
         where = f" in database {self.database}" if self.database else ""
+        if self.advice:
+            return f"{self.kind} {self.name}{where} is disabled; {self.advice}"
         if self.enable:
             return f"{self.kind} {self.name}{where} is disabled; to enable it: {self.enable}"
         return f"{self.kind} {self.name}{where} can reach other servers when it is used"
@@ -73,8 +81,11 @@ def switched_off(settings: Mapping[str, str]) -> Iterator[OutboundConnection]:
             yield OutboundConnection("setting", name, enable=f"ALTER SYSTEM SET {name} = '...'{archive_hint}")
 
 
-async def separate(single: SingleUser) -> tuple[list[OutboundConnection], list[OutboundConnection]]:
-    """Disable the subscriptions of a stopped server: (what is disabled, what can still reach other servers)."""
+async def separate(single: SingleUser, port: int) -> tuple[list[OutboundConnection], list[OutboundConnection]]:
+    """Disable the subscriptions of a stopped server: (what is disabled, what can still reach other servers).
+
+    ``port``: the server's, for the advice.
+    """
     rows = await single.run("template1", query=_DATABASES)
     subscriptions = [row for row in rows if row["name"] is not None]
     named: list[OutboundConnection] = []
@@ -82,12 +93,17 @@ async def separate(single: SingleUser) -> tuple[list[OutboundConnection], list[O
         own = [row for row in subscriptions if row["database"] == database]
         found = await single.run(database, _disabling(own), _FOREIGN)
         named += [OutboundConnection(row["kind"], _through(row), database) for row in found]
-    disabled = [
-        OutboundConnection("subscription", row["name"], row["database"], _enabling(row))
-        for row in subscriptions
-        if row["enabled"] or row["slot"]
-    ]
-    return disabled, named
+    return [_disabled(row, port) for row in subscriptions if row["enabled"] or row["slot"]], named
+
+
+def _disabled(row: Mapping[str, Any], port: int) -> OutboundConnection:
+    if not row["follows_source"]:
+        return OutboundConnection("subscription", row["name"], row["database"], _enabling(row))
+    advice = (  # its slot belongs to the live copy
+        f"to work with this copy: `threefold source promote --port {port}`; if its server replaces the one in "
+        "[system], to follow the source again: `threefold source init --again`"
+    )
+    return OutboundConnection("subscription", row["name"], row["database"], advice=advice)
 
 
 def _disabling(subscriptions: Sequence[Mapping[str, Any]]) -> list[str]:
