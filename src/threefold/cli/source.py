@@ -28,7 +28,7 @@ from threefold.monitoring.endpoint import serve_metrics
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.source import operations, preflight, promotion
 from threefold.source.assessment import assess_copy
-from threefold.source.follower import Follower
+from threefold.source.follower import CopyPromoted, Follower
 from threefold.source.observation import observe
 from threefold.source.session import message_of
 
@@ -117,8 +117,12 @@ async def _run(follower: Follower, system: str, listen: str | None) -> None:
             work = asyncio.create_task(follower.run())
             for number in (signal.SIGTERM, signal.SIGINT):
                 asyncio.get_running_loop().add_signal_handler(number, work.cancel)
-            with suppress(asyncio.CancelledError):
-                await work
+            try:
+                with suppress(asyncio.CancelledError):
+                    await work
+            except CopyPromoted:
+                endpoint.retired = True
+                raise
 
 
 @app.command()

@@ -44,9 +44,10 @@ class _Publisher:
 
 
 class Endpoint:
-    """The answers of one process."""
+    """The answers of one process. ``retired``: its work has ended for good, so its target file is removed with it."""
 
     def __init__(self, process: str, clock: Clock) -> None:
+        self.retired = False
         self._process = process
         self._clock = clock
         self._publishers: list[_Publisher] = []
@@ -204,4 +205,7 @@ class _Listener:
         if self._server is not None:
             self._server.close()
         if self._target is not None:
+            if self._endpoint.retired:
+                with self._warning("cannot remove the target file for Prometheus", f"delete it in ${TARGETS_VARIABLE}"):
+                    self._target.remove()
             self._target.close()

@@ -1,7 +1,7 @@
 """The file that announces a process to Prometheus (file-based service discovery).
 
 The file stays when the process ends, so that Prometheus reports the process as down. Its port stays reserved:
-otherwise another process could answer in place of the dead one.
+otherwise another process could answer in place of the dead one. A process whose work has ended for good removes it.
 """
 
 from __future__ import annotations
@@ -46,6 +46,9 @@ class TargetFile:
             os.fchmod(file.fileno(), 0o644)
             file.write(json.dumps([group]) + "\n")
         draft.replace(self._path)
+
+    def remove(self) -> None:
+        self._path.unlink(missing_ok=True)
 
     def close(self) -> None:
         os.close(self._lock)

@@ -39,6 +39,10 @@ _FAILURES: Final = (Unavailable, Refused, psycopg.Error)
 _CONCURRENT_MIGRATION: Final = (psycopg.errors.LockNotAvailable, psycopg.errors.UndefinedTable)
 
 
+class CopyPromoted(Fenced, kind="Fenced"):
+    """The copy accepts writes, and never follows the source again."""
+
+
 class Follower:
     """``find_pg_dump``: returns the program for the major version of the copy's server."""
 
@@ -127,7 +131,9 @@ class Follower:
         config = self._config
         current, new = await databases.state(config.database), await databases.state(config.new_database)
         if current and current.promoted:
-            raise Fenced("the copy was promoted, so it no longer follows the source", hint="threefold source remove")
+            raise CopyPromoted(
+                "the copy was promoted, so it no longer follows the source", hint="threefold source remove"
+            )
         if (chosen := new or current) is None:
             raise Refused("the source has no copy yet", hint="run `threefold source init`")
         if chosen.recovered:

@@ -1,0 +1,32 @@
+"""What `threefold source` prints and leaves behind, without a server."""
+
+from __future__ import annotations
+
+from pathlib import Path
+from unittest.mock import Mock
+
+import pytest
+from tests.ports import free_port
+from tests.processes import until
+
+from threefold.cli import source
+from threefold.kernel.errors import Fenced
+from threefold.monitoring.endpoint import TARGETS_VARIABLE
+from threefold.source.follower import CopyPromoted
+
+
+@pytest.mark.parametrize(("end", "stays"), [(CopyPromoted, False), (Fenced, True)])
+async def test_only_a_promotion_removes_the_target_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: type[Fenced], stays: bool
+) -> None:
+    monkeypatch.setenv(TARGETS_VARIABLE, str(tmp_path))
+    target = tmp_path / "source-shop.json"
+
+    async def run() -> None:
+        await until(target.exists, "the target file", 30)
+        raise end("ended")
+
+    with pytest.raises(Fenced) as raised:
+        await source._run(Mock(run=run), "shop", f"127.0.0.1:{free_port()}")
+    assert (raised.value.kind, raised.value.exit_code) == ("Fenced", 4)
+    assert target.exists() is stays
