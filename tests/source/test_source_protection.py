@@ -156,8 +156,10 @@ async def test_the_copy_is_made_again_after_pg_upgrade() -> None:
         await build.run("upgrade", "finish")
         assert "source init --again" in here.processes[-1].output
         assert await managed.start().ended(TIMEOUT_S) == 4
+        assert "source init --again" in str(await build.run("upgrade", "check"))
 
         await managed.result("source", "init", "--again")
+        assert "source init --again" not in str(await build.run("upgrade", "check"))
         managed.start()
         await managed.check_equal()
         assert len(await managed.source.sql("SELECT 1 FROM pg_replication_slots WHERE NOT temporary")) == 1

@@ -151,3 +151,11 @@ def test_a_major_upgrade_makes_the_copy_of_a_source_again(seen: Situation) -> No
     steps = postgresql_steps(replace(seen, has_source=True), 18)
     assert [each.command for each in steps[-2:]] == ["threefold source init --again", "threefold source run"]
     assert ("ends the copy" in str(steps)) == (seen in (IDLE, BEGUN))
+
+
+def test_the_new_copy_is_a_remaining_step_after_finish() -> None:
+    seen = replace(READY, notice=rules.finish(READY), has_source=True, copy_ended=True)
+    commands = [each.command for each in postgresql_steps(seen, 0)]
+    assert commands == ["threefold source init --again", "threefold source run"]
+    assert "Remaining steps:" in list(upgrade_view.report(seen, 0, {}))
+    assert "source" not in str(postgresql_steps(replace(seen, copy_ended=False), 0))

@@ -4,14 +4,19 @@ from __future__ import annotations
 
 import asyncio
 import os
+from typing import Final
 
 from threefold.bootstrap.components import Components, active_site_reader, journal_of, primary_of
+from threefold.bootstrap.source import copy_condition
 from threefold.kernel.errors import ThreefoldError
 from threefold.postgres.control import system_identifier_of
 from threefold.quorum.upgrade_notice import read_notice
+from threefold.settings.sections import Settings
 from threefold.upgrade.observe import alarmed_agents, running_cluster, stored_cluster
 from threefold.upgrade.situation import Situation
 from threefold.vault.chunk_store import Vault
+
+_COPY_TIMEOUT_S: Final = 5.0
 
 
 async def situation_of(parts: Components, *, detailed: bool = False) -> Situation:
@@ -46,4 +51,13 @@ async def situation_of(parts: Components, *, detailed: bool = False) -> Situatio
         alarmed_agents=alarmed,
         folder_system=system_identifier_of(folder) if folder and local else None,
         has_source=settings.source is not None,
+        copy_ended=detailed and primary is not None and await _copy_ended(settings, active.site),
     )
+
+
+async def _copy_ended(settings: Settings, site: str) -> bool:
+    if settings.source is None:
+        return False
+    dsn = next((each.dsn for each in settings.sites() if each.name == site), None)
+    state = (await copy_condition(settings, dsn, _COPY_TIMEOUT_S)).facts.state
+    return state is not None and state.recovered and not state.promoted

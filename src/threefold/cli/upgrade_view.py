@@ -62,7 +62,7 @@ def report(seen: Situation, to_major: int, programs: Mapping[int, str | None]) -
     yield ""
     yield _postgresql(seen, programs)
     yield ""
-    if seen.stage is not Stage.IDLE:
+    if seen.stage is not Stage.IDLE or (seen.copy_ended and not to_major):
         yield "Remaining steps:"
     else:
         yield f"To upgrade to {to_major}:" if to_major else "For a minor upgrade (for a major one, add --to MAJOR):"

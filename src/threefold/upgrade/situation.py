@@ -71,6 +71,7 @@ class Situation:
     alarmed_agents: Sequence[str] = ()  # the sites whose agent takes the primary for failed
     folder_system: int | None = None  # the system in the active site's data_dir, if that is on this host
     has_source: bool = False  # the primary keeps the copy of a managed database, which a new cluster cannot continue
+    copy_ended: bool = False  # that copy was upgraded or recovered, and is neither promoted nor being made again
 
     @property
     def stage(self) -> Stage:

@@ -70,7 +70,7 @@ def _process_step(process: KnownProcess) -> UpgradeStep:
 
 
 def postgresql_steps(seen: Situation, to_major: int) -> list[UpgradeStep]:
-    """The remaining steps of the upgrade in progress; otherwise all steps to ``to_major``, or of a minor upgrade."""
+    """The remaining steps of an upgrade, if there are any; otherwise all steps to ``to_major``, or of a minor one."""
     last = _last_steps(seen)
     match seen.stage:
         case Stage.NOT_ACCEPTED if seen.primary and seen.primary.system_identifier in seen.stored.systems:
@@ -82,6 +82,8 @@ def postgresql_steps(seen: Situation, to_major: int) -> list[UpgradeStep]:
             return last
         case _:
             major = to_major or seen.notice.to_major
+            if not major and seen.stage is Stage.IDLE and seen.copy_ended:
+                return [COPY_AGAIN, _FOLLOW]
             return list(_major_steps(seen, major) if major else _minor_steps(seen))
 
 
