@@ -10,7 +10,7 @@ import pytest
 from tests.pg import binaries
 
 from threefold import __version__
-from threefold.cli import upgrade_view
+from threefold.cli import upgrade, upgrade_view
 from threefold.cli.output import Terminal
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.features import Feature
@@ -159,3 +159,10 @@ def test_the_new_copy_is_a_remaining_step_after_finish() -> None:
     assert commands == ["threefold source init --again", "threefold source run"]
     assert "Remaining steps:" in list(upgrade_view.report(seen, 0, {}))
     assert "source" not in str(postgresql_steps(replace(seen, copy_ended=False), 0))
+
+
+@pytest.mark.parametrize(("major", "needs_newer_threefold"), [(14, False), (99, True)])
+def test_the_hint_for_an_unsupported_version(major: int, needs_newer_threefold: bool) -> None:
+    with pytest.raises(BadInput) as raised:
+        upgrade._supported(major)
+    assert ("upgrade Threefold" in raised.value.hint) is needs_newer_threefold

@@ -112,7 +112,9 @@ def _supported(major: int | None) -> int:
     if major is not None and major not in MAJORS:
         raise BadInput(
             f"PostgreSQL {major} is not supported: this version of Threefold knows {MAJORS[0]} to {MAJORS[-1]}",
-            hint="for a newer PostgreSQL, upgrade Threefold first",
+            hint="for a newer PostgreSQL, upgrade Threefold first"
+            if major > MAJORS[-1]
+            else "name a major version that is newer than the protected one",
         )
     return major or 0
 
