@@ -9,10 +9,13 @@ import pytest
 from tests.ports import free_port
 from tests.processes import until
 
-from threefold.cli import source
+from threefold.cli import source, source_view
 from threefold.kernel.errors import Fenced
 from threefold.monitoring.endpoint import TARGETS_VARIABLE
+from threefold.protect.protection import Protection, Reason
+from threefold.source.assessment import CopyCondition
 from threefold.source.follower import CopyPromoted
+from threefold.source.observation import CopyFacts
 
 
 @pytest.mark.parametrize(("end", "stays"), [(CopyPromoted, False), (Fenced, True)])
@@ -30,3 +33,11 @@ async def test_only_a_promotion_removes_the_target_file(
         await source._run(Mock(run=run), "shop", f"127.0.0.1:{free_port()}")
     assert (raised.value.kind, raised.value.exit_code) == ("Fenced", 4)
     assert target.exists() is stays
+
+
+def test_the_status_prints_a_hint_once_after_its_reasons() -> None:
+    hints = {"stopped": "see the log", "behind": "wait", "differs": "see the log"}
+    faults = tuple(Reason(Protection.UNPROTECTED, text, hint) for text, hint in hints.items())
+    lines = source_view.status_lines(Mock(system="shop"), CopyCondition(CopyFacts(), faults))
+    shown = [str(line).replace("[bold]hint:[/]", "").strip() for line in lines[1:]]
+    assert shown == ["stopped", "differs", "see the log", "behind", "wait"]

@@ -51,9 +51,9 @@ def status_lines(config: SourceConfig, condition: CopyCondition) -> list[Rendera
     facts, state = condition.facts, _state(condition)
     colour = "red" if state == Protection.UNPROTECTED else "yellow" if condition.faults else "green"
     lines: list[RenderableType] = [f"[bold]{config.system}[/]: [{colour}]{state}[/]"]
-    for each in condition.faults:
-        lines.append(f"  {escape(each.text)}")
-        lines += [f"  [bold]hint:[/] {escape(each.hint)}"] if each.hint else []
+    for hint in dict.fromkeys(each.hint for each in condition.faults):
+        lines += [f"  {escape(each.text)}" for each in condition.faults if each.hint == hint]
+        lines += [f"  [bold]hint:[/] {escape(hint)}"] if hint else []
     if condition.promoted:
         return [*lines, "  the copy accepts writes, and no longer follows the source"]
     if facts.state is None or facts.state.recovered:
