@@ -148,7 +148,13 @@ async def _fail_back(testbed: PageTestbed) -> None:
     _copy_settings(testbed, "db")
     testbed.start("db", f"threefold standby --system crm --site {testbed.settings['system']['site']} --rebuild")
     await _wait_for_standby(testbed, of="dr")
-    await testbed.run("dr", "threefold failback --system crm")
+    for _ in range(5):  # PostgreSQL streams before its agent reports that it is ready
+        failback = testbed.start("dr", "threefold failback --system crm")
+        await testbed.until(lambda process=failback: process.code is not None, "end of the failback")
+        if "is not ready" not in failback.output:
+            break
+        await asyncio.sleep(2)
+    assert failback.code == 0, failback.output
     await _wait_for_commits(testbed, "db")
 
 
