@@ -7,8 +7,10 @@ caller.
 
 Timeouts: small requests have ``log_timeout``; requests that move more than a megabyte have ``bulk_timeout``. The size
 of a read is known when the response headers arrive, so an unresponsive store is always detected within ``log_timeout``.
-Both kinds use the same client and connection pool. transfer.py detects a store that stops responding during a longer
-request.
+transfer.py detects a store that stops responding during a longer request.
+
+On S3 with fixed credentials, creates, small overwrites and polled reads use direct connections (s3_direct.py,
+s3_bulk.py). A polled read has ``log_timeout`` whatever its size.
 
 The class uses obstore's async calls, and not its blocking calls in threads. A create of 8 kB then needs less processor
 time (measured alternately under uvloop, best of six: 129 instead of 168 µs for single requests, 79 instead of 96 µs
