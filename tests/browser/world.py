@@ -46,6 +46,7 @@ _TIMEOUT_S = 40.0
 class CrmServer:
     cluster: Cluster
     port: int
+    extra_settings: str = ""  # appended to the settings file, which ends with the section [crm]
     process: Forked | None = None
 
     @property
@@ -59,7 +60,7 @@ class CrmServer:
         config = self.cluster.folder / "threefold.toml"
         config.write_text(
             f'[crm]\nlisten = "127.0.0.1:{self.port}"\npublic_url = "{self.origin}"\ndsn = "{dsn}"\n'
-            'password = "env:CRM_PASSWORD"\nsite = "north"\n'
+            'password = "env:CRM_PASSWORD"\nsite = "north"\n' + self.extra_settings
         )
         self.process = Forked(
             ["-m", "threefold", "crm", "serve", "--config", config, "--quiet"],
@@ -125,9 +126,10 @@ async def browser_user(browser: Browser, origin: str, token: str = "", **options
     context.set_default_timeout(15_000)
     page = await context.new_page()
     person = Person(context, page, token)
-    page.on("console", lambda message: person.console.append(f"{message.type}: {message.text}"))
+    page.on("console", lambda message: person.heard(message.type, message.text))
     page.on("pageerror", lambda error: person.console.append(f"pageerror: {error}"))
     try:
+        await context.add_init_script(_REPORT_CLICKS)
         devtools = await context.new_cdp_session(page)
         await devtools.send("WebAuthn.enable")
         await devtools.send("WebAuthn.addVirtualAuthenticator", {"options": _AUTHENTICATOR})
@@ -143,6 +145,9 @@ _FIND_PROTRUDING_BUTTONS = """buttons => buttons.filter(button => {
     const box = button.getBoundingClientRect(), parent = button.parentElement.getBoundingClientRect();
     return button.checkVisibility() && parent.width > 0 && box.width > parent.width + 1;
 }).map(button => button.textContent.trim())"""
+# A press of the mouse button is one click. The event "click" would count a label twice, and also the Enter key.
+_CLICKED = "the user clicked"
+_REPORT_CLICKS = f"addEventListener('pointerdown', event => event.isTrusted && console.debug('{_CLICKED}'), true)"
 _AUTHENTICATOR = {
     "protocol": "ctap2",
     "transport": "internal",
@@ -159,6 +164,13 @@ class Person:
     page: Page
     token: str
     console: list[str] = field(default_factory=list)  # the messages of the browser's console
+    clicks: int = 0  # in `page`, across navigations. Typing, `fill` and `select_option` are not clicks.
+
+    def heard(self, kind: str, text: str) -> None:
+        if text == _CLICKED:
+            self.clicks += 1
+        else:
+            self.console.append(f"{kind}: {text}")
 
     async def join(self) -> None:
         """Accept the invitation with a passkey, and wait for the start page."""
@@ -223,9 +235,9 @@ class Person:
 
 
 @asynccontextmanager
-async def crm_server() -> AsyncIterator[CrmServer]:
+async def crm_server(extra_settings: str = "") -> AsyncIterator[CrmServer]:
     async with cluster(18) as primary:
-        crm = CrmServer(primary, free_port())
+        crm = CrmServer(primary, free_port(), extra_settings)
         try:
             await crm.start()
             yield crm
