@@ -143,7 +143,7 @@ async def test_files_are_returned_unchanged_and_as_attachments(env: Api) -> None
         (b"--x--\r\n", as_form, 422),
         (b"nonsense", as_form, 400),
         (b"x", {"Content-Type": "multipart/form-data"}, 400),
-        (bytes(10 * 2**20 + 1), octets, 413),
+        (bytes(25 * 2**20 + 1), octets, 413),
         (form.replace(b'"file"', b'"fiel"'), as_form, 422),
     ):
         assert (await env.ask("POST", path, raw=raw, headers=headers)).status == status, (raw[:20], headers)

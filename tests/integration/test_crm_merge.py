@@ -273,7 +273,7 @@ async def test_attachments_are_deduplicated_and_follow_the_permissions_of_their_
         (QUERIES, customer(other["id"]), b"x", NotFound),
         (CONTACTS, actor_customer, b"x", NotFound),
         (QUERIES, actor_customer, b"", Invalid),
-        (QUERIES, actor_customer, bytes(10 * 2**20 + 1), Invalid),
+        (QUERIES, actor_customer, bytes(25 * 2**20 + 1), Invalid),
         (RECORD_TYPES["users"], SYSTEM, b"x", Invalid),
     ):
         with pytest.raises(refused):

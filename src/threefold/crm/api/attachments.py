@@ -25,11 +25,11 @@ from threefold.crm.request_context import Reply, Tx
 
 FILE: Final = Raw(
     {"application/octet-stream": uploads.AS_BYTES, uploads.FORM: uploads.AS_FORM},
-    "The file, of at most 10 MiB: either the body itself, or the part `file` of a form.",
+    "The file, of at most 25 MiB: either the body itself, or the part `file` of a form.",
 )
 
 
-class Attachment(ResponseModel):
+class _File(ResponseModel):
     id: UUID
     record_kind: str
     record_id: UUID
@@ -40,13 +40,18 @@ class Attachment(ResponseModel):
     version: int
     created_at: datetime
     created_by: UUID | None
+    interaction_id: Annotated[UUID | None, Constraint(description="The message that the file came with, if any.")]
+
+
+class Attachment(_File):
+    customer_sees: Annotated[bool, Constraint(description="Whether the customer of the case can see the file.")]
 
 
 class Attachments(ResponseModel):
     items: list[Attachment]
 
 
-class Deleted(Attachment):
+class Deleted(_File):
     """A file in the recycle bin, with the time of its deletion and the user who deleted it."""
 
     deleted_at: datetime

@@ -1,14 +1,19 @@
-"""Files attached to records, of at most 10 MiB each. They are stored in the database, so a recovery restores them too.
+"""Files attached to records, of at most 25 MiB each. They are stored in the database, so a recovery restores them too.
 
 The content is untrusted. The API serves it with ``Content-Disposition: attachment`` and ``nosniff``. The file name and
 the media type come from the sender. They are cleaned of characters that could break a header or form a path. Script
 and style sheet types are replaced, because files are served from the CRM's own origin and a page could execute them.
+
+A file belongs to a record, and may also belong to one message (an interaction). A customer sees the files of their own
+cases, except those of messages that they cannot see: internal notes and deleted messages.
 """
 
 from __future__ import annotations
 
 import hashlib
 import re
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
 from typing import Any, Final
 from uuid import UUID
 
@@ -18,62 +23,140 @@ from threefold.crm.model.errors import Invalid
 from threefold.crm.model.paging import PagePosition, cut, page_request
 from threefold.crm.model.record_types import CASES, LINKABLE, RECORD_TYPES, RecordType
 from threefold.crm.records import records, settings
-from threefold.crm.request_context import Connection, Row, Tx
+from threefold.crm.request_context import Change, Connection, Row, Tx
 from threefold.crm.sql import repository
 from threefold.kernel.errors import NotFound
 
-MAX_SIZE: Final = 10 * 2**20
+MAX_SIZE: Final = 25 * 2**20
+_BULKY_SIZE: Final = 2**20
 _MEDIA_TYPE: Final = re.compile(r"[a-z0-9][a-z0-9!#$&^_.+-]{0,60}/[a-z0-9][a-z0-9!#$&^_.+-]{0,100}")
 _EXECUTABLE_TYPE: Final = re.compile(r"script|css")  # JavaScript has a dozen media types
 _UNSAFE_CHARACTERS: Final = re.compile(r'[\x00-\x1f\x7f"\\/:*?<>|\u200e\u200f\u202a-\u202e\u2066-\u2069]+')
 _COLUMNS: Final = (
     "id, record_kind, record_id, name, media_type, size, encode(sha256, 'hex') AS sha256,"
-    " version, created_at, created_by"
+    " version, created_at, created_by, interaction_id"
 )
+# Whether the customer of the case sees the file `a`.
+_CUSTOMER_SEES: Final = """(a.record_kind IN ('queries', 'requests') AND (a.interaction_id IS NULL OR EXISTS (
+    SELECT FROM crm.interactions i WHERE i.id = a.interaction_id AND NOT i.internal AND i.deleted_at IS NULL
+        AND a.record_id IN (i.query_id, i.request_id))))"""
+_VISIBLE_FILES: Final = (
+    f"SELECT {_COLUMNS}, {_CUSTOMER_SEES} AS customer_sees FROM crm.attachments a"  # noqa: S608 - constants
+    f" WHERE deleted_at IS NULL AND (NOT %(customer)s OR {_CUSTOMER_SEES})"
+)
+# The files that came with the first message of a case were saved in the transaction that created the case.
+_OF_MESSAGES: Final = """
+    AND id IN (SELECT id FROM crm.attachments WHERE interaction_id = ANY(%(ids)s)
+        UNION ALL SELECT f.id FROM crm.attachments f JOIN (
+            SELECT id, created_at FROM crm.queries WHERE id = ANY(%(ids)s)
+            UNION ALL SELECT id, created_at FROM crm.requests WHERE id = ANY(%(ids)s)
+        ) c ON f.record_id = c.id AND f.created_at = c.created_at WHERE f.interaction_id IS NULL)
+    AND (NOT %(customer)s OR EXISTS (
+        SELECT FROM crm.queries WHERE id = a.record_id AND contact_id = %(contact)s AND deleted_at IS NULL
+        UNION ALL SELECT FROM crm.requests WHERE id = a.record_id AND contact_id = %(contact)s AND deleted_at IS NULL))
+    ORDER BY created_at, id
+"""
 # Files that were deleted before the column deleted_by existed: the last user who changed the row deleted the file (or
 # merged its record).
 _DELETED_FILES: Final = (
     "a.id, a.record_kind, a.record_id, a.name, a.media_type, a.size, encode(a.sha256, 'hex') AS sha256, a.version,"
-    " a.created_at, a.created_by, a.deleted_at, coalesce(a.deleted_by, a.updated_by) AS deleted_by, u.full_name AS who"
+    " a.created_at, a.created_by, a.interaction_id, a.deleted_at,"
+    " coalesce(a.deleted_by, a.updated_by) AS deleted_by, u.full_name AS who"
     " FROM crm.attachments a LEFT JOIN crm.users u ON u.id = coalesce(a.deleted_by, a.updated_by)"
 )
 _DELETED_SORT: Final = "-deleted_at"
 
 
-async def put(tx: Tx, kind: RecordType, id_: UUID, name: str, media_type: str, data: bytes) -> Row:
-    """Attach a file to a record. Customers can attach files to their own cases only."""
-    record = await _check(tx.connection, tx.actor, kind, id_)
-    if not 0 < len(data) <= MAX_SIZE:
-        problem = f"is larger than {MAX_SIZE // 2**20} MiB" if data else "is empty"
+@dataclass(frozen=True, slots=True)
+class NewFile:
+    """A file as its sender named and declared it."""
+
+    name: str
+    media_type: str
+    data: bytes
+
+
+def size_problem(size: int) -> str:
+    """Why a file of this size is refused, or an empty text."""
+    if size > MAX_SIZE:
+        return f"is larger than {MAX_SIZE // 2**20} MiB"
+    return "" if size else "is empty"
+
+
+async def put(
+    tx: Tx, kind: RecordType, id_: UUID, name: str, media_type: str, data: bytes, *, interaction: UUID | None = None
+) -> Row:
+    """Attach a file to a record. Customers can attach files to their own cases only.
+
+    ``interaction``: the id of the message that the file belongs to. If that message went to another case, because this
+    one was merged, the file goes there too.
+    """
+    if interaction is not None and kind.name in CASES:
+        message = await repository.one(tx.connection, tx.actor, RECORD_TYPES["interactions"], interaction)
+        id_ = message[f"{kind.one}_id"] or id_
+    await _check(tx.connection, tx.actor, kind, id_)
+    if problem := size_problem(len(data)):
         raise Invalid(f"the file {problem}", {"file": problem}, hint="send a smaller file, or a link to it")
     if tx.actor.is_customer:
         await _check_quota(tx, len(data))
+    tx.bulky = tx.bulky or len(data) > _BULKY_SIZE
     sha256 = hashlib.sha256(data).digest()
     await tx.connection.execute(
-        "INSERT INTO crm.blobs (sha256, size, bytes) VALUES (%s, %s, %s) ON CONFLICT DO NOTHING",
+        "INSERT INTO crm.blobs (sha256, size, bytes) VALUES (%s, %s, %b) ON CONFLICT DO NOTHING",
         [sha256, len(data), data],
     )
     cursor = await tx.connection.execute(
-        f"INSERT INTO crm.attachments (id, record_kind, record_id, name, media_type, size, sha256)"  # noqa: S608 - constants
-        f" VALUES (%s, %s, %s, %s, %s, %s, %s) RETURNING {_COLUMNS}",
-        [tx.new_id(), kind.name, id_, safe_name(name), safe_type(media_type), len(data), sha256],
+        "INSERT INTO crm.attachments AS a (id, record_kind, record_id, name, media_type, size, sha256, interaction_id)"  # noqa: S608 - constants
+        f" VALUES (%s, %s, %s, %s, %s, %s, %s, %s) RETURNING {_COLUMNS}, {_CUSTOMER_SEES} AS customer_sees",
+        [tx.new_id(), kind.name, id_, safe_name(name), safe_type(media_type), len(data), sha256, interaction],
     )
-    repository.note(tx, kind, record)
-    return (await cursor.fetchall())[0]
+    row = (await cursor.fetchall())[0]
+    await _note_change(tx, row)
+    return row
+
+
+async def put_all(
+    tx: Tx, kind: RecordType, id_: UUID, files: Iterable[NewFile], *, interaction: UUID | None = None
+) -> list[Row]:
+    """Attach the files of a form. A refusal names the file, under the form's field ``file``."""
+    rows = []
+    for file in files:
+        try:
+            rows.append(await put(tx, kind, id_, file.name, file.media_type, file.data, interaction=interaction))
+        except Invalid as error:
+            if "file" not in error.fields:
+                raise
+            problem = f"“{safe_name(file.name)}” {error.fields['file']}"
+            raise Invalid(f"the file {problem}", {"file": problem}, hint=error.hint) from None
+    return rows
 
 
 async def of(connection: Connection, actor: Actor, kind: RecordType, id_: UUID, *, deleted: bool = False) -> list[Row]:
-    """The files of one record, oldest first, without their content.
+    """The files of one record that the actor may see, oldest first, without their content.
 
     ``deleted``: also if the record itself is in the recycle bin.
     """
     await _check(connection, actor, kind, id_, deleted=deleted)
     cursor = await connection.execute(
-        f"SELECT {_COLUMNS} FROM crm.attachments WHERE record_id = %s AND deleted_at IS NULL"  # noqa: S608 - constants
-        " ORDER BY created_at, id LIMIT 500",
-        [id_],
+        f"{_VISIBLE_FILES} AND record_id = %(id)s ORDER BY created_at, id LIMIT 500",
+        {"id": id_, "customer": actor.is_customer},
     )
     return await cursor.fetchall()
+
+
+async def of_messages(connection: Connection, actor: Actor, interaction_ids: Sequence[UUID]) -> dict[UUID, list[Row]]:
+    """The files that the actor may see, by message. A message without files is left out.
+
+    The id of a case stands for its first message.
+    """
+    cursor = await connection.execute(
+        _VISIBLE_FILES + _OF_MESSAGES,
+        {"ids": list(interaction_ids), "customer": actor.is_customer, "contact": actor.contact},
+    )
+    found: dict[UUID, list[Row]] = {}
+    for row in await cursor.fetchall():
+        found.setdefault(row["interaction_id"] or row["record_id"], []).append(row)
+    return found
 
 
 async def deleted_of(connection: Connection, actor: Actor, kind: RecordType, id_: UUID) -> list[Row]:
@@ -109,27 +192,47 @@ async def deleted(
     return cut(rows, limit, turned, lambda row: PagePosition(_DELETED_SORT, row["deleted_at"].isoformat(), row["id"]))
 
 
-async def get(connection: Connection, actor: Actor, attachment: UUID) -> tuple[Row, bytes]:
-    """One file and its content.
+async def find(connection: Connection, actor: Actor, attachment: UUID) -> Row:
+    """One file without its content.
 
-    Raises the same NotFound if the file does not exist and if the actor may not see its record. Actors who may see the
-    recycle bin also get the files of deleted records.
+    Raises the same NotFound if the file does not exist and if the actor may not see it. Actors who may see the recycle
+    bin also get the files of deleted records.
     """
     cursor = await connection.execute(
-        f"SELECT {_COLUMNS} FROM crm.attachments WHERE id = %s AND deleted_at IS NULL",  # noqa: S608 - constants
-        [attachment],
+        f"{_VISIBLE_FILES} AND id = %(id)s", {"id": attachment, "customer": actor.is_customer}
     )
     row = await cursor.fetchone()
     if row is None:
         raise NotFound("file not found")
-    await _check(connection, actor, RECORD_TYPES[row["record_kind"]], row["record_id"], deleted=True)
+    try:
+        await _check(connection, actor, RECORD_TYPES[row["record_kind"]], row["record_id"], deleted=True)
+    except NotFound:
+        raise NotFound("file not found") from None
+    return row
+
+
+async def content(connection: Connection, file: Row) -> bytes:
+    """The content of a file that `find`, `of` or `of_messages` returned.
+
+    It arrives in pieces, because libpq keeps a buffer of the largest row for as long as the connection lives.
+    """
     cursor = await connection.execute(
-        "SELECT bytes FROM crm.blobs WHERE sha256 = decode(%s, 'hex')", [row["sha256"]], binary=True
+        "SELECT substring(bytes FROM start FOR %(piece)s) AS piece"
+        " FROM crm.blobs, generate_series(1, size, %(piece)s::integer) start"
+        " WHERE sha256 = decode(%(sha256)s, 'hex') ORDER BY start",
+        {"sha256": file["sha256"], "piece": _BULKY_SIZE},
+        binary=True,
     )
-    blob = await cursor.fetchone()
-    if blob is None:
+    pieces = [row["piece"] for row in await cursor.fetchall()]
+    if not pieces:
         raise NotFound("the content of this file has been erased")
-    return row, bytes(blob["bytes"])
+    return b"".join(pieces)
+
+
+async def get(connection: Connection, actor: Actor, attachment: UUID) -> tuple[Row, bytes]:
+    """One file and its content. Raises NotFound like `find`."""
+    row = await find(connection, actor, attachment)
+    return row, await content(connection, row)
 
 
 async def delete(tx: Tx, attachment: UUID) -> None:
@@ -204,14 +307,23 @@ async def _set_deleted(tx: Tx, attachment: UUID, *, deleted: bool) -> None:
         raise NotFound("file not found")
     permissions.check(tx.actor, permissions.Permission.ATTACH)
     cursor = await tx.connection.execute(
-        "UPDATE crm.attachments SET deleted_at = CASE WHEN %(deleted)s THEN now() END,"
+        "UPDATE crm.attachments a SET deleted_at = CASE WHEN %(deleted)s THEN now() END,"  # noqa: S608 - constants
         " deleted_by = CASE WHEN %(deleted)s THEN crm.acting('user') END"
-        " WHERE id = %(id)s AND (deleted_at IS NULL) = %(deleted)s RETURNING record_kind, record_id, deleted_at",
+        " WHERE id = %(id)s AND (deleted_at IS NULL) = %(deleted)s"
+        f" RETURNING record_kind, record_id, {_CUSTOMER_SEES} AS customer_sees",
         {"deleted": deleted, "id": attachment},
     )
     row: dict[str, Any] | None = await cursor.fetchone()
     if row is None:
         raise NotFound("file not found" if deleted else "file not found in the recycle bin")
-    kind = RECORD_TYPES[row["record_kind"]]
-    permissions.check(tx.actor, permissions.Permission.ATTACH, kind.name)
-    repository.note(tx, kind, await repository.one(tx.connection, tx.actor, kind, row["record_id"], deleted=True))
+    permissions.check(tx.actor, permissions.Permission.ATTACH, row["record_kind"])
+    await _note_change(tx, row)
+
+
+async def _note_change(tx: Tx, file: Row) -> None:
+    """Update the open pages of the file's record. The customer's pages learn only of files that the customer sees."""
+    kind = RECORD_TYPES[file["record_kind"]]
+    if file["customer_sees"]:
+        repository.note(tx, kind, await repository.one(tx.connection, tx.actor, kind, file["record_id"], deleted=True))
+    else:
+        tx.changed.add(Change(kind.name, file["record_id"]))
