@@ -36,13 +36,17 @@ _CONTROL_CHARACTERS: Final = r"\u0000-\u0008\u000b\u000c\u000e-\u001f\u007f"  # 
 TEXTS: Final = rf"^[^{_CONTROL_CHARACTERS}]*$"
 ANY: Final = r"^[^\u0000]*$"
 LINE: Final = r"^[^\u0000-\u001f\u007f]*$"
+_ADDRESS: Final = (
+    r"[^\s\u0085@<>\",;:\u0000-\u001f\u007f]+@[^\s\u0085@<>\",;:\u0000-\u001f\u007f]+"
+    r"\.[^\s\u0085@<>\",;:.\u0000-\u001f\u007f]+"
+)
 PATTERNS: Final = {  # by (type, required)
     (FieldType.TEXT, False): LINE,
     (FieldType.TEXT, True): r"^[^\u0000-\u001f\u007f]*[^\u0000-\u001f\u007f\s\u0085][^\u0000-\u001f\u007f]*$",
     (FieldType.LONG, False): TEXTS,
     (FieldType.LONG, True): rf"^[^{_CONTROL_CHARACTERS}]*[^{_CONTROL_CHARACTERS}\s\u0085][^{_CONTROL_CHARACTERS}]*$",
-    (FieldType.EMAIL, True): r"^[^\s\u0085@<>\",;:\u0000-\u001f\u007f]+@[^\s\u0085@<>\",;:\u0000-\u001f\u007f]+"
-    r"\.[^\s\u0085@<>\",;:.\u0000-\u001f\u007f]+$",
+    (FieldType.EMAIL, True): f"^{_ADDRESS}$",
+    (FieldType.EMAIL, False): f"^({_ADDRESS})?$",
 }
 NAMED_PATTERNS: Final = {"country": r"^([A-Z]{2})?$", "currency": r"^[A-Z]{3}$"}
 DATE: Final = r"^(19|[2-8][0-9])[0-9]{2}-(0[1-9]|1[0-2])-(0[1-9]|[12][0-9]|3[01])$"

@@ -57,3 +57,7 @@ class ConnectionLost(Unavailable, kind="Lost"):
 
     The caller repeats a read once before it reports this error.
     """
+
+
+class InvalidValue(ValueError):
+    """One invalid value. The message is a predicate that follows the field's name, such as "is required"."""

@@ -142,7 +142,7 @@ _KINDS: Final = (
         "contact",
         (
             Field("full_name", label="Name", required=True),
-            Field("email", FieldType.EMAIL, required=True),
+            Field("email", FieldType.EMAIL, default=""),
             Field("phone", default="", maximum=40),
             Field("role", default=""),
             Field("language", default="en", maximum=10),

@@ -8,26 +8,39 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from dataclasses import dataclass
 from datetime import UTC, date, datetime
 from typing import Any, Final
 from uuid import UUID
 
+from threefold.crm.model import written_dates, written_numbers, written_values
 from threefold.crm.model.errors import Invalid
+from threefold.crm.model.errors import InvalidValue as InvalidValue  # noqa: PLC0414 - part of this interface
 from threefold.crm.model.record_types import Field, FieldType, RecordType
 from threefold.kernel.errors import BadInput
 from threefold.kernel.time_text import read_moment
 
-_EMAIL: Final = re.compile(r"[^\s@<>\",;:]+@[^\s@<>\",;:]+\.[^\s@<>\",;:.]+")
 _CONTROL: Final = re.compile(r"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
-_NUMBER: Final = re.compile(r"[+-]?\d{1,19}")
-_MONEY: Final = re.compile(r"\d{1,15}([.,]\d{1,2})?")
 _UPPER_CASE_FIELDS: Final = ("currency", "country")  # in capitals
-_YES: Final = ("true", "yes", "y", "1", "on")
-_NO: Final = ("false", "no", "n", "0", "off", "")
+_TEXT_TYPES: Final = (FieldType.TEXT, FieldType.LONG, FieldType.EMAIL)
+_TEXT_READERS: Final = {"phone": written_values.read_phone, "country": written_values.read_country}
 
 
-class InvalidValue(ValueError):
-    """One invalid value. The message is a predicate that follows the field's name, such as "is required"."""
+@dataclass(frozen=True, slots=True)
+class Writing:
+    """What is known about how a text was written.
+
+    ``decimal``: the decimal mark, "." or ",". ``order``: "dmy" or "mdy". ``now``: when it was written, in the writer's
+    time zone; without it, a date needs a year and a time needs a zone. ``past``: "Friday" means the latest Friday.
+    """
+
+    decimal: str = ""
+    order: str = ""
+    now: datetime | None = None
+    past: bool = False
+
+
+_UNKNOWN_WRITING: Final = Writing()
 
 
 def validate_new(kind: RecordType, values: Mapping[str, Any]) -> dict[str, Any]:
@@ -106,30 +119,47 @@ def nullable(field: Field) -> bool:
 
 def validate_value(field: Field, value: object) -> Any:
     """The value as it is stored. Raises InvalidValue if it is invalid."""
-    if value is None or (value == "" and field.type not in (FieldType.TEXT, FieldType.LONG)):
+    if value is None or (value == "" and field.type not in _TEXT_TYPES):
         if not nullable(field):
             raise InvalidValue("is required" if field.required else "cannot be empty")
         return None
     return _VALIDATORS[field.type](field, value)
 
 
-def parse_text(field: Field, text: str) -> Any:
-    """Like `validate_value`, for text from a form, a CSV file or a query string. Empty text means null."""
+def parse_text(field: Field, text: str, writing: Writing = _UNKNOWN_WRITING) -> Any:
+    """Like `validate_value`, for text from a form, a CSV file or a query string. Empty text means no value."""
     text = text.strip() if field.type is not FieldType.LONG else text
+    return validate_value(field, _read(field, text, writing))
+
+
+def _read(field: Field, text: str, writing: Writing) -> object:
     if field.type is FieldType.BOOLEAN:
-        if text.lower() in (*_YES, *_NO):
-            return text.lower() in _YES
-        raise InvalidValue("must be yes or no")
-    if field.type is FieldType.INTEGER and _NUMBER.fullmatch(text):
-        return validate_value(field, int(text))
-    if field.type is FieldType.CENTS and text:
-        if not _MONEY.fullmatch(text):
-            raise InvalidValue("must be an amount like 12.50")
-        whole, _, cents = text.replace(",", ".").partition(".")
-        return validate_value(field, int(whole) * 100 + int(cents.ljust(2, "0")))
+        return written_values.read_yes_no(text)
     if field.type is FieldType.IDS:
-        return validate_value(field, [part for part in re.split(r"[,;\s]+", text) if part])
-    return validate_value(field, text)
+        return [part for part in re.split(r"[,;\s]+", text) if part]
+    if not text:
+        return text
+    if field.type is FieldType.EMAIL:
+        return written_values.read_email(text)
+    if field.type is FieldType.TEXT and field.name in _TEXT_READERS:
+        return _TEXT_READERS[field.name](text)
+    return _read_number_or_time(field, text, writing)
+
+
+def _read_number_or_time(field: Field, text: str, writing: Writing) -> object:
+    if field.type is FieldType.INTEGER:
+        return written_numbers.read_whole(text, writing.decimal)
+    if field.type is FieldType.CENTS:
+        cents = written_numbers.read_amount(text, writing.decimal).cents
+        if not field.minimum <= cents <= field.maximum:
+            raise InvalidValue("cannot be negative" if cents < 0 else f"must be at most {field.maximum // 100:,}.00")
+        return cents
+    if field.type is FieldType.DATE:
+        today = writing.now.date() if writing.now else None
+        return written_dates.read_date(text, today, order=writing.order, past=writing.past)
+    if field.type is FieldType.TIME and writing.now:
+        return written_dates.read_time(text, writing.now, order=writing.order, past=writing.past)
+    return text
 
 
 def _a_text(field: Field, value: object) -> str:
@@ -157,8 +187,8 @@ def _a_text(field: Field, value: object) -> str:
 
 
 def _an_email(field: Field, value: object) -> str:
-    text = _a_text(field, value).lower()
-    if not _EMAIL.fullmatch(text):
+    text = written_values.visible(_a_text(field, value)).lower()
+    if (text or field.required) and not written_values.EMAIL.fullmatch(text):
         raise InvalidValue("must be an email address")
     return text
 

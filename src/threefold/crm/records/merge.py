@@ -58,6 +58,11 @@ _DUPLICATE_KEYS: Final[Mapping[str, Mapping[str, str]]] = {
     },
     "accounts": {"the same name": "crm.name_key(name)"},
 }
+# Two records that both lack a value have nothing in common. Each condition can be checked in the key's index.
+_FILLED: Final = {
+    "crm.email_key(email)": " AND crm.email_key(email) <> crm.email_key('')",
+    "crm.person_key(full_name, phone)": " AND phone <> ''",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +79,7 @@ async def duplicates(connection: Connection, kind: RecordType, limit: int = 50) 
     found: list[Duplicates] = []
     seen: set[frozenset[UUID]] = set()
     for why, key in _DUPLICATE_KEYS[kind.name].items():
-        more = " AND phone <> ''" if "phone" in key else ""
+        more = _FILLED.get(key, "")
         groups = sql.SQL(
             "SELECT {key} AS key FROM {table} WHERE deleted_at IS NULL{more} GROUP BY {key}"
             " HAVING count(*) > 1 LIMIT %s"

@@ -53,7 +53,7 @@ async def search(connection: Connection, actor: Actor, text: str, limit: int = 2
 def _select_for(kind: RecordType) -> Any:
     details = {
         "accounts": "concat_ws(', ', nullif(city, ''), nullif(country, ''))",
-        "contacts": "email",
+        "contacts": "concat_ws(' · ', nullif(email, ''), nullif(phone, ''))",
         "products": "sku",
         "queries": "status",
         "requests": "status",
