@@ -1,0 +1,1 @@
+"""Incoming e-mail: reading messages, and filing them as cases and answers."""
