@@ -16,6 +16,7 @@ import psycopg
 from fastapi import FastAPI
 from psycopg.conninfo import make_conninfo
 
+from threefold.bootstrap.crm_mail import mail_tasks
 from threefold.bootstrap.deferral import DeferralStores
 from threefold.connectivity import edge_erasure, read_only_state
 from threefold.connectivity.app import AppDeps, Pages, create_app, edge_migrations
@@ -179,6 +180,7 @@ def application(
         partial(escalation, database, clock),
         DeliveryWorker(database, clock, WebhookClient(private=crm.webhooks_to_private)).run,
         partial(prepare_new_primaries, settings, database, clock, done=prepared),
+        *mail_tasks(settings, database, clock),
     )
     return create_app(
         AppDeps(

@@ -142,7 +142,12 @@ def _crm(service: Service, system: SystemSettings) -> Service:
     crm = system.settings.crm
     if crm is None:
         raise _missing(system, Role.CRM, "[crm]")
-    return replace(service, files=(system.path(crm.erasures),), port=int(crm.listen.rpartition(":")[2]))
+    return replace(
+        service,
+        folders=(system.path(crm.mail.journal),) if crm.mail.smtp_server else (),
+        files=(system.path(crm.erasures),),
+        port=int(crm.listen.rpartition(":")[2]),
+    )
 
 
 def _records(service: Service, system: SystemSettings, settings: Settings) -> Service:

@@ -36,6 +36,7 @@ def _as_list(value: object) -> object:
 
 
 Mailbox = Annotated[str, AfterValidator(_is_mailbox), BeforeValidator(clean)]
+MailServerAddress = Annotated[str, AfterValidator(_is_mail_server), BeforeValidator(clean)]
 
 
 class Alerts(Section):
@@ -55,7 +56,7 @@ class Alerts(Section):
     email_from: Mailbox | None = Field(
         default=None, description="The sender's address. Absent: threefold@ and the name of the host."
     )
-    smtp_server: Annotated[str, AfterValidator(_is_mail_server), BeforeValidator(clean)] | None = Field(
+    smtp_server: MailServerAddress | None = Field(
         default=None, description="The mail server, as HOST:PORT. Required for e-mail."
     )
     smtp_tls: Literal["starttls", "tls", "none"] | None = Field(

@@ -6,6 +6,7 @@ from pathlib import Path
 
 from pydantic import Field, model_validator
 
+from threefold.settings.crm_mail import CrmMail
 from threefold.settings.values import Address, Dsn, Listen, Reference, Section
 
 
@@ -53,6 +54,7 @@ class Crm(Section):
         "Absent: their page explains how to set it up.",
     )
     records_token: Reference | None = Field(default=None, description="The token of [records], by reference.")
+    mail: CrmMail = CrmMail()
 
     @model_validator(mode="after")
     def _url_with_token(self) -> Crm:

@@ -15,6 +15,7 @@ from psycopg import sql
 from threefold.crm.clocks import case_clocks, case_states
 from threefold.crm.clocks.escalation import escalate_due
 from threefold.crm.clocks.policies import clocks
+from threefold.crm.mail_out import queue as mail_queue
 from threefold.crm.model import permissions
 from threefold.crm.model.actor import Actor
 from threefold.crm.model.errors import Conflict, Forbidden, Invalid
@@ -63,7 +64,7 @@ async def answer(
     """Add a message to a case and return the new interaction.
 
     An employee's answer stops the clock of the first response, unless it is internal. A customer's answer reopens the
-    case.
+    case. A public answer with the channel "mail" is also queued as an e-mail to the customer.
     """
     permissions.check(tx.actor, permissions.Permission.ANSWER, kind.name)
     customer = tx.actor.is_customer
@@ -82,6 +83,8 @@ async def answer(
             "body": body,
         },
     )
+    if row["channel"] == "mail" and not row["internal"]:
+        await mail_queue.send_answer(tx, kind.name, case, row)
     if status is not None:
         await records.change(tx, kind, case["id"], {"status": status}, None)
     return row

@@ -36,8 +36,10 @@ _EMPLOYEE = (
         "",
         (
             MenuItem("Queue", "/queue", "inbox"),
+            MenuItem("Take a call", "/call", "call"),
             MenuItem("Board", "/board", "board"),
             MenuItem("Tasks", "/records/tasks", "task"),
+            MenuItem("Numbers", "/numbers", "chart"),
         ),
     ),
     (
@@ -55,6 +57,8 @@ _EMPLOYEE = (
         "Tools",
         (
             MenuItem("Import", "/import", "import"),
+            MenuItem("Incoming mail", "/mail/incoming", "mail"),
+            MenuItem("Outgoing mail", "/mail/outgoing", "send"),
             MenuItem("Duplicates", "/duplicates", "merge"),
             MenuItem("Recycle bin", "/bin", "trash"),
             MenuItem("Received while down", "/intake", "clock"),

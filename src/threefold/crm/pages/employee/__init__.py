@@ -7,11 +7,18 @@ from fastapi import APIRouter
 from threefold.crm.pages.employee import (
     answering,
     board,
+    calls,
     duplicates,
     editing,
     files,
+    history,
     importing,
+    incoming_mail,
     lists,
+    notes,
+    notifications,
+    numbers,
+    outgoing_mail,
     picker,
     queue,
     record,
@@ -24,6 +31,11 @@ router = APIRouter(include_in_schema=False)
 # Routes with fixed paths come before routes with an id in the path, because the first match wins.
 for part in (
     queue,
+    calls,
+    numbers,
+    notifications,
+    incoming_mail,
+    outgoing_mail,
     picker,
     board,
     recycle,
@@ -35,6 +47,8 @@ for part in (
     answering,
     tags_and_tasks,
     files,
+    notes,
+    history,
     record,
 ):
     router.include_router(part.router)

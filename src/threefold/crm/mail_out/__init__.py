@@ -1,0 +1,1 @@
+"""Outgoing e-mail: the queue in the database, and its delivery by SMTP."""

@@ -1,0 +1,114 @@
+"""The queue as employees see it: lists and states, sending a message again, and cancelling one."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Final
+from uuid import UUID
+
+from psycopg import sql
+
+from threefold.crm.mail_out import rules
+from threefold.crm.mail_out.queue import LIVE_KIND
+from threefold.crm.model.errors import Conflict
+from threefold.crm.model.paging import PagePosition, cut, page_request
+from threefold.crm.request_context import Change, Connection, Row, Tx
+from threefold.kernel.errors import NotFound
+
+STATES: Final = ("waiting", "sent", "failed")  # the filters of the list
+MAX_COUNTED: Final = 1000
+_SORT: Final = "-created_at"
+
+
+async def server_state(connection: Connection) -> Row:
+    return (await (await connection.execute("SELECT configured, error, since FROM crm.mail_server")).fetchall())[0]
+
+
+async def counts(connection: Connection) -> Row:
+    """The numbers of waiting and of failed messages, each up to `MAX_COUNTED`."""
+    return (await (await connection.execute(_COUNTS, {"limit": MAX_COUNTED})).fetchall())[0]
+
+
+async def page(
+    connection: Connection, state: str, after: str | None, before: str | None, limit: int = 50
+) -> tuple[list[Row], str | None, str | None]:
+    """One page of messages, newest first, and the cursors of the previous and the next page. No ``state``: all."""
+    request = page_request(after, before, _SORT)
+    direction, operator = request.walk(_SORT)
+    conditions = [sql.SQL("state = %(state)s" if state else "true")]
+    if request.place is not None:
+        conditions.append(sql.SQL("(created_at, id) {} (%(at)s::timestamptz, %(id)s)").format(sql.SQL(operator)))
+    statement = sql.SQL(_PAGE).format(where=sql.SQL(" AND ").join(conditions), direction=sql.SQL(direction))
+    place = {"at": request.place.value, "id": request.place.id} if request.place else {}
+    rows = await (await connection.execute(statement, {"state": state, "limit": limit + 1, **place})).fetchall()
+    server = await server_state(connection)
+    rows = [row | {"delivery": rules.delivery_text(row, server)} for row in rows]
+    return cut(rows, limit, request, lambda row: PagePosition(_SORT, row["created_at"].isoformat(), row["id"]))
+
+
+async def of_interactions(connection: Connection, interactions: Sequence[UUID]) -> dict[UUID, Row]:
+    """The messages of these answers, each with its state in words as ``delivery``."""
+    cursor = await connection.execute(
+        "SELECT id, interaction_id, to_address, state, error, in_doubt FROM crm.outgoing_mail"
+        " WHERE interaction_id = ANY(%s)",
+        [list(interactions)],
+    )
+    rows = await cursor.fetchall()
+    server = await server_state(connection) if rows else {}
+    return {row["interaction_id"]: row | {"delivery": rules.delivery_text(row, server)} for row in rows}
+
+
+async def send_again(tx: Tx, mail: UUID) -> str:
+    """Queue a failed or cancelled message for the recipient's current address, and return that address.
+
+    It gets a new Message-ID, because mail servers drop a message whose Message-ID they have seen.
+    """
+    row = await (await tx.connection.execute(_LOCK_WITH_RECIPIENT, [mail])).fetchone()
+    if row is None:
+        raise NotFound("message not found")
+    if row["state"] not in {"failed", "cancelled"}:
+        raise Conflict("this message is already sent or in the queue", hint="reload the page to see its state")
+    if not row["address"]:
+        raise Conflict("the recipient has no e-mail address", hint="add one to the contact, then send it again")
+    await tx.connection.execute(_REQUEUE, [row["address"], rules.lifetime(row["purpose"]), mail])
+    tx.changed.add(Change(LIVE_KIND, mail))
+    return str(row["address"])
+
+
+async def cancel(tx: Tx, mail: UUID) -> None:
+    """Cancel a waiting message, or remove a failed one from the failed messages."""
+    cursor = await tx.connection.execute(
+        "UPDATE crm.outgoing_mail SET state = 'cancelled', error = %s, settled_at = now()"
+        " WHERE id = %s AND state IN ('waiting', 'failed')",
+        [f"cancelled by {tx.actor.name}", mail],
+    )
+    if not cursor.rowcount:
+        raise Conflict("this message can no longer be cancelled", hint="reload the page to see its state")
+    tx.changed.add(Change(LIVE_KIND, mail))
+
+
+_COUNTS: Final = """
+    SELECT (SELECT count(*) FROM (SELECT FROM crm.outgoing_mail WHERE state = 'waiting' LIMIT %(limit)s) w) AS waiting,
+           (SELECT count(*) FROM (SELECT FROM crm.outgoing_mail WHERE state = 'failed' LIMIT %(limit)s) f) AS failed
+"""
+_PAGE: Final = """
+    SELECT id, purpose, to_address, to_name, subject, body, case_kind, case_id, state, attempts, in_doubt, error,
+           created_at, due_at, settled_at
+    FROM crm.outgoing_mail WHERE {where} ORDER BY created_at {direction}, id {direction} LIMIT %(limit)s
+"""
+# The case names the customer, because the contact of the message may have been merged into another one.
+_LOCK_WITH_RECIPIENT: Final = """
+    SELECT m.state, m.purpose, CASE WHEN m.user_id IS NOT NULL
+        THEN (SELECT email FROM crm.users WHERE id = m.user_id AND active AND deleted_at IS NULL)
+        ELSE (SELECT email FROM crm.contacts WHERE email NOT LIKE '%%@invalid.example' AND id = coalesce(
+            (SELECT contact_id FROM crm.queries WHERE id = m.case_id),
+            (SELECT contact_id FROM crm.requests WHERE id = m.case_id), m.contact_id)) END AS address
+    FROM crm.outgoing_mail m WHERE m.id = %s FOR UPDATE OF m
+"""
+_REQUEUE: Final = """
+    UPDATE crm.outgoing_mail SET to_address = %s, expires_at = now() + %s, state = 'waiting', due_at = now(),
+        body = coalesce((SELECT body FROM crm.interactions WHERE id = interaction_id), body),
+        message_id = NULL, claim = NULL, attempts = 0, resends = resends + 1, in_doubt = false, error = '',
+        settled_at = NULL
+    WHERE id = %s
+"""

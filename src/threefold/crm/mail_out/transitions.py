@@ -1,0 +1,158 @@
+"""The changes of a message's state while it is sent. Each is one conditional statement; sender.py has their order."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Any, Final
+from uuid import UUID
+
+from threefold.crm.mail_out import rules
+from threefold.crm.mail_out.compose import File
+from threefold.crm.mail_out.journal import Accepted
+from threefold.crm.mail_out.queue import LIVE_KIND, MAX_ERROR
+from threefold.crm.request_context import Change, Connection, Row, Tx
+
+_NOTIFICATION_RETENTION: Final = timedelta(days=30)
+
+
+async def pending_work(connection: Connection) -> Row:
+    """The row of crm.mail_server, whether messages are ``due`` or ``outdated``, and the ``claims`` in progress.
+
+    Each claim is given with its last heartbeat.
+    """
+    return (await (await connection.execute(_PENDING, {"retention": _NOTIFICATION_RETENTION})).fetchall())[0]
+
+
+async def set_server_state(tx: Tx, *, configured: bool, error: str) -> None:
+    await tx.connection.execute(
+        "UPDATE crm.mail_server SET configured = %s, error = %s, since = now()", [configured, error[:MAX_ERROR]]
+    )
+    tx.changed.add(Change(LIVE_KIND, UUID(int=0)))
+
+
+async def expire(tx: Tx) -> None:
+    """Give up the messages that have waited too long, and delete old notifications."""
+    await _change(tx, _EXPIRE, {"unconfigured": rules.NOT_CONFIGURED})
+    await tx.connection.execute(_DELETE_NOTIFICATIONS, {"retention": _NOTIFICATION_RETENTION})
+
+
+async def lease(tx: Tx, duration: timedelta) -> Row | None:
+    """The next due message, with its token. Other senders pass over it for ``duration``.
+
+    The lease only avoids double work. `claim` decides, so this commit does not wait for the stores.
+    """
+    await tx.connection.execute("SET LOCAL synchronous_commit = off")
+    return await (await tx.connection.execute(_LEASE, [duration])).fetchone()
+
+
+async def files_of(connection: Connection, mail: Row) -> list[File]:
+    if mail["interaction_id"] is None:
+        return []
+    cursor = await connection.execute(_FILES, [mail["interaction_id"]], binary=True)
+    return [File(row["name"], row["media_type"], row["bytes"]) for row in await cursor.fetchall()]
+
+
+async def claim(tx: Tx, mail: Row, claim_id: UUID, message_id: str) -> bool:
+    """Take the right to send the last byte. False: the message has changed since its lease, or was withdrawn."""
+    if await _change(tx, _WITHDRAW, {"id": mail["id"]}):
+        return False
+    values = {name: mail[name] for name in ("id", "attempts", "resends")}
+    return await _change(tx, _CLAIM, values | {"claim": claim_id, "message_id": message_id})
+
+
+async def heartbeat(tx: Tx, claim_id: UUID) -> None:
+    await tx.connection.execute("SET LOCAL synchronous_commit = off")
+    await tx.connection.execute(
+        "UPDATE crm.outgoing_mail SET due_at = now() WHERE state = 'sending' AND claim = %s", [claim_id]
+    )
+
+
+async def record_sent(tx: Tx, accepted: Accepted) -> None:
+    """Also applies if the claim was taken over meanwhile: the mail server has the message."""
+    await _change(tx, _SENT, {"id": accepted[0], "resends": accepted[1]})
+
+
+async def record_failure(tx: Tx, mail: Row, claim_id: UUID, outcome: rules.Outcome, pause: timedelta) -> None:
+    """Record an attempt that failed before or after its claim. It has no effect if another attempt came later."""
+    values = {name: mail[name] for name in ("id", "attempts", "resends")}
+    values |= {"claim": claim_id, "pause": pause, "error": outcome.reason.replace("\0", "")[:MAX_ERROR]}
+    values |= {"final": outcome.result is rules.Result.REJECTED, "unknown": outcome.result is rules.Result.UNKNOWN}
+    await _change(tx, _FAILURE, values)
+
+
+async def take_over(tx: Tx, claim_with_heartbeat: str) -> None:
+    """Queue a message again whose sender has stopped. ``claim_with_heartbeat``: from `pending_work`."""
+    await _change(tx, _TAKE_OVER, {"seen": claim_with_heartbeat})
+
+
+async def _change(tx: Tx, statement: str, values: dict[str, Any]) -> bool:
+    rows = await (await tx.connection.execute(statement.encode(), values)).fetchall()
+    tx.changed.update(Change(LIVE_KIND, row["id"]) for row in rows)
+    return bool(rows)
+
+
+_PENDING: Final = """
+    SELECT configured, error,
+        EXISTS (SELECT FROM crm.outgoing_mail
+                WHERE state = 'waiting' AND due_at <= now() AND expires_at > now()) AS due,
+        EXISTS (SELECT FROM crm.outgoing_mail WHERE state = 'waiting' AND expires_at <= now())
+            OR EXISTS (SELECT FROM crm.outgoing_mail
+                       WHERE purpose = 'notification' AND created_at < now() - %(retention)s - interval '1 day'
+                         AND state NOT IN ('waiting', 'sending')) AS outdated,
+        ARRAY(SELECT concat(claim, due_at) FROM crm.outgoing_mail WHERE state = 'sending') AS claims
+    FROM crm.mail_server
+"""
+_EXPIRE: Final = """
+    UPDATE crm.outgoing_mail m SET settled_at = now(),
+        state = CASE WHEN purpose = 'answer' THEN 'failed' ELSE 'cancelled' END,
+        error = coalesce(CASE WHEN NOT s.configured THEN %(unconfigured)s END, nullif(s.error, ''), nullif(m.error, ''),
+                         'it waited too long')
+    FROM crm.mail_server s WHERE state = 'waiting' AND expires_at <= now() RETURNING id
+"""
+_DELETE_NOTIFICATIONS: Final = """
+    DELETE FROM crm.outgoing_mail
+    WHERE purpose = 'notification' AND created_at < now() - %(retention)s AND state NOT IN ('waiting', 'sending')
+"""
+_LEASE: Final = """
+    UPDATE crm.outgoing_mail m SET due_at = now() + %s WHERE id = (
+        SELECT id FROM crm.outgoing_mail WHERE state = 'waiting' AND due_at <= now() AND expires_at > now()
+        ORDER BY due_at, id LIMIT 1 FOR UPDATE SKIP LOCKED)
+    RETURNING m.*, (SELECT token FROM crm.mail_tokens t WHERE t.case_id = m.case_id)
+"""
+_FILES: Final = """
+    SELECT name, media_type, bytes FROM crm.attachments a JOIN crm.blobs USING (sha256)
+    WHERE a.interaction_id = %s AND a.deleted_at IS NULL ORDER BY a.created_at, a.id
+"""
+_WITHDRAW: Final = """
+    UPDATE crm.outgoing_mail m
+    SET state = 'cancelled', error = 'the answer was deleted, changed or made internal', settled_at = now()
+    WHERE id = %(id)s AND state = 'waiting' AND interaction_id IS NOT NULL AND NOT EXISTS (
+        SELECT FROM crm.interactions i
+        WHERE i.id = m.interaction_id AND i.deleted_at IS NULL AND NOT i.internal AND i.body = m.body)
+    RETURNING id
+"""
+_CLAIM: Final = """
+    UPDATE crm.outgoing_mail
+    SET state = 'sending', claim = %(claim)s, message_id = %(message_id)s, attempts = attempts + 1, due_at = now()
+    WHERE id = %(id)s AND state = 'waiting' AND attempts = %(attempts)s AND resends = %(resends)s RETURNING id
+"""
+# A failed row without a claim has bounced already. Every row is updated, so that the commit waits for the stores.
+_SENT: Final = """
+    UPDATE crm.outgoing_mail SET claim = NULL, settled_at = CASE WHEN state = 'sent' THEN settled_at ELSE now() END,
+        state = CASE WHEN state = 'failed' AND claim IS NULL THEN state ELSE 'sent' END,
+        error = CASE WHEN state = 'failed' AND claim IS NULL THEN error ELSE '' END
+    WHERE id = %(id)s AND resends = %(resends)s RETURNING id
+"""
+_FAILURE: Final = """
+    UPDATE crm.outgoing_mail SET state = CASE WHEN %(final)s THEN 'failed' ELSE 'waiting' END, error = %(error)s,
+        attempts = %(attempts)s + 1, in_doubt = in_doubt OR %(unknown)s, due_at = now() + %(pause)s,
+        settled_at = CASE WHEN %(final)s THEN now() END
+    WHERE id = %(id)s AND resends = %(resends)s
+      AND (state = 'sending' AND claim = %(claim)s OR state = 'waiting' AND attempts = %(attempts)s)
+    RETURNING id
+"""
+_TAKE_OVER: Final = """
+    UPDATE crm.outgoing_mail SET state = 'waiting', in_doubt = true, due_at = now(),
+        error = 'the CRM stopped before the mail server had confirmed the message'
+    WHERE state = 'sending' AND concat(claim, due_at) = %(seen)s RETURNING id
+"""

@@ -1,0 +1,49 @@
+"""The page Outgoing mail: every message with its state, sending one again, and cancelling one."""
+
+from __future__ import annotations
+
+from fastapi import APIRouter, Request, Response
+
+from threefold.crm.mail_out import overview
+from threefold.crm.pages.rendering import render, to_response
+from threefold.crm.pages.staff import id_of, require_staff, with_message
+from threefold.crm.request_context import CurrentContext, Reply, Tx
+
+router = APIRouter(include_in_schema=False)
+
+
+@router.get("/mail/outgoing")
+async def outgoing(
+    request: Request, ctx: CurrentContext, state: str = "", after: str | None = None, before: str | None = None
+) -> Response:
+    require_staff(ctx.actor)
+    state = state if state in overview.STATES else ""
+    async with ctx.read() as connection:
+        messages, preceding, following = await overview.page(connection, state, after, before)
+        server, counts = await overview.server_state(connection), await overview.counts(connection)
+    context = {"messages": messages, "preceding": preceding, "following": following, "state": state}
+    return render(request, "employee/outgoing_mail.html", context | {"server": server, "counts": counts})
+
+
+@router.post("/mail/outgoing/{mail}/again")
+async def send_again(ctx: CurrentContext, mail: str) -> Response:
+    require_staff(ctx.actor)
+    id_ = id_of(mail)
+
+    async def work(tx: Tx) -> Reply:
+        await overview.send_again(tx, id_)
+        return Reply(204)
+
+    return with_message(to_response(await ctx.write(work)), "The message is in the queue again.")
+
+
+@router.post("/mail/outgoing/{mail}/cancel")
+async def cancel(ctx: CurrentContext, mail: str) -> Response:
+    require_staff(ctx.actor)
+    id_ = id_of(mail)
+
+    async def work(tx: Tx) -> Reply:
+        await overview.cancel(tx, id_)
+        return Reply(204)
+
+    return with_message(to_response(await ctx.write(work)), "The message will not be sent.")
