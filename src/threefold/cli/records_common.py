@@ -8,7 +8,7 @@ import shlex
 import signal
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from datetime import datetime, tzinfo
+from datetime import UTC, datetime, tzinfo
 from pathlib import Path
 from typing import Annotated, TypeVar
 from zoneinfo import ZoneInfo
@@ -23,6 +23,7 @@ from threefold.cli.options import KeyOptions
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.progress import Progress
+from threefold.kernel.zones import check_not_repeated
 from threefold.records.moments import parse_moment
 from threefold.records.results import AuditEntry
 from threefold.records.service import RecordsService
@@ -76,7 +77,11 @@ def _interrupted(commit: AuditEntry | None) -> ThreefoldError:
 def local_moment(text: str) -> datetime:
     """Parse a moment. A time without a zone is one of this machine. Raises BadInput."""
     now = SystemClock().now()
-    return parse_moment(text, now, _local_zone() or now.astimezone().tzinfo)
+    zone = _local_zone() or now.astimezone().tzinfo
+    at = parse_moment(text, now, zone)
+    if at != parse_moment(text, now, UTC):  # the text has no zone of its own
+        check_not_repeated(at.astimezone(zone))
+    return at
 
 
 def _local_zone() -> tzinfo | None:

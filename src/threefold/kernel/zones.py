@@ -16,12 +16,16 @@ from threefold.kernel.errors import BadInput
 _OFFSET = re.compile(r"(?:utc|gmt)? ?([+-])(\d{1,2})(?::?([0-5]\d))?(?::?([0-5]\d))?", re.ASCII | re.IGNORECASE)
 # JavaScript and java.time repeat the zone by its name: GMT+0100 (Central European Standard Time), +01:00[Europe/Berlin]
 _REPEATED = re.compile(r"(?<=\S) ?(?:\([^()]*\)|\[[^\[\]]*\])$")
+# Go repeats it by its abbreviation: +0100 CET
+_WITH_ABBREVIATION = re.compile(r"([+-]\d\d:?\d\d) [A-Z]{3,5}")
+_GERMAN: Final = {"mez": "CET", "mesz": "CEST"}
 _MAX_HOURS: Final = 15
 
 
 def resolve_zone(text: str, wall: datetime) -> tzinfo:
     """The offset of the zone at the local time ``wall``. Raises BadInput if it is unknown or ambiguous."""
-    name = _REPEATED.sub("", text.strip())
+    name = _REPEATED.sub("", text.strip()).strip("()")
+    name = repeated[1] if (repeated := _WITH_ABBREVIATION.fullmatch(name)) else _GERMAN.get(name.casefold(), name)
     if name.casefold() in {"z", "utc", "gmt", "zulu"}:
         return UTC
     if offset := _OFFSET.fullmatch(name):
@@ -35,8 +39,19 @@ def resolve_zone(text: str, wall: datetime) -> tzinfo:
     iso = wall.isoformat()
     if not offsets:
         raise BadInput(f"unknown time zone: {text!r}", hint=f"write the offset: {iso}Z for UTC, or {iso}+01:00")
-    either = " or ".join(wall.replace(tzinfo=timezone(each)).isoformat() for each in offsets)
-    raise BadInput(f"{iso} {text} is ambiguous", hint=f"write the offset: {either}")
+    raise BadInput(f"{iso} {text} is ambiguous", hint=_offset_hint(wall, offsets))
+
+
+def check_not_repeated(local: datetime) -> None:
+    """Raises BadInput if this local time occurs twice, because the clocks are set back."""
+    offsets = sorted({local.replace(fold=fold).utcoffset() or timedelta() for fold in (0, 1)})
+    if len(offsets) > 1:
+        wall = local.replace(tzinfo=None)
+        raise BadInput(f"{wall.isoformat()} is ambiguous: the clocks change then", hint=_offset_hint(wall, offsets))
+
+
+def _offset_hint(wall: datetime, offsets: list[timedelta]) -> str:
+    return "write the offset: " + " or ".join(wall.replace(tzinfo=timezone(each)).isoformat() for each in offsets)
 
 
 def _offsets(name: str, wall: datetime) -> set[timedelta]:

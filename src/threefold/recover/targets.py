@@ -14,9 +14,11 @@ from datetime import datetime
 from threefold.kernel import time_text
 from threefold.kernel.errors import BadInput
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.text_file import stripped
 
 _HINT = f"write latest, an LSN (16/B374D848), a time with its zone ({time_text.EXAMPLE}), name:NAME, or immediate"
 _LSN = re.compile(r"(?:lsn\b[ :=]*)?([0-9a-f]{1,8}/[0-9a-f]{1,8})", re.ASCII | re.IGNORECASE)
+_TIME_OF_DAY = re.compile(r"\d{1,2}:\d\d(?!.*\d{4}).*")
 
 
 @dataclass(frozen=True, slots=True)
@@ -71,7 +73,7 @@ Target = Latest | Immediate | Position | Time | RestorePoint
 def parse_target(text: str) -> Target:
     """Parse the value of ``--to``. Raises BadInput."""
     kind, colon, name = text.strip().partition(":")
-    if kind == "name" and colon:
+    if stripped(kind).lower() == "name" and colon:
         if not 0 < len(name.encode()) < 64:
             raise BadInput("the name of a restore point has 1 to 63 bytes", hint=_HINT)
         return RestorePoint(name)
@@ -85,4 +87,11 @@ def parse_target(text: str) -> Target:
         return Position(Lsn.parse(lsn[1]))
     if time := time_text.parse_written_time(text):
         return Time(time.moment())
-    raise BadInput(f"not a recovery target: {text!r}", hint=_HINT)
+    raise BadInput(f"not a recovery target: {text!r}{_missing_part(plain)}", hint=_HINT)
+
+
+def _missing_part(text: str) -> str:
+    """What an incomplete time lacks, as the end of a message; empty for other text."""
+    if time_text.parse_written_time(f"{text} 00:00"):
+        return " is a date without a time of day"
+    return " is a time of day without a date" if _TIME_OF_DAY.fullmatch(text) else ""
