@@ -127,3 +127,67 @@ def test_a_misspelled_word_gets_a_suggestion(tmp_path: Path) -> None:
     (tmp_path / "empty").write_text("# a title\n\n")
     with pytest.raises(BadInput, match="does not contain a share"):
         keys.shares_from([tmp_path / "empty"])
+
+
+@pytest.mark.parametrize(
+    "page",
+    [
+        f"Threefold recovery sheet\nRecovery passphrase:  {PRINTED}\n\nKeep the paper where guests never are.",
+        f"Keep this paper at the bank\n{PRINTED.upper().replace('-', ' ')}\n2026-12-18",
+        f"the paper says {PRINTED}",
+    ],
+)
+def test_a_passphrase_is_found_on_a_sheet_with_other_text(tmp_path: Path, page: str) -> None:
+    path = tmp_path / "sheet"
+    path.write_bytes(page.replace("\n", "\r\n").encode("utf-16"))
+    assert wrapped_keys.unwrap(wrapped(PRINTED), keys.passphrase_from(path)).ids == KEYRING.ids
+
+
+def test_every_word_of_a_users_own_passphrase_protects_the_key() -> None:
+    own = "Seven green trees make great paper, but only in 1987 at Kew: sweet!"
+    assert printed_form(own) == "seven-green-trees-great-paper-sweet"
+    assert wrapped_keys.unwrap_exactly(wrapped(own), Passphrase(own))[1] == Passphrase(own)
+    with pytest.raises(wrapped_keys.WrongOpener):
+        wrapped_keys.unwrap(wrapped(own), Passphrase("seven green trees great paper sweet"))
+
+
+@pytest.mark.parametrize(
+    ("given", "used"),
+    [
+        ("\ufeffCorrect horse, battery\r", "Correct horse, battery"),
+        (f"Recovery passphrase:  {PRINTED}", PRINTED),
+        (PRINTED.upper().replace("-", " "), PRINTED),
+        (f"my {PRINTED}", f"my {PRINTED}"),
+    ],
+)
+def test_a_new_passphrase_opens_as_it_was_given(given: str, used: str) -> None:
+    assert passphrases.form_to_wrap(given) == used
+    assert used in spellings(given)
+
+
+def test_a_new_passphrase_file_with_several_lines_gives_a_warning(tmp_path: Path) -> None:
+    path, warnings = tmp_path / "phrase", []
+    path.write_text("correct horse battery\n\n")
+    keys.new_passphrase_from(path, warnings.append)
+    assert not warnings
+    path.write_text("Passphrase of the CRM\ncorrect horse battery\n")
+    assert keys.new_passphrase_from(path, warnings.append).text == "Passphrase of the CRM"
+    assert warnings == [f"{path} has several lines: only the first is used as the passphrase"]
+
+
+@pytest.mark.parametrize(
+    "sheet",
+    [
+        f"Share 1: {SHARES[0]}",
+        f"Anna's share (1 of 3)\n{SHARES[0]}\nKeep it in the safe. 18 December 2026",
+        f"Share 1 of 3\n{columns(3)}\nDo not copy",
+    ],
+    ids=["label", "notes", "columns"],
+)
+def test_a_share_is_found_on_a_sheet_with_other_text(sheet: str) -> None:
+    shares.check(sheet)
+    assert shares.combine([sheet, SHARES[1]]).secret == bytes(range(32))
+
+
+def test_one_file_may_contain_two_shares() -> None:
+    assert shares.combine([f"First:\n{SHARES[0]}\nSecond:\n{SHARES[2]}"]).secret == bytes(range(32))

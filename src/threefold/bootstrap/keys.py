@@ -94,6 +94,14 @@ def passphrase_from(path: Path) -> Passphrase:
     return Passphrase(text_file.stripped(text.partition("\n")[0]), text)
 
 
+def new_passphrase_from(path: Path, warn: Callable[[str], None]) -> Passphrase:
+    """The passphrase for a new wrapped key. Warns of further lines: the first may be a heading. Raises BadInput."""
+    passphrase = passphrase_from(path)
+    if passphrase.page != passphrase.text:
+        warn(f"{path} has several lines: only the first is used as the passphrase")
+    return passphrase
+
+
 def key_file(settings: Settings) -> Path:
     """The path of the key file. Raises BadInput where the key is not in a file, since only a file can be changed."""
     kind, _, rest = settings.keys.master.partition(":")

@@ -10,7 +10,7 @@ from typing import Annotated
 import typer
 from rich.markup import escape
 
-from threefold.bootstrap.keys import passphrase_from
+from threefold.bootstrap.keys import new_passphrase_from, passphrase_of_environment
 from threefold.cli.options import CURRENT_FOLDER, Json, Quiet
 from threefold.cli.output import Output
 from threefold.local.create import create_home, ports_with
@@ -39,7 +39,8 @@ def init(
     [bold]Example:[/] threefold init crm && threefold up crm
     """
     output = Output(as_json, quiet)
-    passphrase = passphrase_from(passphrase_file).text if passphrase_file else os.environ.get("THREEFOLD_PASSPHRASE")
+    own = new_passphrase_from(passphrase_file, output.warn) if passphrase_file else passphrase_of_environment()
+    passphrase = own.text if own else os.environ.get("THREEFOLD_PASSPHRASE")  # an empty one is refused
     home = create_home(folder, passphrase=passphrase, ports=None if port is None else ports_with(port))
     facts = {
         "folder": home.folder,

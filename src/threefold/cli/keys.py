@@ -211,7 +211,7 @@ async def _change_passphrase(settings: Settings, output: Output, opener: Opener 
     async with open_parts(settings, opener=opener, ask=ask_opener, verb="keys") as parts:
         wrapped_copies = await copies(parts.all_stores, parts.keyring)
         rewrap.require_all_keys(wrapped_copies, parts.keyring)
-        phrase = keys.passphrase_from(new_file) if new_file else Passphrase(new_passphrase())
+        phrase = keys.new_passphrase_from(new_file, output.warn) if new_file else Passphrase(new_passphrase())
         check_passphrase(phrase.text)
         if new_file is None:
             _print_secret(output, "passphrase", {"passphrase": phrase.text}, f"New recovery passphrase:  {phrase.text}")

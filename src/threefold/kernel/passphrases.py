@@ -21,11 +21,15 @@ _SINGLE: Final = dict.fromkeys(map(ord, "\u2018\u2019\u201a\u201b\u2032\u00b4`")
 _DOUBLE: Final = dict.fromkeys(map(ord, "\u201c\u201d\u201e\u201f\u2033\u00ab\u00bb"), '"')
 _DASHES: Final = dict.fromkeys(map(ord, "\u2010\u2011\u2012\u2013\u2014\u2015\u2212"), "-")
 _QUOTED: Final = re.compile(r"""(["'])(.+)\1""", re.DOTALL)
+_GROUP: Final = f"[{ALPHABET}]{{{GROUP_CHARACTERS}}}"
+_PRINTED: Final = re.compile(rf"\b{_GROUP}(?:-{_GROUP}){{{GROUPS - 1}}}\b")
+_LABEL: Final = re.compile(r"(?:new )?(?:recovery )?passphrase ?:", re.IGNORECASE)
+_MAX_FROM_PAGE: Final = 3  # each form costs one key derivation
 
 
 def printed_form(text: str) -> str | None:
     """The form in which `threefold init` prints the phrase; None if ``text`` is not such a phrase."""
-    words = re.findall(r"[^\W_]+", unicodedata.normalize("NFKC", plain_blanks(text)).lower())
+    words = _words(text)
     groups = [word for word in words if len(word) == GROUP_CHARACTERS and set(word) <= set(ALPHABET)]
     joined = "".join(words)
     if len(groups) != GROUPS:  # grouped differently, or not at all: there must be no other text
@@ -33,6 +37,18 @@ def printed_form(text: str) -> str | None:
             return None
         groups = [joined[at : at + GROUP_CHARACTERS] for at in range(0, len(joined), GROUP_CHARACTERS)]
     return "-".join(groups)
+
+
+def form_to_wrap(text: str) -> str:
+    """The form that a new wrapped key uses. `spellings` finds it from ``text``.
+
+    A user's own passphrase is kept, except for white space at its ends, which a passphrase file cannot give.
+    """
+    clean = stripped(text)
+    printed = printed_form(clean)
+    label = _LABEL.match(clean)
+    characters = "".join(_words(clean[label.end() :] if label else clean))
+    return printed if printed and printed.replace("-", "") == characters else clean or text
 
 
 def spellings(text: str, page: str = "") -> tuple[str, ...]:
@@ -47,13 +63,27 @@ def spellings(text: str, page: str = "") -> tuple[str, ...]:
     forms += [unicodedata.normalize("NFC", clean), unicodedata.normalize("NFD", clean)]
     if page != text:
         forms += [printed_form(page), " ".join(plain_blanks(page).split())]
+    forms += _on_page(page or text)
     forms.append(_MARK + clean)  # version 0.1 included the byte order mark of the file
     return tuple(dict.fromkeys(form for form in forms if form))
 
 
+def _on_page(page: str) -> list[str]:
+    """The phrases on a page that has other text too, such as a recovery sheet or the output of `threefold init`."""
+    lines = plain_blanks(page).splitlines()
+    found = _PRINTED.findall("\n".join(lines).translate(_DASHES).lower())
+    found += [stripped(line[label.end() :]) for line in lines if (label := _LABEL.search(line))]
+    found += [phrase for line in lines if (phrase := printed_form(line))]
+    return list(dict.fromkeys(filter(None, found)))[:_MAX_FROM_PAGE]
+
+
+def _words(text: str) -> list[str]:
+    return re.findall(r"[^\W_]+", unicodedata.normalize("NFKC", plain_blanks(text)).lower())
+
+
 def likely_typing_error(text: str) -> str:
     """A likely typing error in a phrase that was rejected, without revealing any of its characters; empty if none."""
-    words = re.findall(r"[^\W_]+", unicodedata.normalize("NFKC", plain_blanks(text)).lower())
+    words = _words(text)
     if abs(len(words) - GROUPS) > 1 or sum(len(word) == GROUP_CHARACTERS for word in words) < GROUPS - 2:
         return ""
     if len(words) != GROUPS:

@@ -61,7 +61,7 @@ def combine(texts: Sequence[str]) -> RestoredSecret:
 
     Raises BadInput. The message says which share is wrong, without revealing any of its words.
     """
-    texts = [" ".join(_words(text)) for text in texts]
+    texts = [share for text in texts for share in _shares_in(text)]
     shares = [_read(number, text, len(texts)) for number, text in enumerate(texts, start=1)]
     if len({share.identifier for share in shares}) > 1:
         numbers = ", ".join(f"share {place}: {share.identifier}" for place, share in enumerate(shares, start=1))
@@ -85,12 +85,30 @@ def combine(texts: Sequence[str]) -> RestoredSecret:
 
 def check(text: str) -> None:
     """Check a single share. Raises BadInput if it is incomplete or wrong."""
-    _read(1, " ".join(_words(text)), 1)
+    _read(1, _shares_in(text)[0], 1)
 
 
 def has_words(text: str) -> bool:
     """Whether the text has words other than titles and comments."""
     return bool(_words(text))
+
+
+def _shares_in(text: str) -> list[str]:
+    """The valid shares in a text, which may have headings and notes. If there is none: all words, for the error."""
+    without_notes = "\n".join(line for line in text.splitlines() if set(_words(line)) <= _INDEX_OF_WORD.keys())
+    for words in (_words(text), _words(without_notes)):
+        runs = (words[start : start + _WORDS] for start in range(len(words) - _WORDS + 1))
+        if valid := [" ".join(run) for run in runs if _is_share(run)]:
+            return valid
+    return [" ".join(_words(text))]
+
+
+def _is_share(words: list[str]) -> bool:
+    try:
+        Share.from_mnemonic(" ".join(words))
+    except MnemonicError:
+        return False
+    return True
 
 
 def _words(text: str) -> list[str]:

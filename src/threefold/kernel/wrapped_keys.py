@@ -85,8 +85,7 @@ def wrap(keyring: Keyring, opener: Opener, *, salt: bytes, replaces: Sequence[st
     record: dict[str, Any] = {"version": 2, "key_id": keyring.newest, "keys": keyring.ids, "salt": _text(salt)}
     record["replaces"] = sorted(replaces)
     if isinstance(opener, Passphrase):
-        # Use the printed form, which `phrases.spellings` finds for every way to type the phrase.
-        opener = Passphrase(passphrases.printed_form(opener.text) or opener.text)
+        opener = Passphrase(passphrases.form_to_wrap(opener.text))
         record |= {"opened_by": "passphrase", "kdf": "scrypt", **_SCRYPT}
     else:
         record |= {"opened_by": "shares", "kdf": "hkdf-sha256", "split": opener.split}
