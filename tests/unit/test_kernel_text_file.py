@@ -17,7 +17,7 @@ from threefold.kernel import keyfile
 from threefold.kernel.errors import BadInput
 from threefold.kernel.text_file import MAX_BYTES, FileMissing, decode, read_text, stripped
 from threefold.kernel.toml_text import parse_toml
-from threefold.settings.sections import load
+from threefold.settings.sections import Settings, load
 from threefold.settings.values import duration, warn_of_secret
 from threefold.vault.retention import RetentionPolicy
 
@@ -78,6 +78,10 @@ def test_missing_files_directories_and_huge_files_are_refused(tmp_path: Path) ->
         ('name\u00a0= "crm"', r"line 2 has an invisible character \(U\+00A0, no-break space\)"),
         ('\u200bname = "crm"', r"U\+200B, zero width space"),
         (r'ca_file = "C:\certs\ca.pem"', "backslash in double quotes"),
+        ("strict = True", "line 2 has a boolean with capitals"),
+        ("repack_below = 0,5", "line 2 has a number with a comma"),
+        ("everything = 500 000", "groups of digits"),
+        pytest.param("daily = " + "9" * 5000, "too many digits", id="digits"),
         ("name = crm", "Invalid value"),
     ],
 )
@@ -142,3 +146,65 @@ def test_long_durations_are_limited_to_a_century() -> None:
 
 def test_invisible_characters_are_stripped_at_the_ends_only() -> None:
     assert stripped("\ufeff \u200b a\u200bb \u00a0\u200b") == "a\u200bb"
+
+
+@pytest.mark.parametrize("text", ["90m", "90 Minutes", "1h30m", "1 h 30 min", "1,5\u00a0H", "\u200b5400s"])
+def test_durations_may_have_words_capitals_and_several_parts(text: str) -> None:
+    assert duration(text) == timedelta(minutes=90)
+
+
+@pytest.mark.parametrize("text", ["6M", "1,000d", "1y", "forever", "1h30", "-1s", "1e3s", ""])
+def test_unclear_durations_are_refused_with_an_example(text: str) -> None:
+    with pytest.raises(ValueError, match="; write "):
+        duration(text)
+
+
+def load_with(folder: Path, old: str = "", new: str = "", more: str = "") -> Settings:
+    path = folder / "threefold.toml"
+    text = GOOD.format(system="", stores=store_sections())
+    assert old in text
+    path.write_text(f"{text.replace(old, new, 1)}\n{more}\n")
+    return load(path)
+
+
+def test_choices_and_references_may_have_capitals_and_invisible_characters(tmp_path: Path) -> None:
+    more = '[failover]\npolicy = "Automatic\u00a0"\n[alerts]\nsmtp_tls = "TLS"\nsecret = "File: Hook.key\u200b"'
+    found = load_with(tmp_path, more=more)
+    assert (found.failover.policy, found.alerts.smtp_tls, found.alerts.secret) == ("automatic", "tls", "file:Hook.key")
+
+
+@pytest.mark.parametrize("reference", ["file:pass\u200bword", "env:PASS\u200bWORD"])
+def test_an_invisible_character_in_a_missing_name_is_reported(tmp_path: Path, reference: str) -> None:
+    with pytest.raises(BadInput) as caught:
+        load_good(tmp_path).secret(reference)
+    assert "invisible character (U+200B)" in caught.value.hint
+
+
+def test_a_required_key_in_capitals_is_reported_as_unknown(tmp_path: Path) -> None:
+    with pytest.raises(BadInput, match=r"unknown key system\.DSN") as caught:
+        load_with(tmp_path, "dsn", "DSN")
+    assert caught.value.hint == "did you mean dsn?"
+
+
+@pytest.mark.parametrize(
+    ("section", "key", "value"),
+    [
+        ("cost", "everything", "inf"),
+        ("cost", "hour_of_work", "1e308"),
+        ("cost", "years", "1e-320"),
+        ("recovery", "listen", '"127.0.0.1:65536"'),
+    ],
+)
+def test_numbers_that_would_overflow_are_refused(tmp_path: Path, section: str, key: str, value: str) -> None:
+    with pytest.raises(BadInput, match=f"{section}.{key}: "):
+        load_with(tmp_path, more=f"[{section}]\n{key} = {value}")
+
+
+def test_a_price_table_is_checked_for_forms_that_would_be_misread() -> None:
+    table = 'dated = 2026-12-18\n{top}\n[provider.x]\nname = "X"\nput = 1\nget = 1\nlist = 1\negress = 1\n{more}'
+    found = parse_prices(table.format(top="", more='storage = 1\nendpoints = "x.example"'), "prices.toml")
+    assert found.providers["x"].endpoints == ("x.example",)
+    with pytest.raises(BadInput, match=r"invalid price for provider\.x\.storage"):
+        parse_prices(table.format(top="", more="storage = " + "9" * 400), "prices.toml")
+    with pytest.raises(BadInput, match="machines is not a table"):
+        parse_prices(table.format(top="machines = 5", more="storage = 1"), "prices.toml")

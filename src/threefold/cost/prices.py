@@ -11,11 +11,13 @@ from datetime import date
 from typing import Any, Final
 
 from threefold.kernel.errors import BadInput
+from threefold.kernel.text_file import plain_blanks
 from threefold.kernel.toml_text import parse_toml
 
 OWN: Final = "own"
 _SCHEMES: Final = {"s3": "aws-s3", "gs": "gcs", "az": "azure"}
 _ASK: Final = ("documented", "ask")
+_MAX_PRICE: Final = 10**15  # keeps every cost finite
 
 
 @dataclass(frozen=True, slots=True)
@@ -92,6 +94,8 @@ def parse_prices(text: str, where: str) -> Prices:
     if not isinstance(tables, dict) or not tables:
         raise BadInput(f"{where}: no [provider.NAME] section", hint=_HINT)
     machines = data.get("machines", {})
+    if not isinstance(machines, dict):
+        raise BadInput(f"{where}: machines is not a table", hint=_HINT)
     providers = {key: _provider(where, key, table) for key, table in tables.items()}
     return Prices(
         dated,
@@ -127,12 +131,17 @@ def _provider(where: str, key: str, table: Any) -> Provider:
         key=key,
         name=str(table["name"]),
         create_if_absent=str(table.get("create_if_absent", "ask")),
-        endpoints=tuple(str(each) for each in table.get("endpoints", ())),
+        endpoints=_endpoints(table.get("endpoints", [])),
         **numbers,
     )
 
 
+def _endpoints(value: Any) -> tuple[str, ...]:
+    """The parts of host names, from a list or a single text."""
+    return tuple(plain_blanks(str(each)).strip() for each in (value if isinstance(value, list) else [value]))
+
+
 def _number(where: str, name: str, value: Any) -> float:
-    if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value < float("inf"):
-        raise BadInput(f"{where}: invalid price for {name}: {value!r}", hint="a price is a number, 0 or more")
+    if isinstance(value, bool) or not isinstance(value, int | float) or not 0 <= value <= _MAX_PRICE:
+        raise BadInput(f"{where}: invalid price for {name}: {value!r}", hint="a price is a number from 0 to 1e15")
     return float(value)

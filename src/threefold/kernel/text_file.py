@@ -57,7 +57,7 @@ def cannot_read(path: Path, error: OSError, hint: str = "") -> BadInput:
     """The error for a file that cannot be opened or read."""
     message = f"cannot read {path}: {(error.strerror or 'unknown reason').lower()}"
     if isinstance(error, FileNotFoundError):
-        return FileMissing(message, hint=hint)
+        return FileMissing(message, hint=invisible_hint(str(path)) or hint)
     if isinstance(error, PermissionError):
         return BadInput(message, hint=f"run the command as a user who may read it: ls -l {path}")
     return BadInput(message, hint=hint)
@@ -86,6 +86,12 @@ def decode(data: bytes, name: str) -> str:
 def plain_blanks(text: str) -> str:
     """Remove zero-width characters, and replace each special space by a normal one."""
     return text.translate(_ZERO_WIDTH).translate(_BLANKS)
+
+
+def invisible_hint(name: str) -> str:
+    """A hint for a name that was not found, if it contains an invisible character; otherwise empty."""
+    found = next((each for each in name if plain_blanks(each) != each or each == "\r"), None)
+    return f"the name contains an invisible character (U+{ord(found):04X}): type it by hand" if found else ""
 
 
 def stripped(text: str) -> str:

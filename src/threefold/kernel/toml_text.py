@@ -13,6 +13,8 @@ from threefold.kernel.text_file import plain_blanks
 _AT: Final = re.compile(r" \(at (?:line (\d+), column (\d+)|end of document)\)")
 _QUOTES: Final = re.compile("[\u2018-\u201f\u00ab\u00bb\u2039\u203a\u2032\u2033\uff02\uff07`\u00b4]")
 _BACKSLASH: Final = re.compile(r'"[^"]*\\[^"]*"')
+_CAPITAL_BOOLEAN: Final = re.compile(r"[\w\s.-]+=\s*(True|TRUE|False|FALSE)\s*")
+_FORMATTED_NUMBER: Final = re.compile(r"[\w\s.-]+=\s*\d+(?:[,.' ]\d+)*[,' ]\d+(?:\.\d+)?\s*")
 
 
 def parse_toml(text: str, name: str, *, hint: str = "") -> dict[str, Any]:
@@ -32,6 +34,8 @@ def parse_toml(text: str, name: str, *, hint: str = "") -> dict[str, Any]:
             if cause is not None:
                 raise BadInput(f"{name} is not valid TOML: line {number} has {cause[0]}", hint=cause[1]) from None
         raise BadInput(f"{name} is not valid TOML: {error}", hint=hint) from None
+    except ValueError:  # Python's limit for the digits of an integer
+        raise BadInput(f"{name} has a number with too many digits", hint="write a smaller number") from None
 
 
 def _cause(line: str) -> tuple[str, str] | None:
@@ -44,4 +48,8 @@ def _cause(line: str) -> tuple[str, str] | None:
         return f"an invisible character (U+{ord(other):04X}, {what})", "delete it, or write a plain blank"
     if _BACKSLASH.search(code):
         return "a backslash in double quotes", "write single quotes around the value: 'C:\\folder'"
+    if boolean := _CAPITAL_BOOLEAN.fullmatch(code):
+        return "a boolean with capitals", f"write {boolean[1].lower()}"
+    if _FORMATTED_NUMBER.fullmatch(code):
+        return "a number with a comma or with groups of digits", "write it like 1234.5"
     return None

@@ -38,6 +38,7 @@ from threefold.settings.values import (
     Address,
     Dsn,
     Duration,
+    Label,
     Listen,
     Name,
     Reference,
@@ -105,7 +106,7 @@ class Keys(Section):
 class Store(Section):
     """One of the three replication storage servers."""
 
-    name: str = Field(pattern=r"^[A-Za-z0-9][A-Za-z0-9-]{0,30}$", description="The name in messages, such as S1.")
+    name: Label = Field(pattern=r"^[A-Za-z0-9][A-Za-z0-9-]{0,30}$", description="The name in messages, such as S1.")
     url: Annotated[str, AfterValidator(is_place), BeforeValidator(clean)] = Field(
         description="s3://bucket/prefix, gs://bucket/prefix or az://container/prefix."
     )
@@ -126,16 +127,16 @@ class Store(Section):
     allow_http: bool = Field(
         default=False, description="Allow plain HTTP to another machine. It is always allowed to this one."
     )
-    replaces: str | None = Field(
+    replaces: Label | None = Field(
         default=None,
         description="The name of the store that this one replaces. `threefold protect` copies the data to it, then "
         "uses it instead. Absent: this store is one of the three.",
     )
-    provider: str = Field(
+    provider: Label = Field(
         default="",
         description="The provider's name. Three stores of one provider and one region share a failure domain.",
     )
-    region: str = Field(
+    region: Label = Field(
         default="", description="The store's region; for S3 also the region that requests are signed for."
     )
     lock: bool = Field(
@@ -277,7 +278,8 @@ class _File(BaseSettings):
             if value is None:
                 raise BadInput(
                     f"the environment variable {rest} is not set",
-                    hint=f"the settings in {self.folder.absolute()} refer to {reference}",
+                    hint=text_file.invisible_hint(rest)
+                    or f"the settings in {self.folder.absolute()} refer to {reference}",
                 )
             return os.fsencode(value)
         hint = f"the settings refer to {reference}; relative paths start at {self.folder or '.'}"
@@ -428,12 +430,14 @@ def _load(model: type[_SettingsT], path: Path) -> _SettingsT:
 
 def _explain(path: Path, error: ValidationError) -> BadInput:
     """The first validation error, with the key as it is written in the file."""
-    problem = error.errors(include_url=False, include_input=False)[0]
+    problems = error.errors(include_url=False, include_input=False)
+    # A misspelt key is also reported as missing. The unknown key is the cause.
+    problem = next((each for each in problems if each["type"] == "extra_forbidden"), problems[0])
     loc = problem["loc"]
     key = ".".join(str(part + 1) if isinstance(part, int) else part for part in loc)
     if problem["type"] == "extra_forbidden":
         known = _keys_at(loc[:-1])
-        near = difflib.get_close_matches(str(loc[-1]), known, n=1, cutoff=0.5)
+        near = difflib.get_close_matches(str(loc[-1]).lower(), known, n=1, cutoff=0.5)
         hint = f"did you mean {near[0]}?" if near else f"valid keys here: {', '.join(known)}"
         return BadInput(f"{path}: unknown key {key}", hint=hint)
     if loc and loc[0] == "store" and problem["type"] in {"too_long", "too_short", "missing"} and len(loc) <= 2:

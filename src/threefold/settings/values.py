@@ -8,36 +8,52 @@ import re
 from contextlib import suppress
 from datetime import timedelta
 from functools import cache
-from typing import Annotated, Final
+from typing import Annotated, Final, Literal, get_args, get_origin
 from urllib.parse import urlsplit
 
-from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field
+from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, ValidationInfo, field_validator
 
-from threefold.kernel.text_file import plain_blanks
+from threefold.kernel.text_file import plain_blanks, stripped
 
 _log = logging.getLogger(__name__)
-_DURATION = re.compile(r"(\d+(?:\.\d+)?)\s*(ms|s|m|h|d)")
-_UNITS = {"ms": 0.001, "s": 1.0, "m": 60.0, "h": 3600.0, "d": 86400.0}
+# A comma before three digits is refused: 1,000 may be one or a thousand.
+_DURATION_PART = re.compile(r"(\d+(?:\.\d+|,\d{1,2})?)\s*([A-Za-z]+)\s*")
+_UNIT_NAMES: Final = {
+    0.001: "ms msec millisecond milliseconds",
+    1.0: "s sec secs second seconds",
+    60.0: "m min mins minute minutes",
+    3600.0: "h hr hrs hour hours",
+    86400.0: "d day days",
+    604800.0: "w week weeks",
+}
+_UNITS: Final = {name: seconds for seconds, names in _UNIT_NAMES.items() for name in names.split()}
 _SCHEMES = ("s3", "gs", "az")
 _QUOTES: Final = ('""', "''", "\u201c\u201d", "\u201e\u201c", "\u2018\u2019", "\u201d\u201d")
 LONGEST: Final = timedelta(days=36500)  # keeps every date that is computed from a duration within datetime's range
 
 
 def duration(text: object) -> timedelta:
-    """``250ms``, ``1s``, ``5m``, ``24h``, ``7d``, and `LONGEST` for anything longer. A number needs its unit."""
+    """``250ms``, ``1s``, ``5m``, ``1h30m``, ``7 days``, and `LONGEST` for anything longer. Raises ValueError."""
     if isinstance(text, timedelta):
         return min(text, LONGEST)
-    match = _DURATION.fullmatch(plain_blanks(str(text)).strip())
-    if match is None:
-        raise ValueError(f"not a duration: {text!r}; write a number and a unit, such as 250ms, 1s, 5m, 24h or 7d")
-    return timedelta(seconds=min(float(match[1]) * _UNITS[match[2]], LONGEST.total_seconds()))
+    plain = plain_blanks(str(text)).strip()
+    parts = _DURATION_PART.findall(plain)
+    if not parts or _DURATION_PART.sub("", plain) or any(unit.lower() not in _UNITS for _, unit in parts):
+        raise ValueError(
+            f"not a duration: {text!r}; write a number and a unit, such as 250ms, 1s, 5m, 24h or 7d, "
+            f"up to {LONGEST.days}d"
+        )
+    if any(unit == "M" for _, unit in parts):
+        raise ValueError(f"the M in {text!r} is ambiguous; write m for minutes, or a month as 31d")
+    seconds = sum(float(number.replace(",", ".")) * _UNITS[unit.lower()] for number, unit in parts)
+    return timedelta(seconds=min(seconds, LONGEST.total_seconds()))
 
 
 def is_reference(text: str) -> str:
-    kind, _, rest = text.partition(":")
-    if kind not in {"env", "file"} or not rest:
+    kind, _, rest = stripped(text).partition(":")
+    if kind.lower() not in {"env", "file"} or not stripped(rest):
         raise ValueError("not a reference to a secret; write env:NAME or file:PATH")
-    return text
+    return f"{kind.lower()}:{stripped(rest)}"
 
 
 def secret_warning(secret: str) -> str:
@@ -90,7 +106,7 @@ def public_url_warnings(url: str) -> list[str]:
 
 def is_host_and_port(text: str) -> str:
     host, _, port = text.rpartition(":")
-    if not host or not port.isdecimal():
+    if not host or not port.isdecimal() or int(port) >= 2**16:
         raise ValueError("not an address to listen on; write HOST:PORT, such as 127.0.0.1:8080")
     return text
 
@@ -110,6 +126,7 @@ def has_no_password(dsn: str) -> str:
 
 Duration = Annotated[timedelta, BeforeValidator(duration)]
 Reference = Annotated[str, AfterValidator(is_reference)]
+Label = Annotated[str, BeforeValidator(clean)]
 Name = Annotated[str, Field(pattern=r"^[a-z0-9][a-z0-9-]{0,62}$"), BeforeValidator(clean)]
 Dsn = Annotated[str, AfterValidator(has_no_password), BeforeValidator(clean)]
 Address = Annotated[str, AfterValidator(is_address), BeforeValidator(clean)]
@@ -120,3 +137,11 @@ class Section(BaseModel):
     """One table of the file; an unknown key is an error."""
 
     model_config = ConfigDict(frozen=True, extra="forbid")
+
+    @field_validator("*", mode="before")
+    @classmethod
+    def _plain_choice(cls, value: object, info: ValidationInfo) -> object:
+        """Accept one of a key's fixed values with capitals or invisible characters."""
+        annotation = cls.model_fields[str(info.field_name)].annotation
+        is_choice = any(get_origin(each) is Literal for each in (annotation, *get_args(annotation)))
+        return plain_blanks(value).strip().lower() if is_choice and isinstance(value, str) else value
