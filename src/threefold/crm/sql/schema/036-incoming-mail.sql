@@ -5,6 +5,7 @@ CREATE TABLE crm.incoming_mail (
     fingerprint    bytea NOT NULL UNIQUE CHECK (octet_length(fingerprint) = 32),
     arrived_at     timestamptz NOT NULL,        -- in the mailbox
     filed_at       timestamptz NOT NULL DEFAULT now(),
+    dismissed_at   timestamptz,
     outcome        text NOT NULL CHECK (outcome IN ('issue', 'answer', 'note', 'set aside', 'dismissed', 'erased')),
     category       text NOT NULL DEFAULT '',    -- why it was set aside (mail_in/screening.py)
     reason         text NOT NULL DEFAULT '',
@@ -23,7 +24,8 @@ CREATE TABLE crm.incoming_mail (
 );
 CREATE INDEX incoming_mail_newest ON crm.incoming_mail (filed_at, id);
 CREATE INDEX incoming_mail_set_aside ON crm.incoming_mail (filed_at, id) WHERE outcome = 'set aside';
-CREATE INDEX incoming_mail_dismissed ON crm.incoming_mail (filed_at) WHERE outcome = 'dismissed' AND raw IS NOT NULL;
+CREATE INDEX incoming_mail_dismissed ON crm.incoming_mail (dismissed_at)
+    WHERE outcome = 'dismissed' AND raw IS NOT NULL;
 CREATE INDEX incoming_mail_sender ON crm.incoming_mail (sender, arrived_at);
 CREATE INDEX incoming_mail_contact ON crm.incoming_mail (contact_id);
 CREATE INDEX incoming_mail_record ON crm.incoming_mail (record_id);

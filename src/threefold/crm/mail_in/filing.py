@@ -1,0 +1,288 @@
+"""Files a message: as a new query, as a message in its case, or set aside with a reason.
+
+One transaction holds the records and the row in crm.incoming_mail, whose fingerprint is unique. So a message makes one
+entry, however often and by however many processes it is filed. A lock serialises these transactions; two messages of an
+unknown sender therefore make one contact.
+
+Only a message from the address of the case's customer is shown to that customer. Other people's are internal. Messages
+of programs make no record at all, so that they cause no notification, which a program could answer again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from dataclasses import asdict, dataclass
+from datetime import datetime, timedelta
+from enum import StrEnum
+from typing import Final
+from uuid import UUID
+
+import psycopg
+import structlog
+
+from threefold.crm.clocks import case_clocks, case_states
+from threefold.crm.mail_in import screening, senders
+from threefold.crm.mail_in.parser import Mail
+from threefold.crm.mail_in.screening import Category, Finding
+from threefold.crm.mail_out import queue, threads
+from threefold.crm.mail_out.threads import CaseKey
+from threefold.crm.model.errors import Conflict
+from threefold.crm.model.record_types import RECORD_TYPES
+from threefold.crm.records import attachments, records
+from threefold.crm.request_context import Change, Row, Tx
+from threefold.kernel.errors import NotFound, Unavailable
+
+LIVE_KIND: Final = "incoming_mail"  # the kind of the live events about incoming mail
+REASON: Final = "received by e-mail"  # for the data log
+MAX_MESSAGES: Final = 30  # of one sender within FLOOD_WINDOW
+FLOOD_WINDOW: Final = timedelta(minutes=10)
+MAX_RECEIPTS: Final = 3  # to one address within an hour
+_MAX_RECEIPT_DELAY: Final = timedelta(days=1)
+_PREVIEW_LENGTH: Final = 2000
+_BULKY_SIZE: Final = 2**20
+_LOCK_KEY: Final = 0x7EF036  # arbitrary; unique among the advisory locks of this database
+_NO_SUBJECT: Final = "(no subject)"
+_NO_TEXT: Final = "(no text)"
+
+log = structlog.get_logger(__name__)
+
+
+class Outcome(StrEnum):
+    """What became of a message. The values are stored."""
+
+    ISSUE = "issue"
+    ANSWER = "answer"
+    NOTE = "note"
+    SET_ASIDE = "set aside"
+    DISMISSED = "dismissed"
+    ERASED = "erased"
+
+
+@dataclass(frozen=True, slots=True)
+class Filed:
+    """The result for one message. ``repeated``: it was filed earlier, with this result."""
+
+    outcome: Outcome
+    record_kind: str | None = None
+    record_id: UUID | None = None
+    interaction_id: UUID | None = None
+    contact_id: UUID | None = None
+    category: str = ""
+    reason: str = ""
+    warning: str = ""
+    receipt: bool = False
+    repeated: bool = False
+
+
+async def file(
+    tx: Tx, mail: Mail, arrived_at: datetime, own_addresses: Collection[str], erased: Collection[bytes] = ()
+) -> Filed:
+    """File a message once. It is saved when the caller's commit is confirmed, also if it is repeated.
+
+    ``erased``: the fingerprints in the erasure ledger. Raises only errors after which a later attempt can succeed.
+    """
+    await lock(tx)
+    # A visible row may not be durable yet. This writes, so the commit waits for all earlier WAL too.
+    known = await (await tx.connection.execute(_CONFIRM, [mail.fingerprint])).fetchone()
+    if known is not None:
+        return Filed(**{**known, "outcome": Outcome(known["outcome"])}, repeated=True)
+    if mail.fingerprint in erased:
+        await store(tx, Mail(mail.fingerprint), Filed(Outcome.ERASED), arrived_at)
+        return Filed(Outcome.ERASED)
+    try:
+        async with tx.connection.transaction():  # a savepoint
+            filed = await _decide(tx, mail, arrived_at, own_addresses)
+            await store(tx, mail, filed, arrived_at)
+    except Exception as error:
+        if _is_temporary(error):
+            raise
+        log.warning("a message cannot be filed and is set aside", error=type(error).__name__)
+        reason = "The message could not be filed because of an error in the CRM."
+        filed = Filed(Outcome.SET_ASIDE, category=Category.UNREADABLE, reason=reason)
+        await store(tx, mail, filed, arrived_at)
+    return filed
+
+
+async def lock(tx: Tx) -> None:
+    await tx.connection.execute("SELECT pg_advisory_xact_lock(%s)", [_LOCK_KEY])
+
+
+async def store(tx: Tx, mail: Mail, filed: Filed, arrived_at: datetime) -> None:
+    """Write or replace the row of a message. Only a message that is set aside keeps its source."""
+    is_aside = filed.outcome is Outcome.SET_ASIDE
+    tx.bulky = tx.bulky or len(mail.raw) > _BULKY_SIZE
+    values = asdict(filed) | {name: getattr(mail, name) for name in ("fingerprint", "sender", "sender_name", "subject")}
+    values |= {
+        "id": tx.new_id(),
+        "arrived_at": arrived_at,
+        "preview": mail.text[:_PREVIEW_LENGTH] if is_aside else "",
+        "quoted": "" if is_aside else mail.quoted,
+        "raw": mail.raw or None if is_aside else None,
+    }
+    row = (await (await tx.connection.execute(_STORE, values)).fetchall())[0]
+    tx.changed.add(Change(LIVE_KIND, row["id"]))
+
+
+async def case_of(tx: Tx, mail: Mail) -> CaseKey | None:
+    """The case that a message refers to: by In-Reply-To and References, then by a token."""
+    references = [mail.bounce.message_id] if mail.bounce else []
+    found = await threads.case_of_messages(tx.connection, [*references, *mail.references])
+    return found or await threads.case_of_token(tx.connection, [*mail.recipients, mail.subject])
+
+
+async def enter(tx: Tx, mail: Mail, key: CaseKey | None, *, receipt: bool) -> Filed:
+    """Add a message to its case. Without a case, or if the case or its customer is gone, open a query.
+
+    ``receipt``: confirm a new query to its sender.
+    """
+    contacts = await senders.contacts_of(tx, mail.sender)
+    case = await _lock_case(tx, key)
+    if key is None or case is None:
+        return await _open_query(tx, mail, contacts, receipt=receipt)
+    return await _add_message(tx, mail, contacts, key[0], case)
+
+
+def _is_temporary(error: Exception) -> bool:
+    """Whether the database is the cause, and not the message."""
+    if isinstance(error, psycopg.errors.ProgramLimitExceeded):
+        return False
+    of_schema = (psycopg.errors.UndefinedTable, psycopg.errors.UndefinedColumn)
+    return isinstance(error, (Unavailable, psycopg.OperationalError, psycopg.InterfaceError, *of_schema))
+
+
+async def _decide(tx: Tx, mail: Mail, arrived_at: datetime, own_addresses: Collection[str]) -> Filed:
+    key = await case_of(tx, mail)
+    finding = await _loop(tx, mail, own_addresses) or mail.finding or await _flood(tx, mail, arrived_at)
+    if finding is None and await senders.employee_name(tx.connection, mail.sender):
+        finding = None if await _lock_case(tx, key) else _FROM_EMPLOYEE
+    if finding is not None:
+        return await _set_aside(tx, mail, finding, key)
+    return await enter(tx, mail, key, receipt=await _gets_receipt(tx, mail, arrived_at))
+
+
+async def _loop(tx: Tx, mail: Mail, own_addresses: Collection[str]) -> Finding | None:
+    if mail.bounce is not None:
+        return None
+    if await threads.is_own(tx.connection, mail.message_id):
+        return Finding(Category.LOOP, "The CRM sent this message, and it came back.")
+    if screening.is_own_address(mail.sender, own_addresses):
+        return Finding(Category.LOOP, "The sender is the CRM's own address.")
+    return None
+
+
+async def _flood(tx: Tx, mail: Mail, arrived_at: datetime) -> Finding | None:
+    """Count by the time of arrival: after an outage, many ordinary messages are filed in a short time."""
+    cursor = await tx.connection.execute(_RECENT, [mail.sender, arrived_at - FLOOD_WINDOW, arrived_at, MAX_MESSAGES])
+    if cursor.rowcount < MAX_MESSAGES:
+        return None
+    minutes = FLOOD_WINDOW.seconds // 60
+    return Finding(Category.FLOOD, f"This address sent more than {MAX_MESSAGES} messages in {minutes} minutes.")
+
+
+async def _gets_receipt(tx: Tx, mail: Mail, arrived_at: datetime) -> bool:
+    if not mail.accepts_receipt or tx.now - arrived_at > _MAX_RECEIPT_DELAY:
+        return False
+    cursor = await tx.connection.execute(_RECEIPTS, [mail.sender, tx.now - 2 * _MAX_RECEIPT_DELAY])
+    return cursor.rowcount < MAX_RECEIPTS
+
+
+async def _set_aside(tx: Tx, mail: Mail, finding: Finding, key: CaseKey | None) -> Filed:
+    bounce = mail.bounce
+    if bounce is not None and bounce.failed:
+        await queue.mark_bounced(tx, bounce.message_id, bounce.reason)
+    contacts = await senders.contacts_of(tx, bounce.recipient if bounce else mail.sender)
+    kind, id_ = key or (None, None)
+    contact = contacts[0] if contacts else None
+    return Filed(Outcome.SET_ASIDE, kind, id_, contact_id=contact, category=finding.category, reason=finding.reason)
+
+
+async def _lock_case(tx: Tx, key: CaseKey | None) -> Row | None:
+    """The case, or the one that it was merged into. None if it or its customer is deleted or erased."""
+    if key is None:
+        return None
+    try:
+        case = await case_clocks.lock_merge_target(tx, RECORD_TYPES[key[0]], key[1])
+    except (NotFound, Conflict):
+        return None
+    return case if (await tx.connection.execute(_CUSTOMER_EXISTS, [case["contact_id"]])).rowcount else None
+
+
+async def _open_query(tx: Tx, mail: Mail, contacts: list[UUID], *, receipt: bool) -> Filed:
+    contact = contacts[0] if contacts else await senders.create_unconfirmed(tx, mail.sender, mail.sender_name)
+    values = {"contact_id": contact, "subject": mail.subject or _NO_SUBJECT, "body": mail.text}
+    case = await records.make(tx, RECORD_TYPES["queries"], values)
+    await _attach(tx, mail, ("queries", case["id"]), None)
+    await threads.remember(tx, mail.message_id, "queries", case["id"])
+    if receipt:
+        await queue.send_receipt(tx, "queries", case)
+    return Filed(Outcome.ISSUE, "queries", case["id"], None, contact, warning=" ".join(mail.notes), receipt=receipt)
+
+
+async def _add_message(tx: Tx, mail: Mail, contacts: list[UUID], kind: str, case: Row) -> Filed:
+    employee = await senders.employee_name(tx.connection, mail.sender)
+    contact, warning = case["contact_id"], _EMPLOYEE_WARNING if employee else ""
+    if not employee and contact not in contacts:
+        contact = contacts[0] if contacts else await senders.create_unconfirmed(tx, mail.sender, mail.sender_name)
+        warning = _STRANGER_WARNING
+        await _reopen(tx, kind, case)
+    values = {
+        "contact_id": contact,
+        f"{RECORD_TYPES[kind].one}_id": case["id"],
+        "channel": "mail",
+        "direction": "out" if employee else "in",
+        "internal": bool(warning),
+        "body": mail.text or _NO_TEXT,
+    }
+    message = await records.make(tx, RECORD_TYPES["interactions"], values)
+    await _attach(tx, mail, (kind, case["id"]), message["id"])
+    if not warning:  # remembered ids are sent to the customer, in References
+        await threads.remember(tx, mail.message_id, kind, case["id"])
+    outcome, notes = Outcome.NOTE if warning else Outcome.ANSWER, " ".join((warning, *mail.notes)).strip()
+    return Filed(outcome, kind, case["id"], message["id"], None if employee else contact, warning=notes)
+
+
+async def _reopen(tx: Tx, kind: str, case: Row) -> None:
+    """Put the case back into the queue. Customers often reply from a second address."""
+    if case["status"] == case_states.WAITING or case["status"] in case_states.ENDED[kind]:
+        await records.change(tx, RECORD_TYPES[kind], case["id"], {"status": case_states.REOPENED[kind]}, None)
+
+
+async def _attach(tx: Tx, mail: Mail, key: CaseKey, interaction: UUID | None) -> None:
+    for each in mail.files:
+        await attachments.put(
+            tx, RECORD_TYPES[key[0]], key[1], each.name, each.media_type, each.data, interaction=interaction
+        )
+
+
+_FROM_EMPLOYEE: Final = Finding(Category.EMPLOYEE, "An employee sent this message, and it belongs to no issue.")
+_EMPLOYEE_WARNING: Final = (
+    "This e-mail came from an employee's address. It is an internal note, and the CRM did not send it to the customer."
+)
+_STRANGER_WARNING: Final = "This e-mail did not come from the customer's address. Only employees see it."
+_CONFIRM: Final = """
+    UPDATE crm.incoming_mail SET outcome = outcome WHERE fingerprint = %s
+    RETURNING outcome, record_kind, record_id, interaction_id, contact_id, category, reason, warning, receipt
+"""
+_STORE: Final = """
+    INSERT INTO crm.incoming_mail (id, fingerprint, arrived_at, outcome, category, reason, sender, sender_name, subject,
+        preview, quoted, warning, receipt, contact_id, record_kind, record_id, interaction_id, raw)
+    VALUES (%(id)s, %(fingerprint)s, %(arrived_at)s, %(outcome)s, %(category)s, %(reason)s, %(sender)s, %(sender_name)s,
+        %(subject)s, %(preview)s, %(quoted)s, %(warning)s, %(receipt)s, %(contact_id)s, %(record_kind)s, %(record_id)s,
+        %(interaction_id)s, %(raw)b)
+    ON CONFLICT (fingerprint) DO UPDATE SET
+        (outcome, category, reason, sender, sender_name, preview, quoted, warning, contact_id, record_kind, record_id,
+         interaction_id, raw)
+      = (excluded.outcome, excluded.category, excluded.reason, excluded.sender, excluded.sender_name, excluded.preview,
+         excluded.quoted, excluded.warning, excluded.contact_id, excluded.record_kind, excluded.record_id,
+         excluded.interaction_id, excluded.raw)
+    RETURNING id
+"""
+_RECENT: Final = "SELECT FROM crm.incoming_mail WHERE sender = %s AND arrived_at BETWEEN %s AND %s LIMIT %s"
+_RECEIPTS: Final = """
+    SELECT FROM crm.incoming_mail
+    WHERE sender = %s AND arrived_at > %s AND receipt AND filed_at > now() - interval '1 hour'
+"""
+_CUSTOMER_EXISTS: Final = """
+    SELECT FROM crm.contacts c
+    WHERE id = %s AND deleted_at IS NULL AND NOT EXISTS (SELECT FROM crm.erasures WHERE contact_id = c.id)
+"""

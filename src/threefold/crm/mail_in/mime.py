@@ -1,0 +1,133 @@
+"""Reads the headers and the tree of parts of a message, with limits on both. Pure.
+
+It uses the `compat32` policy of the standard library, which accepts any header. charsets.py decodes the values.
+"""
+
+from __future__ import annotations
+
+import re
+from email.message import Message
+from email.parser import BytesParser
+from email.policy import Compat32
+from itertools import count
+from typing import Any, Final
+
+from threefold.crm.mail_in import charsets
+
+MAX_DEPTH: Final = 20
+MAX_PARTS: Final = 500
+_MAX_HEADER_LENGTH: Final = 8000
+_MAX_HEADERS_SIZE: Final = 256 * 2**10
+_OPAQUE: Final = "x-opaque-"
+_FIELD: Final = re.compile(rb"([!-9;-~]+)[ \t]*:")
+_KNOWN_FIELD: Final = re.compile(rb"(from|to|subject|date|message-id|content-type|mime-version)[ \t]*:", re.IGNORECASE)
+_EMPTY_LINE: Final = re.compile(rb"\r?\n\r?\n")
+
+
+class TooComplex(ValueError):
+    """The message exceeds a limit. The text says which."""
+
+
+class Part(Message):
+    """One part. An attached message is not parsed, so that it keeps its bytes and its parts stay its own."""
+
+    depth = 0
+
+    @property
+    def media_type(self) -> str:
+        return super().get_content_type()
+
+    def get_content_type(self) -> str:
+        return _OPAQUE + self.media_type if self.media_type.startswith("message/") else self.media_type
+
+    def attach(self, payload: Any) -> None:
+        if self.depth >= MAX_DEPTH:
+            raise TooComplex(f"its parts are nested more than {MAX_DEPTH} levels deep")
+        payload.depth = self.depth + 1
+        super().attach(payload)
+
+    def get_boundary(self, failobj: Any = None) -> Any:
+        return self._raw_parameter("boundary", "content-type")[0].rstrip() or failobj
+
+    @property
+    def children(self) -> list[Part]:
+        payload = self.get_payload() if self.is_multipart() else []
+        return [each for each in payload if isinstance(each, Part)]
+
+    @property
+    def content(self) -> bytes:
+        """The bytes without the transfer encoding."""
+        data = self.get_payload(decode=True)
+        return data if isinstance(data, bytes) else b""
+
+    def header(self, name: str) -> str:
+        """The first header of that name, undecoded; empty if it is missing."""
+        return str(self.get(name, ""))
+
+    def parameter(self, name: str, header: str = "content-type") -> str:
+        """A decoded parameter (RFC 2231, or the encoded words that many programs use instead)."""
+        return charsets.header_text(*self._raw_parameter(name, header))
+
+    def _raw_parameter(self, name: str, header: str) -> tuple[str, str]:
+        """The value of a parameter and its character set."""
+        try:
+            value = self.get_param(name, "", header)
+        except (TypeError, ValueError):  # invalid numbers of RFC 2231 sections
+            return "", ""
+        return (value[2].strip('"'), value[0] or "") if isinstance(value, tuple) else (value, "")
+
+
+class _Policy(Compat32):
+    def header_source_parse(self, sourcelines: list[str]) -> tuple[str, str]:
+        """Unfold the header, and keep both ends of a very long one: the end of References names the newest message."""
+        name, _, value = "".join(line.rstrip("\r\n") for line in sourcelines).partition(":")
+        if len(value) > _MAX_HEADER_LENGTH:
+            value = f"{value[: _MAX_HEADER_LENGTH // 2]} {value[-_MAX_HEADER_LENGTH // 2 :]}"
+        return name, value.replace("\0", "").strip()
+
+    def header_fetch_parse(self, name: str, value: str) -> str:  # noqa: ARG002 - the signature of the base class
+        return value
+
+
+def read(raw: bytes) -> Part:
+    """The tree of parts. Raises TooComplex."""
+    headers, body = split(raw)
+    return _parse(headers + b"\n" + body, headers_only=False)
+
+
+def read_headers(raw: bytes) -> Part:
+    return _parse(split(raw)[0], headers_only=True)
+
+
+def split(raw: bytes) -> tuple[bytes, bytes]:
+    """The header lines, repaired, and the body. The line "From " that a mail server puts first is removed."""
+    raw = raw.removeprefix(b"\xef\xbb\xbf").lstrip(b"\r\n")
+    if raw.startswith(b"From ") and not _FIELD.match(raw):
+        raw = raw.partition(b"\n")[2]
+    empty_line = _EMPTY_LINE.search(raw, 0, _MAX_HEADERS_SIZE)
+    end, body_start = empty_line.span() if empty_line else (_MAX_HEADERS_SIZE, _MAX_HEADERS_SIZE)
+    lines = raw[:end].splitlines()
+    last_known = max((number for number, line in enumerate(lines) if _KNOWN_FIELD.match(line)), default=-1)
+    repaired = []
+    for number, line in enumerate(lines):
+        if field := _FIELD.match(line):
+            repaired.append(field[1] + b":" + line[field.end() :] + b"\n")
+        elif number < last_known or (repaired and line.startswith((b" ", b"\t"))):
+            repaired.append((line if line.startswith((b" ", b"\t")) else b" " + line) + b"\n")
+        else:  # the empty line before the body is missing
+            return b"".join(repaired), b"\n".join(lines[number:]) + raw[end:]
+    return b"".join(repaired), raw[body_start:]
+
+
+def _parse(raw: bytes, *, headers_only: bool) -> Part:
+    numbers = count()
+
+    def new_part(policy: Any) -> Part:
+        if next(numbers) > MAX_PARTS:
+            raise TooComplex(f"it has more than {MAX_PARTS} parts")
+        return Part(policy)
+
+    part = BytesParser(policy=_Policy(message_factory=new_part)).parsebytes(raw, headersonly=headers_only)
+    if not isinstance(part, Part):
+        raise TypeError(type(part))
+    return part
