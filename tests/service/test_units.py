@@ -153,6 +153,8 @@ def test_only_its_own_files_are_replaced_or_deleted(systems: Systems) -> None:
 def test_variables_are_read_as_systemd_reads_them(tmp_path: Path) -> None:
     file = write_secret(tmp_path / "env", "# A=1\nB = two words \r\nC='{\nD=4\n}'\nE=\"$x\"\nexport F=6\nG=\n")
     assert read_variables(file) == {"B": "two words", "C": "{\nD=4\n}", "E": "$x", "G": ""}
+    with pytest.raises(BadInput, match="byte order mark"):  # systemd would drop the first variable
+        read_variables(write_secret(tmp_path / "bom", "\ufeffA=1\n"))
 
 
 def test_a_program_with_a_quote_is_refused(tmp_path: Path) -> None:

@@ -22,6 +22,13 @@ def test_a_typed_time_is_in_the_browsers_zone() -> None:
     assert parse_query("restore", fields, NOW) == RestoreRequest("t", ("7",), NOW.replace(hour=9, minute=5))
 
 
+def test_a_local_time_that_occurs_twice_is_refused() -> None:
+    fields = {"table": "t", "keys": "7", "to": "2025-10-26 02:30", "zone": "Europe/Berlin"}
+    with pytest.raises(BadInput, match="ambiguous"):
+        parse_query("restore", fields, NOW)
+    assert parse_query("restore", fields | {"to": "2025-10-26 02:30+01:00"}, NOW)
+
+
 def test_keys_are_separated_by_line_breaks_outside_quotes() -> None:
     fields = {"transaction": " 812 ", "table": "t", "keys": '7,DE\n\n8,"a\nb"\n', "remove_created": "true"}
     assert parse_query("undo", fields, NOW) == UndoRequest(812, "t", ("7,DE", '8,"a\nb"'), remove_created=True)

@@ -83,6 +83,12 @@ def decode(data: bytes, name: str) -> str:
     return _normalize_newlines(text).lstrip("\ufeff")
 
 
+def pem_text(data: bytes, name: str) -> str:
+    """The text of a PEM file as ASCII, without other characters, such as those of comments. Raises BadInput."""
+    text = decode(data, name) if b"\0" in data else data.decode(errors="ignore")
+    return plain_blanks(text).encode("ascii", errors="ignore").decode()
+
+
 def plain_blanks(text: str) -> str:
     """Remove zero-width characters, and replace each special space by a normal one."""
     return text.translate(_ZERO_WIDTH).translate(_BLANKS)

@@ -13,6 +13,7 @@ from email.utils import format_datetime
 from pathlib import Path
 
 from threefold.kernel.errors import BadInput, Unavailable
+from threefold.kernel.text_file import pem_text
 from threefold.monitoring.channels import SOCKET_TIMEOUT_S
 from threefold.monitoring.messages import Message
 
@@ -52,7 +53,7 @@ class MailServer:
         context = ssl.create_default_context()
         if self.ca_file is not None:
             try:
-                context.load_verify_locations(self.ca_file)
+                context.load_verify_locations(cadata=pem_text(self.ca_file.read_bytes(), str(self.ca_file)) or " ")
             except OSError as error:
                 raise BadInput(f"cannot read certificates from {self.ca_file}: {error.strerror}") from None
         return context

@@ -72,6 +72,8 @@ def read_variables(file: Path) -> dict[str, str]:
     text = secret_file.read(file, hint="run the command as root").decode(errors="replace")
     if "\0" in text or "\ufffd" in text:
         raise BadInput(f"{file} is not UTF-8", hint="save it as UTF-8: systemd reads no other encoding")
+    if text.startswith("\ufeff") and _ASSIGNMENT.match(text[1:].partition("\n")[0]):
+        raise BadInput(f"{file} starts with a byte order mark", hint="save it as UTF-8 without BOM")
     return {name: "".join(value) for name, *value in _ASSIGNMENT.findall(text)}
 
 

@@ -11,6 +11,7 @@ from collections.abc import Mapping
 from pathlib import Path
 
 from threefold.kernel.errors import BadInput, Refused
+from threefold.kernel.text_file import plain_blanks, read_text
 from threefold.storage_server.sigv4 import Credentials
 
 ENV_KEY = "THREEFOLD_STORAGE_ACCESS_KEY_ID"
@@ -22,9 +23,9 @@ def from_file(path: Path) -> dict[str, Credentials]:
     """Read a credentials file. Raises BadInput if it is invalid, and Refused if other users can read it."""
     try:
         mode = path.stat().st_mode
-        lines = path.read_text().splitlines()
-    except (OSError, UnicodeDecodeError):
+    except OSError:
         raise BadInput(f"the credentials file {path} cannot be read") from None
+    lines = plain_blanks(read_text(path)).splitlines()
     if stat.S_IMODE(mode) & 0o077:
         raise Refused(f"other users can read the credentials file {path}", hint=f"chmod 600 {path}")
     found: dict[str, Credentials] = {}

@@ -17,6 +17,7 @@ from obstore.store import AzureStore, GCSStore, S3Store
 
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
+from threefold.kernel.text_file import pem_text
 from threefold.stores.address import (
     PORTS,
     StoreConfig,
@@ -168,7 +169,7 @@ def _options(config: StoreConfig) -> dict[str, Any]:
 
 def _certificates(config: StoreConfig) -> bytes:
     try:
-        return b"" if config.ca_file is None else config.ca_file.read_bytes()
+        return b"" if config.ca_file is None else pem_text(config.ca_file.read_bytes(), str(config.ca_file)).encode()
     except OSError as error:
         raise BadInput(
             f"cannot read the ca_file of store {config.name}: {error.strerror}",
@@ -184,7 +185,7 @@ def trusted(config: StoreConfig) -> ssl.SSLContext:
 def _tls_context(config: StoreConfig) -> ssl.SSLContext:
     context = ssl.create_default_context()
     if config.ca_file is not None:
-        context.load_verify_locations(config.ca_file)
+        context.load_verify_locations(cadata=_certificates(config).decode() or " ")
     return context
 
 

@@ -8,12 +8,13 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import dataclass
-from datetime import UTC, datetime, timedelta, tzinfo
+from datetime import UTC, UTC, datetime, timedelta, tzinfo
 from typing import Final, Literal
 from zoneinfo import ZoneInfo
 
 from threefold.kernel.errors import BadInput
 from threefold.kernel.progress import Progress
+from threefold.kernel.zones import check_not_repeated
 from threefold.records.moments import parse_moment
 from threefold.records.results import (
     Author,
@@ -135,7 +136,11 @@ class _Form:
         return self.fields[name]
 
     def time(self, name: str) -> datetime:
-        return parse_moment(self.text(name).strip(), self.now, self._zone())
+        text, zone = self.text(name).strip(), self._zone()
+        at = parse_moment(text, self.now, zone)
+        if at != parse_moment(text, self.now, UTC):  # the text has no zone of its own
+            check_not_repeated(at.astimezone(zone))
+        return at
 
     def optional_time(self, name: str) -> datetime | None:
         return self.time(name) if self.optional(name) else None
