@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 from pydantic_core import PydanticUndefined
 
+from threefold.settings.crm_mail import CrmMail
 from threefold.settings.sections import Settings, section_of
 
 PAGE = (Path(__file__).parents[2] / "docs/reference/configuration.md").read_text()
@@ -17,7 +18,8 @@ SETTINGS = [
     for section, outer in Settings.model_fields.items()
     if not outer.exclude
     for name, field in section_of(outer).model_fields.items()
-]
+    if (section, name) != ("crm", "mail")
+] + [("crm.mail", name, field) for name, field in CrmMail.model_fields.items()]
 
 
 @pytest.mark.parametrize(("section", "name", "field"), SETTINGS, ids=lambda value: str(value)[:20])

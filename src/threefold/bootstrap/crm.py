@@ -20,6 +20,7 @@ from threefold.bootstrap.crm_mail import mail_tasks
 from threefold.bootstrap.deferral import DeferralStores
 from threefold.connectivity import edge_erasure, read_only_state
 from threefold.connectivity.app import AppDeps, Pages, create_app, edge_migrations
+from threefold.connectivity.background import BackgroundTask
 from threefold.connectivity.read_only_state import ReadOnlyState
 from threefold.connectivity.site_status import SiteInfo
 from threefold.crm import api, pages
@@ -176,11 +177,11 @@ def application(
     about = SiteInfo(crm.site or "this machine", dict(sites or {}))
     if protection is not None:
         about = replace(about, epoch=protection.epoch, lacking=protection.lacking)
-    writer_loops = (
+    writer_loops: tuple[BackgroundTask, ...] = (
         partial(escalation, database, clock),
         DeliveryWorker(database, clock, WebhookClient(private=crm.webhooks_to_private)).run,
         partial(prepare_new_primaries, settings, database, clock, done=prepared),
-        *mail_tasks(settings, database, clock),
+        *mail_tasks(settings, database, clock, ledger_of(settings)),
     )
     return create_app(
         AppDeps(

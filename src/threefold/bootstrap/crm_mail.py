@@ -6,7 +6,10 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
+from threefold.connectivity import read_only_state
 from threefold.connectivity.background import BackgroundTask
+from threefold.crm.erasing.erasure_ledger import ErasureLedger
+from threefold.crm.mail_in.mailbox import Mailbox, MailboxReader
 from threefold.crm.mail_out.compose import Identity
 from threefold.crm.mail_out.journal import SentJournal
 from threefold.crm.mail_out.sender import MailSender, keep_unsent
@@ -17,10 +20,38 @@ from threefold.settings.crm_mail import host_and_port
 from threefold.settings.sections import CrmSettings
 
 _SMTPS_PORT = 465
+_IMAP_PORT = 143
 
 
-def mail_tasks(settings: CrmSettings, database: Database, clock: Clock) -> tuple[BackgroundTask, ...]:
-    return (_sending(settings, database, clock),)
+def mail_tasks(
+    settings: CrmSettings, database: Database, clock: Clock, ledger: ErasureLedger
+) -> tuple[BackgroundTask, ...]:
+    sending, mailbox = _sending(settings, database, clock), _mailbox(settings)
+    if mailbox is None:
+        return (sending,)
+
+    def accepts_changes() -> bool:
+        return not read_only_state.of_row(database.watch.also).on
+
+    own = [settings.crm.mail.address or ""]
+    return sending, MailboxReader(database, clock, mailbox, own, allowed=accepts_changes, erased=ledger.messages).run
+
+
+def _mailbox(settings: CrmSettings) -> Mailbox | None:
+    mail = settings.crm.mail
+    if mail.imap_server is None or mail.address is None:
+        return None
+    host, port = host_and_port(mail.imap_server)
+    return Mailbox(
+        host,
+        port,
+        mail.imap_tls or ("starttls" if port == _IMAP_PORT else "tls"),
+        _ca_file(settings),
+        mail.imap_user or mail.address,
+        _password(settings, mail.imap_password),
+        mail.imap_folder,
+        mail.imap_interval.total_seconds(),
+    )
 
 
 def _sending(settings: CrmSettings, database: Database, clock: Clock) -> BackgroundTask:

@@ -25,7 +25,13 @@ _IS_CRM: Final = """
     FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace JOIN pg_proc p ON pronamespace = n.oid
     WHERE nspname = 'crm' AND relname = 'erasures' AND proname = 'write_log'"""
 # Besides logs and queues, these hold copies of personal data that no id connects to a person.
-_INTERNAL: Final = {"log", "erasures", "migrations", "deliveries", "webhook_feed", "imports", "batches", "views"}
+# An undo of the mail tables would send or file a message a second time.
+_INTERNAL: Final = {
+    *("log", "erasures", "migrations", "deliveries", "webhook_feed", "batches", "views"),
+    *("imports", "import_chunks", "import_records", "import_account_keys"),
+    *("outgoing_mail", "mail_server", "mail_tokens", "mail_references", "incoming_mail", "mailboxes"),
+    *("case_activity", "case_reads", "notifications", "notification_choices"),
+}
 INTERNAL_TABLES: Final = f"""
     SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE EXISTS ({_IS_CRM})
     AND (nspname = 'edge' OR nspname = 'crm' AND relname = ANY ('{{{",".join(sorted(_INTERNAL))}}}'))"""

@@ -2,8 +2,8 @@
 
 The records and the times of their changes remain, but without the person's data. The data is removed from the records,
 from the contents of the data log (the hashes stay, so the log can still be verified), from the undo data of merges and
-bulk changes, from files, and from saved views that mention the person. The erasure ledger is written before the
-database commits (erasure_ledger.py). After a recovery, `replay` runs the erasures of the ledger again.
+bulk changes, from files and e-mails, and from saved views that mention the person. The erasure ledger is written before
+the database commits (erasure_ledger.py). After a recovery, `replay` runs the erasures of the ledger again.
 """
 
 from __future__ import annotations
@@ -30,12 +30,14 @@ class ErasureResult:
     """The result of an erasure: the contact, the contacts that were merged into it, and their users.
 
     ``records``: all changed records, including these. ``words``: the person's names, email addresses and phone numbers.
+    ``messages``: the fingerprints of the person's received e-mails.
     """
 
     contacts: tuple[UUID, ...]
     users: tuple[UUID, ...]
     records: tuple[UUID, ...]
     words: tuple[str, ...]
+    messages: tuple[bytes, ...] = ()
 
 
 # Other components use a hook to delete their data (sessions, devices, stored replies) in the same transaction.
@@ -62,7 +64,7 @@ async def erase(tx: Tx, contact_id: UUID, reason: str, ledger: ErasureLedger, ho
         )
     erased, records = await _erase(tx, contact_id, hooks)
     row = await _record_erasure(tx, erased, reason[:200], records)
-    await ledger.append(erased.contacts, tx.now.isoformat())
+    await ledger.append(erased.contacts, tx.now.isoformat(), erased.messages)
     return row
 
 
@@ -97,20 +99,31 @@ async def _erase(tx: Tx, contact_id: UUID, hooks: Sequence[Hook]) -> tuple[Erasu
     requests = await _ids(tx, _REQUESTS, about)
     about |= {"queries": queries, "requests": requests, "records": [*persons, *queries, *requests]}
     # Lock the tables in the order of locks.py.
-    others = [each for text in (_INTERACTIONS, _AFFILIATIONS) for each in await _ids(tx, text, about)]
+    interactions = await _ids(tx, _INTERACTIONS, about)
+    others = interactions + await _ids(tx, _AFFILIATIONS, about)
     users = await _ids(tx, _USERS, about)
     tasks = await _ids(tx, _TASKS, about)
-    about |= {"records": [*about["records"], *tasks], "words": words}
+    about |= {"records": [*about["records"], *tasks], "words": words, "interactions": interactions}
     others += [each for text in (_FILES, _UPLOADS, _VIEWS) for each in await _ids(tx, text, about)]
     await tx.connection.execute(_BLOBS)
+    await tx.connection.execute(_IMPORT_FILES)
+    messages = await _erase_mail(tx, about)
     everything = [*about["records"], *users, *others]
     for text in (_LOG, _MERGES, _BATCHES):
         await tx.connection.execute(text, {"ids": everything})
-    erased = ErasureResult(tuple(persons), tuple(users), tuple(everything), tuple(words))
+    erased = ErasureResult(tuple(persons), tuple(users), tuple(everything), tuple(words), messages)
     for hook in hooks:
         await hook(tx, erased)
     tx.changed.update(Change("contacts", person) for person in persons)
     return erased, len(everything)
+
+
+async def _erase_mail(tx: Tx, about: Mapping[str, Any]) -> tuple[bytes, ...]:
+    """Erase sent, waiting and received e-mail. Returns the fingerprints of the received messages."""
+    await tx.connection.execute(_OUTGOING_MAIL, about)
+    await tx.connection.execute(_MAIL_THREADS, about)
+    cursor = await tx.connection.execute(_INCOMING_MAIL, about)
+    return tuple(bytes(row["fingerprint"]) for row in await cursor.fetchall())
 
 
 async def _personal_terms(tx: Tx, persons: list[UUID]) -> list[str]:
@@ -186,7 +199,29 @@ _USERS: Final = """
         email = 'erased-' || right(replace(id::text, '-', ''), 12) || '@invalid.example'
     WHERE contact_id = ANY(%(persons)s) RETURNING id
 """
-_FILES: Final = "DELETE FROM crm.attachments WHERE record_id = ANY(%(records)s) RETURNING id"
+# By interaction too: the person may have written to the case of another customer.
+_FILES: Final = """
+    DELETE FROM crm.attachments WHERE record_id = ANY(%(records)s) OR interaction_id = ANY(%(interactions)s)
+    RETURNING id
+"""
+_OUTGOING_MAIL: Final = """
+    DELETE FROM crm.outgoing_mail m
+    WHERE contact_id = ANY(%(persons)s) OR case_id = ANY(%(records)s) OR interaction_id = ANY(%(interactions)s)
+       OR purpose = 'notification' AND EXISTS (
+           SELECT FROM unnest(%(words)s::text[]) word WHERE position(word IN lower(m.subject || ' ' || m.body)) > 0)
+"""
+# Without its token and Message-IDs, a later reply opens a new case.
+_MAIL_THREADS: Final = """
+    WITH tokens AS (DELETE FROM crm.mail_tokens WHERE case_id = ANY(%(records)s))
+    DELETE FROM crm.mail_references WHERE case_id = ANY(%(records)s)
+"""
+# The row stays, because its fingerprint prevents that the message is filed again.
+_INCOMING_MAIL: Final = """
+    UPDATE crm.incoming_mail SET outcome = 'erased', category = '', reason = '', sender = '', sender_name = '',
+        subject = '', preview = '', quoted = '', warning = '', raw = NULL
+    WHERE contact_id = ANY(%(persons)s) OR record_id = ANY(%(records)s) OR sender = ANY(%(words)s)
+    RETURNING fingerprint
+"""
 _BLOBS: Final = """
     DELETE FROM crm.blobs b WHERE NOT EXISTS (SELECT FROM crm.attachments a WHERE a.sha256 = b.sha256)
 """
@@ -197,6 +232,7 @@ _UPLOADS: Final = """
     UPDATE crm.imports SET status = 'cancelled', data = NULL, header = '{}', mapping = '{}', finished_at = now()
     WHERE data IS NOT NULL RETURNING id
 """
+_IMPORT_FILES: Final = "DELETE FROM crm.import_chunks"  # the uploads, and the files of rejected and skipped rows
 # Saved views store a URL query, in which @ and spaces are encoded.
 _VIEWS: Final = """
     DELETE FROM crm.views v USING unnest(%(words)s::text[]) word

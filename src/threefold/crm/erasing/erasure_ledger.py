@@ -1,7 +1,9 @@
 """The erasure ledger: a list of erased contacts outside the database, so that a recovery does not restore their data.
 
-The ledger is an append-only file of JSON lines, ``{"contact": "<id>", "at": "<time>"}``, without personal data. Each
-line is written to disk before the database commits the erasure. After a crash in between, the ledger has one extra
+The ledger is an append-only file of JSON lines, ``{"contact": "<id>", "at": "<time>"}``, without personal data. A
+further line for each e-mail of the contact adds ``"message": "<SHA-256>"``, because the mailbox may still have it.
+
+Each line is written to disk before the database commits the erasure. After a crash in between, the ledger has one extra
 line, and the next replay erases that contact. Store the file where a recovery of the database does not replace it, and
 include it in your backups.
 """
@@ -12,7 +14,7 @@ import asyncio
 import fcntl
 import json
 import os
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from pathlib import Path
 from uuid import UUID
 
@@ -25,9 +27,11 @@ class ErasureLedger:
     def __init__(self, path: Path) -> None:
         self.path = path
 
-    async def append(self, contacts: Sequence[UUID], at: str) -> None:
-        """Append the contacts. Returns after fsync."""
-        text = "".join(json.dumps({"contact": str(contact), "at": at}) + "\n" for contact in contacts)
+    async def append(self, contacts: Sequence[UUID], at: str, messages: Sequence[bytes] = ()) -> None:
+        """Append the contacts, and the fingerprints of their e-mails. Returns after fsync."""
+        entries = [{"contact": str(contact), "at": at} for contact in contacts]
+        entries += [{"contact": str(contacts[0]), "at": at, "message": message.hex()} for message in messages]
+        text = "".join(json.dumps(entry) + "\n" for entry in entries)
         try:
             await asyncio.to_thread(self._append, text.encode())
         except OSError as error:
@@ -37,7 +41,15 @@ class ErasureLedger:
             ) from error
 
     def read(self) -> list[UUID]:
-        """All erased contacts without duplicates, in the order of their erasures.
+        """All erased contacts without duplicates, in the order of their erasures. Raises Damaged."""
+        return list(dict.fromkeys(contact for contact, _ in self._entries()))
+
+    def messages(self) -> set[bytes]:
+        """The fingerprints of all erased e-mails. Raises Damaged."""
+        return {message for _, message in self._entries() if message}
+
+    def _entries(self) -> Iterator[tuple[UUID, bytes]]:
+        """The contact and the fingerprint of each line.
 
         An incomplete last line is ignored, because its erasure was never committed. Any other invalid line raises
         Damaged: to skip it would restore a person's data.
@@ -45,13 +57,13 @@ class ErasureLedger:
         try:
             lines = self.path.read_bytes().split(b"\n")
         except FileNotFoundError:
-            return []
-        found: dict[UUID, None] = {}
+            return
         for number, line in enumerate(lines, 1):
             if not line:
                 continue
             try:
-                found[UUID(json.loads(line)["contact"])] = None
+                entry = json.loads(line)
+                yield UUID(entry["contact"]), bytes.fromhex(entry.get("message", ""))
             except (ValueError, KeyError, TypeError, AttributeError):
                 if number == len(lines):
                     break
@@ -59,7 +71,6 @@ class ErasureLedger:
                     f"invalid line {number} in the erasure ledger",
                     hint=f"restore {self.path} from a backup; every contact in it must stay erased",
                 ) from None
-        return list(found)
 
     def _append(self, lines: bytes) -> None:
         self.path.parent.mkdir(parents=True, exist_ok=True)

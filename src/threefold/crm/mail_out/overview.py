@@ -35,7 +35,7 @@ async def page(
     """One page of messages, newest first, and the cursors of the previous and the next page. No ``state``: all."""
     request = page_request(after, before, _SORT)
     direction, operator = request.walk(_SORT)
-    conditions = [sql.SQL("state = %(state)s" if state else "true")]
+    conditions: list[sql.Composable] = [sql.SQL("state = %(state)s" if state else "true")]
     if request.place is not None:
         conditions.append(sql.SQL("(created_at, id) {} (%(at)s::timestamptz, %(id)s)").format(sql.SQL(operator)))
     statement = sql.SQL(_PAGE).format(where=sql.SQL(" AND ").join(conditions), direction=sql.SQL(direction))

@@ -21,6 +21,7 @@ from threefold.crm.mail_out.compose import Composed
 from threefold.crm.mail_out.rules import Outcome, Result, outcome_of_reply
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.text_file import pem_text
 
 _COMMAND_TIMEOUT_S: Final = 60.0
 _ANSWER_TIMEOUT_S: Final = 600.0  # RFC 5321, 4.5.3.2.6: a shorter wait causes duplicates
@@ -147,7 +148,7 @@ def _tls_context(ca_file: Path | None) -> ssl.SSLContext:
     context = ssl.create_default_context()
     if ca_file is not None:
         try:
-            context.load_verify_locations(ca_file)
+            context.load_verify_locations(cadata=pem_text(ca_file.read_bytes(), str(ca_file)) or " ")
         except OSError as error:
             raise OSError(f"cannot read certificates from {ca_file}: {error.strerror}") from None
     return context
