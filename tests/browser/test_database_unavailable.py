@@ -8,6 +8,7 @@ import pytest
 import pytest_asyncio
 from playwright.async_api import Browser, expect
 
+from tests.browser.internals import expect_no_internals
 from tests.browser.world import CrmServer, Person
 from tests.crm_deployment import CrmDeployment, crm_deployment
 from threefold.connectivity import invitations
@@ -67,6 +68,7 @@ async def test_an_administrator_switches_to_read_only_and_back(carla: Person, ad
     await expect(carla.page.locator("[data-form-note]")).to_contain_text("read-only: Moving servers")
     await expect(carla.page.locator("[data-form-note]")).to_contain_text("saved on this device")
     await carla.check_layout("customer-read-only")
+    await expect_no_internals(carla)
     await ada.check_layout("admin-read-only-on")
 
     await page.get_by_role("button", name="Accept changes").click()
@@ -85,8 +87,9 @@ async def test_an_issue_is_accepted_without_the_database_and_filed_later(
     await page.get_by_role("button", name="Send", exact=True).click()
     await expect(page.get_by_role("heading", name="The window is open")).to_be_visible()
     await page.goto("/report")
-    await expect(page.locator("[data-site]").first).to_contain_text("north")
     await ada.page.goto("/queue")
+    await expect(ada.page.locator("[data-site]").first).to_contain_text("north")
+    await expect_no_internals(carla)
     await world.lose_primary()
 
     # The open page shows the new state, and keeps the text that was entered.
@@ -98,17 +101,19 @@ async def test_an_issue_is_accepted_without_the_database_and_filed_later(
     await expect(page.locator("#intake-badge")).to_be_visible()
     await carla.check_accessibility()
     await carla.check_layout("customer-deferred")
+    await expect_no_internals(carla)
 
     await page.goto("/")
     await expect(page.locator("[data-intake]")).to_contain_text("The roof leaks")
     await expect(page.locator("[data-intake]")).to_contain_text("Received")
     await expect(page.get_by_role("link", name="The window is open")).to_be_visible()
-    await expect(page.locator("[data-site]").first).to_contain_text("south")
     await expect(page.locator("[data-site-line]")).to_contain_text("You see data from")
+    await expect_no_internals(carla)
     await carla.check_accessibility()
     await carla.check_layout("customer-away")
     await ada.page.goto("/intake")
     await expect(ada.page.get_by_text("The roof leaks")).to_be_visible()
+    await expect(ada.page.locator("[data-site]").first).to_contain_text("south")
     await ada.check_accessibility()
     await ada.check_layout("employee-intake-waiting")
 
@@ -117,13 +122,21 @@ async def test_an_issue_is_accepted_without_the_database_and_filed_later(
     await page.goto("/")
     await expect(page.get_by_role("heading", name="Report an issue")).to_be_visible(timeout=30_000)
     await carla.check_layout("customer-nothing-answers")
+    await expect_no_internals(carla)
+    for path in ("/signin", "/join#an-invitation"):
+        await page.goto(path, wait_until="networkidle")
+        await expect_no_internals(carla)
+    await expect(page.locator("#join-why")).to_have_text(
+        "The system is not available at the moment: please try again later."
+    )
+    await page.goto("/")
     await world.two.standby.server.start()
 
     await world.restore_writes()  # the page reconnects without a reload
     await expect(page.get_by_role("link", name="The roof leaks")).to_be_visible(timeout=30_000)
     await expect(page.locator("[data-intake-card]")).to_be_hidden()
     await expect(page.locator("[data-site-banner]")).to_be_hidden()
-    await expect(page.locator("[data-site]").first).to_contain_text("south")
+    await expect_no_internals(carla)
     await carla.check_layout("customer-filed")
     assert await world.sql("SELECT count(*) FROM crm.queries WHERE subject = 'The roof leaks'") == [(1,)]
     assert carla.console_errors() == []

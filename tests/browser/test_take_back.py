@@ -68,9 +68,14 @@ async def test_an_administrator_undoes_a_mass_update_which_is_audited(running: R
     phones = "SELECT id, phone FROM crm.contacts ORDER BY id"
     before = running.sql(phones)
     transaction = await commit(running.home.crm_conninfo(), "UPDATE crm.contacts SET phone = '<b>0</b>'")
+    as_ada = "SELECT set_config('crm.user', id::text, true) FROM crm.users WHERE role = 'administrator'"
+    by_ada = await commit(running.home.crm_conninfo(), f"{as_ada}; UPDATE crm.accounts SET city = 'Bath'")
     await page.get_by_role("link", name="Take back", exact=True).click()
     await ada.sees_heading("largest")
     await ada.check_layout("take-back-changes")
+    listed = page.get_by_role("listitem")
+    await expect(listed.filter(has_text=f"Transaction {transaction} ")).to_contain_text("Direct database change")
+    await expect(listed.filter(has_text=f"Transaction {by_ada} ")).to_contain_text("Ada Okafor")
     await page.get_by_role("listitem").filter(has_text=f"Transaction {transaction} ").get_by_role("button").click()
     await ada.sees_heading(f"{len(before)} rows will change")
     await expect(page.get_by_role("cell", name="<b>0</b>").first).to_be_visible()

@@ -145,6 +145,16 @@ _FIND_PROTRUDING_BUTTONS = """buttons => buttons.filter(button => {
     const box = button.getBoundingClientRect(), parent = button.parentElement.getBoundingClientRect();
     return button.checkVisibility() && parent.width > 0 && box.width > parent.width + 1;
 }).map(button => button.textContent.trim())"""
+_FIND_WIDE_TABLES = """tables => tables.filter(table => table.offsetWidth > table.parentElement.clientWidth + 1)
+    .map(table => `${table.caption?.textContent}: ${table.offsetWidth} px`)"""
+# Content that has scrolled under the header is out of view with or without a toast.
+_FIND_COVERED_CONTROLS = """() => [...document.querySelectorAll("a, button, input, summary")].filter(control => {
+    if (control.closest(".toast, .skip, dialog, :popover-open") || !control.checkVisibility()) return false;
+    const box = control.getBoundingClientRect(), header = document.querySelector(".top");
+    const top = Math.max(box.top, header && !header.contains(control) ? header.getBoundingClientRect().bottom : 0);
+    return [...document.querySelectorAll(".toast")].map(toast => toast.getBoundingClientRect()).some(toast =>
+        toast.left < box.right && box.left < toast.right && toast.top < box.bottom && top < toast.bottom);
+}).map(control => control.textContent.trim() || control.name)"""
 # A press of the mouse button is one click. The event "click" would count a label twice, and also the Enter key.
 _CLICKED = "the user clicked"
 _REPORT_CLICKS = f"addEventListener('pointerdown', event => event.isTrusted && console.debug('{_CLICKED}'), true)"
@@ -203,6 +213,10 @@ class Person:
                 await self.page.eval_on_selector_all(".table.stacks td", _FIND_TRUNCATED_CELLS) if width == 360 else []
             )
             assert truncated == [], f"{name} truncates cells at {width} px: {truncated}"
+            scrolling = await self.page.eval_on_selector_all("table", _FIND_WIDE_TABLES) if width == 1280 else []
+            assert scrolling == [], f"{name} has tables that do not fit at {width} px: {scrolling}"
+            covered = await self.page.evaluate(_FIND_COVERED_CONTROLS)
+            assert covered == [], f"{name} has toasts that cover controls at {width} px: {covered}"
             protruding = await self.page.eval_on_selector_all(".button", _FIND_PROTRUDING_BUTTONS)
             assert protruding == [], f"{name} has buttons wider than their place at {width} px: {protruding}"
         if before is not None:

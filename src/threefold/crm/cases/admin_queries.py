@@ -6,7 +6,7 @@ caller must do that.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime, timedelta
 from typing import Final, LiteralString, NamedTuple
 from uuid import UUID
@@ -115,6 +115,16 @@ async def changes(
     return entries, f"{last['tx']}.{last['position']}"
 
 
+async def authors(connection: Connection, commits: Sequence[tuple[int, str]]) -> list[Row]:
+    """The ``actor``, its name (``who``) and the ``reason`` of transactions, if the data log has an entry of them.
+
+    ``commits``: the 32-bit number of each transaction as in the WAL, and the time of its commit. The time excludes the
+    entries of another server with the same number, which a logical copy keeps.
+    """
+    params = {"numbers": [number for number, _ in commits], "times": [at for _, at in commits]}
+    return await (await connection.execute(_AUTHORS, params)).fetchall()
+
+
 async def files(connection: Connection, ids: Collection[UUID]) -> Mapping[UUID, Row]:
     """The names of files and the records that they belong to. Deleted files are left out."""
     if not ids:
@@ -206,6 +216,16 @@ _CHANGES: Final = """
     )
     SELECT s.*, u.full_name AS who, (SELECT count(*) FROM looked) < %(looked)s AS end_of_log
     FROM shown s LEFT JOIN crm.users u ON u.id = s.actor ORDER BY s.number, s.record_id NULLS LAST
+"""
+_AUTHORS: Final = """
+    SELECT c.transaction, l.actor, l.reason, u.full_name AS who
+    FROM unnest(%(numbers)s::bigint[], %(times)s::timestamptz[]) AS c (transaction, at),
+         (SELECT pg_snapshot_xmax(pg_current_snapshot())::text::bigint AS newest) n,
+         LATERAL (SELECT at, actor, reason FROM crm.log
+                  WHERE tx = greatest(newest - ((newest - c.transaction) & 4294967295), 0)::text::xid8
+                  ORDER BY position DESC LIMIT 1) l
+         LEFT JOIN crm.users u ON u.id = l.actor
+    WHERE l.at BETWEEN c.at - interval '1 day' AND c.at + interval '1 second'
 """
 _TX_AT: Final = """
     WITH RECURSIVE search (low, high) AS (

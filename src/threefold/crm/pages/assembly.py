@@ -33,6 +33,8 @@ _TITLES = {
     429: "Too many requests",
     503: "Temporarily unavailable",
 }
+# Customers and unknown visitors get this text for all errors of the server. static/device.js does the same for scripts.
+_PLAIN_PROBLEM = {"detail": "the system is not available at the moment", "hint": "please try again later"}
 
 
 def problem_page(request: Request, problem: Mapping[str, Any]) -> Response | None:
@@ -42,5 +44,8 @@ def problem_page(request: Request, problem: Mapping[str, Any]) -> Response | Non
     if "text/html" not in request.headers.get("accept", ""):
         return None
     status = int(problem.get("status", 500))
+    ctx = getattr(request.state, "ctx", None)
+    if status >= 500 and (ctx is None or ctx.actor.is_customer):
+        problem = _PLAIN_PROBLEM
     context = {"problem": problem, "status": status, "heading": _TITLES.get(status, "Something went wrong")}
     return render(request, "problem.html", context, status=status)

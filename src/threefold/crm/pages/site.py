@@ -67,7 +67,15 @@ class ServingSite:
 
     @property
     def line(self) -> str:
-        """The text of the banner; empty for a live site."""
+        """The text of the employees' banner; empty for a live site."""
+        return self._line(f", served by {self.name}")
+
+    @property
+    def customer_line(self) -> str:
+        """The text of the customers' banner. It does not name the site."""
+        return self._line("")
+
+    def _line(self, served_by: str) -> str:
         if self.state == "live":
             return ""
         if not self.reachable:
@@ -76,16 +84,18 @@ class ServingSite:
             return f"Read-only: {self.read_only}. You can read; what you write is saved on your device and sent later."
         age = f"You see data from {span(self.age_seconds)} ago" if self.age_seconds else "You can read data"
         if self.writable:
-            return f"{age}, served by {self.name}."
+            return f"{age}{served_by}."
         deferred = (
             "New issues and answers are saved and entered when the system is back. Other changes are not possible."
         )
-        return f"{age}, served by {self.name}. {deferred if self.deferring else 'Changes are not possible now.'}"
+        return f"{age}{served_by}. {deferred if self.deferring else 'Changes are not possible now.'}"
 
     def as_event(self, *, customer: bool = True) -> dict[str, Any]:
-        """The data of the live stream's ``site`` event."""
+        """The data of the live stream's ``site`` event. Customers get no name, epoch or timeline."""
+        if customer:
+            return {"state": self.state, "words": "", "line": self.customer_line, "writes": self.writes}
         data = {"state": self.state, "words": self.words, "line": self.line, "writes": self.writes}
-        return data if customer else {**data, "lacking": self.lacking}
+        return {**data, "lacking": self.lacking}
 
 
 def span(seconds: int) -> str:

@@ -49,5 +49,12 @@ def readable(kind: RecordType, name: str, value: Any, titles: Titles) -> Any:
     return value
 
 
+def author_without_name(entry: Mapping[str, Any]) -> str:
+    """The author of a log entry that has no user name. The CRM's own changes have a reason; SQL changes have none."""
+    if entry["actor"]:
+        return "Unknown user"
+    return "The system" if entry["reason"] else "Direct database change"
+
+
 def _uuid(value: Any) -> UUID:
     return value if isinstance(value, UUID) else UUID(str(value))

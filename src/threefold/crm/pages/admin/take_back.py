@@ -8,10 +8,12 @@ from uuid import UUID
 
 from fastapi import Request
 
+from threefold.crm.cases import admin_queries
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.pages.query_parameters import id_or_none
 from threefold.crm.pages.rendering import render
 from threefold.crm.pages.staff import require_administrator
+from threefold.crm.pages.visibility import author_without_name
 from threefold.crm.records import related
 from threefold.crm.request_context import RequestContext
 from threefold.webui.records_backend import Json
@@ -36,8 +38,11 @@ def _host(request: Request) -> PageHost:
 async def _audit_and_name(ctx: RequestContext, job: Json) -> dict[str, str]:
     """Audit each record on the page, and all rows of other tables in one entry. Returns the records' titles by id.
 
+    For the list of changes it returns their authors.
     The entries leave out the search text, because a name in it would outlast the person's erasure.
     """
+    if job["kind"] == "changes":
+        return await _authors(ctx, job["result"]["transactions"])
     wanted: dict[str, set[UUID]] = {}
     for kind, record in {_record_of(table, key) for table, key in _shown_rows(job["kind"], job["result"])}:
         ctx.audit_action("records.view", kind, record, page=job["kind"])
@@ -45,6 +50,14 @@ async def _audit_and_name(ctx: RequestContext, job: Json) -> dict[str, str]:
             wanted.setdefault(kind, set()).add(record)
     async with ctx.read() as connection:
         return {str(record): title for record, title in (await related.titles(connection, wanted)).items()}
+
+
+async def _authors(ctx: RequestContext, changes: list[Json]) -> dict[str, str]:
+    """The authors of the transactions that changed records of the CRM, by transaction number."""
+    logged = [each for each in changes if any(table["table"] == "crm.log" for table in each["tables"])]
+    async with ctx.read() as connection:
+        rows = await admin_queries.authors(connection, [(int(each["transaction"]), each["at"]) for each in logged])
+    return {str(row["transaction"]): row["who"] or author_without_name(row) for row in rows}
 
 
 def _record_of(table: str, key: str) -> tuple[str, UUID | None]:
@@ -55,8 +68,6 @@ def _record_of(table: str, key: str) -> tuple[str, UUID | None]:
 def _shown_rows(kind: str, result: Json) -> list[tuple[str, str]]:
     """The table and key of each row whose values the page shows."""
     match kind:
-        case "changes":
-            return []
         case "find":
             return [(row["table"], row["key"]) for row in result["rows"]]
         case "history":

@@ -5,8 +5,39 @@
   const threefold = (self.threefold ||= {});
   sessionStorage.removeItem("threefold-shell"); // this page has loaded, so shell.js counts its reloads from zero
 
+  // Toasts are part of the header, so they cover nothing. Where the header has no room for them, it grows.
+  const TOAST_MS = 7000;
+  const MIN_TOAST_MS = 1500;
+  const header = document.querySelector(".top");
+  const region = document.getElementById("toasts");
+  const emptyHeaderHeight = header?.offsetHeight ?? 0;
+  const headerGrowth = () => (header?.offsetHeight ?? 0) - emptyHeaderHeight;
+  if (header && region) {
+    header.insertBefore(region, header.querySelector(":scope > .site-chip, :scope > #outbox-badge"));
+    new ResizeObserver(() => document.documentElement.style.setProperty("--top-height", `${header.offsetHeight}px`)).observe(header);
+  }
+
+  // Change the toasts and scroll so that the content moves by `shift(pixels that the header grew)`.
+  const changeToasts = (change, shift) => {
+    const contentTop = () => document.getElementById("main")?.getBoundingClientRect().top ?? 0;
+    const [top, growth] = [contentTop(), headerGrowth()];
+    change();
+    if (headerGrowth() !== growth) scrollBy(0, contentTop() - top - shift(headerGrowth() - growth));
+  };
+
+  // A toast expires only if the content can stay in its place. Otherwise a button could move away under a finger.
+  const expire = (toastElement) => {
+    if (!toastElement.isConnected) return;
+    if (scrollY < headerGrowth() || toastElement.matches(":hover, :focus-within")) setTimeout(expire, 1000, toastElement);
+    else changeToasts(() => toastElement.remove(), () => 0);
+  };
+
+  // A new toast replaces those with the same text, and the plain ones that the user had time to read.
+  const isReplacedBy = (old, text) =>
+    old.firstElementChild.textContent === text ||
+    (old.children.length === 2 && !old.matches(".bad") && Date.now() - old.dataset.shownAt > MIN_TOAST_MS);
+
   const toast = (text, { bad = false, action = "", href = "" } = {}) => {
-    const region = document.getElementById("toasts");
     if (!region || !text) return;
     const toastElement = document.createElement("div");
     toastElement.className = bad ? "toast bad" : "toast";
@@ -20,9 +51,13 @@
     const closeButton = Object.assign(document.createElement("button"), { className: "button", type: "button", textContent: "Close" });
     closeButton.addEventListener("click", () => toastElement.remove());
     toastElement.append(closeButton);
-    region.append(toastElement);
-    while (region.children.length > 3) region.firstElementChild.remove();
-    if (!bad) setTimeout(() => toastElement.remove(), 7000);
+    toastElement.dataset.shownAt = Date.now();
+    changeToasts(() => {
+      for (const old of [...region.children]) if (isReplacedBy(old, text)) old.remove();
+      region.append(toastElement);
+      while (region.children.length > 3) region.firstElementChild.remove();
+    }, (grown) => Math.max(grown, 0));
+    if (!bad) setTimeout(expire, TOAST_MS, toastElement);
   };
   threefold.toast = toast;
 
@@ -34,10 +69,10 @@
     if (text) toast(text);
   });
 
-  threefold.problemText = (problem, status) =>
-    problem?.detail
-      ? problem.detail[0].toUpperCase() + problem.detail.slice(1) + (problem.hint ? `: ${problem.hint}` : "") + "."
-      : `The server answered ${status}.`;
+  threefold.problemText = (problem, status) => {
+    const { detail, hint } = threefold.problemForReader(problem, status);
+    return detail ? detail[0].toUpperCase() + detail.slice(1) + (hint ? `: ${hint}` : "") + "." : `The server answered ${status}.`;
+  };
 
   document.addEventListener("click", (event) => {
     const opener = event.target.closest?.("[data-dialog]");
@@ -116,6 +151,13 @@
     if (message) toast(decodeURIComponent(message));
   });
 
+  // The administrators' menu is longer than a small screen.
+  const showCurrentMenuEntry = () => {
+    const side = document.getElementById("side");
+    const entry = side?.querySelector("[aria-current]");
+    if (entry && entry.getBoundingClientRect().bottom > innerHeight - entry.offsetHeight) side.scrollTop = side.scrollHeight;
+  };
+
   const updateOfflineBanner = () => {
     const banner = document.getElementById("offline-banner");
     if (banner) banner.hidden = navigator.onLine;
@@ -124,6 +166,7 @@
   addEventListener("offline", updateOfflineBanner);
   addEventListener("DOMContentLoaded", () => {
     updateOfflineBanner();
+    showCurrentMenuEntry();
     const user = document.body.dataset.user;
     if (user) threefold.store.put("notes", user, "user");
     navigator.serviceWorker?.register("/sw.js").catch(() => {}); // a later visit tries again

@@ -72,6 +72,20 @@
   const signedFetch = (url, options = {}, key = null) =>
     send(() => new Request(new URL(url, self.location.href), { credentials: "same-origin", ...options }), key);
 
+  // Errors of the server and of the protocol are written for operators and API clients. Only the employees' pages show
+  // them; all other pages show a plain text. pages/assembly.py does the same for error pages.
+  const TECHNICAL = /idempotency|dpop|proof|database|header|json|[0-9a-f]{8}-[0-9a-f]{4}-/i;
+  threefold.problemForReader = (problem, status = problem?.status) => {
+    if (self.document?.querySelector(".frame-staff")) return problem ?? {};
+    const kind = String(problem?.type).split(":").pop();
+    const plain = (detail, hint) => ({ ...problem, detail, hint, fields: {} });
+    if (kind === "read-only") return plain(problem.detail, "please try again later");
+    if (kind === "not-saved") return plain("we could not confirm that this was saved", "please check in a moment");
+    if (status >= 500) return plain("the system is not available at the moment", "please try again later");
+    if (!problem?.detail || TECHNICAL.test(`${problem.detail} ${problem.hint}`)) return plain("this did not work", "please reload the page and try again");
+    return problem;
+  };
+
   const post = async (url, body = {}, key = null) => {
     const headers = { "Content-Type": "application/json", Accept: "application/json" };
     const response = await signedFetch(url, { method: "POST", headers, body: JSON.stringify(body) }, key);

@@ -18,24 +18,46 @@
     for (const region of document.querySelectorAll("[data-live]")) self.htmx?.trigger(region, "live");
   };
 
-  // Add an Undo button to the last toast. Its Idempotency-Key is created once, so that a double click undoes only once.
+  // Send an undo, and return its message; null if it failed. A button keeps its Idempotency-Key, so a retry undoes once.
+  const sendUndo = async (button, url) => {
+    button.dataset.key ||= crypto.randomUUID();
+    button.disabled = true;
+    const response = await threefold.device
+      .fetch(url, { method: "POST", headers: { "Idempotency-Key": button.dataset.key, Accept: "application/json" } })
+      .catch(() => null);
+    const body = await response?.json().catch(() => null);
+    if (response?.ok) return body?.message || "Undone.";
+    button.disabled = false;
+    threefold.toast(body ? threefold.problemText(body, response.status) : "No connection. The change was not undone. Please try again.", { bad: true });
+    return null;
+  };
+
+  // The Undo buttons of bulk changes. In a record's history only the live regions reload, so typed text stays.
+  document.addEventListener("click", async ({ target }) => {
+    const button = target.closest?.("[data-undo]");
+    if (!button) return;
+    const isLive = Boolean(button.closest("[data-live]"));
+    const message = await sendUndo(button, button.dataset.undo);
+    if (!message) return;
+    if (isLive) {
+      threefold.toast(message);
+      refreshLiveRegions();
+    } else {
+      threefold.toastOnNextPage(message);
+      location.reload();
+    }
+  });
+
+  // Add an Undo button to the last toast.
   const offerUndo = (url) => {
     const toast = document.getElementById("toasts")?.lastElementChild;
     if (!toast) return;
-    const key = crypto.randomUUID();
     const button = Object.assign(document.createElement("button"), { className: "button", type: "button", textContent: "Undo" });
     button.addEventListener("click", async () => {
-      button.disabled = true;
-      const response = await threefold.device
-        .fetch(url, { method: "POST", headers: { "Idempotency-Key": key, Accept: "application/json" } })
-        .catch(() => null);
-      const body = await response?.json().catch(() => null);
-      if (!response?.ok) {
-        button.disabled = false;
-        return threefold.toast(body ? threefold.problemText(body, response.status) : "No connection. The change was not undone. Please try again.", { bad: true });
-      }
+      const message = await sendUndo(button, url);
+      if (!message) return;
       toast.remove();
-      threefold.toast(body?.message || "Undone.");
+      threefold.toast(message);
       refreshLiveRegions();
     });
     toast.insertBefore(button, toast.lastElementChild);

@@ -28,7 +28,7 @@
     showSection("join-wait");
     history.replaceState(null, "", "/join"); // the token is a secret: remove it from the history and the address bar
     if (!token) return showInvitationError("The invitation code is missing: the link must end with # and a long code.");
-    if (!self.isSecureContext || !navigator.serviceWorker || !self.indexedDB) return showInvitationError("This browser cannot store a key for this page. Use a normal window of an up-to-date browser.");
+    if (!self.isSecureContext || !navigator.serviceWorker || !self.indexedDB) return showInvitationError("This browser cannot save the data that this page needs. Use a normal window of an up-to-date browser.");
     try {
       const invitation = await device.post("/connect/invitation", { token }, (key ||= await device.generateKey()));
       form.querySelector("[data-name]").textContent = invitation.name.split(" ")[0];
@@ -83,6 +83,15 @@
       form.removeAttribute("aria-busy");
       for (const button of form.querySelectorAll("button")) button.disabled = false;
     }
+  });
+
+  // Enter would press the form's first button, which is the one for a passkey.
+  form.addEventListener("keydown", (event) => {
+    if (event.key !== "Enter" || event.isComposing || !event.target.matches("input")) return;
+    event.preventDefault();
+    const usesPassword = event.target === form.elements.password || byId("join-password").open;
+    const method = !byId("join-known").hidden ? "known" : usesPassword ? "password" : "passkey";
+    form.querySelector(`[data-how="${method}"]`).click();
   });
 
   byId("join-paste").addEventListener("submit", (event) => {

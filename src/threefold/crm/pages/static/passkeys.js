@@ -42,8 +42,8 @@
   };
 
   threefold.errorMessage = (error) => {
-    const { problem } = error;
-    if (!problem) return error instanceof TypeError ? "There is no connection. Please try again." : error.message;
+    if (!error.problem) return error instanceof TypeError ? "There is no connection. Please try again." : error.message;
+    const problem = threefold.problemForReader(error.problem, error.status);
     const text = problem.detail || problem.title || error.message;
     return text[0].toUpperCase() + text.slice(1) + (problem.hint ? `: ${problem.hint}` : "") + ".";
   };
