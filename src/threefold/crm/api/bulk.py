@@ -17,6 +17,7 @@ from threefold.crm.model import permissions
 from threefold.crm.model.database_errors import translate_error
 from threefold.crm.model.errors import Conflict, Forbidden, Invalid, Stale
 from threefold.crm.model.record_types import RECORD_TYPES, RecordType
+from threefold.crm.notifications import delivery
 from threefold.crm.records import records
 from threefold.crm.records.recycle_bin import with_dependents
 from threefold.crm.request_context import Reply, Tx
@@ -95,7 +96,8 @@ async def all_or_nothing(tx: Tx, kind: RecordType, items: list[Any]) -> list[dic
 def _bulk(kind: RecordType) -> Handler:
     async def bulk(call: Call) -> Response:
         async def work(tx: Tx) -> Reply:
-            return replies.value({"items": await all_or_nothing(tx, kind, call.body.items)})
+            async with delivery.together(tx):
+                return replies.value({"items": await all_or_nothing(tx, kind, call.body.items)})
 
         return replies.response(await call.ctx.write(work))
 

@@ -11,6 +11,7 @@ from threefold.crm.clocks import case_states
 from threefold.crm.clocks.policies import policy_of
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.record_types import CASES, RECORD_TYPES
+from threefold.crm.notifications import delivery, events, inbox
 from threefold.crm.request_context import Row, Tx
 from threefold.crm.sql import repository
 from threefold.crm.sql.database import Database
@@ -47,15 +48,20 @@ async def escalate_due(tx: Tx, limit: int = _BATCH_SIZE) -> list[Row]:
             row = await repository.change(tx, kind, case["id"], changes, None)
             if row is not None:
                 escalated.append(row)
+                await events.escalated(tx, name, row)
     return escalated
 
 
 async def escalation(database: Database, clock: Clock, every: float = EVERY_S) -> None:
-    """Run until cancelled. While the database is unavailable, it waits; the database's time decides what is overdue."""
+    """Run until cancelled. While the database is unavailable, it waits; the database's time decides what is overdue.
+
+    Each round also deletes old notifications.
+    """
     while True:
         try:
-            async with database.write(SYSTEM, "overdue") as tx:
+            async with database.write(SYSTEM, "overdue") as tx, delivery.together(tx):
                 found = await escalate_due(tx)
+                await inbox.expire(tx)
             if found:
                 _log.info("%d cases were escalated", len(found))
         except Unavailable as error:

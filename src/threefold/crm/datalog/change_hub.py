@@ -6,6 +6,8 @@ page is too slow to read its events, it receives one event that stands for any c
 Changes of this process reach its own pages directly. Other processes receive them with NOTIFY, which is sent after the
 commit on a separate connection. A NOTIFY inside the writing transaction would hold a lock on the whole database until
 the stores have confirmed the commit, and commits could no longer wait for the stores in parallel.
+
+The same connection carries the visits of presence.py. It commits without waiting for the stores.
 """
 
 from __future__ import annotations
@@ -19,6 +21,7 @@ from uuid import UUID
 
 import psycopg
 
+from threefold.crm.datalog.presence import Presence, Visit
 from threefold.crm.model.actor import Actor
 from threefold.crm.model.record_types import CUSTOMER_READABLE
 from threefold.crm.request_context import Change
@@ -27,6 +30,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.deadline import deadline
 
 _CHANNEL: Final = "crm_live"
+_PRESENCE_CHANNEL: Final = "crm_presence"
 _NAME: Final = "threefold live"
 _MAX_QUEUED = 500  # events for one page; more are replaced with `EVERYTHING`
 _MAX_UNSENT = 10_000  # changes that are kept while the connection is lost
@@ -37,6 +41,9 @@ _RESPONSE_TIMEOUT_S = 5.0
 _POLL_INTERVAL_S = 0.2  # how often unsent changes are sent; received ones are handled immediately
 
 EVERYTHING: Final = ("*", UUID(int=0))  # any record may have changed: reload everything
+# Events whose id is that of a user. Only the pages of that user receive them.
+NOTIFICATIONS: Final = "notifications"
+READS: Final = "reads"
 
 Event = tuple[str, UUID]
 
@@ -84,6 +91,8 @@ class Subscription(AsyncIterator[Event]):
         self._wake.set()
 
     def _is_visible(self, change: Change) -> bool:
+        if change.kind in (NOTIFICATIONS, READS):
+            return change.id == self.actor.user
         if not self.actor.is_customer or change.kind in CUSTOMER_READABLE:
             return True
         return change.contact is not None and change.contact == self.actor.contact
@@ -98,6 +107,8 @@ class ChangeHub:
         self._sender_id = clock.new_id()[:12]
         self._pages: set[Subscription] = set()
         self._unsent: dict[Change, None] = {}
+        self._presence = Presence()
+        self._unsent_visits: dict[Visit, bool] = {}
         self._task: asyncio.Task[None] | None = None
         database.after_commit.append(self.publish)
 
@@ -118,6 +129,21 @@ class ChangeHub:
         `EVERYTHING` replaces events that were lost.
         """
         return Subscription(actor, self._pages)
+
+    def announce(self, visit: Visit, *, present: bool) -> None:
+        """Start, repeat or end a visit, in all processes. Returns immediately and raises no errors."""
+        self._presence.set(visit, self._clock.monotonic(), present=present)
+        if self._task is not None:
+            self._unsent_visits[visit] = present
+
+    def others(self, case: UUID, actor: Actor) -> list[tuple[str, bool]]:
+        """The names of the actor's colleagues who have the case open, and whether each one is writing."""
+        return self._presence.others(case, actor.user, self._clock.monotonic())
+
+    @property
+    def clock(self) -> Clock:
+        """The clock by which visits expire."""
+        return self._clock
 
     async def open(self) -> None:
         self._task = asyncio.create_task(self._run())
@@ -143,13 +169,16 @@ class ChangeHub:
                     self._database.conninfo, autocommit=True, application_name=_NAME
                 ) as connection:
                     with deadline(connection.pgconn.socket, _RESPONSE_TIMEOUT_S):
-                        await connection.execute(f"SET synchronous_commit = off; LISTEN {_CHANNEL}")
+                        await connection.execute(
+                            f"SET synchronous_commit = off; LISTEN {_CHANNEL}; LISTEN {_PRESENCE_CHANNEL}"
+                        )
                     if not first:
                         for page in self._pages:
                             page.notify_everything()
                     first = False
                     await self._serve(connection)
             first = False
+            self._unsent_visits.clear()  # the visits that go on are repeated
             await self._clock.sleep(_RECONNECT_DELAY_S)
 
     async def _serve(self, connection: psycopg.AsyncConnection[tuple[object, ...]]) -> None:
@@ -159,11 +188,26 @@ class ChangeHub:
             with deadline(connection.pgconn.socket, _RESPONSE_TIMEOUT_S):
                 while self._unsent:
                     await self._send(connection)
+                while self._unsent_visits:
+                    await self._send_visit(connection)
                 if self._clock.monotonic() - checked_at >= _PING_INTERVAL_S:
                     await connection.execute("SELECT 1")
                     checked_at = self._clock.monotonic()
             async for notify in connection.notifies(timeout=_POLL_INTERVAL_S, stop_after=1):
-                self._receive(notify.payload)
+                (self._receive if notify.channel == _CHANNEL else self._receive_visit)(notify.payload)
+
+    async def _send_visit(self, connection: psycopg.AsyncConnection[tuple[object, ...]]) -> None:
+        visit = next(iter(self._unsent_visits))
+        present = self._unsent_visits.pop(visit)
+        packed = [self._sender_id, str(visit.case), str(visit.user), visit.name[:200], visit.page, present]
+        await connection.execute("SELECT pg_notify(%s, %s)", (_PRESENCE_CHANNEL, json.dumps(packed)))
+
+    def _receive_visit(self, payload: str) -> None:
+        with suppress(ValueError, TypeError, AttributeError):  # a NOTIFY of another program
+            sender, case, user, name, page, present = json.loads(payload)
+            if sender != self._sender_id:
+                visit = Visit(UUID(case), UUID(user), str(name), str(page))
+                self._presence.set(visit, self._clock.monotonic(), present=bool(present))
 
     async def _send(self, connection: psycopg.AsyncConnection[tuple[object, ...]]) -> None:
         part: list[list[str]] = []

@@ -3,6 +3,9 @@
 The events hold no record data. A page that receives one requests the affected part again, through its usual route and
 with its usual permissions. The hub (datalog/change_hub.py) filters the events by the reader's permissions. A heartbeat
 also carries the state of the site, so that a reader sees within seconds that the page comes from a standby.
+
+The stream of an employee's page of a case is also its visit (datalog/presence.py): colleagues see the employee for as
+long as the stream is open, and the stream sends their names.
 """
 
 from __future__ import annotations
@@ -12,11 +15,15 @@ import json
 from collections.abc import AsyncIterator
 from contextlib import suppress
 from typing import Annotated, Any
+from uuid import UUID
 
 from fastapi import APIRouter, Depends, Request
 from fastapi.responses import StreamingResponse
 
-from threefold.crm.datalog.change_hub import EVERYTHING
+from threefold.crm.datalog.change_hub import EVERYTHING, ChangeHub
+from threefold.crm.datalog.presence import REPEAT_INTERVAL_S, Visit
+from threefold.crm.model.actor import Actor
+from threefold.crm.pages.query_parameters import id_or_none
 from threefold.crm.pages.rendering import site_of
 from threefold.crm.request_context import RequestContext, request_context
 
@@ -28,12 +35,46 @@ _RETRY = b"retry: 3000\n\n"
 
 
 @router.get("/live")
-async def live(request: Request, ctx: Annotated[RequestContext, Depends(request_context)]) -> StreamingResponse:
+async def live(
+    request: Request, ctx: Annotated[RequestContext, Depends(request_context)], viewing: str = ""
+) -> StreamingResponse:
+    """``viewing``: the id of the case that the page shows."""
     headers = {"Cache-Control": "no-store", "X-Accel-Buffering": "no"}
-    return StreamingResponse(_events(request, ctx), media_type="text/event-stream", headers=headers)
+    return StreamingResponse(
+        _events(request, ctx, id_or_none(viewing)), media_type="text/event-stream", headers=headers
+    )
 
 
-async def _events(request: Request, ctx: RequestContext) -> AsyncIterator[bytes]:
+class _Viewer:
+    """The visit of one stream. Customers have none, and see none."""
+
+    def __init__(self, hub: ChangeHub, actor: Actor, case: UUID | None) -> None:
+        self._hub, self._actor = hub, actor
+        user = None if actor.is_customer else actor.user
+        self._visit = Visit(case, user, actor.name, hub.clock.new_id()) if case and user else None
+        self._repeat_at = hub.clock.monotonic()
+        self._sent: list[tuple[str, bool]] | None = None
+
+    def refresh(self) -> bytes:
+        """Repeat the visit when that is due. Returns an event if the other visitors have changed."""
+        if self._visit is None:
+            return b""
+        if self._hub.clock.monotonic() >= self._repeat_at:
+            self._repeat_at = self._hub.clock.monotonic() + REPEAT_INTERVAL_S
+            self._hub.announce(self._visit, present=True)
+        others = self._hub.others(self._visit.case, self._actor)
+        if others == self._sent:
+            return b""
+        self._sent = others
+        people = [{"name": name, "writing": writing} for name, writing in others]
+        return b"event: presence\ndata: " + json.dumps(people).encode() + b"\n\n"
+
+    def leave(self) -> None:
+        if self._visit is not None:
+            self._hub.announce(self._visit, present=False)
+
+
+async def _events(request: Request, ctx: RequestContext, case: UUID | None) -> AsyncIterator[bytes]:
     """Changes as they happen, with heartbeats between them.
 
     One task at a time waits for the next change. It is cancelled when the reader disconnects.
@@ -42,9 +83,12 @@ async def _events(request: Request, ctx: RequestContext) -> AsyncIterator[bytes]
     yield _RETRY + _event(last_sent)
     quiet_seconds = 0.0
     changes = request.app.state.live.subscribe(ctx.actor)
+    viewer = _Viewer(request.app.state.live, ctx.actor, case)
     next_change: asyncio.Task[Any] | None = None
     try:
         while True:
+            if presence := viewer.refresh():
+                yield presence
             next_change = next_change or asyncio.ensure_future(anext(changes))
             done, _ = await asyncio.wait([next_change], timeout=SITE_CHECK_SECONDS)
             if not done:
@@ -64,6 +108,7 @@ async def _events(request: Request, ctx: RequestContext) -> AsyncIterator[bytes]
                 continue
             yield b"data: " + json.dumps({"kind": kind, "id": str(record)}).encode() + b"\n\n"
     finally:
+        viewer.leave()
         if next_change is not None:
             next_change.cancel()
             with suppress(asyncio.CancelledError, StopAsyncIteration):

@@ -15,7 +15,8 @@ from psycopg.types.json import Jsonb
 
 from threefold.crm.model import permissions
 from threefold.crm.model.errors import Conflict, Invalid, Stale
-from threefold.crm.model.record_types import LINKABLE, MERGEABLE, RECORD_TYPES, RecordType
+from threefold.crm.model.record_types import CASES, LINKABLE, MERGEABLE, RECORD_TYPES, RecordType
+from threefold.crm.notifications import delivery, events
 from threefold.crm.records import records
 from threefold.crm.records.edits import Edit, undo_one
 from threefold.crm.records.recycle_bin import with_deleted_dependents, with_dependents
@@ -45,7 +46,8 @@ async def apply(tx: Tx, kind: RecordType, items: Items, changes: Mapping[str, An
         return _batch_item(kind.name, before, await _row_as_json(tx, kind, id_))
 
     await locks.take(tx, _as_locks(kind, items), shared=locks.referenced_records(kind.name, changes))
-    return await _apply_to_all(tx, kind, "set", items, changes, one)
+    async with delivery.together(tx):
+        return await _apply_to_all(tx, kind, "set", items, changes, one)
 
 
 async def tag(tx: Tx, kind: RecordType, items: Items, tag_id: UUID, *, remove: bool = False) -> Row:
@@ -108,11 +110,12 @@ async def undo(tx: Tx, batch_id: UUID) -> Row:
         raise Conflict("this batch was undone already")
     if batch["items"] is None:
         raise Conflict("a person in this batch was erased, so the earlier values are no longer stored")
-    left_over = [
-        {"kind": item["kind"], "id": item["id"], "why": why}
-        for item in reversed(batch["items"])
-        if (why := await _undo_one(tx, batch["what"], item))
-    ]
+    async with delivery.together(tx):
+        left_over = [
+            {"kind": item["kind"], "id": item["id"], "why": why}
+            for item in reversed(batch["items"])
+            if (why := await _undo_one(tx, batch["what"], item))
+        ]
     done = await tx.connection.execute(
         f"UPDATE crm.batches SET undone_at = now(), undone_by = crm.acting('user'), left_over = %s"  # noqa: S608 - constants
         f" WHERE id = %s RETURNING {_COLUMNS}",
@@ -198,7 +201,9 @@ def _reason(error: ThreefoldError) -> str:
 async def _undo_one(tx: Tx, what: str, item: Mapping[str, Any]) -> str:
     """Undo the change to one record. Returns the reason if that is not possible, otherwise an empty string."""
     kind, id_ = RECORD_TYPES[item["kind"]], UUID(item["id"])
-    statement = sql.SQL("SELECT version FROM {} WHERE id = %s").format(repository.table(kind.name))
+    statement = sql.SQL("SELECT {} FROM {} WHERE id = %s").format(
+        repository.selected(kind), repository.table(kind.name)
+    )
     row = await (await tx.connection.execute(statement, [id_])).fetchone()
     if row is None:
         return "the record was permanently deleted"
@@ -212,7 +217,10 @@ async def _undo_one(tx: Tx, what: str, item: Mapping[str, Any]) -> str:
                 await undo_one(tx, Edit(kind.name, (id_,), item["old"], item["new"]))
     except (Conflict, NotFound) as error:
         return error.message
-    repository.note(tx, kind, await repository.one(tx.connection, tx.actor, kind, id_, deleted=True))
+    restored = await repository.one(tx.connection, tx.actor, kind, id_, deleted=True)
+    repository.note(tx, kind, restored)
+    if kind.name in CASES:
+        await events.after_update(tx, kind.name, row, restored)
     return ""
 
 

@@ -23,6 +23,7 @@ from threefold.crm.model.list_query import ListQuery
 from threefold.crm.model.paging import PagePosition, cut, ends
 from threefold.crm.model.record_types import CASES, RECORD_TYPES, FieldType, RecordType
 from threefold.crm.model.validation import validate_change, validate_new
+from threefold.crm.notifications import events
 from threefold.crm.records.recycle_bin import delete, restore
 from threefold.crm.records.search import Hit, search
 from threefold.crm.request_context import Connection, Row, Tx
@@ -67,6 +68,7 @@ async def make(tx: Tx, kind: RecordType, values: Mapping[str, Any]) -> Row:
     await check_references(tx.connection, kind, clean, tx.actor)
     row = await repository.insert(tx, kind, await case_clocks.before_create(tx, kind, clean))
     await case_clocks.after_create(tx, kind, row)
+    await events.after_create(tx, kind.name, row)
     return row
 
 
@@ -155,6 +157,7 @@ async def change(tx: Tx, kind: RecordType, id_: UUID, changes: Mapping[str, Any]
     if changed is None:
         row = await get(tx.connection, tx.actor, kind, id_)
         raise stale(kind, row["version"], version or 0)
+    await events.after_update(tx, kind.name, row, changed)
     return changed
 
 

@@ -11,6 +11,7 @@ from threefold.crm.cases import cases
 from threefold.crm.clocks import case_states, policies
 from threefold.crm.model import permissions
 from threefold.crm.model.record_types import CASES, QUERY_STATES, RECORD_TYPES, REQUEST_STATES, STAGES, RecordType
+from threefold.crm.notifications import unread
 from threefold.crm.pages.clocks import database_now, next_clock
 from threefold.crm.pages.query_parameters import Flag
 from threefold.crm.pages.rendering import render, to_response
@@ -71,6 +72,7 @@ async def _context(connection: Connection, ctx: RequestContext, kind: RecordType
         "kind": kind,
         "boards": [(name, RECORD_TYPES[name].name.capitalize()) for name in LANES],
         "lanes": columns,
+        "marks": await unread.marks(connection, ctx.actor, [kind.name], [row["id"] for row in rows]),
         "mine": mine,
         "titles": await related.titles_in(connection, kind, rows),
         "clocks": {row["id"]: next_clock(kind.name, row, now, offices) for row in rows if not row["resolved_at"]}

@@ -12,6 +12,7 @@ from fastapi import APIRouter, Request, Response
 from threefold.crm.model import list_query, permissions
 from threefold.crm.model.errors import Conflict, Invalid, Stale
 from threefold.crm.model.record_types import COMMON_FIELDS, LINKABLE, RECORD_TYPES, RecordType
+from threefold.crm.notifications import unread
 from threefold.crm.pages import listing, record_forms
 from threefold.crm.pages.employee.tags_and_tasks import get_or_create_tag
 from threefold.crm.pages.rendering import render, to_response
@@ -79,6 +80,7 @@ async def _context(connection: Connection, ctx: RequestContext, kind: RecordType
         "fields": [field for field in map(kind.field, columns) if field is not None],
         "columns": columns,
         "rows": found.rows,
+        "marks": await unread.marks(connection, ctx.actor, [kind.name], [row["id"] for row in found.rows]),
         "titles": titles,
         "choices": await choices(connection, kind, titles),
         "all_tags": await related.small(connection, RECORD_TYPES["tags"]) if kind.name in LINKABLE else [],

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import partial
 from typing import Annotated, Any, Final
 from uuid import UUID
 
@@ -11,7 +12,8 @@ from threefold.crm.cases import cases
 from threefold.crm.clocks import policies
 from threefold.crm.model import permissions
 from threefold.crm.model.errors import Conflict
-from threefold.crm.model.record_types import RECORD_TYPES
+from threefold.crm.model.record_types import CASES, RECORD_TYPES
+from threefold.crm.notifications import unread
 from threefold.crm.pages.clocks import database_now, next_clock
 from threefold.crm.pages.query_parameters import one_of
 from threefold.crm.pages.rendering import render, to_response
@@ -21,17 +23,21 @@ from threefold.crm.request_context import Connection, CurrentContext, Reply, Req
 
 router = APIRouter(include_in_schema=False)
 _SHOWS: Final = {"mine": "Mine", "team": "My team", "unassigned": "Unassigned", "all": "Everyone"}
+_ONLY: Final = {"": "All", "unread": "Unread", "replied": "Customer replied"}
 _MAX_CASES: Final = 100
 _Show = Annotated[str, one_of(_SHOWS, "all")]
+_Only = Annotated[str, one_of(_ONLY)]
 
 
 @router.get("/queue")
-async def queue(request: Request, ctx: CurrentContext, show: _Show = "all") -> Response:
-    return await _page(request, ctx, show)
+async def queue(request: Request, ctx: CurrentContext, show: _Show = "all", only: _Only = "") -> Response:
+    return await _page(request, ctx, show, only)
 
 
 @router.post("/queue/{kind}/{record}/take")
-async def take(request: Request, ctx: CurrentContext, kind: str, record: str, show: _Show = "all") -> Response:
+async def take(
+    request: Request, ctx: CurrentContext, kind: str, record: str, show: _Show = "all", only: _Only = ""
+) -> Response:
     """Assign a case to the current user. If a colleague has just taken it, the page shows that instead."""
     case, id_ = case_of(kind), id_of(record)
     permissions.check(ctx.actor, permissions.Permission.WORK, case.name)
@@ -44,24 +50,25 @@ async def take(request: Request, ctx: CurrentContext, kind: str, record: str, sh
     try:
         reply = await ctx.write(work)
     except Conflict as error:
-        return with_message(await _page(request, ctx, show), " ".join(error_alert(error).values()))
+        return with_message(await _page(request, ctx, show, only), " ".join(error_alert(error).values()))
     if reply.status >= 400:
         return to_response(reply)
-    return with_message(await _page(request, ctx, show), f"“{reply.body.decode()}” is assigned to you.")
+    return with_message(await _page(request, ctx, show, only), f"“{reply.body.decode()}” is assigned to you.")
 
 
-async def _page(request: Request, ctx: RequestContext, show: str) -> Response:
+async def _page(request: Request, ctx: RequestContext, show: str, only: str) -> Response:
     permissions.check(ctx.actor, permissions.Permission.WORK, "queries")
     async with ctx.read() as connection:
-        context = await _context(connection, ctx, show)
+        context = await _context(connection, ctx, show, only)
     return render(request, "employee/queue.html", context)
 
 
-async def _context(connection: Connection, ctx: RequestContext, show: str) -> dict[str, Any]:
+async def _context(connection: Connection, ctx: RequestContext, show: str, only: str) -> dict[str, Any]:
     team = await _team(connection, ctx.actor.user)
     if show == "team" and team is None:
         show = "all"
-    rows = await cases.queue(
+    find = partial(unread.marked_queue, replied=only == "replied") if only else partial(cases.queue)
+    rows = await find(
         connection,
         ctx.actor,
         mine=show == "mine",
@@ -73,6 +80,9 @@ async def _context(connection: Connection, ctx: RequestContext, show: str) -> di
     return {
         "shows": [(key, text) for key, text in _SHOWS.items() if key != "team" or team is not None],
         "show": show,
+        "filters": _ONLY,
+        "only": only,
+        "marks": await unread.marks(connection, ctx.actor, CASES, [row["id"] for row in rows]),
         "rows": [(row, RECORD_TYPES[row["kind"]], next_clock(row["kind"], row, now, offices)) for row in rows],
         "full": len(rows) == _MAX_CASES,
     }

@@ -48,6 +48,8 @@
     }
   };
 
+  const showPresence = (people) => document.dispatchEvent(new CustomEvent("threefold:presence", { detail: people }));
+
   const redirectToSignIn = () =>
     location.assign(`/signin?to=${encodeURIComponent(location.pathname + location.search)}`);
 
@@ -61,7 +63,8 @@
 
   const connect = () => {
     if (stream || document.hidden || !document.querySelector(".frame")) return;
-    stream = new EventSource("/live");
+    const viewing = document.querySelector("[data-viewing]")?.dataset.viewing; // colleagues see who has a case open
+    stream = new EventSource(viewing ? `/live?viewing=${viewing}` : "/live");
     stream.onopen = () => {
       retryDelayMs = 2000;
       if (missedChanges) document.querySelectorAll("[data-live]").forEach(refresh);
@@ -74,12 +77,14 @@
     };
     stream.addEventListener("all", () => document.querySelectorAll("[data-live]").forEach(refresh));
     stream.addEventListener("site", (event) => showSiteStatus(JSON.parse(event.data)));
+    stream.addEventListener("presence", (event) => showPresence(JSON.parse(event.data)));
     stream.addEventListener("signed-out", () => {
       disconnect();
       redirectToSignIn();
     });
     stream.onerror = () => {
       missedChanges = true;
+      showPresence([]);
       if (stream?.readyState === EventSource.CLOSED) {
         disconnect();
         checkSessionAndReconnect();
@@ -100,5 +105,9 @@
     } else connect();
   });
   addEventListener("pagehide", disconnect);
-  addEventListener("pageshow", (event) => event.persisted && connect());
+  addEventListener("pageshow", (event) => {
+    if (!event.persisted) return;
+    missedChanges = true;
+    connect();
+  });
 })();
