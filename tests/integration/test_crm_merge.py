@@ -12,6 +12,7 @@ import pytest_asyncio
 from tests.crm import EMPLOYEE, Crm, crm, customer
 
 from threefold.crm.cases import cases
+from threefold.crm.model import file_names
 from threefold.crm.model.actor import SYSTEM, Actor, Role
 from threefold.crm.model.errors import Conflict, Forbidden, Invalid, Stale
 from threefold.crm.model.list_query import Filter
@@ -301,7 +302,7 @@ async def test_attachments_are_deduplicated_and_follow_the_permissions_of_their_
     ],
 )
 async def test_file_name_is_sanitised(given: str, expected: str) -> None:
-    assert attachments.safe_name(given) == expected
+    assert file_names.safe_name(given) == expected
 
 
 @pytest.mark.parametrize(
@@ -316,7 +317,7 @@ async def test_file_name_is_sanitised(given: str, expected: str) -> None:
     ],
 )
 async def test_file_type_is_never_executable_in_a_browser(given: str, expected: str) -> None:
-    assert attachments.safe_type(given) == expected
+    assert file_names.safe_type(given) == expected
 
 
 async def test_views_are_private_or_shared(env: Crm) -> None:

@@ -91,8 +91,11 @@ class DeferralStores:
     async def read(self, name: str) -> list[bytes]:
         return await self._opened().read(name)
 
-    async def remove(self, name: str) -> None:
-        await self._opened().remove(name)
+    async def read_first(self, name: str) -> bytes | None:
+        return await self._opened().read_first(name)
+
+    async def remove(self, *names: str) -> None:
+        await self._opened().remove(*names)
 
     def _opened(self) -> StoreIntake:
         if self._intake is None:

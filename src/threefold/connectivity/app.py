@@ -22,7 +22,8 @@ from threefold.connectivity.background import BackgroundTask, running_tasks
 from threefold.connectivity.edge import Edge, Rates
 from threefold.connectivity.gate import LOST, EdgeMiddleware
 from threefold.connectivity.headers import origin_of
-from threefold.connectivity.intake import Deferred, IntakeStores
+from threefold.connectivity.intake import Deferred
+from threefold.connectivity.intake_pieces import IntakeStores
 from threefold.connectivity.problems import problem_of
 from threefold.connectivity.responses import json_response
 from threefold.connectivity.sessions import Lifetimes

@@ -1,11 +1,13 @@
 """Which requests may be deferred, and the format in which they are stored. Pure.
 
 While the database takes no writes, some requests are accepted and stored as *intakes*. Only requests that add something
-and do not depend on data that may have changed can be deferred: a new query, request or interaction, or an answer to a
-case.
+and do not depend on data that may have changed can be deferred: a new query, request or interaction, an answer to a
+case, a telephone call, a note, or a file.
 
 The name of an intake is derived from its author and its Idempotency-Key, or without a key from its proof, which is used
 once. So a repeated request finds the same intake, on any edge process and after a restart.
+
+An envelope of version 1 contains its body. One of version 2 names the pieces of a larger body (intake_pieces.py).
 """
 
 from __future__ import annotations
@@ -18,18 +20,24 @@ from dataclasses import asdict, dataclass, replace
 from datetime import datetime, timedelta
 from hashlib import sha256
 from typing import Any, Final
-from urllib.parse import parse_qsl
 from uuid import UUID
 
+from threefold.connectivity.sent_content import BYTES, FORM, JSON, MULTIPART, bare_type, content_of
 from threefold.crm.model.errors import Invalid
+from threefold.crm.model.record_types import LINKABLE
 from threefold.kernel.errors import Damaged
 
-MAX_BYTES: Final = 128 * 1024  # of one intake; six times the longest text of a case
+MAX_BYTES: Final = 128 * 1024  # of one intake without files; six times the longest text of a case
+MAX_BYTES_WITH_FILES: Final = 64 * 2**20
+PIECE_BYTES: Final = 2**20
 MAX_PER_DEVICE: Final = 30
 MAX_PER_CUSTOMER: Final = 60
 MAX_PER_EMPLOYEE: Final = 600  # of one employee, who also enters the queries of customers
 MAX_WAITING: Final = 5_000
 MAX_WAITING_BYTES: Final = 64 * 2**20
+# Of the bodies in pieces. They are counted separately, so that files cannot take the room for texts.
+MAX_LARGE_BYTES_PER_CUSTOMER: Final = 256 * 2**20
+MAX_LARGE_BYTES: Final = 2 * 2**30
 
 _ID: Final = r"[0-9a-fA-F-]{36}"
 _PATHS: Final = tuple(
@@ -41,16 +49,27 @@ _PATHS: Final = tuple(
         rf"/cases/(?:queries|requests)/{_ID}/answer",
         r"/records/(?:queries|requests|interactions)",
         rf"/records/(?:queries|requests|contacts)/{_ID}/answer",
+        rf"/records/(?:{'|'.join(LINKABLE)})/{_ID}/files",
+        rf"/records/accounts/{_ID}/notes",
+        r"/call",
     )
 )
-_TYPES: Final = ("application/json", "application/x-www-form-urlencoded", "multipart/form-data")
+_UPLOAD_PATH: Final = re.compile(rf"/api/v1/(?:{'|'.join(LINKABLE)})/{_ID}/attachments(?:\?.*)?")
 _TICK: Final = timedelta(microseconds=1)
 
 
 def deferrable(method: str, target: str, media_type: str) -> bool:
-    """Whether the request may be deferred. ``target``: path and query; a request with a query is never deferred."""
-    kind = media_type.partition(";")[0].strip().lower()
-    return method == "POST" and kind in _TYPES and any(path.fullmatch(target) for path in _PATHS)
+    """Whether the request may be deferred. ``target``: path and query; only an upload may have a query."""
+    if method != "POST":
+        return False
+    if _UPLOAD_PATH.fullmatch(target):
+        return bare_type(media_type) in {MULTIPART, BYTES}
+    return bare_type(media_type) in {JSON, FORM, MULTIPART} and any(path.fullmatch(target) for path in _PATHS)
+
+
+def max_bytes(media_type: str) -> int:
+    """The size limit of a deferred request's body."""
+    return MAX_BYTES_WITH_FILES if bare_type(media_type) in {MULTIPART, BYTES} else MAX_BYTES
 
 
 def name_of(user: UUID, key: str, proof: UUID) -> UUID:
@@ -65,7 +84,10 @@ def _derive_id(record: bytes) -> UUID:
 
 @dataclass(frozen=True, slots=True)
 class Envelope:
-    """One deferred request. ``taken``: when it was accepted; also defines the order of its author's requests."""
+    """One deferred request. ``taken``: when it was accepted; also defines the order of its author's requests.
+
+    If the body is stored in pieces, ``pieces`` is the beginning of their names, and ``body_digest`` its SHA-256.
+    """
 
     id: UUID
     user: UUID
@@ -81,10 +103,23 @@ class Envelope:
     taken: datetime
     title: str
     size: int
+    pieces: str = ""
+    body_digest: str = ""
 
     @property
     def digest(self) -> bytes:
-        return sha256(self.body).digest()
+        return bytes.fromhex(self.body_digest) if self.pieces else sha256(self.body).digest()
+
+    @property
+    def piece_names(self) -> list[str]:
+        count = -(-self.size // PIECE_BYTES) if self.pieces else 0
+        return [f"{self.pieces}.{number}" for number in range(count)]
+
+    def for_storing(self, attempt: str) -> Envelope:
+        """The envelope, with names for the pieces if its body is large. ``attempt``: a new random id."""
+        if self.size <= MAX_BYTES:
+            return self
+        return replace(self, pieces=f"{self.id}.{attempt}", body_digest=sha256(self.body).hexdigest())
 
     @property
     def asked(self) -> bytes:
@@ -109,7 +144,11 @@ class Envelope:
         return replace(self, body=b"")
 
     def encode(self) -> bytes:
-        record = asdict(self) | {"body": b64encode(self.body).decode(), "version": 1}
+        if self.pieces:
+            record = asdict(self) | {"body": "", "version": 2}
+        else:
+            record = asdict(self) | {"body": b64encode(self.body).decode(), "version": 1}
+            del record["pieces"], record["body_digest"]
         return json.dumps(record, default=str).encode()
 
     @classmethod
@@ -117,7 +156,7 @@ class Envelope:
         """Raises Damaged."""
         try:
             record: dict[str, Any] = json.loads(body)
-            if record.pop("version") != 1:
+            if record.pop("version") not in {1, 2}:
                 raise Damaged("the intake was written by a different version", hint="let that version process it")
             for name in ("id", "user", "proof"):
                 record[name] = UUID(record[name])
@@ -158,17 +197,9 @@ def acceptance_time(now: datetime, before: Iterable[datetime]) -> datetime:
     return max([now, *(each + _TICK for each in before)])
 
 
-def title_of(media_type: str, body: bytes) -> str:
-    """The title for display: the subject, or the beginning of the text."""
-    try:
-        text = body.decode()
-        record: Any = (
-            json.loads(text) if media_type.startswith("application/json") else dict(parse_qsl(text, max_num_fields=200))
-        )
-        title = " ".join(str(record.get("subject") or record.get("body") or "").split())
-    except (ValueError, AttributeError, RecursionError):
-        title = ""
-    return title if len(title) <= 80 else title[:79] + "…"
+def title_of(media_type: str, body: bytes, target: str = "") -> str:
+    """The title for display: the subject, the beginning of the text, or the names of the files."""
+    return content_of(target, media_type, body).title
 
 
 def check_same(mine: Envelope, stands: Envelope) -> None:

@@ -21,7 +21,8 @@ from threefold.connectivity.connection_limit import ConnectionLimit
 from threefold.connectivity.edge_errors import BadProof
 from threefold.connectivity.filing import DeferredRequestFiler
 from threefold.connectivity.headers import Origin
-from threefold.connectivity.intake import DeferredRequests, IntakeStores
+from threefold.connectivity.intake import DeferredRequests
+from threefold.connectivity.intake_pieces import IntakeStores
 from threefold.connectivity.limits import Buckets, Rate
 from threefold.connectivity.passkeys import Passkeys
 from threefold.connectivity.problems import Problem

@@ -8,6 +8,7 @@ and the details that identify the person.
 from __future__ import annotations
 
 from typing import Final
+from urllib.parse import quote_plus
 
 from threefold.crm.erasing.erasure import ErasureResult
 from threefold.crm.request_context import Tx
@@ -24,9 +25,15 @@ _STATEMENTS: Final = (
     """UPDATE edge.audit SET address = '', detail = '{}'
        WHERE what = 'exported' AND EXISTS (
            SELECT FROM unnest(%(words)s::text[]) word WHERE position(word IN lower(detail ->> 'query')) > 0)""",
-    """UPDATE edge.intake SET title = '', link = '', sent = NULL,
-           problem = CASE WHEN state = 'rejected' THEN '{}'::jsonb END
-       WHERE user_id = ANY(%(users)s)""",
+    # The person's own deferred requests, and those of employees that were sent to their records or that name them.
+    """WITH erased AS (
+           UPDATE edge.intake SET title = '', link = '', sent = NULL,
+               problem = CASE WHEN state = 'rejected' THEN '{}'::jsonb END
+           WHERE user_id = ANY(%(users)s) OR user_id IN (SELECT id FROM crm.users WHERE role <> 'customer') AND EXISTS (
+               SELECT FROM unnest(%(records)s::uuid[]::text[] || %(words)s::text[] || %(encoded_words)s::text[]) word
+               WHERE position(word IN lower(concat_ws(' ', title, link, sent ->> 'target', sent ->> 'body'))) > 0)
+           RETURNING id)
+       DELETE FROM edge.intake_files WHERE intake_id IN (TABLE erased)""",
     """UPDATE edge.replies SET body = '{}', headers = '{}', media_type = 'application/json'
        WHERE user_id = ANY(%(users)s) OR about && %(records)s::uuid[]""",
 )
@@ -39,6 +46,7 @@ async def erase_from_edge(tx: Tx, erased: ErasureResult) -> None:
         "ids": [*erased.contacts, *erased.users],
         "records": list(erased.records),
         "words": list(erased.words),
+        "encoded_words": [quote_plus(each).lower() for word in erased.words for each in (word, word.title())],
     }
     for statement in _STATEMENTS:
         await tx.connection.execute(statement.encode(), values)

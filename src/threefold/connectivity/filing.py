@@ -9,9 +9,9 @@ ensures that the request is filed once, even if several edge processes file at t
 request gets the stored answer. Afterwards the copies are removed from the stores; if a copy reappears later, the row
 still exists.
 
-A request that cannot be filed is rejected. It is kept with the reason and its text, for employees and for its author.
-After a temporary failure the request is tried again, and later requests of the same author wait for it. A request that
-repeatedly causes an internal error is rejected as well, so that it does not block the later ones forever.
+A request that cannot be filed is rejected. It is kept with the reason, its text and its files, for employees and for
+its author. After a temporary failure the request is tried again, and later requests of the same author wait for it. A
+request that repeatedly causes an internal error is rejected as well, so that it does not block the later ones forever.
 """
 
 from __future__ import annotations
@@ -20,21 +20,21 @@ import asyncio
 import contextlib
 import json
 from collections import Counter, defaultdict
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass, replace
 from http import HTTPStatus
 from typing import Any, Final
 from uuid import UUID
 
 import psycopg
 import structlog
-from psycopg.types.json import Jsonb
 from starlette.types import ASGIApp, Message
 
-from threefold.connectivity import deferrable, idempotency
+from threefold.connectivity import deferrable, idempotency, intake_pieces, rejected_intakes
 from threefold.connectivity.audit import AuditBuffer, AuditEntry
 from threefold.connectivity.deferrable import Envelope
 from threefold.connectivity.intake import DeferredRequests
+from threefold.connectivity.intake_pieces import IntakeStores
 from threefold.crm.model.actor import SYSTEM, Actor, Role
 from threefold.crm.model.errors import Conflict
 from threefold.crm.request_context import Connection, Reply, Tx, Work
@@ -81,6 +81,7 @@ class DeferredRequestFiler:
         self._audit = audit
         self._deferral = deferral
         self._failures: Counter[UUID] = Counter()
+        self._large_body = asyncio.Lock()  # one at a time is in memory
         database.watch.turned.append(lambda found: self._server_changed(away=found.writer is None))
 
     def _server_changed(self, *, away: bool) -> None:
@@ -155,19 +156,36 @@ class DeferredRequestFiler:
             self._deferral.dropped(held.id)  # another edge process has filed it
             return
         if not await self._confirmed(envelope.id):
-            await self._decide(envelope)
+            async with self._with_body(stores, envelope) as whole:
+                await self._decide(whole)
             if not await self._confirmed(envelope.id):
                 raise Unavailable("an intake was answered, but its row is missing")
         for other in others:
-            await self._reject(other, FilingOutcome(422, _problem(_USED, 422)), keep_words=True)
-        await stores.remove(str(envelope.id))
+            async with self._with_body(stores, other) as whole:
+                await self._reject(whole, FilingOutcome(422, _problem(_USED, 422)), keep_words=True)
+        await stores.remove(str(envelope.id), *(name for each in (envelope, *others) for name in each.piece_names))
         self._deferral.dropped(envelope.id)
         self._failures.pop(envelope.id, None)
+
+    @contextlib.asynccontextmanager
+    async def _with_body(self, stores: IntakeStores, envelope: Envelope) -> AsyncIterator[Envelope]:
+        """The envelope with its body, which is empty if all stores have lost it. Raises Unavailable."""
+        async with self._large_body if envelope.pieces else contextlib.nullcontext():
+            try:
+                body = await intake_pieces.load(stores, envelope)
+            except Damaged:
+                body = b""
+            yield replace(envelope, body=body)
 
     async def _decide(self, envelope: Envelope) -> None:
         async with self._database.read() as connection:
             actor, why = await _author(connection, envelope)
-        outcome = FilingOutcome(403, _problem(why)) if actor is None else await self._send(envelope, actor)
+        if actor is None:
+            outcome = FilingOutcome(403, _problem(why))
+        elif len(envelope.body) != envelope.size:
+            outcome = FilingOutcome(410, _problem(_LOST, 410))
+        else:
+            outcome = await self._send(envelope, actor)
         if outcome.status >= 500 and self._failures[envelope.id] < _MAX_TRIES:
             self._failures[envelope.id] += outcome.status == 500
             raise Unavailable("an intake could not be filed yet")
@@ -196,6 +214,7 @@ class DeferredRequestFiler:
             (b"accept", b"application/json"),
             (b"x-outbox", b"1"),
         ]
+        path, _, query = envelope.target.partition("?")
         scope: dict[str, Any] = {
             **self.scope,
             "type": "http",
@@ -203,18 +222,23 @@ class DeferredRequestFiler:
             "http_version": "1.1",
             "method": envelope.method,
             "scheme": "http",
-            "path": envelope.target,
-            "raw_path": envelope.target.encode(),
+            "path": path,
+            "raw_path": path.encode(),
             "root_path": "",
-            "query_string": b"",
+            "query_string": query.encode("latin-1"),
             "headers": asked,
             "client": None,
             "server": None,
             "state": {"ctx": ctx},
         }
 
+        position = 0
+
         async def receive() -> Message:
-            return {"type": "http.request", "body": envelope.body, "more_body": False}
+            nonlocal position
+            start, position = position, position + deferrable.PIECE_BYTES
+            chunk = envelope.body[start:position]
+            return {"type": "http.request", "body": chunk, "more_body": position < len(envelope.body)}
 
         async def send(message: Message) -> None:
             if message["type"] == "http.response.start":
@@ -230,22 +254,8 @@ class DeferredRequestFiler:
         return FilingOutcome(response["status"], response["body"])
 
     async def _reject(self, envelope: Envelope, outcome: FilingOutcome, *, keep_words: bool) -> None:
-        text = envelope.body.decode(errors="replace").replace("\0", "")
-        sent = {"method": envelope.method, "target": envelope.target, "type": envelope.media_type, "body": text}
         async with self._database.write(SYSTEM) as tx:
-            await tx.connection.execute(
-                """INSERT INTO edge.intake (id, user_id, device_id, state, title, taken_at, problem, sent)
-                   VALUES (%s, %s, %s, 'rejected', %s, %s, %s, %s) ON CONFLICT DO NOTHING""",
-                (
-                    envelope.id,
-                    envelope.user,
-                    envelope.device,
-                    envelope.title.replace("\0", "") if keep_words else "",
-                    envelope.taken,
-                    Jsonb(outcome.problem()),
-                    Jsonb(sent) if keep_words else None,
-                ),
-            )
+            await rejected_intakes.keep(tx, envelope, outcome.problem(), with_content=keep_words)
         log.warning("an intake was rejected", intake=str(envelope.id), status=outcome.status)
 
 
@@ -319,11 +329,13 @@ def link_of(target: str, reply: Reply) -> str:
         response = json.loads(reply.body or b"{}")
         if isinstance(response, dict) and response.get("goto"):
             return str(response["goto"])
-    return target.removesuffix("/answer") if target.endswith("/answer") else ""
+    page, _, action = target.rpartition("/")
+    return page if action in {"answer", "files", "notes"} else ""
 
 
 _GONE: Final = "its author is no longer an active user"
 _USED: Final = "its Idempotency-Key was used for another request"
+_LOST: Final = "its content is no longer on any store"
 _REVOKED: Final = "the device that sent it was revoked"
 
 

@@ -30,7 +30,7 @@ from starlette.responses import RedirectResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from threefold.connectivity import headers, idempotency, read_only_state, request_context, sessions
-from threefold.connectivity.deferrable import MAX_BYTES, deferrable
+from threefold.connectivity.deferrable import deferrable, max_bytes
 from threefold.connectivity.edge import Edge
 from threefold.connectivity.edge_errors import BadProof, Misdirected, TooLarge, TooMany, Unauthenticated
 from threefold.connectivity.headers import RequestHeaders
@@ -116,6 +116,8 @@ class _RequestHandler:
                 raise
             await self._fail(error)
         finally:
+            if self._body is not None:
+                self._body.close()
             if self._stream is not None:
                 self._edge.streams.remove(self._stream)
 
@@ -134,7 +136,8 @@ class _RequestHandler:
         if self._scope["method"] in headers.UNSAFE and request_headers.from_elsewhere(edge.origin):
             raise Forbidden("the request was made by another site", hint="use the CRM's own pages")
         self._deferrable = deferrable(self._scope["method"], self._target(), request_headers.get("content-type"))
-        hold = MAX_BYTES + 1 if self._deferrable and edge.deferral.stores is not None else 0
+        may_defer = self._deferrable and edge.deferral.stores is not None
+        hold = max_bytes(request_headers.get("content-type")) + 1 if may_defer else 0
         self._body = RequestBody(
             receive, max_body_bytes(self._path, request_headers), request_headers.get("content-length"), hold
         )
@@ -290,7 +293,7 @@ class _RequestHandler:
             return
         if self._body is not None and self._body.too_large and not self._started:
             self._body.too_large = False
-            await self._fail(TooLarge("the request is too large", hint="send less in one request"))
+            await self._fail(self._body.refusal())
             self._replaced = True  # the framework reports an invalid body instead: discard its response
             return
         if message["type"] == "http.response.start":

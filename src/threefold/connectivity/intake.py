@@ -5,9 +5,9 @@ against the standby as a dry run: its checks can reject the request now, and it 
 request is stored under a name derived from its author and key. When two stores have it, the answer is 202 with the
 address of its status. filing.py processes it when the database is back.
 
-Limits apply to the size of one request and to the number of waiting requests per device, per person and in total. They
-are counted in memory: the requests that this process accepted, and those of other processes in the last listing. So a
-flood of requests causes no further load on the stores.
+Limits apply to the size of one request, and to the number and size of waiting requests per device, per person and in
+total. They are counted in memory: the requests that this process accepted, and those of other processes in the last
+listing. So a flood of requests causes no further load on the stores.
 
 The author and all employees can see an intake. For anyone else it does not exist.
 """
@@ -16,18 +16,19 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from dataclasses import dataclass
 from datetime import datetime
-from typing import Any, Final, Protocol
+from typing import Any, Final
 from uuid import UUID
 
 import psycopg
 from psycopg import sql
 
-from threefold.connectivity import deferrable, idempotency
+from threefold.connectivity import deferrable, idempotency, intake_pieces, rejected_intakes
 from threefold.connectivity.deferrable import Envelope
 from threefold.connectivity.edge_errors import TooLarge, TooMany
+from threefold.connectivity.intake_pieces import AbandonedPieces, IntakeStores
 from threefold.crm.model.actor import Actor
 from threefold.crm.model.errors import Invalid, NotSaved
 from threefold.crm.model.uuid7 import uuid7
@@ -41,22 +42,7 @@ MESSAGE: Final = "Received: it will be filed as soon as the system is back."
 _LOCKS: Final = re.compile(r"\s+FOR (?:NO KEY UPDATE|KEY SHARE|UPDATE|SHARE)(?: SKIP LOCKED| NOWAIT)?", re.IGNORECASE)
 _COLUMNS: Final = "id, user_id, state, title, link, taken_at, applied_at, problem, sent, handled_at"
 _RETRY_AFTER_S: Final = 10
-
-
-class IntakeStores(Protocol):
-    """The interface to the three stores (threefold.quorum.intake)."""
-
-    async def put(self, name: str, body: bytes, same: Callable[[bytes], bool]) -> bytes:
-        """Store ``body`` and return what two of three stores hold under that name. Raises Unavailable."""
-        ...
-
-    async def names(self) -> set[str]:
-        """The names of all stored intakes. Raises Unavailable if fewer than two stores answer."""
-        ...
-
-    async def read(self, name: str) -> list[bytes]: ...
-
-    async def remove(self, name: str) -> None: ...
+_MAX_REMOVED: Final = 200  # pieces after one listing
 
 
 class Deferred(Exception):
@@ -93,6 +79,7 @@ class DeferredRequests:
         self._clock = clock
         self._in_progress: dict[UUID, Envelope] = {}
         self._listed: set[UUID] = set()
+        self._abandoned = AbandonedPieces()
 
     # --- accepting requests ---
 
@@ -108,6 +95,7 @@ class DeferredRequests:
         self._in_progress[mine.id] = mine.without_body()
         try:
             await self._dry_run(request, mine, work)
+            await intake_pieces.store(stores, mine)
             stands = Envelope.decode(await stores.put(str(mine.id), mine.encode(), mine.same))
         except Unavailable as error:
             raise self._unknown_outcome(request, error) from error
@@ -147,17 +135,17 @@ class DeferredRequests:
             request.proof,
             request.forget_at,
             deferrable.acceptance_time(self._clock.now(), of_author),
-            deferrable.title_of(request.media_type, request.body),
+            deferrable.title_of(request.media_type, request.body, request.target),
             len(request.body),
-        )
+        ).for_storing(self._clock.new_id())
 
     def _known(self) -> Iterable[Envelope]:
         return [*self.waiting.values(), *self._in_progress.values()]
 
     def _check_limits(self, mine: Envelope) -> None:
-        if mine.size > deferrable.MAX_BYTES:
+        if mine.size > (limit := deferrable.max_bytes(mine.media_type)):
             raise TooLarge(
-                f"at most {deferrable.MAX_BYTES} bytes can be accepted while the database takes no writes",
+                f"at most {limit} bytes can be accepted while the database takes no writes",
                 hint="send it again later, or shorten it",
             )
         known = list(self._known())
@@ -168,8 +156,13 @@ class DeferredRequests:
             raise TooMany(
                 "too many of your requests are waiting", _RETRY_AFTER_S, hint="send the rest when those are filed"
             )
-        if len(known) >= deferrable.MAX_WAITING or sum(each.size for each in known) > deferrable.MAX_WAITING_BYTES:
+        if len(known) >= deferrable.MAX_WAITING or _size(known, large=False) > deferrable.MAX_WAITING_BYTES:
             raise TooMany("too many requests are waiting", _RETRY_AFTER_S, hint="keep it, and send it again later")
+        if mine.pieces and (
+            _size([mine, *known], large=True) > deferrable.MAX_LARGE_BYTES
+            or (mine.customer and _size([mine, *theirs], large=True) > deferrable.MAX_LARGE_BYTES_PER_CUSTOMER)
+        ):
+            raise TooMany("too many files are waiting", _RETRY_AFTER_S, hint="keep it, and send it again later")
 
     async def _dry_run(self, request: DeferrableRequest, mine: Envelope, work: Work) -> None:
         """Run the work against the standby up to its first write. Raises the errors of its checks."""
@@ -207,8 +200,8 @@ class DeferredRequests:
         """Update the list of waiting requests with what other edge processes accepted or filed. Raises Unavailable."""
         if self.stores is None:
             return
-        names = set()
-        for text in await self.stores.names():
+        names, listed = set(), await self.stores.names()
+        for text in listed:
             try:
                 names.add(UUID(text))
             except ValueError:
@@ -221,6 +214,8 @@ class DeferredRequests:
         for name in (self._listed & self.waiting.keys()) - names:
             del self.waiting[name]
         self._listed = names
+        if abandoned := self._abandoned.among(listed, map(str, self.waiting), self._clock.monotonic()):
+            await self.stores.remove(*abandoned[:_MAX_REMOVED])
 
     def dropped(self, name: UUID) -> None:
         self.waiting.pop(name, None)
@@ -272,6 +267,11 @@ class DeferredRequests:
         newest = sorted(held, key=lambda each: each.taken, reverse=True)[:200]
         return [*map(waiting_status, newest), *map(_of_row, rows)]
 
+    async def file(self, actor: Actor, id_: UUID) -> Row:
+        """A file of a rejected intake, with its content. Raises NotFound, also if the user may not see it."""
+        async with self._database.read() as connection:
+            return await rejected_intakes.file(connection, actor, id_)
+
     @staticmethod
     async def handle(tx: Tx, id_: UUID) -> dict[str, Any]:
         """Mark a rejected intake as handled."""
@@ -294,6 +294,8 @@ class _DryRunConnection:
     async def execute(self, query: Any, *args: Any, **more: Any) -> Any:
         text = query.as_string(None) if isinstance(query, sql.Composable) else query
         text = text.decode() if isinstance(text, bytes) else text
+        if text.startswith("INSERT "):  # without sending its parameters, which may be a large file
+            raise psycopg.errors.ReadOnlySqlTransaction
         return await self._connection.execute(_LOCKS.sub("", text).encode(), *args, **more)
 
 
@@ -303,6 +305,10 @@ _HANDLE: Final = sql.SQL(
     "UPDATE edge.intake SET handled_at = coalesce(handled_at, now()), handled_by = coalesce(handled_by, %s)"
     " WHERE id = %s AND state = 'rejected' RETURNING {}"
 ).format(sql.SQL(_COLUMNS))
+
+
+def _size(envelopes: Iterable[Envelope], *, large: bool) -> int:
+    return sum(each.size for each in envelopes if bool(each.pieces) == large)
 
 
 def _may_see(actor: Actor, author: UUID) -> bool:

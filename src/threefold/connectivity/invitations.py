@@ -20,7 +20,7 @@ from threefold.connectivity import audit
 from threefold.connectivity.authentication import token_digest
 from threefold.connectivity.edge_errors import NoLongerValid
 from threefold.crm.model.actor import SYSTEM, Actor, Role
-from threefold.crm.model.errors import Forbidden
+from threefold.crm.model.errors import Forbidden, Invalid
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.records import records
 from threefold.crm.request_context import Connection, Row, Tx
@@ -84,6 +84,12 @@ async def invite_contact(tx: Tx, contact: UUID, lifetime: timedelta = LIFETIME) 
         row = await found.fetchone()
         if row is None:
             raise NotFound("contact not found")
+        if not row["email"]:
+            raise Invalid(
+                "this contact has no email address",
+                {"contact_id": "has no email address"},
+                hint="add an email address to the contact, then invite it",
+            )
         values = {"full_name": row["full_name"], "email": row["email"], "role": "customer", "contact_id": str(contact)}
         person = await _new_person(tx, values)
     return await invite(tx, person["id"], lifetime)

@@ -1,12 +1,14 @@
 """Reads a request's body with a size limit, and hashes it. The body is kept only if the request may be deferred.
 
 The limit applies to the received bytes, whatever Content-Length says. The hash is part of the fingerprint that belongs
-to an Idempotency-Key.
+to an Idempotency-Key. A large body that is kept goes to a temporary file.
 """
 
 from __future__ import annotations
 
 import hashlib
+from contextlib import suppress
+from tempfile import SpooledTemporaryFile
 from typing import Final
 
 from starlette.types import Message, Receive
@@ -17,6 +19,7 @@ from threefold.connectivity.headers import RequestHeaders
 _MAX_CONNECT_BYTES: Final = 64 * 1024
 _MAX_BYTES: Final = 2**20
 _MAX_UPLOAD_BYTES: Final = 64 * 2**20
+_MAX_IMPORT_BYTES: Final = 150 * 2**20 + 64 * 1024  # the file, and the form around it
 _UPLOAD_TYPES: Final = ("multipart/form-data", "text/csv", "application/octet-stream")
 
 
@@ -24,7 +27,9 @@ def max_body_bytes(path: str, request_headers: RequestHeaders) -> int:
     """The size limit of a request's body, in bytes."""
     if path.startswith("/connect/"):
         return _MAX_CONNECT_BYTES
-    return _MAX_UPLOAD_BYTES if request_headers.get("content-type").lower().startswith(_UPLOAD_TYPES) else _MAX_BYTES
+    if not request_headers.get("content-type").lower().startswith(_UPLOAD_TYPES):
+        return _MAX_BYTES
+    return _MAX_IMPORT_BYTES if path == "/import" or path.startswith("/api/v1/imports/") else _MAX_UPLOAD_BYTES
 
 
 class RequestBody:
@@ -37,7 +42,7 @@ class RequestBody:
         """``announced``: the Content-Length. ``hold``: keep bodies shorter than this many bytes, for `held`."""
         self._receive = receive
         self._hold = hold
-        self._held: list[bytes] = []
+        self._held: SpooledTemporaryFile[bytes] | None = None
         self._max_bytes = max_bytes
         self._left = max_bytes
         self._hash = hashlib.sha256()
@@ -67,16 +72,39 @@ class RequestBody:
         return self._hash.digest()
 
     def _keep(self, chunk: bytes) -> None:
-        self._held.append(chunk)
+        if self._held is None:
+            self._held = SpooledTemporaryFile(_MAX_BYTES)  # noqa: SIM115 - see `close`
         self._hold = max(0, self._hold - len(chunk))
+        try:
+            self._held.write(chunk)
+        except OSError:  # the disk is full: the request can still be saved in the database
+            self._hold = 0
         if not self._hold:
-            self._held.clear()
+            self.close()
+
+    def close(self) -> None:
+        """Release the kept body."""
+        if self._held is not None:
+            with suppress(OSError):
+                self._held.close()
+            self._held = None
 
     async def held(self) -> bytes | None:
         """The whole body; None if it was not kept or is too long."""
         await self.digest()
-        return b"".join(self._held) if self._hold else None
+        if self._held is None or not self._whole:
+            return None
+        self._held.seek(0)
+        return self._held.read()
+
+    def refusal(self) -> TooLarge:
+        """The error for a body above the limit."""
+        if self._max_bytes == _MAX_IMPORT_BYTES:
+            return TooLarge(
+                f"the file is larger than {self._max_bytes // 2**20} MiB", hint="split it into several files"
+            )
+        return TooLarge(f"the request is larger than {self._max_bytes} bytes", hint="send less in one request")
 
     def _refused(self) -> TooLarge:
         self.too_large = True
-        return TooLarge(f"the request is larger than {self._max_bytes} bytes", hint="send less in one request")
+        return self.refusal()

@@ -1,7 +1,7 @@
 """Intakes: requests that are stored on two of the three stores while the database is unavailable.
 
 The object key is ``intake/{name}``. The body is a nonce and AES-256-GCM ciphertext (purpose "intake"). The object key
-is the associated data, so a copy under another name is rejected.
+is the associated data, so a copy under another name is rejected. A large request consists of several such objects.
 
 **Writing.** An intake is stored when two stores have a body for *the same request*, as decided by the caller's `same`.
 The name is derived from author and request. So another edge process, or a retry after a lost reply, finds the existing
@@ -22,6 +22,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
 from typing import Final, TypeVar
 
 from threefold.kernel.clock import Clock
@@ -36,6 +37,7 @@ from threefold.stores.store import ABSENT, CreateResult, ObjectStore, Unknown, l
 
 PREFIX: Final = "intake"
 _TIMEOUT_S: Final = 4.0
+_READ_FIRST_TIMEOUT_S: Final = 20.0  # no client waits for it
 _MAX_NAMES: Final = 20_000
 
 T = TypeVar("T")
@@ -153,9 +155,33 @@ class StoreIntake:
         found = await self._each(lambda store: self._read(store, f"{PREFIX}/{name}"))
         return [body for body in found if body is not None]
 
-    async def remove(self, name: str) -> None:
-        """Delete an intake on every store that answers."""
-        await self._each(lambda store: store.delete([f"{PREFIX}/{name}"]))
+    async def read_first(self, name: str) -> bytes | None:
+        """The first undamaged copy of an object that only one writer wrote, without waiting for the other stores.
+
+        Returns None if all stores answer and none has a valid copy. Raises Unavailable if that is unknown.
+        """
+        key = f"{PREFIX}/{name}"
+        tasks = [asyncio.create_task(store.read(key)) for store in self._stores.values()]
+        answered = 0
+        try:
+            with suppress(TimeoutError):
+                for each in asyncio.as_completed(tasks, timeout=_READ_FIRST_TIMEOUT_S):
+                    answer = await each
+                    answered += not isinstance(answer, Unknown)
+                    if isinstance(answer, bytes):
+                        with suppress(Damaged):
+                            return open_object(answer, PREFIX, key, self._keyring)
+        finally:
+            for task in tasks:
+                task.cancel()
+            await asyncio.gather(*tasks, return_exceptions=True)
+        if answered < len(tasks):
+            raise Unavailable(f"no store that answers has {key}", hint="wait for a store")
+        return None
+
+    async def remove(self, *names: str) -> None:
+        """Delete the objects on every store that answers."""
+        await self._each(lambda store: store.delete([f"{PREFIX}/{name}" for name in names]))
 
     async def _each(self, query: Callable[[ObjectStore], Awaitable[T]]) -> list[T | None]:
         async def bounded(store: ObjectStore) -> T | None:

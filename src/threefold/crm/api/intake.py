@@ -17,10 +17,12 @@ from threefold.crm.api import params, replies
 from threefold.crm.api.models import LINE, Instant, RequestModel, ResponseModel
 from threefold.crm.api.operations import OPERATIONS, Body, Call, Operation, Param, SuccessResponse, add
 from threefold.crm.model import permissions
+from threefold.crm.model.record_types import LINKABLE
 from threefold.crm.request_context import Reply, Tx
 
 DEFERRED: Final = frozenset(
     {"/queries", "/requests", "/interactions", "/queries/{id}/answers", "/requests/{id}/answers"}
+    | {f"/{kind}/{{id}}/attachments" for kind in LINKABLE}
 )
 
 
@@ -31,7 +33,7 @@ class Intake(ResponseModel):
     state: Annotated[
         Literal["waiting", "applied", "rejected"], Constraint(description="applied: the record exists, see `link`.")
     ]
-    title: Annotated[str, Constraint(description="The subject, or the beginning of the text.")]
+    title: Annotated[str, Constraint(description="The subject, the beginning of the text, or the names of the files.")]
     author: UUID
     taken_at: datetime
     applied_at: Annotated[datetime | None, Constraint(description="When it was applied or rejected.")]
@@ -39,7 +41,7 @@ class Intake(ResponseModel):
     problem: Annotated[
         dict[str, Any] | None, Constraint(description="The reason if it was rejected, as a problem document.")
     ]
-    sent: Annotated[dict[str, Any] | None, Constraint(description="The content of the request if it was rejected.")]
+    sent: Annotated[dict[str, Any] | None, Constraint(description="The text and the `files` of a rejected request.")]
     handled_at: Annotated[
         datetime | None, Constraint(description="When an employee marked the rejected request as handled.")
     ]

@@ -17,15 +17,16 @@ from threefold.crm.clocks import case_states
 from threefold.crm.model.errors import Invalid
 from threefold.crm.model.list_query import Filter, ListQuery
 from threefold.crm.model.record_types import CASES, RECORD_TYPES, REQUEST_KINDS, RecordType
-from threefold.crm.pages import forms
+from threefold.crm.pages import downloads, forms
 from threefold.crm.pages.clocks import database_now
 from threefold.crm.pages.next_steps import ENDED, next_step
 from threefold.crm.pages.rendering import page_reply, redirect_reply, render, to_response
-from threefold.crm.records import records
+from threefold.crm.records import attachments, records
 from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
 from threefold.kernel.errors import NotFound
 
 router = APIRouter()
+router.include_router(downloads.router)
 
 _PRODUCTS: Final = RECORD_TYPES["products"]
 _MAX_PRODUCTS: Final = 1000  # in the form's list of choices
@@ -67,18 +68,21 @@ async def report_form(request: Request, ctx: CurrentContext, product: str = "") 
 async def report(request: Request, ctx: CurrentContext) -> Response:
     """Create a query for a question, and a request of the chosen kind for everything else."""
     _customers_only(ctx)
-    sent = await forms.fields(request)
+    sent, files = await forms.fields_and_files(request)
     about = sent.get("about", "")
     if about not in ("question", *REQUEST_KINDS):
         raise Invalid("a field is missing", {"about": "please choose a type"}, hint="choose one of the types")
-    forms.required(sent, {"subject": "please enter a subject", "body": "please describe the issue"})
+    description = {} if files else {"body": "please describe the issue"}
+    forms.required(sent, {"subject": "please enter a subject", **description})
     kind = RECORD_TYPES["queries" if about == "question" else "requests"]
     values = forms.given(sent, "id", "subject", "body", "product_id")
     if kind.name == "requests":
         values["kind"] = about
 
     async def work(tx: Tx) -> Reply:
+        await attachments.check_quota(tx, files)
         row = await cases.open_case(tx, kind, values)
+        await attachments.put_all(tx, kind, row["id"], files)
         return redirect_reply(f"/cases/{kind.name}/{row['id']}", "Sent. You can follow your issue here.")
 
     return to_response(await ctx.write(work))
@@ -98,11 +102,13 @@ async def case(request: Request, kind_name: str, case_id: str, ctx: CurrentConte
 async def answer_case(request: Request, kind_name: str, case_id: str, ctx: CurrentContext) -> Response:
     kind, id_ = _case_of(kind_name, case_id)
     _customers_only(ctx)
-    sent = await forms.fields(request)
-    forms.required(sent, {"body": "please enter a message"})
+    sent, files = await forms.fields_and_files(request)
+    body = forms.message_text(sent, files).strip()
 
     async def work(tx: Tx) -> Reply:
-        await cases.answer(tx, kind, id_, sent["body"].strip(), channel="chat", internal=False)
+        await attachments.check_quota(tx, files)
+        message = await cases.answer(tx, kind, id_, body, channel="chat", internal=False)
+        await attachments.put_all(tx, kind, id_, files, interaction=message["id"])
         return redirect_reply("", "Sent")
 
     return to_response(await ctx.write(work))
@@ -167,6 +173,9 @@ def _current(prices: list[Row], today: Any) -> list[Row]:
 async def _case_context(connection: Connection, ctx: RequestContext, kind: RecordType, id_: UUID) -> dict[str, Any]:
     row = await records.get(connection, ctx.actor, kind, id_)
     messages = await own_cases.conversation(connection, ctx.actor, kind, id_)
+    files = await attachments.of_messages(connection, ctx.actor, [id_, *(each["id"] for each in messages)])
+    at_messages = {file["id"] for some in files.values() for file in some}
+    others = [file for file in await attachments.of(connection, ctx.actor, kind, id_) if file["id"] not in at_messages]
     named = None
     if row["product_id"] is not None:
         named = await records.get(connection, ctx.actor, _PRODUCTS, row["product_id"], deleted=True)
@@ -174,6 +183,8 @@ async def _case_context(connection: Connection, ctx: RequestContext, kind: Recor
         "kind": kind,
         "case": row,
         "said": messages,
+        "files": files,
+        "other_files": others,
         "product": named,
         "about": _REQUEST_LABELS.get(row.get("kind", ""), "A question"),
         "step": next_step(row, await database_now(connection)),

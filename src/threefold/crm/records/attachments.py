@@ -1,8 +1,6 @@
 """Files attached to records, of at most 25 MiB each. They are stored in the database, so a recovery restores them too.
 
-The content is untrusted. The API serves it with ``Content-Disposition: attachment`` and ``nosniff``. The file name and
-the media type come from the sender. They are cleaned of characters that could break a header or form a path. Script
-and style sheet types are replaced, because files are served from the CRM's own origin and a page could execute them.
+The content is untrusted, so it is served only as a download, or as a preview that was encoded anew (previews.py).
 
 A file belongs to a record, and may also belong to one message (an interaction). A customer sees the files of their own
 cases, except those of messages that they cannot see: internal notes and deleted messages.
@@ -11,8 +9,7 @@ cases, except those of messages that they cannot see: internal notes and deleted
 from __future__ import annotations
 
 import hashlib
-import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 from uuid import UUID
@@ -20,6 +17,7 @@ from uuid import UUID
 from threefold.crm.model import permissions
 from threefold.crm.model.actor import Actor
 from threefold.crm.model.errors import Invalid
+from threefold.crm.model.file_names import safe_name, safe_type
 from threefold.crm.model.paging import PagePosition, cut, page_request
 from threefold.crm.model.record_types import CASES, LINKABLE, RECORD_TYPES, RecordType
 from threefold.crm.records import records, settings
@@ -29,9 +27,6 @@ from threefold.kernel.errors import NotFound
 
 MAX_SIZE: Final = 25 * 2**20
 _BULKY_SIZE: Final = 2**20
-_MEDIA_TYPE: Final = re.compile(r"[a-z0-9][a-z0-9!#$&^_.+-]{0,60}/[a-z0-9][a-z0-9!#$&^_.+-]{0,100}")
-_EXECUTABLE_TYPE: Final = re.compile(r"script|css")  # JavaScript has a dozen media types
-_UNSAFE_CHARACTERS: Final = re.compile(r'[\x00-\x1f\x7f"\\/:*?<>|\u200e\u200f\u202a-\u202e\u2066-\u2069]+')
 _COLUMNS: Final = (
     "id, record_kind, record_id, name, media_type, size, encode(sha256, 'hex') AS sha256,"
     " version, created_at, created_by, interaction_id"
@@ -92,13 +87,16 @@ async def put(
     one was merged, the file goes there too.
     """
     if interaction is not None and kind.name in CASES:
-        message = await repository.one(tx.connection, tx.actor, RECORD_TYPES["interactions"], interaction)
+        message = await repository.one(
+            tx.connection, tx.actor, RECORD_TYPES["interactions"], interaction, deleted=False
+        )
         id_ = message[f"{kind.one}_id"] or id_
     await _check(tx.connection, tx.actor, kind, id_)
     if problem := size_problem(len(data)):
         raise Invalid(f"the file {problem}", {"file": problem}, hint="send a smaller file, or a link to it")
-    if tx.actor.is_customer:
-        await _check_quota(tx, len(data))
+    if tx.actor.is_customer:  # the lock serialises uploads, so that concurrent ones cannot exceed the limits together
+        await tx.connection.execute("SELECT FROM crm.users WHERE id = %s FOR NO KEY UPDATE", [tx.actor.user])
+        await check_quota(tx, [NewFile(name, media_type, data)])
     tx.bulky = tx.bulky or len(data) > _BULKY_SIZE
     sha256 = hashlib.sha256(data).digest()
     await tx.connection.execute(
@@ -116,19 +114,10 @@ async def put(
 
 
 async def put_all(
-    tx: Tx, kind: RecordType, id_: UUID, files: Iterable[NewFile], *, interaction: UUID | None = None
+    tx: Tx, kind: RecordType, id_: UUID, files: Sequence[NewFile], *, interaction: UUID | None = None
 ) -> list[Row]:
-    """Attach the files of a form. A refusal names the file, under the form's field ``file``."""
-    rows = []
-    for file in files:
-        try:
-            rows.append(await put(tx, kind, id_, file.name, file.media_type, file.data, interaction=interaction))
-        except Invalid as error:
-            if "file" not in error.fields:
-                raise
-            problem = f"“{safe_name(file.name)}” {error.fields['file']}"
-            raise Invalid(f"the file {problem}", {"file": problem}, hint=error.hint) from None
-    return rows
+    """Attach the files of a form, in their order."""
+    return [await put(tx, kind, id_, file.name, file.media_type, file.data, interaction=interaction) for file in files]
 
 
 async def of(connection: Connection, actor: Actor, kind: RecordType, id_: UUID, *, deleted: bool = False) -> list[Row]:
@@ -244,30 +233,13 @@ async def restore(tx: Tx, attachment: UUID) -> None:
     await _set_deleted(tx, attachment, deleted=False)
 
 
-def safe_name(name: str) -> str:
-    """A file name that is valid on any system.
+async def check_quota(tx: Tx, files: Sequence[NewFile]) -> None:
+    """Raise Invalid, with the name of the file, if these files exceed the limits of a customer.
 
-    It has no path, no control or text direction characters, and at most 200 characters.
+    A form calls this before its first write, so that it is refused at once also while the database is away.
     """
-    bare = _UNSAFE_CHARACTERS.sub("_", name.replace("\\", "/").rpartition("/")[2]).strip(" ._")
-    stem, dot, ending = bare.rpartition(".")
-    if len(bare) > 200 and dot and len(ending) <= 20:
-        return f"{stem[: 199 - len(ending)]}.{ending}"
-    return bare[:200] or "file"
-
-
-def safe_type(media_type: str) -> str:
-    """The media type without parameters, or application/octet-stream if it is invalid or executable."""
-    bare = media_type.partition(";")[0].strip().lower()
-    return bare if _MEDIA_TYPE.fullmatch(bare) and not _EXECUTABLE_TYPE.search(bare) else "application/octet-stream"
-
-
-async def _check_quota(tx: Tx, size: int) -> None:
-    """Enforce the limits for one customer (settings/sections.py).
-
-    A lock on the user serialises its uploads, so that concurrent ones cannot exceed the limits together.
-    """
-    await tx.connection.execute("SELECT FROM crm.users WHERE id = %s FOR NO KEY UPDATE", [tx.actor.user])
+    if not files or not tx.actor.is_customer:
+        return
     cursor = await tx.connection.execute(
         "SELECT count(*) AS files, coalesce(sum(size), 0)::bigint AS bytes FROM crm.attachments"
         " WHERE created_by = %s AND deleted_at IS NULL",
@@ -276,14 +248,22 @@ async def _check_quota(tx: Tx, size: int) -> None:
     used = (await cursor.fetchall())[0]
     limits = await settings.read(tx.connection)
     hint = "send a link to the file, or ask us to delete files that are no longer needed"
-    if used["files"] >= limits.files_per_customer:
-        problem = f"exceeds your limit of {limits.files_per_customer} files"
-    elif used["bytes"] + size > limits.mib_per_customer * 2**20:
-        left = max(limits.mib_per_customer * 2**20 - used["bytes"], 0)
-        problem = f"exceeds your storage limit of {limits.mib_per_customer} MiB; {left // 2**10} KiB are left"
-    else:
-        return
-    raise Invalid(f"the file {problem}", {"file": problem}, hint=hint)
+    left = max(limits.mib_per_customer * 2**20 - used["bytes"], 0)
+    for count, file in enumerate(files, used["files"] + 1):
+        if count > limits.files_per_customer:
+            problem = f"exceeds your limit of {limits.files_per_customer} files"
+        elif len(file.data) > left:
+            problem = f"exceeds your storage limit of {limits.mib_per_customer} MiB; {left // 2**10} KiB are left"
+        else:
+            left -= len(file.data)
+            continue
+        raise refusal(file.name, problem, hint)
+
+
+def refusal(name: str, problem: str, hint: str) -> Invalid:
+    """The error for a file that is refused, under a form's field ``file``."""
+    named = f"“{safe_name(name)}” {problem}"
+    return Invalid(f"the file {named}", {"file": named}, hint=hint)
 
 
 def _check_employee(actor: Actor) -> None:

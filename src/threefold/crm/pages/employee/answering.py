@@ -12,12 +12,15 @@ from uuid import UUID
 from fastapi import APIRouter, Request, Response
 
 from threefold.crm.cases import cases
+from threefold.crm.mail_out import queue
 from threefold.crm.model import permissions
 from threefold.crm.model.record_types import CASES, RECORD_TYPES, RecordType
+from threefold.crm.pages import forms
 from threefold.crm.pages.employee.record import record_response
 from threefold.crm.pages.rendering import redirect_reply, to_response
 from threefold.crm.pages.staff import case_of, form_of, id_of, kind_of, require_staff, text_fields, with_message
-from threefold.crm.records import records, related
+from threefold.crm.records import attachments, records, related
+from threefold.crm.records.attachments import NewFile
 from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Row, Tx
 from threefold.kernel.errors import NotFound
 
@@ -58,35 +61,40 @@ async def answer_it(request: Request, ctx: CurrentContext, kind: str, record: st
     """
     of, id_ = kind_of(kind), id_of(record)
     require_staff(ctx.actor)  # customers answer on their own page (customer.py)
-    texts = text_fields(await form_of(request))
-    body = texts.get("body", "").replace("\r\n", "\n")
+    texts, files = await forms.fields_and_files(request)
     if of.name in CASES:
         permissions.check(ctx.actor, permissions.Permission.WORK, of.name)
-        return await _answer(ctx, of, id_, body, texts)
+        return await _answer(ctx, of, id_, texts, files)
     permissions.check(ctx.actor, permissions.Permission.CREATE, "interactions")
-    return await _log_conversation(ctx, of, id_, body, texts)
+    return await _log_conversation(ctx, of, id_, texts, files)
 
 
-async def _answer(ctx: RequestContext, kind: RecordType, id_: UUID, body: str, texts: dict[str, str]) -> Response:
+async def _answer(
+    ctx: RequestContext, kind: RecordType, id_: UUID, texts: dict[str, str], files: list[NewFile]
+) -> Response:
     internal, status = texts.get("internal") == "true", texts.get("status") or None
+    body = forms.message_text(texts, files)
 
     async def work(tx: Tx) -> Reply:
         channel = texts.get("channel") or "mail"
-        await cases.answer(tx, kind, id_, body, channel=channel, internal=internal, status=status)
-        return redirect_reply("", "Internal note saved." if internal else "Sent to the customer.")
+        message = await cases.answer(tx, kind, id_, body, channel=channel, internal=internal, status=status)
+        await attachments.put_all(tx, kind, id_, files, interaction=message["id"])
+        return redirect_reply("", await queue.describe_answer(tx, message))
 
     return to_response(await ctx.write(work))
 
 
 async def _log_conversation(
-    ctx: RequestContext, kind: RecordType, id_: UUID, body: str, texts: dict[str, str]
+    ctx: RequestContext, kind: RecordType, id_: UUID, texts: dict[str, str], files: list[NewFile]
 ) -> Response:
     if kind.name != "contacts":
         raise NotFound("this record has no conversation", hint="log it on the contact, or answer the case")
     details = {name: texts[name] for name in ("channel", "direction") if texts.get(name)}
+    body = forms.message_text(texts, files)
 
     async def work(tx: Tx) -> Reply:
-        await records.create(tx, RECORD_TYPES["interactions"], {"body": body, "contact_id": id_, **details})
+        message = await records.create(tx, RECORD_TYPES["interactions"], {"body": body, "contact_id": id_, **details})
+        await attachments.put_all(tx, kind, id_, files, interaction=message["id"])
         return redirect_reply("", "Saved.")
 
     return to_response(await ctx.write(work))

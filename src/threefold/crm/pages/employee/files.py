@@ -1,14 +1,12 @@
-"""Attachments of a record: upload, download, delete and restore."""
+"""Attachments of a record: upload, delete and restore. pages/downloads.py serves them."""
 
 from __future__ import annotations
 
-from urllib.parse import quote
-
 from fastapi import APIRouter, Request, Response
-from starlette.datastructures import UploadFile
 
 from threefold.crm.model import permissions
 from threefold.crm.model.errors import Invalid
+from threefold.crm.pages import forms
 from threefold.crm.pages.employee.answering import run_change
 from threefold.crm.pages.employee.record import record_response
 from threefold.crm.pages.rendering import redirect_reply, to_response
@@ -22,37 +20,33 @@ router = APIRouter(include_in_schema=False)
 
 @router.post("/records/{kind}/{record}/files")
 async def put(request: Request, ctx: CurrentContext, kind: str, record: str) -> Response:
+    """Attach files to a record. The outbox gets JSON, and any other client the card with the files."""
     of, id_ = kind_of(kind), id_of(record)
     require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.ATTACH, of.name)
-    file = (await form_of(request)).get("file")
-    if not isinstance(file, UploadFile):
-        raise Invalid("no file selected", {"file": "please choose a file"}, hint="choose a file first")
-    data = await file.read(attachments.MAX_SIZE + 1)
+    from_outbox = "x-outbox" in request.headers
 
     async def change(tx: Tx) -> Row:
-        return await attachments.put(tx, of, id_, file.filename or "file", file.content_type or "", data)
+        await attachments.put_all(tx, of, id_, files)
+        return {}
+
+    async def work(tx: Tx) -> Reply:
+        await change(tx)
+        return redirect_reply("", message)
 
     try:
-        return await run_change(request, ctx, of, id_, change, "record-files", "File uploaded.")
+        _, files = await forms.fields_and_files(request)
+        if not files:
+            raise Invalid("no file selected", {"file": "please choose a file"}, hint="choose a file first")
+        message = "File uploaded." if len(files) == 1 else f"{len(files)} files uploaded."
+        if from_outbox:
+            return to_response(await ctx.write(work))
+        return await run_change(request, ctx, of, id_, change, "record-files", message)
     except Invalid as error:
+        if from_outbox:
+            raise
         errors = {"file": sentence(error.fields.get("file", "") or str(error))}
         return await record_response(request, ctx, of, id_, part="record-files", status=422, errors=errors)
-
-
-@router.get("/files/{attachment}")
-async def fetch(ctx: CurrentContext, attachment: str) -> Response:
-    """Download a file. It is never shown in the page, because a customer's file may contain scripts."""
-    id_ = id_of(attachment)
-    async with ctx.read() as connection:
-        row, data = await attachments.get(connection, ctx.actor, id_)
-    ctx.audit_view(row["record_kind"], row["record_id"])
-    headers = {
-        "Content-Disposition": f"attachment; filename*=UTF-8''{quote(row['name'], safe='')}",
-        "X-Content-Type-Options": "nosniff",
-        "Cache-Control": "no-store",
-    }
-    return Response(data, media_type=row["media_type"], headers=headers)
 
 
 @router.post("/files/{attachment}/remove")

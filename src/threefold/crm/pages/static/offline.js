@@ -6,7 +6,7 @@
   document.querySelector("#back-state a").href = returnUrl;
   let retryDelayMs = 2000;
 
-  const hasUnsentInput = () => [...document.querySelectorAll("form[data-outbox] input, form[data-outbox] textarea")].some((input) => !["hidden", "radio"].includes(input.type) && input.value.trim() !== "");
+  const hasUnsentInput = () => document.querySelector(".attach-list li") || [...document.querySelectorAll("form[data-outbox] input, form[data-outbox] textarea")].some((input) => !["hidden", "radio"].includes(input.type) && input.value.trim() !== "");
 
   const checkConnection = async () => {
     let reachable = false;

@@ -3,6 +3,8 @@
   "use strict";
   const { store, device, outbox } = self.threefold;
   const toast = (...args) => self.threefold.toast?.(...args);
+  const ALREADY_SENT = { detail: "this form was already sent before the page closed", hint: "check that it has arrived, or send it again as a second copy" };
+  const filesOf = (entry) => entry.fields.map(([, value]) => value).filter((value) => value instanceof Blob);
 
   // UUIDv7. The device generates the record's id, so that it stays the same for each attempt to send the form.
   const uuid7 = () => {
@@ -21,6 +23,12 @@
     for (const input of form.querySelectorAll("input[data-new-id]")) input.value = uuid7();
   };
 
+  // Customers see a field's problem only under its label; the name of a column would mean nothing to them.
+  const fieldProblems = (problem, labels = {}, except = []) =>
+    Object.entries(problem?.fields || {})
+      .filter(([name]) => !except.includes(name) && (labels[name] || document.querySelector(".frame-staff")))
+      .map(([name, text]) => `${labels[name] || name.replace(/_id$/, "").replaceAll("_", " ")}: ${text}.`);
+
   const showErrors = (form, problem) => {
     const fields = problem?.fields || {};
     for (const fieldError of form.querySelectorAll("[data-error]")) {
@@ -32,7 +40,7 @@
     const firstInvalid = form.querySelector("[aria-invalid='true']");
     if (firstInvalid) firstInvalid.focus();
     const fieldNames = [...form.querySelectorAll("[data-error]")].map((fieldError) => fieldError.dataset.error);
-    const otherErrors = Object.entries(fields).filter(([name]) => !fieldNames.includes(name)).map(([name, text]) => `${name}: ${text}`);
+    const otherErrors = fieldProblems(problem, fieldLabels(form), fieldNames);
     showNote(form, problem && (!firstInvalid || otherErrors.length) ? [self.threefold.problemText(problem), ...otherErrors].join(" ") : "", "red");
   };
 
@@ -59,9 +67,11 @@
     Object.fromEntries([...form.elements].filter(({ name, labels }) => name && labels?.length).map(({ name, labels }) => [name, labels[0].firstChild.textContent.trim()]));
 
   const submit = async (form, submitter) => {
+    const files = await self.threefold.attach.files(form);
     if (form.dataset.busy) return;
     form.dataset.key ||= crypto.randomUUID();
     const data = new FormData(form, submitter);
+    for (const file of files) data.append("file", file);
     const fields = [...data].filter(([, value]) => !(value instanceof File) || value.size > 0);
     const title = form.dataset.outboxTitle ? String(data.get(form.dataset.outboxTitle) || "") : "";
     const entry = {
@@ -69,7 +79,7 @@
       url: new URL(form.action).pathname,
       fields,
       what: form.dataset.outboxWhat || "Change",
-      title: title.slice(0, 120),
+      title: (title.trim() || files.map(({ name }) => name).join(", ")).slice(0, 120),
       labels: fieldLabels(form),
       page: form.dataset.outboxPage || location.pathname,
       user: document.body.dataset.user || (await store.get("notes", "user").catch(() => "")) || "",
@@ -77,6 +87,10 @@
     form.dataset.busy = "1";
     form.setAttribute("aria-busy", "true");
     for (const button of form.querySelectorAll("[type='submit']")) button.setAttribute("aria-disabled", "true");
+    const locked = [...form.querySelectorAll("textarea:read-write, input:read-write")]; // text that is typed now would be lost
+    for (const input of locked) input.readOnly = true;
+    if (files.length) showNote(form, `Sending ${files.length === 1 ? "1 file" : `${files.length} files`}…`, "grey");
+    self.threefold.drafts.save(form, { sending: true });
     try {
       const editedKey = form.dataset.mends;
       const result = await outbox.write(entry);
@@ -84,26 +98,38 @@
         if (editedKey) await outbox.discard(editedKey); // not earlier: until then, only the outbox has the text
         handleSuccess(form, result);
       } else if (result.outcome === "refused" || result.outcome === "conflict") {
-        showErrors(form, result.problem);
-        if (result.outcome === "refused") form.dataset.key = crypto.randomUUID(); // another body needs another key
+        const alreadySent = result.problem?.fields?.["Idempotency-Key"];
+        showErrors(form, alreadySent ? ALREADY_SENT : result.problem);
+        if (alreadySent) renewIds(form);
+        else if (result.outcome === "refused") form.dataset.key = crypto.randomUUID(); // another body needs another key
+        if (result.outcome === "refused") self.threefold.drafts.save(form);
       } else await saveToOutbox(form, entry, result, editedKey);
     } catch (error) {
       showNote(form, `This could not be saved on this device: ${error.message}. Copy your text before you leave the page.`, "red");
     } finally {
+      for (const input of locked) input.readOnly = false;
       delete form.dataset.busy;
       form.removeAttribute("aria-busy");
       for (const button of form.querySelectorAll("[type='submit']")) button.removeAttribute("aria-disabled");
     }
   };
 
-  const handleSuccess = (form, { responseBody, deferred }) => {
+  // Empty a form whose content is on the server or in the outbox. A draft that waited behind an edited entry returns.
+  const clearForm = (form) => {
+    const wasEditing = form.dataset.mends;
     delete form.dataset.mends;
-    const text = deferred
-      ? responseBody.message || "Received. It will be entered when the system is back."
-      : responseBody.message;
     form.reset();
     showErrors(form, null);
     renewIds(form);
+    if (wasEditing) self.threefold.drafts.restore(form);
+    else self.threefold.drafts.forget(form);
+  };
+
+  const handleSuccess = (form, { responseBody, deferred }) => {
+    const text = deferred
+      ? responseBody.message || "Received. It will be entered when the system is back."
+      : responseBody.message;
+    clearForm(form);
     form.dispatchEvent(new CustomEvent("threefold:done", { bubbles: true, detail: responseBody }));
     if (responseBody.goto && !deferred) {
       if (text) self.threefold.toastOnNextPage?.(text);
@@ -112,16 +138,15 @@
     else toast(text);
   };
 
-  const saveToOutbox = async (form, entry, { outcome, problem }, editedKey) => {
+  const saveToOutbox = async (form, entry, { outcome, problem: reported }, editedKey) => {
+    const problem = reported && self.threefold.problemForReader(reported);
     await outbox.add({ ...entry, problem });
     if (editedKey && editedKey !== entry.key) await outbox.discard(editedKey); // not earlier: until then, only the old entry has the text
-    delete form.dataset.mends;
-    form.reset();
-    showErrors(form, null);
-    renewIds(form);
+    clearForm(form);
     const detail = outcome === "away" && problem?.detail ? `${problem.detail[0].toUpperCase()}${problem.detail.slice(1)}.` : "";
     const reason = outcome === "signed-out" ? "You are signed out." : detail || (outcome === "away" ? "There is no connection." : "The server could not save it now.");
-    showNote(form, `${reason} Your text is saved on this device and will be sent automatically.`, "amber", "/outbox", "Open the outbox");
+    const content = filesOf(entry).length ? "What you entered, with its files," : "Your text";
+    showNote(form, `${reason} ${content} is saved on this device and will be sent automatically.`, "amber", "/outbox", "Open the outbox");
     form.querySelector("[data-form-note]").scrollIntoView({ block: "nearest" });
   };
 
@@ -135,6 +160,13 @@
       toast("This form cannot be sent. Reload the page and try again.", { bad: true });
     }
   });
+
+  document.addEventListener("keydown", (event) => {
+    if (event.key !== "Enter" || !(event.ctrlKey || event.metaKey) || !event.target.form?.matches("[data-outbox]")) return;
+    event.preventDefault();
+    event.target.form.requestSubmit();
+  });
+  addEventListener("pagehide", () => sessionStorage.setItem("threefold-previous-page", location.pathname)); // for answer.js
 
   // Remove the error message of a field when the user changes it.
   document.addEventListener("input", ({ target }) => {
@@ -168,9 +200,9 @@
     const detail = element("div", "muted small");
     detail.append(`${entry.what}, written `, time);
     content.append(header, detail);
+    if (filesOf(entry).length) content.append(element("p", "muted small", `Files: ${filesOf(entry).map(({ name }) => name).join(", ")}`));
     if (entry.problem) {
-      const fields = Object.entries(entry.problem.fields || {}).map(([name, text]) => ` ${entry.labels?.[name] || name}: ${text}.`);
-      content.append(element("p", "small", self.threefold.problemText(entry.problem) + fields.join("")));
+      content.append(element("p", "small", [self.threefold.problemText(entry.problem), ...fieldProblems(entry.problem, entry.labels)].join(" ")));
     }
     const actions = element("div", "row");
     if (refused) actions.append(createButton("Edit", "", () => editEntry(entry)));
@@ -187,6 +219,7 @@
   };
 
   const fillForm = (form, entry) => {
+    form.dataset.mends = entry.key;
     form.reset();
     for (const [name, value] of entry.fields) {
       const input = form.elements[name];
@@ -194,7 +227,8 @@
       if (input instanceof RadioNodeList || input.type !== "checkbox") input.value = value;
       else input.checked = true;
     }
-    form.dataset.mends = entry.key;
+    self.threefold.attach.restore(form, filesOf(entry))?.then(() => showErrors(form, entry.problem));
+    form.dispatchEvent(new Event("threefold:restored", { bubbles: true }));
     form.dataset.key = crypto.randomUUID();
     showErrors(form, entry.problem);
     form.scrollIntoView({ block: "start" });
@@ -268,4 +302,6 @@
   document.addEventListener("htmx:afterSettle", () => {
     for (const form of document.querySelectorAll("form[data-outbox]:not([data-key])")) renewIds(form);
   });
+
+  self.threefold.outboxForms = { renewIds };
 })();

@@ -29,10 +29,17 @@
     notifyChanged();
   };
 
-  const encodeBody = (fields) => {
-    const form = fields.some(([, value]) => value instanceof Blob) ? new FormData() : new URLSearchParams();
-    for (const [name, value] of fields) form.append(name, value);
-    return form;
+  // Each attempt must have the same bytes, because the server compares them for one Idempotency-Key. FormData would get
+  // a new random boundary each time, so the boundary is derived from the key.
+  const encodeBody = (key, fields) => {
+    if (!fields.some(([, value]) => value instanceof Blob)) return new URLSearchParams(fields);
+    const boundary = `threefold-${key}`.toLowerCase(); // a Blob changes its type to lower case
+    const quoted = (text) => `"${text.replace(/["\\\r\n]/g, "_")}"`;
+    const parts = fields.flatMap(([name, value]) => {
+      const file = value instanceof Blob ? `; filename=${quoted(value.name || "file")}\r\nContent-Type: ${value.type || "application/octet-stream"}` : "";
+      return [`--${boundary}\r\nContent-Disposition: form-data; name=${quoted(name)}${file}\r\n\r\n`, value, "\r\n"];
+    });
+    return new Blob([...parts, `--${boundary}--\r\n`], { type: `multipart/form-data; boundary=${boundary}` });
   };
 
   // Send one write. Returns {outcome: "done" | "refused" | "conflict" | "later" | "away" | "signed-out", ...}.
@@ -40,7 +47,7 @@
     let response = null;
     try {
       const headers = { "Idempotency-Key": key, Accept: "application/json", "X-Outbox": "1" };
-      response = await device.fetch(url, { method: "POST", headers, body: encodeBody(fields) });
+      response = await device.fetch(url, { method: "POST", headers, body: encodeBody(key, fields) });
     } catch {
       return { outcome: "away", wait: 0 };
     }
@@ -54,7 +61,8 @@
     if (response.status >= 500 || [408, 425, 429].includes(response.status)) return { outcome: "later", wait, problem: responseBody };
     if (response.status === 409) return { outcome: "conflict", wait, problem: responseBody };
     if (response.ok) return { outcome: "later", wait }; // not this server: for example the login page of a Wi-Fi network
-    return { outcome: "refused", problem: responseBody || { title: `the server answered ${response.status}` } };
+    const detail = response.status === 413 ? "this is too large for the server" : `the server answered ${response.status}`; // from a proxy
+    return { outcome: "refused", problem: responseBody || { detail } };
   };
 
   const withBackoff = (entry, { wait = 0, problem = null }) => {
