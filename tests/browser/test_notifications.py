@@ -145,8 +145,10 @@ async def test_a_case_opens_without_an_error_while_the_crm_is_read_only(crm: Crm
 
 
 _FIND_CLIPPED = """() => [...document.querySelectorAll(
-    'main :is(.table-wrap, .board, .board-card, td, th, .over, .case-line)')]
-    .filter(each => each.scrollWidth > each.clientWidth + 1 && each.clientWidth > 1)
+    'main :is(.table-wrap, .board, .board-card, td, td a, th, .over, .case-line)')]
+    .filter(each => each.clientWidth > 1)
+    .filter(each => each.scrollWidth > each.clientWidth + 1
+        || each.matches('a') && each.scrollHeight > each.clientHeight + 4)
     .map(each => each.className + ': ' + each.textContent.trim().slice(0, 40))"""
 
 

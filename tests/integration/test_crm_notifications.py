@@ -6,6 +6,7 @@ import asyncio
 import re
 from collections.abc import AsyncIterator
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
 from uuid import UUID, uuid4
@@ -20,7 +21,10 @@ from tests.pg import cluster
 from threefold.crm.cases import cases
 from threefold.crm.clocks.escalation import escalation
 from threefold.crm.datalog.change_hub import NOTIFICATIONS, ChangeHub
-from threefold.crm.model.actor import Actor, Role
+from threefold.crm.datalog.presence import Visit
+from threefold.crm.erasing import erasure
+from threefold.crm.erasing.erasure_ledger import ErasureLedger
+from threefold.crm.model.actor import SYSTEM, Actor, Role
 from threefold.crm.model.errors import Conflict, Invalid
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.notifications import inbox, unread
@@ -238,6 +242,27 @@ async def test_mentions_in_notes_answers_and_account_notes(desk: Desk) -> None:
     assert "Renewal, @Zoë" in mail["body"]
 
 
+async def test_a_mention_in_the_form_of_an_account_notifies_once(desk: Desk) -> None:
+    account = await desk.env.create("accounts", name="Old Mill")
+    await desk.post(f"/records/accounts/{account['id']}/notes", body="@Zoë Müller, @zoe")
+    assert await desk.headlines(desk.zoe) == ["Emil Ek mentioned you"]
+
+
+async def test_an_erasure_leaves_nothing_of_the_customer(desk: Desk, tmp_path: Path) -> None:
+    await desk.post("/notifications/settings", page="customer", mail="customer")
+    await desk.say(desk.carla, await desk.case("Secret subject", desk.emil), "Secret text")
+    assert "Secret text" in await desk.get("/notifications")
+    await desk.do(SYSTEM, erasure.erase, desk.carla.contact, "request", ErasureLedger(tmp_path / "ledger"))
+    assert not re.search("Secret|Ada", await desk.get("/notifications") + str(await desk.mails(desk.emil)))
+
+
+async def test_a_refused_bulk_change_names_the_records(desk: Desk) -> None:
+    case = await desk.case("Changed meanwhile", assignee=desk.zoe)
+    form = urlencode({"do": "set:priority", "set:priority": 1, "item": f"{case}:1"}).encode()
+    answer = await desk.pages.ask("POST", "/records/queries/bulk", form, headers=FORM)
+    assert "Changed meanwhile: the query has changed" in answer.body.decode()
+
+
 @pytest.mark.parametrize("channels", [("page", "mail"), ("page",), ("mail",), ()])
 async def test_each_user_chooses_the_channels(desk: Desk, channels: tuple[str, ...]) -> None:
     await desk.post("/notifications/settings", **dict.fromkeys(channels, ("customer", "unassigned")))
@@ -292,6 +317,27 @@ async def test_only_its_user_receives_the_live_event_of_a_notification(desk: Des
     assert desk.zoe.user is not None
     hub.publish([Change(NOTIFICATIONS, desk.zoe.user), Change("queries", UUID(int=1))])
     assert ((await anext(emil))[0], (await anext(zoe))[0]) == ("queries", NOTIFICATIONS)
+
+
+async def test_presence_and_read_marks_do_not_wait_for_the_stores(desk: Desk) -> None:
+    case, pg = await desk.case(), desk.env.pg
+    other_process = ChangeHub(Database(pg.dsn(), SystemClock()), SystemClock())
+    await other_process.open()
+    await pg.sql("ALTER SYSTEM SET synchronous_standby_names = 'absent'")
+    await pg.sql("SELECT pg_reload_conf(), pg_sleep(0.3)")
+    try:
+        async with asyncio.timeout(10):
+            assert desk.emil.user is not None
+            other_process.announce(Visit(case, desk.emil.user, "Emil Ek", "page"), present=True)
+            while other_process.others(case, desk.zoe) != [("Emil Ek", True)]:
+                await desk.post(f"/records/queries/{case}/writing", writing="true")
+                await asyncio.sleep(0.1)
+            await desk.read(case)
+    finally:
+        await pg.sql("ALTER SYSTEM RESET synchronous_standby_names")
+        await pg.sql("SELECT pg_reload_conf()")
+        await other_process.close()
+    assert await desk.marks(desk.emil, case) == set()
 
 
 async def test_concurrent_messages_bulk_changes_and_readers_do_not_deadlock(desk: Desk) -> None:

@@ -110,7 +110,7 @@ def _letter(row: Row) -> queue.Letter:
     )
 
 
-# now() is the same during a transaction, so `earlier` has the notifications of this one.
+# now() is the same during a transaction, so `earlier` has its notifications. It never repeats an event.
 _INSERT: Final = """
     INSERT INTO crm.notifications
         (id, user_id, event, record_kind, record_id, records, interaction_id, status, actor_id, on_page, by_mail)
@@ -123,7 +123,8 @@ _INSERT: Final = """
         JOIN crm.users u ON u.id = w.user_id AND u.role <> 'customer' AND u.active AND u.deleted_at IS NULL
         LEFT JOIN crm.notification_choices c ON c.event = %(event)s AND c.user_id = w.user_id,
         LATERAL (SELECT bool_or(n.on_page) AS on_page, bool_or(n.by_mail) AS by_mail FROM crm.notifications n
-                 WHERE %(secondary)s AND n.user_id = w.user_id AND n.at = now() AND n.record_id = %(record)s) earlier
+                 WHERE n.user_id = w.user_id AND n.at = now() AND n.record_id = %(record)s
+                 AND (%(secondary)s OR n.event = %(event)s)) earlier
     ) chosen WHERE on_page OR by_mail
     RETURNING id, user_id, on_page, by_mail
 """

@@ -104,6 +104,7 @@ def load(
             " WHERE c.relnamespace = 'crm'::regnamespace AND a.amname = 'gin' AND c.relkind = 'i'"
         )
         cursor.execute("ANALYZE crm.accounts, crm.contacts, crm.products, crm.queries, crm.requests, crm.interactions")
+        cursor.execute("CALL crm.find_customer_replies()")
     return counts
 
 

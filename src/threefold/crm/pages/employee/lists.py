@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from typing import Any
+from typing import Any, Final
 from urllib.parse import parse_qsl
 from uuid import UUID
 
@@ -33,6 +33,7 @@ from threefold.kernel.errors import BadInput
 from threefold.webui.text import plural, sentence
 
 router = APIRouter(include_in_schema=False)
+_MAX_REASONS: Final = 10
 
 
 @router.get("/records/{kind}")
@@ -47,8 +48,18 @@ async def _page(request: Request, ctx: RequestContext, kind: RecordType, wrong: 
     async with ctx.read() as connection:
         context = await _context(connection, ctx, kind, request)
     if wrong is not None:
-        context["wrong"] = error_alert(wrong)
+        context["wrong"] = _bulk_error(kind, wrong, context["rows"])
     return render(request, "employee/list.html", context)
+
+
+def _bulk_error(kind: RecordType, error: Exception, rows: list[Row]) -> dict[str, Any]:
+    """The alert for a refused bulk change. Its reasons name a field, or a record by its title."""
+    fields: dict[str, str] = getattr(error, "fields", {})
+    records_named = {str(row["id"]): str(row[kind.title]) for row in rows if str(row["id"]) in fields}
+    names = {field.name: field.title for field in kind.fields} | records_named
+    reasons = [(names.get(name, kind.one.capitalize()), why) for name, why in list(fields.items())[:_MAX_REASONS]]
+    hint = {"hint": "Leave out these records and try again."} if records_named else {}
+    return error_alert(error) | hint | {"reasons": reasons}
 
 
 async def _context(connection: Connection, ctx: RequestContext, kind: RecordType, request: Request) -> dict[str, Any]:
@@ -60,10 +71,12 @@ async def _context(connection: Connection, ctx: RequestContext, kind: RecordType
     wrong = None
     turned = [(name, texts[name]) for name in ("after", "before") if texts.get(name)]
     try:
+        pairs = listing.with_typed_value(kind, pairs, texts)
         query = list_query.parse(kind, [*pairs, *turned])
         found = await records.page(connection, ctx.actor, kind, query)
     except BadInput as error:
         wrong = _filter_error(error)
+        pairs = listing.pairs_of([pair for pair in given if pair[0] != "ff"])
         query = list_query.parse(kind, [])
         found = await records.page(connection, ctx.actor, kind, query)
     columns = _columns(kind, texts.get("columns", ""), view)
@@ -180,7 +193,7 @@ def _batch(kind: RecordType, action: str, items: list[tuple[UUID, int]], texts: 
             field = next((each for each in listing.settable(kind) if f"set:{each.name}" == action), None)
             if field is None:
                 raise Invalid("no action selected", hint="choose an action")
-            value = record_forms.values_of([field], {field.name: texts.get(action, "")})
+            value = record_forms.values_of([field], {**texts, field.name: texts.get(action, "")})
             row = await batches.apply(tx, kind, items, value)
         body = json.dumps({"id": str(row["id"]), "records": row["records"]}).encode()
         return Reply(200, body)

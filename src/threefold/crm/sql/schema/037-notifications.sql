@@ -23,17 +23,24 @@ CREATE TABLE crm.case_reads (
     PRIMARY KEY (case_id, user_id)
 );
 
--- Open cases in which the customer waits for an answer now. They are not unread, because `messages` is 0.
-INSERT INTO crm.case_activity (case_id, kind, replied, is_open, at)
-SELECT c.id, 'queries', true, true, m.created_at FROM crm.queries c, LATERAL (
-    SELECT direction, created_at FROM crm.interactions WHERE query_id = c.id AND NOT internal AND deleted_at IS NULL
-    ORDER BY created_at DESC, id DESC LIMIT 1) m
-WHERE c.status IN ('new', 'open') AND c.deleted_at IS NULL AND m.direction = 'in'
-UNION ALL
-SELECT c.id, 'requests', true, true, m.created_at FROM crm.requests c, LATERAL (
-    SELECT direction, created_at FROM crm.interactions WHERE request_id = c.id AND NOT internal AND deleted_at IS NULL
-    ORDER BY created_at DESC, id DESC LIMIT 1) m
-WHERE c.status IN ('new', 'assigned', 'in progress') AND c.deleted_at IS NULL AND m.direction = 'in';
+-- Adds the open cases without a row in which the customer waits for an answer. They are read, because `messages` is 0.
+CREATE PROCEDURE crm.find_customer_replies() LANGUAGE plpgsql AS $$
+BEGIN
+    INSERT INTO crm.case_activity (case_id, kind, replied, is_open, at)
+    SELECT c.id, 'queries', true, true, m.created_at FROM crm.queries c, LATERAL (
+        SELECT direction, created_at FROM crm.interactions
+        WHERE query_id = c.id AND NOT internal AND deleted_at IS NULL
+        ORDER BY created_at DESC, id DESC LIMIT 1) m
+    WHERE c.status IN ('new', 'open') AND c.deleted_at IS NULL AND m.direction = 'in'
+    UNION ALL
+    SELECT c.id, 'requests', true, true, m.created_at FROM crm.requests c, LATERAL (
+        SELECT direction, created_at FROM crm.interactions
+        WHERE request_id = c.id AND NOT internal AND deleted_at IS NULL
+        ORDER BY created_at DESC, id DESC LIMIT 1) m
+    WHERE c.status IN ('new', 'assigned', 'in progress') AND c.deleted_at IS NULL AND m.direction = 'in'
+    ON CONFLICT DO NOTHING;
+END $$;
+CALL crm.find_customer_replies();
 
 CREATE TABLE crm.notifications (
     id             uuid PRIMARY KEY,
