@@ -98,6 +98,7 @@ def describe() -> None:
                         200, "The file.", headers=("Content-Disposition", "X-Content-Type-Options"), **given
                     ),
                 ),
-                about="Cells that a spreadsheet program would read as a formula start with an apostrophe.",
+                about="Cells that a spreadsheet program would read as a formula or change, such as 007, "
+                "start with an apostrophe.",
             )
         )

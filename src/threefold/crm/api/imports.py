@@ -1,4 +1,4 @@
-"""CSV imports: upload, dry run, import of all rows or none, and progress.
+"""Imports: upload, dry run, import, progress, the rows that are sent back, and undo.
 
 A small file is imported by the request that uploads it. A large file is uploaded with ``dry_run=true`` and started by a
 second request, which returns immediately; the progress is read with GET.
@@ -6,23 +6,36 @@ second request, which returns immediately; the progress is read with GET.
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import AsyncIterator
 from datetime import datetime
 from typing import Annotated, Any, Final, Literal
 from uuid import UUID
 
 from fastapi import Response
 from pydantic import Field as Constraint
+from starlette.responses import StreamingResponse
 
 from threefold.crm.api import models, params, replies, uploads
 from threefold.crm.api.models import RequestModel, ResponseModel
 from threefold.crm.api.operations import Body, Call, Handler, Operation, Param, Raw, SuccessResponse, add
-from threefold.crm.exchange import csv_reading, import_rules, imports
+from threefold.crm.exchange import csv_reading, file_reading, import_files, import_rules, imports, text_encoding
 from threefold.crm.model import permissions
 from threefold.crm.model.errors import Invalid
 from threefold.crm.model.record_types import RECORD_TYPES, RecordType
 from threefold.crm.request_context import Reply, Row, Tx
+from threefold.kernel.errors import NotFound
 
-MAX_FILE_BYTES: Final = csv_reading.CsvLimits().size
+MAX_FILE_BYTES: Final = csv_reading.MAX_BYTES
+_UNDO_WAIT_S: Final = 10.0
+_FILE_TYPES: Final = ("text/csv", "text/vcard", "application/vnd.openxmlformats-officedocument.spreadsheetml.sheet")
+_CSV_MEDIA: Final = "text/csv; charset=utf-8"
+_OPTIONS: Final = {
+    "bad_rows": "`refuse` (default): import all rows or none. `skip`: import the good rows.",
+    "empty_cells": "In an update, `keep` (default) the value of the record, or `clear` it.",
+    "decimal": "The decimal mark of amounts such as 1,234. Default: detect it from the whole column.",
+    "dates": "The order of day and month in dates such as 03/04/2026. Default: detect it from the whole column.",
+}
 _MAX_FAULTS_IN_ERROR: Final = 50  # a dry run returns up to a thousand
 _DELIMITERS: Final = {"comma": ",", "semicolon": ";", "tab": "\t", "bar": "|"}
 
@@ -46,10 +59,26 @@ class Map(RequestModel):
             description="How to handle a row whose record already exists.",
         ),
     ]
+    columns: Annotated[
+        list[Annotated[str, Constraint(max_length=60)]] | None,
+        Constraint(
+            default=None,
+            max_length=csv_reading.MAX_COLUMNS,
+            description="The field of each column, by position; empty skips the column. Replaces `mapping`.",
+        ),
+    ]
+    bad_rows: Annotated[Literal["refuse", "skip"] | None, Constraint(default=None, description=_OPTIONS["bad_rows"])]
+    empty_cells: Annotated[
+        Literal["keep", "clear"] | None, Constraint(default=None, description=_OPTIONS["empty_cells"])
+    ]
+    decimal: Annotated[
+        Literal["detect", "point", "comma"] | None, Constraint(default=None, description=_OPTIONS["decimal"])
+    ]
+    dates: Annotated[Literal["detect", "dmy", "mdy"] | None, Constraint(default=None, description=_OPTIONS["dates"])]
 
 
 class Fault(ResponseModel):
-    """An error in one row; the header is row 1. It never contains the content of the cell."""
+    """An error in one row, numbered as in a spreadsheet; row 0 means the whole file. It never quotes the cell."""
 
     row: int
     column: str
@@ -76,10 +105,52 @@ class Listed(ResponseModel):
     created_at: datetime
     created_by: UUID | None
     finished_at: datetime | None
+    source: Annotated[str, Constraint(description="The program that wrote the file; empty if unknown.")]
+    phase: Annotated[
+        Literal["", "checking", "writing", "undoing"], Constraint(description="`done` counts in each phase.")
+    ]
+    accounts_created: Annotated[int, Constraint(description="Accounts made from the company column.")]
+    undo_until: Annotated[datetime | None, Constraint(description="Null if the import cannot be undone.")]
+    undone_at: datetime | None
+    undone_by: UUID | None
+
+
+class ImportColumn(ResponseModel):
+    field: Annotated[str, Constraint(description="Empty if the column is left out.")]
+    reason: str
+    question: Annotated[str, Constraint(description="A field that this column and another one both fit.")]
+
+
+class PassedRow(ResponseModel):
+    row: int
+    why: str
+
+
+class KeptRecord(ResponseModel):
+    kind: str
+    id: UUID
+    why: str
+
+
+class ImportUndo(ResponseModel):
+    deleted: int
+    restored: int
+    kept: int
+    kept_records: Annotated[list[KeptRecord], Constraint(description="The first thousand.")]
 
 
 class Import(Listed):
     faults: Annotated[list[Fault], Constraint(description="The first thousand.")]
+    columns: Annotated[list[ImportColumn], Constraint(description="One for each entry of `header`.")]
+    header_row: Annotated[int, Constraint(description="The row with the column names; 0 if there is none.")]
+    options: dict[str, str]
+    notes: Annotated[list[str], Constraint(description="Values that are left out or replaced, and guesses.")]
+    passed_over: Annotated[
+        list[PassedRow],
+        Constraint(description="Titles, totals, blank rows and skipped duplicates; the first thousand."),
+    ]
+    files: Annotated[list[Literal["bad-rows", "skipped-rows"]], Constraint(description="The files to download.")]
+    undo: ImportUndo | None
 
 
 class Imports(ResponseModel):
@@ -90,37 +161,35 @@ def _import_error(row: Row) -> Invalid:
     problems: dict[str, str] = {}
     for fault in row["faults"][:_MAX_FAULTS_IN_ERROR]:
         place = f"row {fault['row']}" + (f", {fault['column']}" if fault["column"] else "")
-        problems.setdefault(place, fault["what"])
+        problems.setdefault(place, fault["what"] + (f": {fault['hint']}" if fault["hint"] else ""))
     return Invalid(
         f"{row['faulty']} of {row['rows']} rows have errors, so no row was imported",
         problems,
-        hint="correct them and send the file again; dry_run=true lists more of the errors",
+        hint="correct them and send the file again, or import the good rows with bad_rows=skip",
     )
+
+
+def _choices(given: dict[str, Any]) -> imports.Choices:
+    options = {name: given[name] for name in _OPTIONS if given.get(name)}
+    return imports.Choices(given.get("columns"), given.get("mapping"), given.get("duplicates"), options)
 
 
 def _upload_handler(kind: RecordType) -> Handler:
     async def uploading(call: Call) -> Response:
-        sent, query = await uploads.read(call.request, MAX_FILE_BYTES, also=("text/csv",)), call.query
-        name = query["name"] or sent.name or f"{kind.name}.csv"
+        query = call.query
+        async with uploads.spooled(call.request, MAX_FILE_BYTES, also=_FILE_TYPES) as (name, file):
+            delimiter = _DELIMITERS.get(query["delimiter"], "")
+            opened = await asyncio.to_thread(file_reading.open_file, file, query["encoding"] or "", delimiter)
 
-        async def work(tx: Tx) -> Reply:
-            row = await imports.upload(
-                tx,
-                kind,
-                name,
-                sent.data,
-                encoding=query["encoding"] or "",
-                delimiter=_DELIMITERS.get(query["delimiter"], ""),
-            )
-            if query["dry_run"]:
-                row = await imports.dry_run(tx, row["id"], duplicates=query["duplicates"])
-            else:
-                row = await imports.run(tx, row["id"], duplicates=query["duplicates"])
-                if row["status"] == "refused":
+            async def work(tx: Tx) -> Reply:
+                row = await imports.upload(tx, kind, query["name"] or name or f"{kind.name}.csv", opened)
+                row = await (imports.dry_run if query["dry_run"] else imports.run)(tx, row["id"], _choices(query))
+                if row["status"] == "refused" and not query["dry_run"]:
                     raise _import_error(row)
-            return replies.value(row, status=201, headers={"Location": f"{replies.PREFIX}/imports/{row['id']}"})
+                return replies.value(row, status=201, headers={"Location": f"{replies.PREFIX}/imports/{row['id']}"})
 
-        return replies.response(await call.ctx.write(work))
+            with opened.file:
+                return replies.response(await call.ctx.write(work))
 
     return uploading
 
@@ -141,7 +210,9 @@ async def _check_import(call: Call) -> Response:
     options = models.provided_fields(call.body) if call.body is not None else {}
 
     async def work(tx: Tx) -> Reply:
-        row = await imports.dry_run(tx, call.id, options.get("mapping"), options.get("duplicates"))
+        row = await imports.dry_run(tx, call.id, _choices(options))
+        if options.get("mapping") is not None or options.get("columns") is not None:
+            imports.refuse_open_points(row)
         return replies.value(row)
 
     return replies.response(await call.ctx.write(work))
@@ -156,6 +227,47 @@ async def _start_import(call: Call) -> Response:
     return replies.response(replies.value(row, status=202))
 
 
+async def _undo_import(call: Call) -> Response:
+    started: list[Row] = []
+
+    async def work(tx: Tx) -> Reply:
+        started.append(await imports.announce(tx, call.id, "undo"))
+        return replies.value(started[0], status=202)
+
+    await call.ctx.write(work)
+    if started:  # otherwise the request is a repetition with the same Idempotency-Key
+        task = imports.start(call.request.app.state.run_import, call.ctx.actor, call.id, "undo")
+        if (await asyncio.wait({task}, timeout=_UNDO_WAIT_S))[0]:
+            return replies.response(replies.value(task.result()))
+    async with call.ctx.read() as connection:
+        row = await imports.get(connection, call.ctx.actor, call.id)
+    return replies.response(replies.value(row, status=200 if row["undone_at"] else 202))
+
+
+def _rows_handler(name: str) -> Handler:
+    async def pieces(call: Call) -> AsyncIterator[bytes]:
+        number = 0
+        while True:
+            async with call.ctx.read() as connection:  # a slow client holds no connection
+                data = await import_files.chunk(connection, call.id, name, number)
+            if not data:
+                return
+            yield data
+            number += 1
+
+    async def downloading(call: Call) -> Response:
+        async with call.ctx.read() as connection:
+            row = await imports.get(connection, call.ctx.actor, call.id)
+        if name not in row["files"]:
+            hint = f"such a file is deleted after {import_files.KEPT_DAYS} days, and by an erasure"
+            raise NotFound(f"this import has no file of {name.replace('-', ' ')}", hint=hint)
+        call.ctx.audit_action("exported", "imports", call.id, file=name)
+        headers = {"Content-Disposition": f'attachment; filename="{name}.csv"', "X-Content-Type-Options": "nosniff"}
+        return StreamingResponse(pieces(call), headers=headers, media_type=_CSV_MEDIA)
+
+    return downloading
+
+
 async def _cancel_import(call: Call) -> Response:
     async def work(tx: Tx) -> Reply:
         return replies.value(await imports.cancel(tx, call.id))
@@ -166,8 +278,9 @@ async def _cancel_import(call: Call) -> Response:
 _UPLOAD_PARAMETERS: Final = (
     Param("dry_run", "Check the file without importing it.", params.YesNo, default=False),
     params.NAME,
-    Param("encoding", "The encoding, if it cannot be detected.", params.choice(*csv_reading.ENCODINGS)),
+    Param("encoding", "The encoding, if it cannot be detected.", params.choice(*text_encoding.ENCODINGS)),
     Param("delimiter", "The delimiter, if it cannot be detected.", params.choice(*_DELIMITERS)),
+    *(Param(name, about, params.choice(*import_rules.OPTIONS[name])) for name, about in _OPTIONS.items()),
 )
 CSV: Final = Raw(
     {
@@ -176,7 +289,7 @@ CSV: Final = Raw(
         uploads.FORM: uploads.AS_FORM,
     },
     f"The file, of at most {MAX_FILE_BYTES // 2**20} MiB: either the body itself, or the part `file` of a form. "
-    "The first row must have the column names.",
+    "CSV, an Excel workbook (.xlsx) or vCard.",
 )
 
 
@@ -189,7 +302,7 @@ def _describe(kind: RecordType) -> None:
             "POST",
             f"/imports/{kind.name}",
             f"import{kind.one.capitalize()}",
-            f"Import {kind.name} from a CSV file, all rows or none",
+            f"Import {kind.name} from a file",
             tag="imports",
             kind=kind.name,
             handler=_upload_handler(kind),
@@ -200,7 +313,8 @@ def _describe(kind: RecordType) -> None:
                 SuccessResponse(201, "The rows are imported, or checked by a dry run.", Import, headers=("Location",)),
             ),
             writes=True,
-            about="If rows have errors, the status is 422 and `fields` lists them. With `dry_run=true` the file is "
+            about="If rows have errors, the status is 422 and `fields` lists them, unless `bad_rows` is `skip`. "
+            "With `dry_run=true` the file is "
             "stored: change the mapping with POST /imports/{id}/check, then import it with POST /imports/{id}/run.",
         )
     )
@@ -272,3 +386,36 @@ def describe() -> None:
             **common,
         )
     )
+    _describe_results(common)
+
+
+def _describe_results(common: dict[str, Any]) -> None:
+    add(
+        Operation(
+            "POST",
+            "/imports/{id}/undo",
+            "undoImport",
+            f"Undo an import, for {import_files.KEPT_DAYS} days",
+            handler=_undo_import,
+            responses=(
+                SuccessResponse(200, "The import is undone; `undo` lists what is kept.", Import),
+                SuccessResponse(202, "The undo continues; read its progress with GET.", Import),
+            ),
+            writes=True,
+            **common,
+        )
+    )
+    headers = ("Content-Disposition", "X-Content-Type-Options")
+    file = SuccessResponse(200, "The file.", media=_CSV_MEDIA, schema={"type": "string"}, headers=headers)
+    for name in import_files.ROW_FILES.values():
+        add(
+            Operation(
+                "GET",
+                f"/imports/{{id}}/{name}.csv",
+                f"download{name.title().replace('-', '')}",
+                f"Download the {name.replace('-', ' ')} of an import, each with its reason",
+                handler=_rows_handler(name),
+                responses=(file,),
+                **common,
+            )
+        )

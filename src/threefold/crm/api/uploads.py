@@ -5,14 +5,18 @@ The whole body is read before a transaction begins, so that a slow client does n
 
 from __future__ import annotations
 
-from collections.abc import AsyncGenerator
+import asyncio
+import tempfile
+from collections.abc import AsyncGenerator, AsyncIterator
+from contextlib import asynccontextmanager
 from dataclasses import dataclass
-from typing import Any, Final
+from typing import IO, Any, Final
 
 from fastapi import Request
-from starlette.datastructures import UploadFile
+from starlette.datastructures import FormData, UploadFile
 from starlette.exceptions import HTTPException
 from starlette.formparsers import MultiPartException, MultiPartParser
+from starlette.requests import ClientDisconnect
 
 from threefold.crm.api import request_parsing
 from threefold.crm.model.errors import Invalid
@@ -48,18 +52,69 @@ async def read(request: Request, max_bytes: int, *, also: tuple[str, ...] = ()) 
     return UploadedFile("", media_type, await request_parsing.body(request, max_bytes))
 
 
+@asynccontextmanager
+async def spooled(
+    request: Request, max_bytes: int, *, also: tuple[str, ...] = ()
+) -> AsyncIterator[tuple[str, IO[bytes]]]:
+    """Like `read`, for large files: yields the declared name and a temporary file without a path."""
+    media_type = request_parsing.media_type(request)
+    if media_type not in (FORM, "application/octet-stream", *also):
+        raise HTTPException(415, f"send the file as application/octet-stream or in a form ({FORM})")
+    if media_type != FORM:
+        with tempfile.TemporaryFile() as file:
+            async for part in _limited(request, max_bytes, 0):
+                await asyncio.to_thread(file.write, part)
+            yield "", file
+        return
+    form = await _parse_form(request, _limited(request, max_bytes, _FORM_OVERHEAD))
+    try:
+        sent = _file_of(form)
+        if (sent.size or 0) > max_bytes:
+            raise _too_large(max_bytes)
+        yield sent.filename or "", sent.file
+    finally:
+        await form.close()
+
+
+async def _limited(request: Request, max_bytes: int, overhead: int) -> AsyncGenerator[bytes, None]:
+    declared, left = request.headers.get("content-length", ""), max_bytes + overhead
+    if declared.isascii() and declared.isdigit() and int(declared[:20]) > left:
+        raise _too_large(max_bytes)
+    try:
+        async for part in request.stream():
+            left -= len(part)
+            if left < 0:
+                raise _too_large(max_bytes)
+            yield part
+    except ClientDisconnect:
+        raise BadInput("the body is incomplete: the client closed the connection", hint="send it again") from None
+
+
+def _too_large(max_bytes: int) -> HTTPException:
+    return HTTPException(413, f"the file is larger than {max_bytes // 2**20} MiB")
+
+
+async def _parse_form(request: Request, stream: AsyncGenerator[bytes, None]) -> FormData:
+    try:
+        return await MultiPartParser(request.headers, stream, max_files=1, max_fields=1).parse()
+    except (MultiPartException, KeyError, UnicodeDecodeError) as error:
+        raise BadInput("invalid form", hint=str(getattr(error, "message", "")).lower()) from None
+
+
+def _file_of(form: FormData) -> UploadFile:
+    file = form.get("file")
+    if not isinstance(file, UploadFile):
+        raise Invalid("the form contains no file", {"file": "is required"}, hint="name the part 'file'")
+    return file
+
+
 async def _read_form(request: Request, content: bytes, max_bytes: int) -> UploadedFile:
     async def stream() -> AsyncGenerator[bytes, None]:
         yield content
 
+    form = await _parse_form(request, stream())
     try:
-        form = await MultiPartParser(request.headers, stream(), max_files=1, max_fields=1).parse()
-    except (MultiPartException, KeyError, UnicodeDecodeError) as error:
-        raise BadInput("invalid form", hint=str(getattr(error, "message", "")).lower()) from None
-    try:
-        file = form.get("file")
-        if not isinstance(file, UploadFile):
-            raise Invalid("the form contains no file", {"file": "is required"}, hint="name the part 'file'")
+        file = _file_of(form)
         data = await file.read()
     finally:
         await form.close()

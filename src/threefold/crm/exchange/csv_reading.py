@@ -1,189 +1,197 @@
-"""Reads CSV files: detects the encoding, the delimiter and the fields of the columns, and reports malformed rows.
+"""Reads a CSV file row by row, in memory that does not depend on its size: the delimiter, the header and the rows.
 
-The encoding is never guessed, because a wrong guess would change data silently. A file must be UTF-8 or begin with a
-byte order mark; otherwise it is rejected with the position of the first invalid byte, and the caller may name the
-encoding. Rows are numbered as in a spreadsheet: the header is row 1, and a row with line breaks in a cell is one row.
-
-This module does no input or output.
+Rows are numbered as in a spreadsheet: a row with line breaks in a cell is one row. This module reads only the file
+that it is given.
 """
 
 from __future__ import annotations
 
-import codecs
 import csv
+import io
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections import deque
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
-from typing import Final
+from itertools import chain, islice
+from typing import IO, Final
 
+from threefold.crm.exchange import column_names, import_cells, table_layout, text_encoding
+from threefold.crm.exchange.table_layout import Record
 from threefold.crm.model.errors import Invalid
 
-ENCODINGS: Final = ("utf-8", "utf-16", "cp1252", "latin-1")  # that a caller may name
+MAX_BYTES: Final = 150 * 2**20
+MAX_ROWS: Final = 500_000
+MAX_COLUMNS: Final = 2_000
 DELIMITERS: Final = (",", ";", "\t", "|")
-MAX_COLUMNS: Final = 100
-_LINE = re.compile(r"[^\r\n]*(?:\r\n|\n|\r)|[^\r\n]+")
-_FORMULA = re.compile(r"'*[=+\-@\t\r]")
-_MARKS = ((codecs.BOM_UTF8, "utf-8-sig"), (codecs.BOM_UTF16_LE, "utf-16"), (codecs.BOM_UTF16_BE, "utf-16"))
-_WIDE = (codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)
-_SAVE_AS = "save the file as 'CSV UTF-8', or choose its encoding"
+SPLIT_HINT: Final = "split it into several files"
+QUOTE_HINT: Final = 'put cells that contain the delimiter or a line break in "quotes"'
+_MAX_ROW_LENGTH: Final = 2**21  # characters
+_MAX_NAME_LENGTH: Final = 200
+_SEP_LINE: Final = re.compile(r'"?sep=(.)"?[,;\t]*\s*', re.IGNORECASE)
+_TYPOGRAPHIC: Final = "\u201c\u201d\u201e"
+_NOT_STRUCTURE: Final = bytes(set(range(256)) - set(b'"\n'))
+_AS_CONTENT: Final = bytes(byte if byte == ord("\n") else ord("x") for byte in range(256))
 
-
-@dataclass(frozen=True, slots=True)
-class CsvLimits:
-    """The limits for one file."""
-
-    size: int = 32 * 2**20
-    rows: int = 500_000
-    cell: int = 20_000  # characters
-
-
-@dataclass(frozen=True, slots=True)
-class RowError:
-    """An error in one row. It names the row and the column, and never quotes the cell, because faults are stored."""
-
-    row: int
-    column: str
-    what: str
-    hint: str = ""
+csv.field_size_limit(_MAX_ROW_LENGTH)
 
 
 @dataclass(frozen=True, slots=True)
 class Sheet:
-    """A decoded file with its header. The rows below the header are not checked yet."""
+    """How to read a file. ``header_row``: the number of the row with the column names; 0 if there is none."""
 
-    text: str
     encoding: str
     delimiter: str
     header: tuple[str, ...]
+    header_row: int
 
 
-def open_sheet(data: bytes, encoding: str = "", delimiter: str = "", limits: CsvLimits | None = None) -> Sheet:
-    """Decode a file and read its header. Raises Invalid for a file that is no CSV table or is too large."""
-    max_size = (limits or CsvLimits()).size
-    if len(data) > max_size:
-        raise Invalid(f"the file is larger than {max_size // 2**20} MiB", hint="split it into several files")
-    text, found = decode(data, encoding)
-    if (at := text.find("\0")) >= 0:
-        raise Invalid(f"not a CSV file: line {text.count(chr(10), 0, at) + 1} contains a NUL character", hint=_SAVE_AS)
-    if not text.strip():
-        raise Invalid("the file is empty", hint="the first row must contain the column names")
+def open_sheet(file: IO[bytes], encoding: str, delimiter: str = "") -> Sheet:
+    """Find the delimiter and the header. Raises Invalid for a file that is no CSV table."""
     if delimiter and delimiter not in DELIMITERS:
         raise Invalid("invalid delimiter", {"delimiter": "must be one of , ; | or a tab"})
-    delimiter = delimiter or detect_delimiter(text)
-    header = tuple(name.strip() for name in next(_records(text, delimiter), []))
-    _check_header(header)
-    return Sheet(text, found, delimiter, header)
+    if not delimiter and (named := _SEP_LINE.fullmatch(next(lines(file, encoding), ""))) and named[1] in DELIMITERS:
+        delimiter = named[1]
+    choices = [_tried(file, encoding, each) for each in ([delimiter] if delimiter else DELIMITERS)]
+    _, sheet = max(choices, key=lambda choice: choice[0])
+    if not sheet.header:
+        raise Invalid("the file is empty", hint="the first row must contain the column names")
+    if len(sheet.header) > MAX_COLUMNS:
+        raise Invalid(f"the file has more than {MAX_COLUMNS:,} columns", hint="export fewer columns")
+    return sheet
 
 
-def decode(data: bytes, encoding: str = "") -> tuple[str, str]:
-    """Decode the file. Returns its text and its encoding."""
-    if data.startswith(_WIDE):  # checked before UTF-16, because the UTF-32 mark begins with the UTF-16 mark
-        raise Invalid("unsupported encoding: UTF-32", hint=_SAVE_AS)
-    marked = next((name for mark, name in _MARKS if data.startswith(mark)), "")
-    if encoding and encoding not in ENCODINGS:
-        raise Invalid("unsupported encoding", {"encoding": f"must be one of {', '.join(ENCODINGS)}"})
-    name = marked or encoding or "utf-8"
-    if name == "utf-16" and not marked:
-        name = "utf-16-le"
-    try:
-        return data.decode(name), name.removesuffix("-sig")
-    except UnicodeDecodeError as error:
-        line = data.count(b"\n", 0, error.start) + 1
-        odd = data[error.start : error.start + 1].hex().upper()
-        raise Invalid(
-            f"the file is not valid {name.removesuffix('-sig')}: byte {odd} in line {line}", hint=_SAVE_AS
-        ) from None
+def rows(file: IO[bytes], sheet: Sheet) -> Iterator[Record]:
+    """All rows except the header. A record has at least one cell for each column. Raises Invalid for too many."""
+    width, count = len(sheet.header), 0
+    records = _records(lines(file, sheet.encoding), sheet.delimiter)
+    for row in table_layout.classified(records, sheet.header, sheet.header_row):
+        count += not row.passed
+        if count > MAX_ROWS:
+            raise too_many_rows()
+        if row.passed or row.error or len(row.cells) == width:
+            yield row
+        elif "".join(row.cells[width:]).strip():
+            yield row._replace(error=f"has {len(row.cells)} cells, the header has {width}")
+        else:  # some programs leave out empty cells at the end
+            yield row._replace(cells=(row.cells + [""] * width)[:width])
 
 
-def detect_delimiter(text: str) -> str:
-    """The most frequent delimiter in the header, outside quotes. A header with one column gives a comma."""
-    counts = dict.fromkeys(DELIMITERS, 0)
-    quoted = False
-    for character in text[:10_000]:
-        if character == '"':
-            quoted = not quoted
-        elif not quoted and character in counts:
-            counts[character] += 1
-        elif not quoted and character in "\r\n" and any(counts.values()):
-            break
-    return max(counts, key=lambda delimiter: counts[delimiter])
+def count_rows(file: IO[bytes], sheet: Sheet) -> int:
+    """Count the filled rows below the header without parsing them. Raises Invalid for too many, or for invalid bytes.
 
-
-def rows(sheet: Sheet, faults: list[RowError], limits: CsvLimits | None = None) -> Iterator[tuple[int, list[str]]]:
-    """Yield each row below the header with its number and one cell for each column. Errors are added to ``faults``.
-
-    Empty rows are skipped. Raises Invalid if the rest of the file cannot be parsed, or if there are too many rows.
+    This takes a fraction of a second. Quotes inside cells and blank lines inside quotes make the number too low.
     """
-    allowed = limits or CsvLimits()
-    width = len(sheet.header)
-    records = _records(sheet.text, sheet.delimiter)
-    next(records)
-    number = 1
-    for number, cells in enumerate(records, 2):
-        if number > allowed.rows + 1:
-            raise Invalid(f"the file has more than {allowed.rows} rows", hint="split it into several files")
-        if not any(cells):
-            continue
-        if len(cells) != width:
-            if any(cells[width:]):
-                faults.append(RowError(number, "", f"has {len(cells)} cells, the header has {width}", _QUOTE_HINT))
-                continue
-            cells = (cells + [""] * width)[:width]  # noqa: PLW2901 - some programs leave out empty cells at the end
-        if len(max(cells, key=len)) > allowed.cell:
-            long = next(index for index, cell in enumerate(cells) if len(cell) > allowed.cell)
-            faults.append(RowError(number, sheet.header[long], f"has more than {allowed.cell} characters"))
-            continue
-        yield number, cells
-
-
-_QUOTE_HINT = 'put cells that contain the delimiter or a line break in "quotes"'
+    filled, quoted, last = 0, False, b""
+    for text in chain(text_encoding.text_blocks(file, sheet.encoding), "\n"):
+        block = text.encode(errors="replace")
+        content = last + block.translate(_AS_CONTENT, b' ,;|\t\r"')
+        pieces = block.translate(None, _NOT_STRUCTURE).replace(b'""', b"").split(b'"')
+        filled += content.count(b"x\n") - sum(map(len, pieces[0 if quoted else 1 :: 2]))
+        quoted, last = quoted != (len(pieces) % 2 == 0), content[-1:]
+        if filled - sheet.header_row > MAX_ROWS:
+            raise too_many_rows()
+    return max(filled - sheet.header_row, 0)
 
 
 def escape_formula(cell: str) -> str:
-    """Prefix a cell that a spreadsheet would run as a formula with an apostrophe. `unescape_formula` removes it."""
-    return f"'{cell}" if _FORMULA.match(cell) else cell
+    """A cell of a report: only a formula gets an apostrophe, so that numbers and dates stay what they are."""
+    return f"'{cell}" if import_cells.FORMULA.match(cell) else cell
 
 
-def unescape_formula(cell: str) -> str:
-    return cell[1:] if cell.startswith("'") and _FORMULA.match(cell) else cell
+def too_many_rows() -> Invalid:
+    return Invalid(f"the file has more than {MAX_ROWS} rows", hint=SPLIT_HINT)
 
 
-def map_columns(header: Sequence[str], words: Mapping[str, Sequence[str]]) -> dict[str, str]:
-    """Map columns to fields by name. ``words``: the known names for each field. Each field is mapped at most once."""
-    known = {_normalized(word): field for field, several in words.items() for word in several}
-    found: dict[str, str] = {}
-    for column in header:
-        field = known.get(_normalized(column))
-        if field and field not in found.values():
-            found[column] = field
-    return found
+def lines(file: IO[bytes], encoding: str) -> Iterator[str]:
+    """The lines of the file with their line breaks. Only one such iterator can be in use at a time."""
+    file.seek(0)
+    text = io.TextIOWrapper(_Borrowed(file), text_encoding.codec_of(encoding), errors="replace", newline="")
+    number = 0
+    while line := text.readline(_MAX_ROW_LENGTH):
+        number += 1
+        if "\0" in line:
+            raise Invalid(f"not a CSV file: line {number} contains a NUL character", hint=text_encoding.SAVE_AS)
+        if len(line) == _MAX_ROW_LENGTH:
+            raise Invalid(f"line {number} is longer than {_MAX_ROW_LENGTH:,} characters", hint="shorten its cells")
+        yield line
 
 
-def _normalized(name: str) -> str:
-    return "".join(filter(str.isalnum, name.casefold()))
+class _Borrowed(io.BufferedIOBase):
+    """A view of a file for TextIOWrapper, which closes its file when it is discarded."""
+
+    name = ""
+
+    def __init__(self, file: IO[bytes]) -> None:
+        self._file = file
+
+    def readable(self) -> bool:
+        return True
+
+    def read1(self, size: int = -1, /) -> bytes:
+        return self._file.read(max(size, 2**16))
 
 
-def _records(text: str, delimiter: str) -> Iterator[list[str]]:
-    # Iterate over the lines of the existing text: StringIO would copy it, with four bytes for each character.
-    reader = csv.reader((line[0] for line in _LINE.finditer(text)), delimiter=delimiter, strict=True)
+def _tried(file: IO[bytes], encoding: str, delimiter: str) -> tuple[tuple[float, bool, int], Sheet]:
+    """The layout with this delimiter, and how well it fits: known column names, and rows as wide as the header."""
+    head = list(islice(_records(lines(file, encoding), delimiter), table_layout.HEAD_ROWS))
+    header = table_layout.header_of(head)
+    below = [row for row in head if row.number > (header.number if header else 0) and any(map(str.strip, row.cells))]
+    cells = header.cells if header else [""] * max((len(row.cells) for row in below), default=0)
+    names = tuple(" ".join(import_cells.clean(cell).split())[:_MAX_NAME_LENGTH] for cell in cells)
+    even = sum(len(row.cells) == len(names) and not row.error for row in below) / len(below) if below else 1
+    score = column_names.known_names(names) + (2 * even if len(names) > 1 else 0) - bool(header and header.error)
+    rare = delimiter != "," and len(names) > 1  # commas are also common inside cells
+    return (score, rare, len(names)), Sheet(encoding, delimiter, names, header.number if header else 0)
+
+
+def _records(source: Iterable[str], delimiter: str) -> Iterator[Record]:
+    """Parse the lines. A row with a wrong quote ends at its first line, so that it cannot swallow other rows."""
+    rest = _plain_quotes(iter(source), delimiter)
+    again: deque[str] = deque()
+    taken: list[str] = []  # the lines of the current row
+
+    def feed() -> Iterator[str]:
+        while line := again.popleft() if again else next(rest, ""):
+            taken.append(line)
+            yield line
+
+    number = 0
+    while True:
+        try:
+            for cells in csv.reader(feed(), delimiter=delimiter, strict=True, skipinitialspace=True):
+                number += 1
+                named = number == 1 and _SEP_LINE.fullmatch(taken[0])
+                taken.clear()
+                yield Record(number, cells, "names the delimiter" if named else "")
+        except csv.Error:
+            number += 1
+            row, used = _repaired(number, taken, delimiter)
+            again.extendleft(reversed(taken[used:]))
+            taken.clear()
+            yield row
+        else:
+            return
+
+
+def _repaired(number: int, taken: list[str], delimiter: str) -> tuple[Record, int]:
+    """A row that strict parsing refused, and the number of its lines. Spaces after a closing quote are accepted."""
+    tidy = [re.sub(rf'" +(?={re.escape(delimiter)}|\r|$)', '"', line) for line in taken]
     try:
-        yield from reader
-    except csv.Error as error:
-        what = str(error)
-        if "field limit" in what:
-            what = "a cell does not end, or is too long"
-        elif "expected after" in what:
-            what = 'text after a closing quote; write a quote inside a cell as ""'
-        elif "unexpected end" in what:
-            what = "a quote is not closed"
-        raise Invalid(f"line {reader.line_num} cannot be read: {what}", hint=_QUOTE_HINT) from None
+        reader = csv.reader(tidy, delimiter=delimiter, strict=True, skipinitialspace=True)
+        return Record(number, next(reader)), reader.line_num
+    except csv.Error:
+        cells = taken[0].rstrip("\r\n").split(delimiter)
+        return Record(number, cells, error='has a quote that is not closed, or text after it; write a quote as ""'), 1
 
 
-def _check_header(header: Sequence[str]) -> None:
-    if len(header) > MAX_COLUMNS:
-        raise Invalid(f"the file has more than {MAX_COLUMNS} columns", hint="check the delimiter")
-    if any(len(name) > 200 for name in header):
-        raise Invalid("a column name has more than 200 characters", hint="the first row must contain the column names")
-    twice = sorted({name for name in header if name and header.count(name) > 1})
-    if twice:
-        raise Invalid(f"duplicate column '{twice[0]}'", hint="give each column its own name")
+def _plain_quotes(source: Iterator[str], delimiter: str) -> Iterator[str]:
+    """Replace typographic quotes around cells, which a word processor puts there, in lines without plain quotes."""
+    edge = re.escape(delimiter)
+    quoted = re.compile(rf"(^|{edge}) *[{_TYPOGRAPHIC}]([^{_TYPOGRAPHIC}]*)[{_TYPOGRAPHIC}] *(?={edge}|\r|$)")
+    inside = False  # a cell in plain quotes continues on this line
+    for line in source:
+        if '"' in line:
+            inside ^= line.count('"') % 2 == 1
+            yield line
+        else:
+            yield line if inside or line.isascii() else quoted.sub(r'\1"\2"', line)

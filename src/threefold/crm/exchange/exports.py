@@ -1,7 +1,8 @@
 """CSV export of a filtered and sorted list, streamed from the database.
 
-A cell that a spreadsheet would run as a formula gets a leading apostrophe. The import removes it again, so an exported
-file can be imported without changes. Money is in hundredths, times are in UTC, and several ids are separated by spaces.
+A text that a spreadsheet would run as a formula or change, such as 007, gets a leading apostrophe. The import removes
+it again, so an exported file can be imported without changes.
+Money is in hundredths, times are in UTC, and several ids are separated by spaces.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from typing import Any, Final
 
 from psycopg import sql
 
-from threefold.crm.exchange.csv_reading import escape_formula
+from threefold.crm.exchange import import_cells
 from threefold.crm.model import list_query, permissions
 from threefold.crm.model.actor import Actor
 from threefold.crm.model.errors import Invalid
@@ -86,7 +87,7 @@ def _cell(row: Row, name: str) -> str:
     if value is None:
         return ""
     if isinstance(value, str):
-        return escape_formula(value)
+        return import_cells.escape(value)
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, datetime):

@@ -1,55 +1,60 @@
-"""The fields that a CSV column can be mapped to, and the validation of cells as SQL conditions.
+"""The fields that a column can be mapped to, the options of an import, and the check of a mapping.
 
-The rules are the same as in validation.py, but PostgreSQL checks all rows in one statement. A test compares both
-versions. Cells arrive without surrounding whitespace; an empty cell means no value.
-
+A mapping has one target for each column, by position; an empty target leaves the column out.
 This module does no input or output.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
 from typing import Final
 
 from threefold.crm.model.errors import Invalid
 from threefold.crm.model.record_types import Field, FieldType, RecordType
 
-IMPORTED: Final = ("accounts", "contacts", "products")
+IMPORTED: Final = ("accounts", "contacts", "products", "deals")
 POLICIES: Final = ("refuse", "skip", "update", "create")  # for a row whose record already exists
-KEYS: Final = {"accounts": "name", "contacts": "email", "products": "sku"}
-YES: Final = ("true", "yes", "y", "1", "on", "t")
-NO: Final = ("false", "no", "n", "0", "off", "f")
+KEYS: Final = {"accounts": "name", "contacts": "email", "products": "sku", "deals": "name"}
+OPTIONS: Final = {  # the first value is the default
+    "bad_rows": ("refuse", "skip"),
+    "empty_cells": ("keep", "clear"),
+    "decimal": ("detect", "point", "comma"),
+    "dates": ("detect", "dmy", "mdy"),
+}
+OPT_OUTS: Final = ("do_not_contact", "opt_out_note", "subscribed", "may_call")  # every such column counts
+FIRST_FILLED: Final = ("email", "phone", "account", "account_id", "contact", "owner", "city", "country", "website")
 
-# Columns that are converted to another field.
-EXTRAS: Final[Mapping[str, tuple[Field, ...]]] = {
-    "accounts": (),
+_ID: Final = Field("id", label="ID of the record")
+_ACCOUNT: Final = (Field("account", label="Company", maximum=200), Field("account_id", label="ID of the company"))
+_OWNER: Final = Field("owner", label="Owner")
+# Targets that are converted to another field.
+_EXTRAS: Final[Mapping[str, tuple[Field, ...]]] = {
+    "accounts": (_OWNER, _ID),
     "contacts": (
-        Field("first_name", label="First name"),
-        Field("last_name", label="Last name"),
-        Field("account", label="Account (by its name)"),
+        Field("first_name"),
+        Field("middle_name"),
+        Field("last_name"),
+        *_ACCOUNT,
+        Field("opt_out_note", label="Do not contact, if filled"),
+        Field("subscribed", label="Subscribed (no: do not contact)"),
+        Field("may_call", label="May be called (no: do not contact)"),
+        _ID,
     ),
-    "products": (Field("price", label="Price (like 12.50)", maximum=18),),
+    "products": (Field("price"),),
+    "deals": (Field("value"), *_ACCOUNT, Field("contact"), Field("outcome", label="Won or lost"), _OWNER, _ID),
 }
-_COLUMN_NAMES: Final[Mapping[str, tuple[str, ...]]] = {
-    "full_name": ("contact", "contact name", "customer"),
-    "name": ("company", "company name", "account name", "product", "product name", "title"),
-    "email": ("mail", "email address", "mail address"),
-    "phone": ("telephone", "phone number", "tel", "mobile"),
-    "role": ("job title", "position", "function"),
-    "language": ("lang", "locale"),
-    "first_name": ("firstname", "given name", "forename"),
-    "last_name": ("lastname", "surname", "family name"),
-    "account": ("company", "account name", "company name", "organisation", "organization"),
-    "employees": ("staff", "size", "number of employees"),
-    "website": ("url", "web", "homepage"),
-    "industry": ("branch", "sector"),
-    "country": ("country code",),
-    "city": ("town",),
-    "sku": ("article number", "item number", "product code"),
-    "price": ("unit price", "amount"),
-    "price_cents": ("price in cents",),
-    "do_not_contact": ("opt out",),
-}
+_SUPPLIED_BY: Final = {"full_name": ("first_name", "last_name"), "price_cents": ("price",)}
+
+
+@dataclass(frozen=True, slots=True)
+class RowError:
+    """An error in one row. It names the row and the column, and never quotes the cell, because faults are stored."""
+
+    row: int
+    column: str
+    what: str
+    hint: str = ""
 
 
 def targets(kind: RecordType) -> dict[str, Field]:
@@ -57,38 +62,62 @@ def targets(kind: RecordType) -> dict[str, Field]:
     if kind.name not in IMPORTED:
         raise Invalid(f"{kind.name} cannot be imported", {"kind": f"must be one of {', '.join(IMPORTED)}"})
     fields = [field for field in kind.fields if not field.kept and field.type is not FieldType.ID]
-    return {field.name: field for field in (*fields, *EXTRAS[kind.name])}
+    return {field.name: field for field in (*fields, *_EXTRAS[kind.name])}
 
 
-def words(kind: RecordType) -> dict[str, tuple[str, ...]]:
-    """The column names that are mapped to each field automatically."""
-    labels = {name: () if name == "price_cents" else (field.title,) for name, field in targets(kind).items()}
-    found = {name: (name, *labels[name], *_COLUMN_NAMES.get(name, ())) for name in targets(kind)}
-    if kind.name == "contacts":
-        found["full_name"] = (*found["full_name"], "name")
+def title(field: Field) -> str:
+    return f"{field.title} in cents" if field.type is FieldType.CENTS else field.title
+
+
+def options_with_defaults(given: Mapping[str, str]) -> dict[str, str]:
+    if wrong := {name: "is not a valid option" for name, value in given.items() if value not in OPTIONS.get(name, ())}:
+        raise Invalid("invalid options", wrong)
+    return {name: given.get(name, values[0]) for name, values in OPTIONS.items()}
+
+
+def column_label(header: Sequence[str], at: int) -> str:
+    """The name of a column in messages; with its number if the name alone does not identify it."""
+    name = header[at]
+    return name if name and header.count(name) == 1 else f"{name} (column {at + 1})" if name else f"column {at + 1}"
+
+
+def by_position(header: Sequence[str], mapping: Mapping[str, str], current: Sequence[str]) -> list[str]:
+    """Convert a mapping by column name. It replaces ``current``, except for opt-out columns that it does not name."""
+    if wrong := {name[:60]: "is not a column of the file" for name in mapping if mapping[name] and name not in header}:
+        raise Invalid("invalid column mapping", wrong, hint="correct the mapping of these columns")
+    found = [
+        target if target in OPT_OUTS and name not in mapping else ""
+        for name, target in zip(header, current, strict=True)
+    ]
+    for at, name in enumerate(header):
+        if name in mapping and (header.index(name) == at or mapping[name] in OPT_OUTS):
+            found[at] = mapping[name]
     return found
 
 
-def check_mapping(kind: RecordType, header: tuple[str, ...], mapping: Mapping[str, str], duplicates: str) -> None:
-    """Raise Invalid for unknown columns or fields, for a field with two columns, and for a missing required field."""
+def by_name(header: Sequence[str], columns: Sequence[str]) -> dict[str, str]:
+    """The mapped columns by name. Of columns with the same name, the first one counts."""
+    found: dict[str, str] = {}
+    for name, target in zip(header, columns, strict=True):
+        if target:
+            found.setdefault(name, target)
+    return found
+
+
+def check_mapping(kind: RecordType, header: Sequence[str], columns: Sequence[str], duplicates: str) -> None:
+    """Raise Invalid for unknown fields, for a field with too many columns, and for an impossible policy."""
+    if len(columns) != len(header):
+        raise Invalid("invalid column mapping", {"columns": f"must have {len(header)} entries, one for each column"})
     known = targets(kind)
     wrong = {}
-    for column, target in mapping.items():
-        if column not in header:
-            wrong[column[:60]] = "is not a column of the file"
-        elif target not in known:
-            wrong[column[:60]] = f"unknown field {target[:60]}; must be one of {', '.join(known)}"
-    given = list(mapping.values())
-    for target in sorted(set(given)):
-        if given.count(target) > 1:
+    for at, target in enumerate(columns):
+        if target and target not in known:
+            wrong[column_label(header, at)[:60]] = f"unknown field {target[:60]}; must be one of {', '.join(known)}"
+        elif target and target not in (*OPT_OUTS, *FIRST_FILLED) and columns.count(target) > 1:
             wrong[target] = "two columns are mapped to this field"
-    if "full_name" in given and {"first_name", "last_name"} & set(given):
-        wrong["full_name"] = "map either the full name, or the first and last name"
-    if "price" in given and "price_cents" in given:
-        wrong["price"] = "map either the price, or the price in cents"
-    for target in required(kind):
-        if target not in given and not any(other in given for other in _ALTERNATIVES.get(target, ())):
-            wrong.setdefault(target, "is required: map a column to this field")
+    for amount in ("price", "value"):
+        if amount in columns and f"{amount}_cents" in columns:
+            wrong[amount] = f"map either the {amount}, or the {amount} in cents"
     if duplicates not in POLICIES:
         wrong["duplicates"] = f"must be one of {', '.join(POLICIES)}"
     elif duplicates == "create" and kind.name == "products":
@@ -97,98 +126,15 @@ def check_mapping(kind: RecordType, header: tuple[str, ...], mapping: Mapping[st
         raise Invalid("invalid column mapping", wrong, hint="correct the mapping of these columns")
 
 
-_ALTERNATIVES: Final = {"full_name": ("last_name", "first_name"), "price_cents": ("price",)}
+def missing(kind: RecordType, columns: Sequence[str], duplicates: str, source: str) -> list[str]:
+    """The required fields that have no column.
 
-
-def required(kind: RecordType) -> list[str]:
-    return [field.name for field in kind.fields if field.required]
-
-
-def problems(kind: RecordType, given: frozenset[str]) -> Iterator[tuple[str, str, str]]:
-    """Yield (field, SQL condition, message) for each rule. The condition is true for an invalid row ``s``.
-
-    ``s`` has one column for each mapped field.
+    An update needs only the column that identifies the record. The exports of other programs may lack a SKU or a price.
     """
-    for name, field in targets(kind).items():
-        if name in given:
-            yield from ((name, condition, what) for condition, what in _problems(field, f's."{name}"'))
-    if "first_name" in given or "last_name" in given:
-        both = " ".join(f"|| coalesce(s.\"{name}\", '')" for name in ("first_name", "last_name") if name in given)
-        last = "last_name" if "last_name" in given else "first_name"
-        yield last, f"('' {both}) = ''", "a name is required"
-        yield last, f"length('' {both}) > 199", "the full name has more than 200 characters"
-
-
-def _problems(field: Field, cell: str) -> Iterator[tuple[str, str]]:
-    filled = f"{cell} <> ''"
-    if field.required:
-        yield f"coalesce({cell}, '') = ''", "is required"
-    if field.type in (FieldType.TEXT, FieldType.LONG, FieldType.EMAIL):
-        yield f"length({cell}) > {field.maximum}", f"is longer than {field.maximum} characters"
-        # An explicit range, because PostgreSQL's class [[:cntrl:]] matches more characters than validation.py does.
-        # Line breaks have their own condition below.
-        odd = r"[\x01-\x08\x0b\x0c\x0e-\x1f\x7f]"
-        yield f"{cell} ~ '{odd}'", "contains a control character"
-        if field.type is not FieldType.LONG:
-            yield rf"{cell} ~ '[\n\r]'", "must be one line"
-        if field.minimum:
-            yield f"{filled} AND length({cell}) < {field.minimum}", f"must have {field.minimum} characters"
-    if field.type is FieldType.EMAIL:
-        part = '[^\\s@<>",;:]+'
-        yield (
-            f"""{filled} AND {cell} !~ '^{part}@{part}\\.[^\\s@<>",;:.]+$'""",
-            "must be an email address",
-        )
-    if field.name == "country":
-        yield f"length({cell}) = 1", "must be a two-letter code"
-    if field.type in (FieldType.INTEGER, FieldType.CENTS):
-        number = f"CASE WHEN {cell} ~ '^[+-]?[0-9]{{1,18}}$' THEN {cell}::bigint END"
-        yield f"{filled} AND {cell} !~ '^[+-]?[0-9]{{1,18}}$'", "must be a whole number"
-        yield (
-            f"{number} NOT BETWEEN {field.minimum} AND {field.maximum}",
-            f"must be from {field.minimum} to {field.maximum}",
-        )
-    if field.type is FieldType.BOOLEAN:
-        yield f"{filled} AND lower({cell}) NOT IN ({_listed(YES + NO)})", "must be yes or no"
-    if field.name == "price":
-        yield f"coalesce({cell}, '') = ''", "is required"
-        yield f"{filled} AND {cell} !~ '^[0-9]{{1,10}}([.,][0-9]{{1,2}})?$'", "must be an amount like 12.50"
-
-
-def values(kind: RecordType, given: frozenset[str]) -> dict[str, str]:
-    """The table's columns with the SQL expressions for their values, for the fields in ``given``."""
-    found = {name: _value(field, f's."{name}"') for name, field in targets(kind).items() if name in given}
-    if "first_name" in given or "last_name" in given:
-        parts = ", ".join(f"nullif(s.\"{name}\", '')" for name in ("first_name", "last_name") if name in given)
-        found["full_name"] = f"concat_ws(' ', {parts})"
-    if "price" in given:
-        found["price_cents"] = "(replace(s.\"price\", ',', '.')::numeric * 100)::bigint"
-    for name in EXTRAS[kind.name]:
-        found.pop(name.name, None)
-    return found
-
-
-def _value(field: Field, cell: str) -> str:
-    if field.type in (FieldType.INTEGER, FieldType.CENTS):
-        return f"nullif({cell}, '')::{'bigint' if field.type is FieldType.CENTS else 'integer'}"
-    if field.type is FieldType.BOOLEAN:
-        return f"coalesce(lower({cell}) IN ({_listed(YES)}), false)"
-    if field.type is FieldType.EMAIL:
-        return f"lower({cell})"
-    text = f"upper({cell})" if field.name in ("currency", "country") else cell
-    default = str(field.default or "").replace("'", "''")
-    return f"coalesce(nullif({text}, ''), '{default}')"
-
-
-def keyed(kind: RecordType, alias: str) -> tuple[str, str]:
-    """Two SQL expressions: the indexed key of a record, and the value that is equal for duplicates."""
-    name = f'{alias}."{KEYS[kind.name]}"'
-    if kind.name == "contacts":
-        return f"crm.email_key({name})", f"lower({name})"
-    if kind.name == "accounts":
-        return f"crm.name_key({name})", f"crm.bare({name})"
-    return name, name
-
-
-def _listed(several: tuple[str, ...]) -> str:
-    return ", ".join(f"'{each}'" for each in several)
+    key = KEYS[kind.name]
+    if key in columns and (duplicates == "update" or set(columns) & set(OPT_OUTS)):
+        return []
+    required = [field.name for field in kind.fields if field.required and field.type is not FieldType.ID]
+    if source and kind.name == "products":
+        required = ["name"]
+    return [name for name in required if not {name, *_SUPPLIED_BY.get(name, ())} & set(columns)]

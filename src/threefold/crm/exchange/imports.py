@@ -1,25 +1,32 @@
-"""CSV imports: upload a file, map its columns, check it without writing, and import it.
+"""Imports: upload a file, map its columns, check it without writing, import it, and undo it.
 
-One transaction imports all rows or none. COPY loads them into a temporary table, where SQL statements check and insert
-all rows at once (import_rules.py). Python handles single rows only to parse the file. Errors name the row and the
-column and never quote a cell, because they are stored.
+One transaction imports the rows: all or none, or the good ones if the option ``bad_rows`` is "skip". The file is
+streamed in every step, so memory does not depend on its size. Errors name the row and the column and never quote a
+cell, because they are stored.
 """
 
 from __future__ import annotations
 
 import asyncio
+import io
 import logging
-from collections.abc import Callable, Coroutine, Mapping
-from dataclasses import asdict
-from itertools import islice
-from typing import Any, Final, cast
+import tempfile
+from collections.abc import Callable, Coroutine, Mapping, Sequence
+from dataclasses import asdict, dataclass, field
+from typing import Any, Final
 from uuid import UUID
 
+from psycopg import sql
 from psycopg.types.json import Jsonb
 
-from threefold.crm.exchange import csv_reading, import_rules
-from threefold.crm.exchange.csv_reading import RowError, Sheet
-from threefold.crm.exchange.import_load import FAULTS_KEPT, ImportLoader, Progress
+from threefold.crm.exchange import column_mapping, file_reading, import_files, import_rules, import_undo
+from threefold.crm.exchange.column_mapping import Column
+from threefold.crm.exchange.csv_reading import Sheet
+from threefold.crm.exchange.file_reading import OpenedFile
+from threefold.crm.exchange.import_load import ImportLoader
+from threefold.crm.exchange.import_plan import LISTED, ImportPlan, Progress
+from threefold.crm.exchange.import_rules import RowError
+from threefold.crm.exchange.import_values import Reading
 from threefold.crm.model import permissions
 from threefold.crm.model.actor import Actor
 from threefold.crm.model.errors import Conflict, Invalid
@@ -31,47 +38,76 @@ from threefold.kernel.errors import NotFound, ThreefoldError
 
 _log = logging.getLogger(__name__)
 _running: set[asyncio.Task[Row]] = set()  # the event loop holds only weak references to tasks
-_COLUMNS: Final = (
+_LISTED_COLUMNS: Final = (
     "id, kind, filename, status, encoding, delimiter, header, mapping, duplicates, rows, done, created, updated,"
-    " skipped, faulty, faults, created_at, created_by, finished_at"
+    " skipped, faulty, created_at, created_by, finished_at, source, accounts_created, undone_at, undone_by,"
+    " CASE WHEN undone_at IS NULL AND undo_until > now() THEN undo_until END AS undo_until,"
+    " CASE WHEN progress_at > now() - interval '1 minute' THEN phase ELSE '' END AS phase"
 )
+_COLUMNS: Final = (
+    f"{_LISTED_COLUMNS}, faults, columns, header_row, options, file_notes || notes AS notes, passed_over, undo,"  # noqa: S608
+    " ARRAY(SELECT file FROM crm.import_chunks c WHERE c.import_id = imports.id AND number = 0 AND file <> 'upload'"
+    f" AND (finished_at IS NULL OR finished_at > now() - interval '{import_files.KEPT_DAYS} days') ORDER BY 1) AS files"
+)
+_NO_TIMEOUT: Final = "SET LOCAL statement_timeout = 0; SET LOCAL idle_in_transaction_session_timeout = '15min'"
+_NO_RESULT: Final = {"created": 0, "updated": 0, "skipped": 0, "faulty": 0, "accounts_created": 0, "notes": []}
+_PROGRESS_INTERVAL_S: Final = 1.0
+_CHOSEN: Final = "Chosen by a user."
 
 
-async def upload(
-    tx: Tx, kind: RecordType, filename: str, data: bytes, *, encoding: str = "", delimiter: str = ""
-) -> Row:
-    """Store a file and map its columns by their names. Raises Invalid for a file that is no CSV table."""
+@dataclass(frozen=True, slots=True)
+class Choices:
+    """Changes to how a file is read. What is omitted stays as it is.
+
+    ``columns``: the field of each column; None keeps a column as it is. ``mapping``: the fields by column name.
+    """
+
+    columns: Sequence[str | None] | None = None
+    mapping: Mapping[str, str] | None = None
+    duplicates: str | None = None
+    options: Mapping[str, str] = field(default_factory=dict)
+    kind: str | None = None
+
+
+def _no_progress(_phase: str, _done: int) -> None:
+    pass
+
+
+async def upload(tx: Tx, kind: RecordType, filename: str, file: OpenedFile | bytes) -> Row:
+    """Store a file and propose a field for each column. Raises Invalid for a file that is no table."""
     permissions.check(tx.actor, permissions.Permission.BULK, kind.name)
-    known = import_rules.words(kind)
-    sheet = await asyncio.to_thread(csv_reading.open_sheet, data, encoding, delimiter)
-    mapping = csv_reading.map_columns(sheet.header, known)
-    await tx.connection.execute(_DELETE_OLD_FILES)
+    opened = await asyncio.to_thread(file_reading.open_file, io.BytesIO(file)) if isinstance(file, bytes) else file
+    sheet, import_id = opened.sheet, tx.new_id()
+    columns = await asyncio.to_thread(column_mapping.propose, kind, sheet.header, opened.sample)
+    await import_files.expire(tx)
     tx.bulky = True
-    cursor = await tx.connection.execute(
-        f"INSERT INTO crm.imports (id, kind, filename, encoding, delimiter, header, mapping, data)"  # noqa: S608 - ours
-        f" VALUES (%s, %s, %s, %s, %s, %s, %s, %b) RETURNING {_COLUMNS}",
+    small = opened.file.seek(0, io.SEEK_END) <= import_files.CHUNK_BYTES
+    opened.file.seek(0)
+    await tx.connection.execute(
+        "INSERT INTO crm.imports (id, kind, filename, encoding, delimiter, header, header_row, mapping, data)"
+        " VALUES (%s, %s, %s, %s, %s, %s, %s, '{}', %b)",
         [
-            tx.new_id(),
+            import_id,
             kind.name,
-            filename[:200],
+            "".join(filter(str.isprintable, filename))[:200],
             sheet.encoding,
             sheet.delimiter,
             list(sheet.header),
-            Jsonb(mapping),
-            data,
+            sheet.header_row,
+            opened.file.read() if small else b"",
         ],
     )
-    row = (await cursor.fetchall())[0]
-    tx.changed.add(Change("imports", row["id"]))
-    return row
+    if not small:
+        await import_files.store(tx, import_id, import_files.UPLOAD, opened.file)
+    found = {"source": opened.source, "rows": opened.rows, "file_notes": opened.notes}
+    return await _update(tx, import_id, {**found, **_stored_columns(sheet.header, columns)})
 
 
 async def imports(connection: Connection, actor: Actor, limit: int = 50) -> list[Row]:
-    """The last imports, newest first, without their faults."""
+    """The last imports, newest first, without their details."""
     permissions.check(actor, permissions.Permission.BULK)
-    shown = _COLUMNS.replace(" faults,", "")
     cursor = await connection.execute(
-        f"SELECT {shown} FROM crm.imports ORDER BY created_at DESC, id DESC LIMIT %s".encode(),  # noqa: S608 - ours
+        f"SELECT {_LISTED_COLUMNS} FROM crm.imports ORDER BY created_at DESC, id DESC LIMIT %s".encode(),  # noqa: S608
         [limit],
     )
     return await cursor.fetchall()
@@ -80,77 +116,233 @@ async def imports(connection: Connection, actor: Actor, limit: int = 50) -> list
 async def get(connection: Connection, actor: Actor, import_id: UUID) -> Row:
     permissions.check(actor, permissions.Permission.BULK)
     cursor = await connection.execute(
-        f"SELECT {_COLUMNS} FROM crm.imports WHERE id = %s",  # noqa: S608 - the columns are ours
+        f"SELECT {_COLUMNS} FROM crm.imports WHERE id = %s".encode(),  # noqa: S608 - the columns are ours
         [import_id],
     )
     row = await cursor.fetchone()
     if row is None:
         raise NotFound("import not found")
-    return row
+    if row["columns"] is None:  # an import of an earlier version, or a cancelled one
+        header = row["header"]
+        named = {name: target for name, target in row["mapping"].items() if name in header}
+        row["columns"] = [asdict(Column(each)) for each in import_rules.by_position(header, named, [""] * len(header))]
+    return {**row, "options": import_rules.options_with_defaults(row["options"])}
 
 
-async def preview(connection: Connection, actor: Actor, import_id: UUID, many: int = 5) -> list[list[str]]:
+async def preview(connection: Connection, actor: Actor, import_id: UUID) -> list[list[str]]:
     """The first rows of the file, to help with mapping the columns."""
     row = await get(connection, actor, import_id)
-    sheet = await _sheet(connection, row)
-    return [cells for _, cells in islice(csv_reading.rows(sheet, []), many)]
+    start = await import_files.chunk(connection, import_id, import_files.UPLOAD, 0)
+    return await asyncio.to_thread(file_reading.sample, io.BytesIO(start), _sheet(row))
 
 
-async def dry_run(
-    tx: Tx, import_id: UUID, mapping: Mapping[str, str] | None = None, duplicates: str | None = None
-) -> Row:
-    """Check the file without writing records. Stores the mapping, the counts and the faults."""
-    row = await _begin(tx, import_id, mapping, duplicates)
+def open_points(row: Row) -> dict[str, str]:
+    """What the user must decide before the file can be imported, by field."""
+    kind, columns = RECORD_TYPES[row["kind"]], [Column(**each) for each in row["columns"]]
+    missing = import_rules.missing(kind, _fields(row), row["duplicates"], row["source"])
+    asked = column_mapping.questions(row["header"], columns)
+    unasked = [name for name in missing if not {name, name.removesuffix("_cents")} & set(asked)]
+    return dict.fromkeys(unasked, "is required: map a column to this field") | asked
+
+
+def refuse_open_points(row: Row) -> None:
+    if points := open_points(row):
+        hint = "upload with dry_run=true, then send `columns` to POST /imports/{id}/check"
+        raise Invalid("invalid column mapping", points, hint=hint)
+
+
+async def _configured(tx: Tx, import_id: UUID, choices: Choices | None) -> tuple[Row, dict[str, Any]]:
+    """Lock an unfinished import. Returns its row with the choices applied, and the changes to store."""
+    row = await _lock(tx, import_id)
+    if row["status"] in ("done", "cancelled"):
+        raise Conflict(f"this import is {row['status']}", hint="upload the file again")
+    choices = choices or Choices()
+    kind = RECORD_TYPES[choices.kind or row["kind"]]
+    if kind.name == row["kind"]:
+        columns = _chosen_columns(row, choices)
+    else:
+        permissions.check(tx.actor, permissions.Permission.BULK, kind.name)
+        sample = await preview(tx.connection, tx.actor, import_id)
+        columns = await asyncio.to_thread(column_mapping.propose, kind, row["header"], sample)
+    duplicates = choices.duplicates or row["duplicates"]
+    options = import_rules.options_with_defaults({**row["options"], **choices.options})
+    import_rules.check_mapping(kind, row["header"], [each.field for each in columns], duplicates)
+    changes = {
+        "kind": kind.name,
+        "duplicates": duplicates,
+        "options": options,
+        **_stored_columns(row["header"], columns),
+    }
+    return {**row, **changes}, changes
+
+
+def _chosen_columns(row: Row, choices: Choices) -> list[Column]:
+    old = [Column(**each) for each in row["columns"]]
+    chosen = choices.columns
+    if chosen is None and choices.mapping is not None:
+        chosen = import_rules.by_position(row["header"], choices.mapping, _fields(row))
+    if chosen is None:
+        return old
+    if len(chosen) != len(old):
+        raise Invalid("invalid column mapping", {"columns": f"must have {len(old)} entries, one for each column"})
+    columns = []
+    for column, target in zip(old, chosen, strict=True):
+        if target is None:
+            columns.append(Column("", _CHOSEN) if column.question and column.question in chosen else column)
+        else:
+            columns.append(column if target == column.field and not column.question else Column(target, _CHOSEN))
+    return columns
+
+
+async def dry_run(tx: Tx, import_id: UUID, choices: Choices | None = None, progress: Progress = _no_progress) -> Row:
+    """Check the file without writing records. Stores the choices, the counts and the faults."""
+    row, changes = await _configured(tx, import_id, choices)
+    if points := open_points(row):
+        await import_files.delete_rows(tx, import_id)
+        faults = [asdict(RowError(0, name, what)) for name, what in points.items()]
+        result: dict[str, Any] = {**_NO_RESULT, "status": "refused", "faults": faults, "passed_over": []}
+    else:
+        result = await _process(tx, row, progress, write=False)
+    return await _update(tx, import_id, {**changes, **result, "done": 0, "phase": ""})
+
+
+async def run(tx: Tx, import_id: UUID, choices: Choices | None = None, progress: Progress = _no_progress) -> Row:
+    """Import the rows. If bad rows are not to be skipped and there is one, the status is 'refused' instead."""
+    row, changes = await _configured(tx, import_id, choices)
+    refuse_open_points(row)
+    await tx.connection.execute("SELECT set_config('crm.reason', 'import', true)")
+    result = await _process(tx, row, progress, write=True) | {"done": 0, "phase": ""}
+    if result["status"] == "done":
+        until = tx.now + import_files.KEPT
+        result |= {"done": result["rows"], "data": None, "finished_at": tx.now, "undo_until": until}
+    return await _update(tx, import_id, {**changes, **result})
+
+
+async def _process(tx: Tx, row: Row, progress: Progress, *, write: bool) -> dict[str, Any]:
     tx.bulky = True
-    result = await _process(tx, row, write=False)
-    return await _store_result(tx, row, "refused" if result["faulty"] else "checked", result)
+    await tx.connection.execute(_NO_TIMEOUT)
+    kind, sheet = RECORD_TYPES[row["kind"]], _sheet(row)
+    staff = await _staff(tx.connection) if "owner" in _fields(row) else {}
+    plan = ImportPlan(
+        tx, Reading(kind, sheet.header, _fields(row), row["duplicates"], row["source"], row["options"], staff)
+    )
+    with tempfile.TemporaryFile() as file:
+        await import_files.load(tx.connection, row["id"], file)
+        await plan.copy(file, sheet, progress)
+        await plan.decide()
+        counts = await plan.counts()
+        refused = counts["faulty"] > 0 and row["options"]["bad_rows"] == "refuse"
+        if write and not refused:
+            await ImportLoader(plan, row["id"]).write(progress)
+        await import_files.delete_rows(tx, row["id"])
+        for verdict, many in (("bad", counts["faulty"]), ("skip", counts["skipped"])):
+            if many:
+                name = import_files.ROW_FILES[verdict]
+                await import_files.store_rows(tx, row["id"], name, (file, sheet), plan.reasons(verdict))
+    skipped = [(each.row, each.what) for each in await _first(plan, "skip")] if counts["skipped"] else []
+    return {
+        **counts,
+        "status": "refused" if refused else "done" if write else "checked",
+        "faults": [asdict(each) for each in await _first(plan, "bad")] if counts["faulty"] else [],
+        "passed_over": [{"row": at, "why": why} for at, why in sorted([*plan.passed, *skipped][:LISTED])],
+        "notes": [*await plan.notes(), *column_mapping.ignored_opt_outs(kind, sheet.header, _fields(row))],
+    }
 
 
-async def run(
-    tx: Tx,
-    import_id: UUID,
-    mapping: Mapping[str, str] | None = None,
-    duplicates: str | None = None,
-    progress: Progress | None = None,
+async def _first(plan: ImportPlan, verdict: str) -> list[RowError]:
+    found: list[RowError] = []
+    async for batch in plan.reasons(verdict):
+        found += batch
+        if len(found) >= LISTED:
+            break
+    return found[:LISTED]
+
+
+async def _staff(connection: Connection) -> dict[str, UUID]:
+    cursor = await connection.execute(
+        "SELECT key, min(id::text)::uuid AS id FROM crm.users, unnest(ARRAY[id::text, email, full_name]) key"
+        " WHERE role <> 'customer' AND deleted_at IS NULL GROUP BY key HAVING count(DISTINCT id) = 1"
+    )
+    return {row["key"].casefold(): row["id"] for row in await cursor.fetchall()}
+
+
+async def undo(tx: Tx, import_id: UUID, progress: Progress = _no_progress) -> Row:
+    """Reverse an import. Raises Conflict if it is not imported, is already undone, or is too old."""
+    row = await _lock(tx, import_id)
+    check_undoable(row)
+    await tx.connection.execute(f"{_NO_TIMEOUT}; SELECT set_config('crm.reason', 'undo of an import', true)".encode())
+    result = await import_undo.reverse(tx, import_id, progress)
+    ended = {"undone_at": tx.now, "undone_by": tx.actor.user, "phase": ""}
+    return await _update(tx, import_id, {"undo": result, "done": row["rows"], **ended})
+
+
+def check_undoable(row: Row) -> None:
+    if row["status"] != "done":
+        raise Conflict("nothing was imported from this file", hint="cancel the import to delete the file")
+    if row["undone_at"] is not None:
+        raise Conflict("this import is already undone", hint="restore single records from the recycle bin")
+    if row["undo_until"] is None:
+        hint = "delete the records from their list, or restore values from their history"
+        raise Conflict(f"this import cannot be undone: that is possible for {import_files.KEPT_DAYS} days", hint=hint)
+
+
+async def cancel(tx: Tx, import_id: UUID) -> Row:
+    """Cancel an import and delete its file."""
+    row = await _lock(tx, import_id)
+    if row["status"] in ("done", "cancelled"):
+        raise Conflict(f"this import is {row['status']}", hint="upload the file again")
+    return await _update(tx, import_id, {"status": "cancelled", "data": None, "finished_at": tx.now})
+
+
+async def announce(tx: Tx, import_id: UUID, action: str, choices: Choices | None = None) -> Row:
+    """Store the choices and show the import as busy, before `start` begins the action."""
+    if action == "undo":
+        check_undoable(await _lock(tx, import_id))
+        changes: dict[str, Any] = {"phase": "undoing"}
+    else:
+        changes = (await _configured(tx, import_id, choices))[1] | {"status": "running", "phase": "checking"}
+    return await _update(tx, import_id, {**changes, "done": 0, "progress_at": tx.now})
+
+
+async def run_in_own_transaction(
+    database: Database, clock: Clock, actor: Actor, import_id: UUID, action: str = "run"
 ) -> Row:
-    """Import all rows in the transaction. If one row has a fault, nothing is imported and the status is 'refused'."""
-    row = await _begin(tx, import_id, mapping, duplicates)
-    tx.bulky = True
-    await tx.connection.execute("SET LOCAL statement_timeout = 0; SELECT set_config('crm.reason', 'import', true)")
-    result = await _process(tx, row, write=True, progress=progress)
-    status = "refused" if result["faulty"] else "done"
-    tx.changed.add(Change("imports", import_id))
-    return await _store_result(tx, row, status, result)
+    """Run, check or undo an import. `get` returns its progress. An error is stored in the import's status."""
+    state = ("undoing" if action == "undo" else "checking", 0)
 
+    def progress(phase: str, done: int) -> None:
+        nonlocal state
+        state = phase, done
 
-async def run_in_own_transaction(database: Database, clock: Clock, actor: Actor, import_id: UUID) -> Row:
-    """Run an import in its own transaction. `get` returns its progress. An error is stored in the import's status."""
-    reported_at = clock.monotonic()
-    reports: set[asyncio.Task[None]] = set()
-
-    def progress(done: int) -> None:
-        nonlocal reported_at
-        if not reports and clock.monotonic() - reported_at > 0.5:
-            reported_at = clock.monotonic()
-            task = asyncio.create_task(note_progress(database, actor, import_id, done))
-            reports.add(task)
-            task.add_done_callback(reports.discard)
+    async def report() -> None:
+        while True:
+            await clock.sleep(_PROGRESS_INTERVAL_S)
+            try:
+                await note_progress(database, actor, import_id, *state)
+            except ThreefoldError as error:
+                _log.info("the progress of an import was not stored: %s", error.message)
 
     try:
         async with database.write(actor) as tx:
-            row = await run(tx, import_id, progress=progress)
-            await asyncio.gather(*reports, return_exceptions=True)
+            reporter = asyncio.create_task(report())
+            try:
+                if action == "undo":
+                    return await undo(tx, import_id, progress)
+                return await (dry_run if action == "check" else run)(tx, import_id, None, progress)
+            finally:
+                reporter.cancel()
+                await asyncio.gather(reporter, return_exceptions=True)
     except Exception as error:
-        await asyncio.gather(*reports, return_exceptions=True)
-        if not isinstance(error, Conflict):
+        if not isinstance(error, _Busy):
             await _mark_failed(database, actor, import_id, error)
         raise
-    return row
 
 
-def start(run: Callable[[Actor, UUID], Coroutine[Any, Any, Row]], actor: Actor, import_id: UUID) -> asyncio.Task[Row]:
-    """Run an import in a background task, because a large file takes longer than an HTTP client waits."""
-    task = asyncio.create_task(run(actor, import_id))
+def start(
+    run: Callable[[Actor, UUID, str], Coroutine[Any, Any, Row]], actor: Actor, import_id: UUID, action: str = "run"
+) -> asyncio.Task[Row]:
+    """Start "run", "check" or "undo" in a background task, because a large file takes longer than a client waits."""
+    task = asyncio.create_task(run(actor, import_id, action))
     _running.add(task)
     task.add_done_callback(_ended)
     return task
@@ -179,37 +371,32 @@ async def fail_interrupted(tx: Tx) -> int:
 _INTERRUPTED: Final = ("the server stopped during the import; nothing was imported", "run the import again")
 _FAIL_INTERRUPTED: Final = """
     WITH running AS MATERIALIZED (SELECT id FROM crm.imports WHERE status = 'running')
-    UPDATE crm.imports i SET status = 'failed', done = 0, faults = %s FROM running r
+    UPDATE crm.imports i SET status = 'failed', done = 0, phase = '', faults = %s FROM running r
     WHERE i.id = r.id AND pg_try_advisory_xact_lock(hashtextextended(r.id::text, 7))
 """
 
 
-async def note_progress(database: Database, actor: Actor, import_id: UUID, done: int) -> None:
+async def note_progress(database: Database, actor: Actor, import_id: UUID, phase: str, done: int) -> None:
     """Store the progress of a running import.
 
     Skips the update if the import's own transaction has locked its row, because that transaction waits for this one.
     """
     async with database.write(actor) as tx:
         await tx.connection.execute(
-            "UPDATE crm.imports SET status = 'running', done = %s WHERE id ="
-            " (SELECT id FROM crm.imports WHERE id = %s AND status <> 'done' FOR UPDATE SKIP LOCKED)",
-            [done, import_id],
+            "UPDATE crm.imports SET status = CASE status WHEN 'done' THEN status ELSE 'running' END, phase = %(phase)s,"
+            " done = least(%(done)s, rows), progress_at = now()"
+            " WHERE id = (SELECT id FROM crm.imports WHERE id = %(id)s AND status <> 'cancelled'"
+            " AND (status = 'done') = (%(phase)s = 'undoing') FOR NO KEY UPDATE SKIP LOCKED)",
+            {"phase": phase, "done": done, "id": import_id},
         )
 
 
-async def cancel(tx: Tx, import_id: UUID) -> Row:
-    """Cancel an import and delete its file."""
-    row = await _begin(tx, import_id, None, None)
-    cursor = await tx.connection.execute(
-        f"UPDATE crm.imports SET status = 'cancelled', data = NULL, finished_at = now() WHERE id = %s"  # noqa: S608
-        f" RETURNING {_COLUMNS}",
-        [row["id"]],
-    )
-    return (await cursor.fetchall())[0]
+class _Busy(Conflict):
+    """Another transaction works on the import."""
 
 
-async def _begin(tx: Tx, import_id: UUID, mapping: Mapping[str, str] | None, duplicates: str | None) -> Row:
-    """Lock an import and return its row with the given changes. Raises Conflict if it is running or finished.
+async def _lock(tx: Tx, import_id: UUID) -> Row:
+    """Lock an import and return its row. Raises Conflict if it is running.
 
     An advisory lock shows that an import is running. It ends with the transaction, while a status would remain after a
     crash.
@@ -218,84 +405,34 @@ async def _begin(tx: Tx, import_id: UUID, mapping: Mapping[str, str] | None, dup
         "SELECT pg_try_advisory_xact_lock(hashtextextended(%s, 7)) AS it", [str(import_id)]
     )
     if not (await lock.fetchall())[0]["it"]:
-        raise Conflict("this import is already running", hint="wait until it has finished")
+        raise _Busy("this import is already running", hint="wait until it has finished")
     row = await get(tx.connection, tx.actor, import_id)
     permissions.check(tx.actor, permissions.Permission.BULK, row["kind"])
-    if row["status"] in ("done", "cancelled"):
-        raise Conflict(f"this import is {row['status']}", hint="upload the file again")
-    return {
-        **row,
-        "mapping": dict(mapping if mapping is not None else row["mapping"]),
-        "duplicates": duplicates or row["duplicates"],
-    }
+    return row
 
 
-async def _process(tx: Tx, row: Row, *, write: bool, progress: Progress | None = None) -> dict[str, Any]:
-    kind = RECORD_TYPES[row["kind"]]
-    mapping: dict[str, str] = {column: target for column, target in row["mapping"].items() if target}
-    import_rules.check_mapping(kind, tuple(row["header"]), mapping, row["duplicates"])
-    sheet = await _sheet(tx.connection, row)
-    faults: list[RowError] = []
-    load = ImportLoader(tx, kind, mapping, row["duplicates"])
-    rows = await load.copy(sheet, faults, progress)
-    malformed = len(faults)
-    await load.match()
-    found, faulty = await load.faults()
-    counts = await load.counts()
-    result = {
-        "rows": rows + malformed,
-        "faulty": faulty + malformed,
-        "faults": sorted([*faults, *found], key=_position),
-        **counts,
-    }
-    if write and not result["faulty"]:
-        await load.write()
-    return result
+def _sheet(row: Row) -> Sheet:
+    return Sheet(row["encoding"], row["delimiter"], tuple(row["header"]), row["header_row"])
 
 
-def _position(fault: RowError) -> tuple[int, str]:
-    return fault.row, fault.column
+def _fields(row: Row) -> list[str]:
+    return [column["field"] for column in row["columns"]]
 
 
-# Files of unfinished imports are deleted after a day, because they contain personal data. This includes imports with
-# the status 'running', which may have been interrupted. An import that is really running has read its file already and
-# will set its own status.
-_DELETE_OLD_FILES: Final = """
-    UPDATE crm.imports SET status = 'cancelled', data = NULL, finished_at = now()
-    WHERE data IS NOT NULL AND created_at < now() - interval '1 day'
-"""
+def _stored_columns(header: Sequence[str], columns: Sequence[Column]) -> dict[str, Any]:
+    mapping = import_rules.by_name(header, [column.field for column in columns])
+    return {"columns": [asdict(column) for column in columns], "mapping": mapping}
 
 
-async def _sheet(connection: Connection, row: Row) -> Sheet:
-    cursor = await connection.execute("SELECT data FROM crm.imports WHERE id = %s", [row["id"]], binary=True)
-    data = (await cursor.fetchall())[0]["data"]
-    del cursor  # the cursor holds a second copy of the file
-    if data is None:
-        raise Conflict("the file of this import was deleted", hint="upload it again")
-    return await asyncio.to_thread(csv_reading.open_sheet, data, row["encoding"], row["delimiter"])
-
-
-async def _store_result(tx: Tx, row: Row, status: str, result: Mapping[str, Any]) -> Row:
-    faults = [asdict(fault) for fault in cast("list[RowError]", result["faults"])[:FAULTS_KEPT]]
-    cursor = await tx.connection.execute(
-        f"""
-        UPDATE crm.imports SET status = %(status)s, mapping = %(mapping)s, duplicates = %(duplicates)s, rows = %(rows)s,
-            done = CASE WHEN %(status)s = 'done' THEN %(rows)s ELSE 0 END, created = %(created)s,
-            updated = %(updated)s, skipped = %(skipped)s, faulty = %(faulty)s, faults = %(faults)s,
-            data = CASE WHEN %(status)s = 'done' THEN NULL ELSE data END,
-            finished_at = CASE WHEN %(status)s = 'done' THEN now() END
-        WHERE id = %(id)s RETURNING {_COLUMNS}
-        """.encode(),  # noqa: S608 - the columns are ours
-        {
-            **result,
-            "status": status,
-            "mapping": Jsonb(row["mapping"]),
-            "duplicates": row["duplicates"],
-            "faults": Jsonb(faults),
-            "id": row["id"],
-        },
+async def _update(tx: Tx, import_id: UUID, changes: Mapping[str, Any]) -> Row:
+    as_json = ("columns", "mapping", "options", "faults", "passed_over", "undo")
+    statement = sql.SQL("UPDATE crm.imports SET {} WHERE id = %(id)s").format(
+        sql.SQL(", ").join(sql.SQL("{} = {}").format(sql.Identifier(name), sql.Placeholder(name)) for name in changes)
     )
-    return (await cursor.fetchall())[0]
+    values = {name: Jsonb(value) if name in as_json else value for name, value in changes.items()}
+    await tx.connection.execute(statement, {**values, "id": import_id})
+    tx.changed.add(Change("imports", import_id))
+    return await get(tx.connection, tx.actor, import_id)
 
 
 async def _mark_failed(database: Database, actor: Actor, import_id: UUID, error: Exception) -> None:
@@ -305,6 +442,12 @@ async def _mark_failed(database: Database, actor: Actor, import_id: UUID, error:
     hint = error.hint if isinstance(error, ThreefoldError) else ""
     async with database.write(actor) as tx:
         await tx.connection.execute(
-            "UPDATE crm.imports SET status = 'failed', done = 0, faults = %s WHERE id = %s AND status <> 'done'",
+            "UPDATE crm.imports SET status = 'failed', done = 0, phase = '', faults = %s"
+            " WHERE id = %s AND status NOT IN ('done', 'cancelled')",
             [Jsonb([asdict(RowError(0, "", what, hint))]), import_id],
+        )
+        await tx.connection.execute(
+            "UPDATE crm.imports SET phase = '', done = rows, notes = notes || %s::text"
+            " WHERE id = %s AND phase = 'undoing'",
+            [f"An attempt to undo the import failed: {what}.", import_id],
         )

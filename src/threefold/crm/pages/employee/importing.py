@@ -1,53 +1,66 @@
-"""The CSV import in four steps: upload a file, map its columns, check it without writing, import all rows or none."""
+"""The import: choose a file, see its columns and the result of a check, import it, and undo it from the history."""
 
 from __future__ import annotations
 
 import asyncio
-from typing import Final
+from collections.abc import Mapping, Sequence
+from typing import Any, Final
 from uuid import UUID
 
 from fastapi import APIRouter, Request, Response
 from starlette.datastructures import UploadFile
 
-from threefold.crm.exchange import csv_reading, import_rules, imports
+from threefold.crm.exchange import column_mapping, csv_reading, file_reading, import_rules, imports, text_encoding
 from threefold.crm.model import permissions
 from threefold.crm.model.errors import Conflict, Invalid
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
-from threefold.crm.pages.staff import error_alert, form_of, id_of, kind_of, require_staff, text_fields
+from threefold.crm.pages.staff import error_alert, form_of, id_of, require_staff, text_fields
 from threefold.crm.records import related
 from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Row, Tx
 from threefold.kernel.errors import ThreefoldError
 
 router = APIRouter(include_in_schema=False)
-_MAX_FAULTS: Final = 200
+_MAX_LISTED: Final = 200
+_HISTORY: Final = 20
+_MAX_HISTORY: Final = 1_000
+_WAIT_S: Final = 1.5  # a small file is finished by then, and the response shows the result
+_UNANSWERED: Final = "?"
 _DUPLICATE_OPTIONS: Final = {
     "skip": ("Skip the row", "The existing record stays as it is."),
     "update": ("Update the record", "The values of the row replace the existing ones."),
-    "refuse": ("Report an error", "Nothing is imported until the row is removed from the file."),
+    "refuse": ("Report an error", "The row comes back in the file of bad rows."),
     "create": ("Create a duplicate", "Duplicates can be found and merged later."),
 }
-_SETTLED: Final = ("done", "refused", "failed", "cancelled")
 
 
 @router.get("/import")
-async def start(request: Request, ctx: CurrentContext, kind: str = "contacts") -> Response:
-    return await _start(request, ctx, kind)
+async def start(request: Request, ctx: CurrentContext, kind: str = "", history: str = "") -> Response:
+    return await _start(request, ctx, kind, whole_history=bool(history))
 
 
-async def _start(request: Request, ctx: RequestContext, kind: str, error: ThreefoldError | None = None) -> Response:
+async def _start(
+    request: Request,
+    ctx: RequestContext,
+    kind: str,
+    error: ThreefoldError | None = None,
+    *,
+    whole_history: bool = False,
+) -> Response:
     require_staff(ctx.actor)
     permissions.check(ctx.actor, permissions.Permission.BULK)
     async with ctx.read() as connection:
-        recent = await imports.imports(connection, ctx.actor, 20)
+        recent = await imports.imports(connection, ctx.actor, _MAX_HISTORY if whole_history else _HISTORY)
         people = await related.titles(connection, {"users": {row["created_by"] for row in recent if row["created_by"]}})
     context = {
-        "kinds": [RECORD_TYPES[name] for name in import_rules.IMPORTED],
+        "kinds": import_rules.IMPORTED,
         "chosen": kind,
         "recent": recent,
+        "has_more": not whole_history and len(recent) == _HISTORY,
         "people": people,
-        "encodings": csv_reading.ENCODINGS,
-        "megabytes": csv_reading.CsvLimits().size // 2**20,
+        "encodings": text_encoding.ENCODINGS,
+        "max_bytes": csv_reading.MAX_BYTES,
+        "max_rows": csv_reading.MAX_ROWS,
         "wrong": error_alert(error) if error else None,
     }
     return render(request, "employee/import_start.html", context, status=422 if error else 200)
@@ -56,111 +69,160 @@ async def _start(request: Request, ctx: RequestContext, kind: str, error: Threef
 @router.post("/import")
 async def upload(request: Request, ctx: CurrentContext) -> Response:
     require_staff(ctx.actor)
+    permissions.check(ctx.actor, permissions.Permission.BULK)
     form = await form_of(request)
     texts, file = text_fields(form), form.get("file")
-    kind = kind_of(texts.get("kind", ""))
-    permissions.check(ctx.actor, permissions.Permission.BULK, kind.name)
     try:
         if not isinstance(file, UploadFile) or not file.filename:
-            raise Invalid("no file selected", hint="choose a CSV file first")
-        data = await file.read(csv_reading.CsvLimits().size + 1)
-        name = file.filename
-
-        async def work(tx: Tx) -> Reply:
-            row = await imports.upload(tx, kind, name, data, encoding=texts.get("encoding", ""))
-            return redirect_reply(f"/import/{row['id']}")
-
-        return to_response(await ctx.write(work))
+            raise Invalid("no file selected", hint="choose a file first")
+        return await _upload(request, ctx, file, texts)
     except Invalid as error:
-        return await _start(request, ctx, kind.name, error)
+        return await _start(request, ctx, texts.get("kind", ""), error)
+    finally:
+        await form.close()
+
+
+async def _upload(request: Request, ctx: RequestContext, file: UploadFile, texts: Mapping[str, str]) -> Response:
+    opened = await asyncio.to_thread(file_reading.open_file, file.file, texts.get("encoding", ""))
+    stored: list[UUID] = []
+
+    async def work(tx: Tx) -> Reply:
+        row = await imports.upload(tx, kind, file.filename or "", opened)
+        await imports.announce(tx, row["id"], "check", imports.Choices(options={"bad_rows": "skip"}))
+        stored.append(row["id"])
+        return redirect_reply(f"/import/{row['id']}")
+
+    with opened.file:
+        if texts.get("kind") in import_rules.IMPORTED:
+            kind = RECORD_TYPES[texts["kind"]]
+        else:
+            kind = await asyncio.to_thread(column_mapping.kind_of, opened.sheet.header, opened.sample)
+        reply = await ctx.write(work)
+    for id_ in stored:
+        await _begin(request, ctx, id_, "check")
+    return to_response(reply)
+
+
+async def _begin(request: Request, ctx: RequestContext, id_: UUID, action: str) -> None:
+    await asyncio.wait({imports.start(request.app.state.run_import, ctx.actor, id_, action)}, timeout=_WAIT_S)
 
 
 @router.get("/import/{record}")
-async def import_page(request: Request, ctx: CurrentContext, record: str, started: int = 0) -> Response:
+async def import_page(request: Request, ctx: CurrentContext, record: str) -> Response:
     require_staff(ctx.actor)
-    return await _import_page(request, ctx, id_of(record), started=started)
+    return await _import_page(request, ctx, id_of(record))
 
 
 async def _import_page(
-    request: Request, ctx: RequestContext, id_: UUID, *, started: int = 0, error: ThreefoldError | None = None
+    request: Request,
+    ctx: RequestContext,
+    id_: UUID,
+    error: ThreefoldError | None = None,
+    sent: Mapping[str, str] | None = None,
 ) -> Response:
+    """``sent``: a form that was refused, whose choices are shown again."""
     async with ctx.read() as connection:
         row = await imports.get(connection, ctx.actor, id_)
-        over = row["status"] in ("done", "cancelled")
-        sample = [] if over else await imports.preview(connection, ctx.actor, id_, 4)
+        is_open = row["status"] not in ("done", "cancelled") and not row["phase"]
+        sample = await imports.preview(connection, ctx.actor, id_) if is_open else []
+        kept = (row["undo"] or {}).get("kept_records", [])[:_MAX_LISTED]
+        names = {each["kind"] for each in kept}
+        titles = await related.titles(connection, {name: {UUID(each["id"]) for each in kept} for name in names})
     kind = RECORD_TYPES[row["kind"]]
-    running = row["status"] == "running" or (started > 0 and row["status"] not in _SETTLED)
+    targets = {name: import_rules.title(field) for name, field in import_rules.targets(kind).items()}
+    points = imports.open_points(row) if is_open else {}
     context = {
         "row": row,
         "kind": kind,
-        "columns": [
-            (at, name, [cells[at] if at < len(cells) else "" for cells in sample])
-            for at, name in enumerate(row["header"])
-        ],
-        "targets": [(name, field.title) for name, field in import_rules.targets(kind).items()],
-        "required": [
-            field.title for field in import_rules.targets(kind).values() if field.name in import_rules.required(kind)
-        ],
-        "policies": _DUPLICATE_OPTIONS,
-        "running": running,
-        "started": started + 1,
-        "faults": row["faults"][:_MAX_FAULTS],
-        "step": 4
-        if row["status"] == "done" or running
-        else 3
-        if row["status"] in ("checked", "refused", "failed")
-        else 2,
-        "wrong": error_alert(error) if error else None,
+        "kinds": import_rules.IMPORTED,
+        "columns": _columns(row, sample, sent or {}) if is_open else [],
+        "targets": targets,
+        "points": [f"{targets[name].removesuffix(' in cents')}: {what}." for name, what in points.items()],
+        "policies": {
+            key: text for key, text in _DUPLICATE_OPTIONS.items() if (kind.name, key) != ("products", "create")
+        },
+        "choices": {"duplicates": row["duplicates"], **row["options"], **(sent or {})},
+        "max_listed": _MAX_LISTED,
+        "kept": [{**each, "title": titles.get(UUID(each["id"]), "")} for each in kept],
+        "wrong": _alert(error, targets) if error else None,
     }
-    return render(
-        request,
-        "employee/import.html",
-        context,
-        status=422 if error else 200,
-        block="import_body" if request.method == "POST" else "",
+    block = "import_body" if request.method == "POST" else ""
+    return render(request, "employee/import.html", context, status=422 if error else 200, block=block)
+
+
+def _alert(error: ThreefoldError, targets: Mapping[str, str]) -> dict[str, Any]:
+    fields = error.fields if isinstance(error, Invalid) else {}
+    details = " ".join(f"{targets.get(name, name.capitalize())}: {what}." for name, what in fields.items())
+    return error_alert(error) | ({"hint": details} if details else {})
+
+
+def _columns(row: Row, sample: Sequence[Sequence[str]], sent: Mapping[str, str]) -> list[dict[str, Any]]:
+    return [
+        {
+            **column,
+            "at": at,
+            "label": import_rules.column_label(row["header"], at),
+            "cells": [cells[at][:60] for cells in sample if cells[at].strip()][:3],
+            "chosen": sent.get(f"map.{at}", _UNANSWERED if column["question"] else column["field"]),
+        }
+        for at, column in enumerate(row["columns"])
+    ]
+
+
+def _choices(row: Row, texts: Mapping[str, str]) -> imports.Choices:
+    """``map.<number>``: the field for a column; an empty value skips the column."""
+    chosen = [texts.get(f"map.{at}", _UNANSWERED) for at in range(len(row["header"]))]
+    return imports.Choices(
+        columns=[None if each == _UNANSWERED else each for each in chosen],
+        duplicates=texts.get("duplicates"),
+        options={name: texts[name] for name in import_rules.OPTIONS if name in texts},
+        kind=texts["kind"] if texts.get("kind") in import_rules.IMPORTED else None,
     )
 
 
-@router.post("/import/{record}/check")
-async def check(request: Request, ctx: CurrentContext, record: str) -> Response:
-    """Check the file without writing. ``map.<number>``: the field for a column; an empty value skips the column."""
+async def _act(request: Request, ctx: RequestContext, record: str, action: str) -> Response:
     id_ = id_of(record)
     require_staff(ctx.actor)
-    texts = text_fields(await form_of(request))
-    async with ctx.read() as connection:
-        row = await imports.get(connection, ctx.actor, id_)
-    mapping = {name: texts.get(f"map.{at}", "") for at, name in enumerate(row["header"])}
+    texts = text_fields(await request.form(max_files=0, max_fields=csv_reading.MAX_COLUMNS + 20))
+    begun: list[str] = []
 
     async def work(tx: Tx) -> Reply:
-        await imports.dry_run(tx, id_, mapping, texts.get("duplicates") or None)
+        before = await imports.get(tx.connection, tx.actor, id_)
+        row = await imports.announce(tx, id_, action, _choices(before, texts))
+        needs_preview = action == "run" and (row["kind"] != before["kind"] or imports.open_points(row))
+        begun.append("check" if needs_preview else action)
         return Reply(204)
 
     try:
         reply = await ctx.write(work)
     except (Invalid, Conflict) as error:
-        return await _import_page(request, ctx, id_, error=error)
+        return await _import_page(request, ctx, id_, error, texts)
+    for each in begun:
+        await _begin(request, ctx, id_, each)
     return to_response(reply) if reply.status >= 400 else await _import_page(request, ctx, id_)
+
+
+@router.post("/import/{record}/check")
+async def check(request: Request, ctx: CurrentContext, record: str) -> Response:
+    """Check the file without writing."""
+    return await _act(request, ctx, record, "check")
 
 
 @router.post("/import/{record}/run")
 async def run(request: Request, ctx: CurrentContext, record: str) -> Response:
-    id_ = id_of(record)
-    require_staff(ctx.actor)
-    await form_of(request)
-    async with ctx.read() as connection:
-        row: Row = await imports.get(connection, ctx.actor, id_)
-    permissions.check(ctx.actor, permissions.Permission.BULK, row["kind"])
-    if row["status"] not in ("done", "running"):
-        task = imports.start(request.app.state.run_import, ctx.actor, id_)
-        await asyncio.wait({task}, timeout=1.5)  # a small file is imported by then, and the response shows the result
-    return await _import_page(request, ctx, id_, started=1)
+    return await _act(request, ctx, record, "run")
+
+
+@router.post("/import/{record}/undo")
+async def undo(request: Request, ctx: CurrentContext, record: str) -> Response:
+    return await _act(request, ctx, record, "undo")
 
 
 @router.post("/import/{record}/cancel")
 async def cancel(request: Request, ctx: CurrentContext, record: str) -> Response:
     id_ = id_of(record)
     require_staff(ctx.actor)
-    await form_of(request)
+    await request.form(max_files=0, max_fields=csv_reading.MAX_COLUMNS + 20)
 
     async def work(tx: Tx) -> Reply:
         await imports.cancel(tx, id_)

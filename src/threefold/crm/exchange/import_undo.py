@@ -1,0 +1,110 @@
+"""Reverses an import: created records go to the recycle bin, and updated fields get their old values from the data log.
+
+Later work is kept and reported: a field that was changed again, and a created record that was changed or that other
+records refer to. The statements are built from the names of record_types.py.
+"""
+
+# ruff: noqa: S608 - see above
+
+from __future__ import annotations
+
+from typing import Any, Final
+from uuid import UUID
+
+from threefold.crm.exchange.import_plan import LISTED, Progress
+from threefold.crm.model.record_types import RECORD_TYPES, RecordType
+from threefold.crm.request_context import Row, Tx
+
+_WRITTEN: Final = """
+    SELECT r.id, r.version FROM crm.import_records, unnest(ids, versions) r (id, version)
+    WHERE import_id = %(import)s AND step = %(step)s
+"""
+_STAMPS: Final = "('updated_at', 'updated_by', 'updated_on')"
+# A later change counts unless it was reversed, for example by the undo of a later import.
+_CHANGED: Final = f"""t.version > r.version AND (
+    EXISTS (SELECT FROM crm.log l WHERE l.record_id = t.id AND l.version > r.version AND l.changes IS NULL)
+    OR EXISTS (
+        SELECT FROM (
+            SELECT DISTINCT ON (c.key) c.key, c.value -> 0 AS old FROM crm.log l, jsonb_each(l.changes) c
+            WHERE l.record_id = t.id AND l.version > r.version AND c.key NOT IN {_STAMPS} ORDER BY c.key, l.version
+        ) first WHERE first.old <> to_jsonb(t) -> first.key))"""
+
+
+async def reverse(tx: Tx, import_id: UUID, progress: Progress) -> dict[str, Any]:
+    """Reverse the steps of an import, the last one first. Returns the counts and the first records that are kept."""
+    cursor = await tx.connection.execute(
+        "SELECT step, kind, created, cardinality(ids) AS many FROM crm.import_records WHERE import_id = %s"
+        " ORDER BY step DESC",
+        [import_id],
+    )
+    result: dict[str, Any] = {"deleted": 0, "restored": 0, "kept": 0, "kept_records": []}
+    done = 0
+    for step in await cursor.fetchall():
+        kind, created = RECORD_TYPES[step["kind"]], step["created"]
+        params = {"import": import_id, "step": step["step"]}
+        lock = (
+            f"SELECT count(*) FROM (SELECT FROM crm.{kind.name} WHERE id = ANY((SELECT ids FROM crm.import_records"
+            f" WHERE import_id = %(import)s AND step = %(step)s)::uuid[]) ORDER BY id"
+            f" FOR {'UPDATE' if created else 'NO KEY UPDATE'}) held"
+        )
+        await tx.connection.execute(lock.encode(), params)
+        statement = _deletion(kind) if created else _restoration(kind)
+        row: Row = (await (await tx.connection.execute(statement.encode(), params)).fetchall())[0]
+        result["deleted" if created else "restored"] += row["reversed"]
+        result["kept"] += row["kept"]
+        result["kept_records"] += [{"kind": kind.name, **each} for each in row["records"] or ()]
+        del result["kept_records"][LISTED:]
+        done += step["many"]
+        progress("undoing", done)
+    await tx.connection.execute("DELETE FROM crm.import_records WHERE import_id = %s", [import_id])
+    return result
+
+
+def _deletion(kind: RecordType) -> str:
+    return f"""
+        WITH judged AS MATERIALIZED (
+            SELECT t.id, CASE WHEN {_CHANGED} THEN 'was changed after the import'
+                              WHEN {_in_use(kind)} THEN 'other records refer to it' END AS why
+            FROM ({_WRITTEN}) r, LATERAL (SELECT * FROM crm.{kind.name} WHERE id = r.id OFFSET 0) t
+            WHERE t.deleted_at IS NULL
+        ), reversed AS (
+            UPDATE crm.{kind.name} SET deleted_at = now()
+            WHERE id = ANY(ARRAY(SELECT id FROM judged WHERE why IS NULL)) RETURNING id
+        ) {_REPORT}"""
+
+
+def _in_use(kind: RecordType) -> str:
+    """SQL: whether a record refers to the record ``t``."""
+    columns = [
+        (other.name, each.name) for other in RECORD_TYPES.values() for each in other.fields if each.refers == kind.name
+    ]
+    columns += [(name, "record_id") for name in ("tasks", "taggings", "attachments")]
+    uses = [f"EXISTS (SELECT FROM crm.{name} WHERE {column} = t.id AND deleted_at IS NULL)" for name, column in columns]
+    return " OR ".join([*uses, "EXISTS (SELECT FROM crm.merges WHERE kept_id = t.id AND undone_at IS NULL)"])
+
+
+def _restoration(kind: RecordType) -> str:
+    names = ", ".join(field.name for field in kind.fields if not field.kept)
+    return f"""
+        WITH judged AS MATERIALIZED (
+            SELECT r.id, f.old, 'changed after the import: ' || f.others AS why
+            FROM ({_WRITTEN}) r,
+                LATERAL (SELECT to_jsonb(t) AS now FROM crm.{kind.name} t WHERE t.id = r.id OFFSET 0) t,
+                LATERAL (
+                    SELECT jsonb_object_agg(c.key, c.value -> 0) FILTER (WHERE t.now -> c.key = c.value -> 1) AS old,
+                           string_agg(c.key, ', ') FILTER (WHERE t.now -> c.key NOT IN (c.value -> 0, c.value -> 1))
+                               AS others
+                    FROM crm.log l, jsonb_each(l.changes) c
+                    WHERE l.record_id = r.id AND l.version = r.version AND c.key NOT IN {_STAMPS}
+                ) f
+        ), reversed AS (
+            UPDATE crm.{kind.name} t SET ({names}) = (SELECT {names} FROM jsonb_populate_record(t, j.old))
+            FROM judged j WHERE t.id = j.id AND j.old IS NOT NULL
+            RETURNING t.id
+        ) {_REPORT}"""
+
+
+_REPORT: Final = f"""
+    SELECT (SELECT count(*) FROM reversed) AS reversed, (SELECT count(why) FROM judged) AS kept,
+           (SELECT jsonb_agg(k) FROM (SELECT id, why FROM judged WHERE why IS NOT NULL LIMIT {LISTED}) k) AS records
+"""

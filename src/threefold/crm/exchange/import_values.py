@@ -1,0 +1,323 @@
+"""Converts the cells of a row to the values of a record, by the same rules as the forms (validation.py).
+
+An empty cell gives None, which means that the file says nothing about the field. This module does no input or output.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
+from functools import lru_cache, partial
+from typing import Any, Final
+from uuid import UUID
+
+from threefold.crm.exchange import column_mapping, import_cells, import_rules, import_words
+from threefold.crm.exchange.import_rules import OPT_OUTS, RowError
+from threefold.crm.model import validation, written_dates, written_numbers, written_values
+from threefold.crm.model.errors import InvalidValue
+from threefold.crm.model.record_types import Field, FieldType, RecordType
+
+NO_COMPANY: Final = "(No company)"
+Values = dict[str, Any]
+_WRITTEN_BY_COLUMN: Final = ("price", "value", "employees", "close_on")
+_UUID: Final = re.compile(r"[0-9a-fA-F]{8}(?:-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
+_FOREIGN_ID: Final = re.compile(r"\w{9,60}")  # shorter ids are counters, which differ between programs
+_PLAIN_EMAIL: Final = re.compile(r"[a-z0-9_.+-]{1,64}@(?:[a-z0-9-]{1,30}\.){1,3}[a-z]{2,20}")
+_PLAIN_PHONE: Final = re.compile(r"[+(\d][\d ()/-]{3,38}\d")
+_TIME_OF_DAY: Final = re.compile(r"(?i),?[ T]\d{1,2}:\d{2}.*")
+_FORMAT_AS_TEXT: Final = "format the column as text in the spreadsheet and enter the value again"
+_SHORTENED: Final = "was shortened by a spreadsheet to a number with E+, and digits are lost"
+_ERROR: Final = "is an error of the spreadsheet, which reads a leading + or = as a formula"
+_TWO_AMOUNTS: Final = "has a mark that can separate thousands or decimals, and the column does not show which"
+_TWO_DATES: Final = "can have the day or the month first, and the column does not show which"
+HINTS: Final = {
+    "must be yes or no": "write yes or no, true or false, 1 or 0",
+    _SHORTENED: _FORMAT_AS_TEXT,
+    _ERROR: _FORMAT_AS_TEXT,
+    _TWO_AMOUNTS: "choose the decimal mark (option `decimal`), or write two decimals as in 12.50",
+    _TWO_DATES: "choose the order of dates (option `dates`), or write them like 2026-11-24",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Reading:
+    """How to read the rows of a file. ``staff``: the ids of employees by their id, email address and name."""
+
+    kind: RecordType
+    header: Sequence[str]
+    columns: Sequence[str]
+    duplicates: str = "skip"
+    source: str = ""
+    options: Mapping[str, str] = field(default_factory=dict)
+    staff: Mapping[str, UUID] = field(default_factory=dict)
+
+
+def needs_survey(reading: Reading) -> bool:
+    return any(target in _WRITTEN_BY_COLUMN for target in reading.columns)
+
+
+def survey(reading: Reading, rows: Iterable[Sequence[str]]) -> dict[str, str]:
+    """The decimal mark or the order of dates that each column of numbers or dates shows in the whole file."""
+    shown: dict[int, set[str]] = {
+        at: set() for at, target in enumerate(reading.columns) if target in _WRITTEN_BY_COLUMN
+    }
+    for cells in rows:
+        for at, found in shown.items():
+            if cells[at]:
+                found.add(_shown_by(cells[at][:60], reading.columns[at] == "close_on"))
+    return {reading.columns[at]: "".join(found) for at, found in shown.items() if len(found - {""}) == 1}
+
+
+@lru_cache(maxsize=4096)
+def _shown_by(cell: str, is_date: bool) -> str:
+    texts = [import_cells.clean(cell)]
+    return written_dates.day_order(texts) if is_date else written_numbers.decimal_mark(texts)
+
+
+class RowReader:
+    """Converts rows. ``notes`` counts the rows for each remark. ``shown``: the result of `survey`."""
+
+    def __init__(self, reading: Reading, shown: Mapping[str, str]) -> None:
+        self.notes: Counter[str] = Counter()
+        self._reading = reading
+        self._fields = import_rules.targets(reading.kind)
+        self._shown = shown
+        self._labels: dict[str, str] = {}
+        self._steps: list[tuple[str, int, Callable[[str], Any]]] = []
+        for target in dict.fromkeys(filter(None, reading.columns)):
+            positions = [at for at, each in enumerate(reading.columns) if each == target]
+            ranked = column_mapping.ranked(reading.kind.name, reading.header, positions)
+            self._labels[target] = import_rules.column_label(reading.header, ranked[0])
+            self._steps += [(target, at, self._parser(target)) for at in ranked]
+        self._owners = [at for at, target in enumerate(reading.columns) if target == "owner"]
+        self._is_foreign = reading.source not in ("", "Threefold")
+        self._finish = {"contacts": self._contact, "products": self._product, "deals": self._deal}.get(
+            reading.kind.name
+        )
+        self._required = [name for name in required(reading) if reading.duplicates != "update" and self.label(name)]
+
+    def label(self, name: str) -> str:
+        """The column that supplies a field; empty if there is none."""
+        others = ("last_name", "first_name") if name == "full_name" else (name.removesuffix("_cents"),)
+        return next((self._labels[each] for each in (name, *others) if each in self._labels), "")
+
+    def read(self, number: int, cells: Sequence[str]) -> tuple[Values, list[RowError]]:
+        values: Values = {}
+        faults: list[RowError] = []
+        for target, at, parse in self._steps:
+            cell = cells[at]
+            if not cell or (target in values and target not in OPT_OUTS) or not (text := import_cells.clean(cell)):
+                continue
+            try:
+                if text[0] in "#E" and import_cells.is_error(cell):
+                    raise InvalidValue(_ERROR)
+                value = parse(text)
+            except InvalidValue as error:
+                label = import_rules.column_label(self._reading.header, at)
+                faults.append(RowError(number, label, str(error), HINTS.get(str(error), "")))
+                values[target] = values.get(target)
+                continue
+            if target in OPT_OUTS:
+                _note_permission(values, target, value)
+            elif value is not None and value != "":
+                values[target] = value
+        if self._owners:
+            values["no_owner"] = not any(cells[at].strip() for at in self._owners)
+        if self._finish and (problem := self._finish(values)):
+            faults.append(RowError(number, self.label(problem[0]), problem[1]))
+        faults += [RowError(number, self.label(name), "is required") for name in self._required if name not in values]
+        return values, faults
+
+    def _parser(self, target: str) -> Callable[[str], Any]:
+        own: dict[str, Callable[[str], Any]] = {
+            "email": self._email,
+            "phone": self._phone,
+            "do_not_contact": import_words.opt_out,
+            "opt_out_note": _any_opt_out,
+            "subscribed": import_words.permission,
+            "may_call": import_words.permission,
+            "id": _identifier,
+            "account_id": _identifier,
+            "account": self._account,
+            "contact": _contact_reference,
+            "owner": self._owner,
+            "stage": self._stage,
+            "outcome": import_words.stage,
+            "sku": self._sku,
+            "price": partial(self._amount, "price"),
+            "value": partial(self._amount, "value"),
+            "employees": self._employees,
+            "close_on": self._date,
+        }
+        of = self._fields[target]
+        if target in own:
+            return own[target]
+        if of.type is FieldType.CENTS:
+            return lambda text: validation.validate_value(of, written_numbers.read_whole(text))
+        if words := {"language": import_words.language, "currency": import_words.currency}.get(target):
+            return lambda text: validation.parse_text(of, words(text))
+        if target == "country" or of.type is FieldType.BOOLEAN:
+            return lru_cache(maxsize=512)(partial(validation.parse_text, of))
+        return partial(_text, of)
+
+    def _first_of(self, text: str, separators: str) -> str:
+        """Other programs put several values into one cell."""
+        first, *others = re.split(f":::|[{separators}]" if self._is_foreign else ":::", text)
+        if others:
+            self.notes["a cell has several values; the first one is used"] += 1
+        return first.strip()
+
+    def _email(self, text: str) -> Any:
+        if _PLAIN_EMAIL.fullmatch(text):
+            return text
+        if text.lower().startswith("/o="):
+            self.notes["the email address is internal to Exchange and is left out"] += 1
+            return None
+        return validation.parse_text(self._fields["email"], text if "<" in text else self._first_of(text, ",;"))
+
+    def _phone(self, text: str) -> Any:
+        if _PLAIN_PHONE.fullmatch(text):
+            return text
+        if written_numbers.is_shortened(text):
+            raise InvalidValue(_SHORTENED)
+        if written_values.is_spreadsheet_error(text):
+            raise InvalidValue(_ERROR)
+        number = re.sub(r"^(?:tel: ?|'(?=[+\d]))|(?<=\d{5})\.0$", "", self._first_of(text, ",;"))
+        return validation.validate_value(self._fields["phone"], number)
+
+    def _account(self, text: str) -> Any:
+        return _text(self._fields["account"], self._first_of(text, ";") if self._reading.source == "HubSpot" else text)
+
+    def _sku(self, text: str) -> Any:
+        if "E+" in text.upper() and written_numbers.is_shortened(text):
+            raise InvalidValue(_SHORTENED)
+        return _text(self._fields["sku"], text)
+
+    def _owner(self, text: str) -> UUID | None:
+        found = self._reading.staff.get(text.casefold())
+        self.notes["the owner is no employee of this CRM and is left out"] += found is None
+        return found
+
+    def _stage(self, text: str) -> str | None:
+        found = import_words.stage(text)
+        if found is None and not self._is_foreign:
+            raise InvalidValue(f"must be one of {', '.join(self._fields['stage'].choices)}")
+        self.notes["the stage is unknown; a new deal starts as a lead"] += found is None
+        return found
+
+    def _decimal(self, target: str) -> str:
+        return {"point": ".", "comma": ","}.get(self._reading.options.get("decimal", ""), self._shown.get(target, ""))
+
+    def _amount(self, target: str, text: str) -> written_numbers.Amount:
+        decimal = self._decimal(target)
+        try:
+            amount = written_numbers.read_amount(text, decimal)
+        except InvalidValue as error:
+            raise InvalidValue(_TWO_AMOUNTS if str(error).startswith("can mean") else str(error)) from None
+        maximum = self._fields[f"{target}_cents"].maximum
+        if not 0 <= amount.cents <= maximum:
+            raise InvalidValue("cannot be negative" if amount.cents < 0 else f"must be at most {maximum // 100:,}.00")
+        return amount
+
+    def _employees(self, text: str) -> Any:
+        decimal = self._decimal("employees")
+        number = written_numbers.read_whole(text, decimal)
+        return (
+            None if number == 0 and self._is_foreign else validation.validate_value(self._fields["employees"], number)
+        )
+
+    def _date(self, text: str) -> Any:
+        chosen = self._reading.options.get("dates", "detect")
+        day = _TIME_OF_DAY.sub("", text)
+        order = chosen if chosen != "detect" else "" if "." in day else self._shown.get("close_on", "")
+        try:
+            return written_dates.read_date(day, order=order)
+        except InvalidValue as error:
+            two = not order and re.fullmatch(r"(?:0?[1-9]|1[0-2])([/-])(?:0?[1-9]|1[0-2])\1\d{2,4}", day)
+            raise InvalidValue(_TWO_DATES if two else str(error)) from None
+
+    def _contact(self, values: Values) -> tuple[str, str] | None:
+        if values.get("do_not_contact"):
+            self.notes["the contact has opted out; this is also saved if the contact already exists"] += 1
+        name, first, last = values.get("full_name"), values.get("first_name"), values.get("last_name")
+        if name and first and "last_name" not in self._labels and first.casefold() not in name.casefold():
+            name, last = None, name  # "Name" beside "Vorname" is the last name
+        if (first or last) and (not name or (first and last and name.startswith(f"{last},"))):
+            name = " ".join(filter(None, (first, values.get("middle_name"), last)))
+            values["name_is"] = None if first and last else "part"
+        elif not name and (self._is_foreign or (values.get("do_not_contact") and not self.label("full_name"))):
+            name = values.get("account") or values.get("email") or values.get("phone")
+            values["name_is"] = "substitute"
+            self.notes["the name is missing; the company, email address or phone number is used"] += bool(name)
+        if name or "first_name" in values or "last_name" in values:
+            values["full_name"] = name
+        return ("full_name", "the full name has more than 200 characters") if name and len(name) > 200 else None
+
+    def _product(self, values: Values) -> tuple[str, str] | None:
+        if self._is_foreign and "sku" not in values and values.get("name"):
+            values["sku"] = values["name"][: self._fields["sku"].maximum]
+            self.notes["the SKU is missing; the name is used"] += 1
+        self.notes["the price is missing; a new product costs 0.00"] += self._is_foreign and "price" not in values
+        return self._money(values, "price")
+
+    def _deal(self, values: Values) -> tuple[str, str] | None:
+        if values.get("outcome") in ("won", "lost"):
+            values["stage"] = values["outcome"]
+        return self._money(values, "value")
+
+    def _money(self, values: Values, target: str) -> tuple[str, str] | None:
+        """The currency comes from its own column, from the sign in the cell, or from the name of the column."""
+        if target not in values:
+            return None
+        amount = values[target]
+        values[f"{target}_cents"] = amount and amount.cents
+        if amount is None:
+            return None
+        currency = values.get("currency") or amount.currency or import_words.currency_in(self._labels[target])
+        values["currency"] = currency or None
+        return None if amount.fits(currency) else (target, "has the sign of another currency than the currency column")
+
+
+def required(reading: Reading) -> list[str]:
+    """The fields that a row needs to create a record."""
+    names = [each.name for each in reading.kind.fields if each.required and each.type is not FieldType.ID]
+    return [name for name in names if name != "price_cents" or reading.source in ("", "Threefold")]
+
+
+def _text(of: Field, text: str) -> Any:
+    return text if len(text) <= of.maximum and text.isprintable() else validation.validate_value(of, text)
+
+
+def _note_permission(values: Values, target: str, value: object) -> None:
+    """One opt-out in any column is enough."""
+    if target in ("subscribed", "may_call") and value is not None:
+        consent = "consent_mail" if target == "subscribed" else "consent_phone"
+        values[consent] = bool(value) and values.get(consent) is not False
+        value = not value
+    if value:
+        values["do_not_contact"] = True
+
+
+def _any_opt_out(text: str) -> bool:
+    try:
+        return import_words.opt_out(text)
+    except InvalidValue:
+        return True
+
+
+def _identifier(text: str) -> str | None:
+    """One of our ids, or an id of another program. Salesforce writes the same id with 15 or 18 characters."""
+    if _UUID.fullmatch(text):
+        return text.lower()
+    key = text.partition(";")[0].removeprefix("zcrm_")
+    if not _FOREIGN_ID.fullmatch(key):
+        return None
+    return key[:15] if len(key) == 18 and not key.isdigit() else key
+
+
+def _contact_reference(text: str) -> str:
+    """An id, an email address or a name. HubSpot writes "Name (address)"."""
+    address = re.search(r"[^\s(<,;]+@[^\s)>,;]+", text)
+    return written_values.visible(address[0].lower() if address else text)[:200]

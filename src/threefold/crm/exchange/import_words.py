@@ -1,0 +1,114 @@
+"""Reads the words that other programs use for permissions, deal stages, languages and currencies.
+
+This module does no input or output.
+"""
+
+from __future__ import annotations
+
+import re
+from functools import cache, lru_cache
+from typing import Final
+
+from threefold.crm.exchange.column_names import folded
+from threefold.crm.model import written_numbers, written_values
+from threefold.crm.model.errors import InvalidValue
+
+_OPTED_OUT: Final = re.compile(
+    "unsubscribed?|opt(?:ed)?out|donot(?:contact|call|e?mail)|dnc|abgemeldet|abbestellt|widersprochen|werbesperre"
+    "|nicht(?:anrufen|kontaktieren)|desabonnee?|desinscrite?|afgemeld|uitgeschreven|dadodebaja"
+)
+_REFUSED: Final = re.compile("withdrawn|revoked|denied|declined|refused|widerrufen|abgelehnt|blocked|spam|complained")
+_AGREED: Final = re.compile(
+    "subscribed|opt(?:ed)?in|granted|given|confirmed|allowed|active|angemeldet|erteilt|abonnee?"
+)
+_UNDECIDED: Final = re.compile(
+    "noconsent|(?:not|non|never)subscribed|pending.*|bounced|cleaned|archived|unknown|notspecified|transactional|unbekannt"
+)
+_DATE: Final = re.compile(r"\d{1,4}[./-]\d{1,2}[./-]\d{2,4}.*")
+_STAGES: Final = (  # the first match counts
+    ("lost", "lost|verloren|perdu|perdid|disqualified|unqualified|deleted|cancell?ed|abgesagt"),
+    ("won", "won$|^won|closedwon|gewonnen|gagne|ganad"),
+    ("negotiation", "negotiat|contract|decisionmakerbought|verhandl|vertrag|negocia"),
+    ("proposal", "propos|quote|presentation|demo|offer|angebot|decisionmakers|perception|prasentation"),
+    ("qualified", "qualif|needs|discovery|contactmade|bedarf"),
+    ("lead", "lead|prospect|appointment|^new|^neu|termin|interess"),
+)
+
+
+def is_opt_out(text: str) -> bool:
+    """Whether the text itself says that the person has opted out."""
+    return len(text) < 30 and _OPTED_OUT.fullmatch(folded(text)) is not None
+
+
+def is_permission(text: str) -> bool:
+    try:
+        permission(text)
+    except InvalidValue:
+        return False
+    return True
+
+
+@lru_cache(maxsize=256)
+def permission(text: str) -> bool | None:
+    """A cell of a column such as "Subscribed": whether the person agrees; None if the person has not decided."""
+    word = folded(text)
+    if _OPTED_OUT.fullmatch(word) or _REFUSED.fullmatch(word):
+        return False
+    if _UNDECIDED.fullmatch(word):
+        return None
+    return bool(_AGREED.fullmatch(word) or _DATE.fullmatch(text)) or written_values.read_yes_no(text)
+
+
+@lru_cache(maxsize=256)
+def opt_out(text: str) -> bool:
+    """A cell of a column such as "Do not call": whether the person has opted out. A date is the day of the opt-out."""
+    word = folded(text)
+    if _AGREED.fullmatch(word) or _UNDECIDED.fullmatch(word) or word == "notoptedout":
+        return False
+    return bool(_OPTED_OUT.fullmatch(word) or _DATE.fullmatch(text)) or written_values.read_yes_no(text)
+
+
+@lru_cache(maxsize=256)
+def stage(text: str) -> str | None:
+    """The stage that the name of a pipeline step means; None if it is unknown."""
+    word = folded(text)
+    return next((name for name, words in _STAGES if re.search(words, word)), None)
+
+
+@lru_cache(maxsize=256)
+def language(text: str) -> str:
+    """The code for the name of a language. Any other text stays as it is."""
+    return text if len(text) < 4 else _languages().get(folded(re.split(r" ?[(-]", text)[0]), text)
+
+
+@cache
+def _languages() -> dict[str, str]:
+    from babel import Locale  # noqa: PLC0415 - slow to import
+
+    names = [item for each in ("nl", "it", "es", "fr", "de", "en") for item in Locale(each).languages.items()]
+    return {folded(name): code for code, name in names if len(code) == 2 and len(name) > 3}
+
+
+@lru_cache(maxsize=256)
+def currency(text: str) -> str:
+    """The code for a currency's sign or English name, or for "USD - U.S. Dollar". Any other text stays as it is."""
+    if re.fullmatch(r"[A-Za-z]{3}|[A-Z]{3} .*", text):
+        return text[:3]
+    return currency_in(f" {text}") or _currencies().get(folded(text), text)
+
+
+@lru_cache(maxsize=16)
+def currency_in(name: str) -> str:
+    """The currency at the end of a column name, as in "Price (EUR)"; empty if there is none."""
+    found = re.search(r"[ _(\[]([A-Z]{3}|[€$£¥])[)\]]?$", name)
+    try:
+        return written_numbers.read_amount(f"1 {found[1]}").currency if found else ""
+    except InvalidValue:
+        return ""
+
+
+@cache
+def _currencies() -> dict[str, str]:
+    from babel import Locale  # noqa: PLC0415 - slow to import
+
+    return {folded(name): code for code, name in Locale("en").currencies.items()}

@@ -1,0 +1,106 @@
+"""Separates the records of a table from its other rows: titles, the header, blank rows, totals and footers.
+
+Rows are numbered as in a spreadsheet. This module does no input or output.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Final, NamedTuple
+
+from threefold.crm.exchange import column_names
+
+BLANK: Final = "blank row"
+TITLE: Final = "title above the column names"
+TOTAL: Final = "total"
+FOOTER: Final = "footer"
+HEADER: Final = "repeats the column names"
+HEAD_ROWS: Final = 40  # the header is one of these
+_MAX_FOOTER_ROWS: Final = 20
+_TOTAL: Final = re.compile(
+    r"(?i)(?:(?:grand |sub-? ?)?totals?|(?:gesamt|zwischen|end)?summen?|gesamt(?:ergebnis)?|insgesamt|sum|totaal|totale"
+    r"|total général|sous-total):?(?: ?\(?[\d.,]+ \w+\)?|:? [\d.,]+)?"
+)
+_FIGURE: Final = re.compile(r"(?i)\W*(?:[a-z]{3} )?[\d.,' \u00a0]+(?:\W*|[a-z]+)|sum|count|avg|summe|anzahl")
+_FOOTER: Final = re.compile(
+    r"(?i)copyright\b.*\d{4}|©|confidential information|vertrauliche informationen|.*all rights reserved"
+    r"|(?:generated|exported|printed|created|erstellt|exportiert|generiert) (?:by|on|at|from|am|von)\b"
+    r"|end of (?:report|list)"
+    r"|(?:page|seite) \d+ (?:of|von) \d+$|\(?[\d.,]+ (?:records?|rows?|datensätze|zeilen)(?: affected| selected)?\)?$"
+)
+_VALUE: Final = re.compile(r"\S+@\S+\.\w+|\+?[\d ()/.,-]{6,}")
+
+
+class Record(NamedTuple):
+    """One row. ``passed``: why it is no record. ``error``: why it cannot be read."""
+
+    number: int
+    cells: list[str]
+    passed: str = ""
+    error: str = ""
+
+
+def header_of(head: Sequence[Record]) -> Record | None:
+    """The row with the column names among the first rows; None if the table starts with a record."""
+    filled = [row for row in head if _filled(row.cells) and not row.passed]
+    best, most = None, 0
+    for at, row in enumerate(filled):
+        known = column_names.known_names(row.cells)
+        below_titles = all(len(_filled(above.cells)) == 1 for above in filled[:at])
+        wider = best is not None and known == most and len(_filled(best.cells)) == 1 < len(_filled(row.cells))
+        if any("@" in cell for cell in row.cells):
+            break
+        if (known > most and (known > 1 or below_titles)) or (wider and below_titles):
+            best, most = row, known
+    if best is not None or not filled:
+        return best
+    first = next((row for row in filled if len(_filled(row.cells)) > 1), filled[0])
+    return None if any(_VALUE.fullmatch(cell) for cell in _filled(first.cells)) else first
+
+
+def classified(rows: Iterable[Record], header: Sequence[str], header_row: int) -> Iterator[Record]:
+    """All rows except the header, in order, with the reason for each row that is no record."""
+    names, width = list(header), len(header)
+    held: list[Record] = []  # rows that are a footer if no record follows them
+    for row in rows:
+        if row.number <= header_row:
+            if row.number < header_row:
+                yield row._replace(passed=row.passed or (TITLE if _filled(row.cells) else BLANK))
+            continue
+        filled = _filled(row.cells)
+        passed = row.passed or _why_passed(row.cells, filled, names)
+        if passed or (len(filled) == 1 and not row.error and "@" not in filled[0]):
+            held.append(row._replace(passed=passed) if passed else row)
+            if len(held) > _MAX_FOOTER_ROWS:
+                yield held.pop(0)
+            continue
+        if held:
+            yield from held
+            held.clear()
+        yield row
+    yield from _with_footer(held, width)
+
+
+def _filled(cells: Sequence[str]) -> list[str]:
+    return [text for cell in cells if cell and (text := cell.strip(" \t\r\n\u00a0\u200b\ufeff\x1a"))]
+
+
+def _why_passed(cells: list[str], filled: list[str], header: list[str]) -> str:
+    if not filled:
+        return BLANK
+    if cells == header and len(header) > 1:
+        return HEADER
+    if _TOTAL.fullmatch(filled[0]) and all(_FIGURE.fullmatch(cell[:40]) for cell in filled[1:]):
+        return TOTAL if len(header) > 1 or "(" in filled[0] else ""  # in a list of names, Total is a company
+    return FOOTER if len(filled) == 1 and _FOOTER.match(filled[0][:300]) else ""
+
+
+def _with_footer(last: list[Record], width: int) -> Iterator[Record]:
+    """The last rows of the file. Single cells after a gap are a footer if they are short or one of them is known."""
+    known = any(row.passed == FOOTER for row in last)
+    after_gap = False
+    for row in last:
+        after_gap = after_gap or bool(row.passed)
+        is_footer = after_gap and not row.passed and (known or len(row.cells) == 1 < width)
+        yield row._replace(passed=FOOTER) if is_footer else row

@@ -1,0 +1,71 @@
+"""Converts one sheet of an Excel workbook (.xlsx) to the rows of a table. Formulas give their stored results."""
+
+from __future__ import annotations
+
+import re
+import warnings
+import zipfile
+from collections.abc import Iterator
+from datetime import date, datetime
+from itertools import islice
+from typing import IO, Any, Final
+
+from threefold.crm.exchange import column_names, table_layout
+from threefold.crm.model.errors import Invalid
+
+MAX_UNPACKED_BYTES: Final = 100 * 2**20  # the library holds the shared texts of a workbook in memory
+SAVE_AS_CSV: Final = "open it in the spreadsheet program and save it as 'CSV UTF-8'"
+_MAX_SHEETS: Final = 20
+_MAX_ROWS: Final = 2**20  # of Excel
+
+
+def rows(file: IO[bytes], notes: list[str]) -> Iterator[list[str]]:
+    """The rows of the first visible sheet that has known column names. ``notes`` receives the choice of the sheet."""
+    import openpyxl  # noqa: PLC0415 - slow to import
+
+    with zipfile.ZipFile(file) as archive:
+        if sum(each.file_size for each in archive.infolist()) > MAX_UNPACKED_BYTES:
+            raise Invalid(f"the workbook is larger than {MAX_UNPACKED_BYTES // 2**20} MiB unpacked", hint=SAVE_AS_CSV)
+    warnings.filterwarnings("ignore", module="openpyxl")  # about styles and extensions, which are not read
+    try:
+        book = openpyxl.load_workbook(file, read_only=True, data_only=True, keep_links=False)
+        sheets = [sheet for sheet in book.worksheets if sheet.sheet_state == "visible"][:_MAX_SHEETS]
+        chosen = next((sheet for sheet in sheets if _has_header(sheet)), sheets[0])
+        if len(sheets) > 1:
+            notes.append(f"The workbook has {len(sheets)} sheets. Only sheet {sheets.index(chosen) + 1} is read.")
+        yield from _rows(chosen)
+    except Exception as error:  # a damaged workbook causes errors of many classes in the library
+        raise Invalid("the Excel workbook is damaged and cannot be read", hint=SAVE_AS_CSV) from error
+
+
+def _has_header(sheet: Any) -> bool:
+    return any(column_names.known_names(row) > 1 for row in islice(_rows(sheet), table_layout.HEAD_ROWS))
+
+
+def _rows(sheet: Any) -> Iterator[list[str]]:
+    sheet.reset_dimensions()  # some programs write wrong ones
+    width = 0
+    for row in islice(sheet.iter_rows(), _MAX_ROWS):
+        cells = [_text(cell.value, cell.number_format or "") if cell.value is not None else "" for cell in row]
+        while cells and not cells[-1]:
+            cells.pop()
+        width = max(width, len(cells))
+        yield cells + [""] * (width - len(cells)) if cells else []
+
+
+def _text(value: object, number_format: str) -> str:
+    if isinstance(value, bool):
+        return "true" if value else "false"
+    if isinstance(value, date):
+        return (value.date() if isinstance(value, datetime) else value).isoformat()
+    if not isinstance(value, (int, float)):
+        return str(value).replace("_x000D_", "")
+    if abs(value) >= 10**15:  # Excel keeps 15 digits
+        return f"{value:.5E}"
+    if value == int(value):
+        text = str(int(value)).zfill(len(number_format) if re.fullmatch("0+", number_format) else 0)
+    else:
+        text = f"{value:.15g}"
+        text += "0" if re.fullmatch(r"-?\d+\.\d{3}", text) else ""  # 1.234 could also mean 1234
+    sign = re.search(r"[€£¥]|(?<!\[)\$", number_format)
+    return f"{text} {sign[0]}" if sign else text
