@@ -56,7 +56,7 @@ async def test_an_administrator_switches_to_read_only_and_back(carla: Person, ad
     await ada.check_accessibility()
     await ada.check_layout("admin-read-only-off")
     await page.get_by_label("Reason shown to users").fill("Moving servers")
-    await page.get_by_label("Expected end (UTC)").fill("2031-05-06T22:00")
+    await page.get_by_label("Expected end").fill("2031-05-06T22:00")
     await page.get_by_role("button", name="Switch to read-only").click()
     await expect(page.get_by_role("heading", name="The CRM is read-only")).to_be_visible()
 

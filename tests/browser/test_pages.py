@@ -25,11 +25,11 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 
 LONG = "Donaudampfschifffahrtsgesellschaftskapitän" * 2 + " and a very long rest of the text," * 3
 WIDE, NARROW = ViewportSize(width=1280, height=800), ViewportSize(width=360, height=740)
-# The controls that a click would reach, now or after scrolling down. Each is named by its address or text.
+# The controls that a click would reach, now or after scrolling down. Each is named by its address, title or text.
 REACHABLE = """() => [...document.querySelectorAll("a, button")].filter(control => {
     const box = control.getBoundingClientRect(), x = box.left + box.width / 2, y = box.top + box.height / 2;
     return !control.closest(".toast") && (y >= innerHeight - 1 || control.contains(document.elementFromPoint(x, y)));
-}).map(control => control.href || control.textContent)"""
+}).map(control => control.href || control.title || control.textContent)"""
 
 
 @dataclass
@@ -118,6 +118,7 @@ async def test_the_administrators_menu_shows_the_current_entry(company: Company)
     for path in ("/admin/read-only", "/admin", "/queue"):
         await page.goto(path)
         await expect(page.locator("#side [aria-current]")).to_be_in_viewport(ratio=1)
+        await page.locator("#side [aria-current]").click(trial=True)
 
 
 @pytest.mark.parametrize("kind", ["queries", "contacts"])

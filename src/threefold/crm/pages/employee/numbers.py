@@ -16,7 +16,7 @@ from fastapi import APIRouter, Request, Response
 from threefold.crm.cases import numbers
 from threefold.crm.cases.numbers import WEEK, Figures
 from threefold.crm.clocks import policies
-from threefold.crm.exchange.csv_reading import escape_formula
+from threefold.crm.exchange import import_cells
 from threefold.crm.exchange.exports import BOM
 from threefold.crm.model import permissions
 from threefold.crm.pages import durations, listing
@@ -97,7 +97,7 @@ async def numbers_file(
         if by == "person":
             people = await _people(connection, period.first, _WEEKS, period.zone)
             rows = [("Week from", "Person", *_CSV_COLUMNS)]
-            rows += [(row.monday, escape_formula(row.name), *_cells(row.figures)) for row in people]
+            rows += [(row.monday, import_cells.escape(row.name), *_cells(row.figures)) for row in people]
         else:
             weeks = await numbers.by_week(connection, period.first, _WEEKS, period.zone)
             rows = [("Week from", *_CSV_COLUMNS), *((monday, *_cells(each)) for monday, each in weeks.items())]

@@ -21,6 +21,7 @@ router = APIRouter(include_in_schema=False)
 _FOR_EMPLOYEES: Final = (
     "contacts",
     "accounts",
+    "notes",
     "queries",
     "requests",
     "deals",

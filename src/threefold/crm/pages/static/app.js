@@ -88,6 +88,7 @@
     } catch (error) {
       if (error.status !== 401) return toast("Sign-out failed: there is no connection. Try again, or close the browser.", { bad: true });
     }
+    await threefold.drafts?.clear();
     await threefold.store.remove("notes", "user");
     location.assign("/signin");
   };
