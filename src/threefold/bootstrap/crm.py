@@ -28,7 +28,7 @@ from threefold.crm.clocks.escalation import escalation
 from threefold.crm.datalog.change_hub import ChangeHub
 from threefold.crm.erasing import erasure
 from threefold.crm.erasing.erasure_ledger import ErasureLedger
-from threefold.crm.exchange import imports
+from threefold.crm.exchange import import_files, imports
 from threefold.crm.exchange.webhook_delivery import DeliveryWorker
 from threefold.crm.exchange.webhook_sending import WebhookClient
 from threefold.crm.model.actor import SYSTEM
@@ -181,6 +181,7 @@ def application(
         partial(escalation, database, clock),
         DeliveryWorker(database, clock, WebhookClient(private=crm.webhooks_to_private)).run,
         partial(prepare_new_primaries, settings, database, clock, done=prepared),
+        partial(import_files.expire_regularly, database, clock),
         *mail_tasks(settings, database, clock, ledger_of(settings)),
     )
     return create_app(

@@ -60,8 +60,9 @@ _EMPLOYEE = (
             MenuItem("Incoming mail", "/mail/incoming", "mail"),
             MenuItem("Outgoing mail", "/mail/outgoing", "send"),
             MenuItem("Duplicates", "/duplicates", "merge"),
+            MenuItem("Bulk changes", "/batches", "history"),
             MenuItem("Recycle bin", "/bin", "trash"),
-            MenuItem("Received while down", "/intake", "clock"),
+            MenuItem("Received while the system was down", "/intake", "clock"),
         ),
     ),
 )
