@@ -82,8 +82,11 @@ _Config = Annotated[
 
 def mail_in(
     file: Annotated[
-        str, typer.Argument(help="The message, such as an .eml file. Default: standard input.", metavar="[FILE]")
-    ] = "-",
+        Path | None,
+        typer.Argument(
+            help="The message, such as an .eml file. Default: standard input.", metavar="FILE", readable=False
+        ),
+    ] = None,
     config: _Config = CONFIG,
     as_json: Json = False,
     quiet: Quiet = False,
@@ -95,7 +98,8 @@ def mail_in(
     [bold]Example:[/] threefold crm mail-in message.eml --config crm/threefold.toml
     """
     output = Output(as_json, quiet)
-    if file == "-" and sys.stdin is not None and sys.stdin.isatty():
+    file = None if file == Path("-") else file
+    if file is None and sys.stdin is not None and sys.stdin.isatty():
         raise BadInput("no message given", hint="name a file, or use a pipe: threefold crm mail-in < message.eml")
     with _deferring():
         mail = parser.parse(*_read(file))
@@ -115,15 +119,17 @@ def mail_in(
     output.result(facts, text, *([filed.reason.replace("[", "(").replace("]", ")")] if filed.reason else []))
 
 
-def _read(file: str) -> tuple[bytes, int]:
+def _read(file: Path | None) -> tuple[bytes, int]:
     """The message, or its start if it is too large, and its size."""
     try:
-        if file == "-":
+        if file is None:
             return _read_stream(sys.stdin.buffer)
-        with Path(file).open("rb") as stream:
+        with file.open("rb") as stream:
             return _read_stream(stream)
     except OSError as error:
-        raise BadInput(f"cannot read {file}: {error.strerror}", hint="check the name of the file") from error
+        raise BadInput(
+            f"cannot read {file or 'standard input'}: {error.strerror}", hint="check the name of the file"
+        ) from error
 
 
 def _read_stream(stream: BinaryIO) -> tuple[bytes, int]:

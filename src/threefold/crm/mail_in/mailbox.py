@@ -25,6 +25,7 @@ from threefold.crm.mail_in.imap import Fetched, Folder, Mailbox
 from threefold.crm.mail_in.parser import Mail
 from threefold.crm.mail_in.screening import Category, Finding
 from threefold.crm.model.actor import SYSTEM
+from threefold.crm.request_context import Change
 from threefold.crm.sql.database import Database
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
@@ -181,6 +182,8 @@ class MailboxReader:
         async with self._database.write(SYSTEM) as tx:
             hint = failure.hint if failure else ""
             await tx.connection.execute(_REPORT, {**self._identity(), "error": error, "hint": hint})
+            if error != last_error:
+                tx.changed.add(Change(filing.LIVE_KIND, tx.new_id()))
         self._reported = (error, now)
 
     def _identity(self) -> dict[str, object]:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import re
 from email.message import Message
-from email.parser import BytesParser
+from email.parser import BytesFeedParser
 from email.policy import Compat32
 from itertools import count
 from typing import Any, Final
@@ -16,11 +16,14 @@ from threefold.crm.mail_in import charsets
 
 MAX_DEPTH: Final = 20
 MAX_PARTS: Final = 500
+MAX_LINES: Final = 2_000_000  # each line costs memory; 25 MiB in base64 are 460,000 lines
 _MAX_HEADER_LENGTH: Final = 8000
 _MAX_HEADERS_SIZE: Final = 256 * 2**10
+_BLOCK_SIZE: Final = 2**16
 _OPAQUE: Final = "x-opaque-"
 _FIELD: Final = re.compile(rb"([!-9;-~]+)[ \t]*:")
 _KNOWN_FIELD: Final = re.compile(rb"(from|to|subject|date|message-id|content-type|mime-version)[ \t]*:", re.IGNORECASE)
+_MEDIA_TYPE: Final = re.compile(r"[a-z0-9.+_-]+/[a-z0-9.+_-]+")
 _EMPTY_LINE: Final = re.compile(rb"\r?\n\r?\n")
 
 
@@ -35,7 +38,8 @@ class Part(Message):
 
     @property
     def media_type(self) -> str:
-        return super().get_content_type()
+        found = _MEDIA_TYPE.match(super().get_content_type())
+        return found[0] if found else "text/plain"
 
     def get_content_type(self) -> str:
         return _OPAQUE + self.media_type if self.media_type.startswith("message/") else self.media_type
@@ -91,12 +95,13 @@ class _Policy(Compat32):
 
 def read(raw: bytes) -> Part:
     """The tree of parts. Raises TooComplex."""
-    headers, body = split(raw)
-    return _parse(headers + b"\n" + body, headers_only=False)
+    if max(raw.count(b"\n"), raw.count(b"\r")) > MAX_LINES:
+        raise TooComplex(f"it has more than {MAX_LINES:,} lines")
+    return _parse(*split(raw))
 
 
 def read_headers(raw: bytes) -> Part:
-    return _parse(split(raw)[0], headers_only=True)
+    return _parse(split(raw)[0], b"")
 
 
 def split(raw: bytes) -> tuple[bytes, bytes]:
@@ -119,7 +124,7 @@ def split(raw: bytes) -> tuple[bytes, bytes]:
     return b"".join(repaired), raw[body_start:]
 
 
-def _parse(raw: bytes, *, headers_only: bool) -> Part:
+def _parse(headers: bytes, body: bytes) -> Part:
     numbers = count()
 
     def new_part(policy: Any) -> Part:
@@ -127,7 +132,11 @@ def _parse(raw: bytes, *, headers_only: bool) -> Part:
             raise TooComplex(f"it has more than {MAX_PARTS} parts")
         return Part(policy)
 
-    part = BytesParser(policy=_Policy(message_factory=new_part)).parsebytes(raw, headersonly=headers_only)
+    parser = BytesFeedParser(policy=_Policy(message_factory=new_part))
+    parser.feed(headers + b"\n")
+    for start in range(0, len(body), _BLOCK_SIZE):  # in one piece, the parser needs four bytes for each byte
+        parser.feed(body[start : start + _BLOCK_SIZE])
+    part = parser.close()
     if not isinstance(part, Part):
         raise TypeError(type(part))
     return part

@@ -27,7 +27,8 @@ _SUBJECT_LINE: Final = re.compile(r"\*?(subject|betreff|objet|asunto)\s?:", re.I
 _ATTRIBUTION: Final = re.compile(
     r"(?:(?:on|am|le|el)\s(?=.*\d)|(?=.*@)).*\b(?:wrote|schrieb|a\sécrit|escribió)\b.*:$", re.IGNORECASE
 )
-_ATTRIBUTION_START: Final = re.compile(r"(on|am|le|el)\s.*\d", re.IGNORECASE)
+_ATTRIBUTION_START: Final = re.compile(r"(on|am|le|el)\s.*\d|.*> schrieb am ", re.IGNORECASE)
+_ATTRIBUTION_END: Final = re.compile(r">\)? ?(wrote|a écrit|escribió)?\s?:$")  # wrapped before the end of an address
 # Outlook does not mark quoted lines, so only the sender's own words show that there are answers among them.
 _POINTS_BELOW: Final = re.compile(
     r"\b(below|inline|in red|unten|in rot|ci-dessous|en rouge|abajo|en rojo)\b", re.IGNORECASE
@@ -92,6 +93,8 @@ def _attribution_above(lines: list[str], first: int) -> int:
     end = first
     while end and not lines[end - 1]:
         end -= 1
+    if end == first and _ATTRIBUTION_END.match(lines[first]):
+        end += 1
     for start in range(end - 1, max(end - 4, -1), -1):
         if _ATTRIBUTION_START.match(lines[start]) and _ATTRIBUTION.match(" ".join(lines[start:end])):
             return start

@@ -1,0 +1,91 @@
+"""E-mail messages for tests, and the functions that file them."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from datetime import datetime
+from email.message import EmailMessage
+from email.policy import SMTP
+from uuid import uuid4
+
+from threefold.crm.mail_in import filing, parser
+from threefold.crm.mail_in.filing import Filed
+from threefold.crm.model.actor import SYSTEM
+from threefold.crm.sql.database import Database
+
+OWN = "support@example.org"
+
+
+def address() -> str:
+    return f"{uuid4().hex[:12]}@example.com"
+
+
+def message(
+    text: str = "It does not work.",
+    *,
+    sender: str = "",
+    subject: str = "Printer",
+    files: Sequence[tuple[str, str, bytes]] = (),
+    **headers: str | None,
+) -> bytes:
+    """``headers``: with underscores for dashes; None removes one. ``files``: name, media type and content."""
+    made = EmailMessage(SMTP)
+    made.set_content(text)
+    for name, media_type, data in files:
+        made.add_attachment(data, *media_type.split("/"), filename=name)
+    given = {
+        "From": sender or f"Carla Customer <{address()}>",
+        "To": OWN,
+        "Subject": subject,
+        "Date": "Tue, 24 Nov 2026 10:00:00 +0100",
+        "Message_ID": f"<{uuid4().hex}@example.com>",
+        **headers,
+    }
+    for name, value in given.items():
+        if value is not None:
+            made[name.replace("_", "-")] = value
+    return made.as_bytes()
+
+
+def delivery_report(message_id: str, recipient: str, action: str = "failed") -> bytes:
+    """A report in the format of Postfix."""
+    return f"""Return-Path: <>
+From: MAILER-DAEMON@mail.example.org (Mail Delivery System)
+To: {OWN}
+Subject: Undelivered Mail Returned to Sender
+Auto-Submitted: auto-replied
+Message-Id: <{uuid4().hex}@mail.example.org>
+Content-Type: multipart/report; report-type=delivery-status;
+\tboundary="B.1/mail"
+
+--B.1/mail
+Content-Type: text/plain; charset=us-ascii
+
+This is the mail system at host mail.example.org.
+
+--B.1/mail
+Content-Type: message/delivery-status
+
+Reporting-MTA: dns; mail.example.org
+
+Final-Recipient: rfc822; {recipient}
+Action: {action}
+Status: 5.1.1
+Diagnostic-Code: smtp; 550 5.1.1 Recipient address rejected:
+    User unknown
+
+--B.1/mail
+Content-Type: text/rfc822-headers
+
+From: {OWN}
+Message-ID: {message_id}
+
+--B.1/mail--
+""".encode()
+
+
+async def deliver(
+    database: Database, raw: bytes, *, arrived_at: datetime | None = None, erased: Collection[bytes] = ()
+) -> Filed:
+    async with database.write(SYSTEM, filing.REASON) as tx:
+        return await filing.file(tx, parser.parse(raw), arrived_at or tx.now, [OWN], erased)
