@@ -21,6 +21,7 @@ from threefold.bootstrap import components, crm, keys
 from threefold.bootstrap.deferral import DeferralStores, site_names_by_address
 from threefold.cli.common import execute
 from threefold.cli.crm_links import links
+from threefold.cli.crm_mail import mail_in
 from threefold.cli.metrics_option import MetricsListen
 from threefold.cli.options import CONFIG, Config, Json, Quiet
 from threefold.cli.output import Output
@@ -43,6 +44,7 @@ from threefold.stores.store import ObjectStore
 
 app = typer.Typer(no_args_is_help=True)
 app.command()(links)
+app.command()(mail_in)
 
 
 class ReadOnlyAction(StrEnum):
