@@ -126,6 +126,8 @@ class _TeamData:
         if not ended:
             age = (first if status == "new" else whole) * (self._chance.random() ** 0.8 * 1.15)
             created, updated = self._now - age, self._now - age / 3
+        else:  # most cases were solved in time
+            created = max(created, updated - whole * (0.1 + self._chance.random()))
         staff = [key for key, of in self._people if of == team]
         return {
             "created_at": created,

@@ -54,7 +54,7 @@ async def _audit_and_name(ctx: RequestContext, job: Json) -> dict[str, str]:
 
 async def _authors(ctx: RequestContext, changes: list[Json]) -> dict[str, str]:
     """The authors of the transactions that changed records of the CRM, by transaction number."""
-    logged = [each for each in changes if any(table["table"] == "crm.log" for table in each["tables"])]
+    logged = [each for each in changes if any(table["table"].startswith("crm.") for table in each["tables"])]
     async with ctx.read() as connection:
         rows = await admin_queries.authors(connection, [(int(each["transaction"]), each["at"]) for each in logged])
     return {str(row["transaction"]): row["who"] or author_without_name(row) for row in rows}
