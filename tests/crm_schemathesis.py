@@ -39,6 +39,7 @@ async def records(world: Api) -> dict[str, str]:
     await make("accounts", name="An account")
     ids["contacts"] = world.who("customer")["contact_id"]
     await make("affiliations", contact_id=ids["contacts"], account_id=ids["accounts"])
+    await make("notes", account_id=ids["accounts"], body="A note")
     await make("products", sku="S-1", name="A product", price_cents=100)
     await make("prices", product_id=ids["products"], currency="USD", price_cents=100, valid_from="2026-01-01")
     await make("queries", by="customer", subject="A query")

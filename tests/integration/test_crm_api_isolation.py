@@ -34,6 +34,7 @@ async def _records_of_another_customer(env: Api) -> dict[str, str]:
 
     await make("accounts", name=SECRET)
     await make("affiliations", contact_id=other, account_id=ids["accounts"], role=SECRET)
+    await make("notes", account_id=ids["accounts"], body=SECRET)
     await make("products", sku="open", name="Open to all", price_cents=1)
     await make("prices", product_id=ids["products"], currency="EUR", price_cents=1, valid_from="2026-01-01")
     await make("queries", "other", subject=SECRET)

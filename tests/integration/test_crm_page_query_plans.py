@@ -80,6 +80,7 @@ async def _create_one_of_each(crm_env: Crm) -> dict[str, UUID]:
     customer = {"full_name": "Cy", "email": "cy2@example.com", "role": "customer", "contact_id": found["contacts"]}
     found["customer"] = (await crm_env.create("users", **customer))["id"]
     await create("affiliations", contact_id=found["contacts"], account_id=found["accounts"])
+    await create("notes", account_id=found["accounts"], body="A note")
     await create("products", name="Router", sku="R-1", price_cents=100)
     await create("prices", product_id=found["products"], currency="EUR", price_cents=1, valid_from="2026-01-01")
     about = {"contact_id": found["contacts"], "product_id": found["products"], "subject": "It broke"}
@@ -101,6 +102,7 @@ async def _fill_tables(crm_env: Crm) -> None:
         "contacts": ("full_name, email, phone, account_id", f"'N' || n, n || '@x.example', n::text, {random_id}"),
         "accounts": ("name", "'A' || n"),
         "affiliations": ("contact_id, account_id", f"{random_id}, {random_id}"),
+        "notes": ("account_id, body", f"{random_id}, 'N'"),
         "products": ("name, sku, price_cents", "'P' || n, n, n"),
         "prices": ("product_id, currency, price_cents, valid_from", f"{random_id}, 'EUR', n, '2026-01-01'"),
         "queries": (
@@ -168,6 +170,16 @@ def _staff_pages(records: dict[str, UUID]) -> list[str]:
     """Pages of employees and administrators."""
     targets = ["/queue", *(f"/queue?show={show}" for show in ("mine", "team", "unassigned", "all"))]
     targets += ["/search?q=n12+x", "/duplicates", "/import", "/outbox", "/me"]
+    targets += [
+        "/call",
+        f"/call/callers/{records['contacts']}/issues",
+        f"/records/accounts/{records['accounts']}/notes",
+    ]
+    targets += [
+        f"{path}?q={text}"
+        for path in ("/call/callers", "/search", "/records/contacts")
+        for text in ("%2B49+30+1234567", "1234", "cy+acme")
+    ]
     targets += ["/admin", "/admin/people", "/admin/customers", "/admin/teams", "/admin/policies", "/admin/webhooks"]
     targets += ["/bin/files", "/admin/settings", "/admin/audit", "/admin/audit/changes?did=binned&since=2026-01-01"]
     targets += [

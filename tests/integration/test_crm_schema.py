@@ -76,6 +76,7 @@ async def _fill_tables(env: Crm) -> None:
             ("requests", "subject, contact_id, kind", "'R' || n, gen_random_uuid(), 'repair'"),
             ("interactions", "body, contact_id, query_id", "'I', gen_random_uuid(), gen_random_uuid()"),
             ("affiliations", "contact_id, account_id", "gen_random_uuid(), gen_random_uuid()"),
+            ("notes", "account_id, body", "gen_random_uuid(), 'N'"),
             ("taggings", "tag_id, record_kind, record_id", "gen_random_uuid(), 'deals', gen_random_uuid()"),
             ("prices", "product_id, currency, price_cents, valid_from", "gen_random_uuid(), 'EUR', n, '2026-01-01'"),
         ):
@@ -155,6 +156,7 @@ def _list_queries() -> list[tuple[str, ListQuery]]:
         ("interactions", ("contact_id", "account_id", "query_id", "request_id")),
         ("tasks", ("assignee_id", "record_id")),
         ("deals", ("account_id", "contact_id", "owner_id")),
+        ("notes", ("account_id",)),
         ("taggings", ("tag_id", "record_id")),
         ("prices", ("product_id",)),
     ):

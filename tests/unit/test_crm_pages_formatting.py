@@ -8,7 +8,9 @@ from typing import Any
 import pytest
 
 from threefold.crm.model.actor import Actor, Role
+from threefold.crm.model.errors import InvalidValue
 from threefold.crm.model.record_types import QUERY_STATES, REQUEST_STATES
+from threefold.crm.model.written_numbers import read_amount
 from threefold.crm.pages import formatting
 from threefold.crm.pages.navigation import menu_groups
 from threefold.crm.pages.next_steps import next_step
@@ -25,7 +27,6 @@ NOW = datetime(2026, 11, 24, 12, tzinfo=UTC)
         ("1.299,99", 129_999),
         ("1 299", 129_900),
         ("1'299.5", 129_950),
-        ("1,299", 129_900),
         ("0.05", 5),
         (",5", 50),
         ("-3", -300),
@@ -33,17 +34,18 @@ NOW = datetime(2026, 11, 24, 12, tzinfo=UTC)
     ],
 )
 def test_typed_amounts_are_parsed(typed: str, cents: int) -> None:
-    assert formatting.cents(typed) == cents
+    assert read_amount(typed).cents == cents
 
 
 @pytest.mark.parametrize("typed", ["", "abc", "1.2.3", "12,34,56", "1e5", "1.2345", "½", "12345,678", "--1"])
-def test_an_invalid_amount_is_returned_unchanged(typed: str) -> None:
-    assert formatting.cents(typed) == typed
+def test_an_invalid_amount_is_refused(typed: str) -> None:
+    with pytest.raises(InvalidValue):
+        read_amount(typed)
 
 
 @pytest.mark.parametrize("cents", [0, 1, 99, 100, -5, 129_999, 10**12])
 def test_formatted_amounts_are_parsed_back(cents: int) -> None:
-    assert formatting.cents(formatting.amount(cents)) == cents
+    assert read_amount(formatting.amount(cents)).cents == cents
 
 
 def test_money_times_and_names_are_formatted() -> None:

@@ -32,9 +32,13 @@ def test_only_edited_fields_count_and_line_ends_are_ignored() -> None:
 
 def test_amounts_may_use_a_comma_or_a_point() -> None:
     value = RECORD_TYPES["deals"].field("value_cents")
-    assert record_forms.value_of(value, "1.299,50") == record_forms.value_of(value, "1299.5") == 129_950
+    assert (
+        record_forms.value_of(value, {value.name: "1.299,50"})
+        == record_forms.value_of(value, {value.name: "1299.5"})
+        == 129_950
+    )
     with pytest.raises(ValueError, match="amount"):
-        record_forms.value_of(value, "a lot")
+        record_forms.value_of(value, {value.name: "a lot"})
 
 
 def test_all_invalid_fields_are_reported_together() -> None:

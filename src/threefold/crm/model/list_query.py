@@ -7,6 +7,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any, Final
@@ -157,6 +158,8 @@ def _parse_value(field: Field, text: str) -> Any:
         if len(text) > 400:
             raise ValueError("is longer than 400 characters")
         return text.lower() if field.type is FieldType.EMAIL else text
+    if field.type in (FieldType.INTEGER, FieldType.CENTS) and not re.fullmatch(r"([+-]?[0-9]{1,19})?", text.strip()):
+        raise ValueError("must be a whole number")  # 12.00 must not be taken for 12 cents
     if field.type is FieldType.INTEGER:
         field = Field(field.name, FieldType.INTEGER, required=True, maximum=2**31 - 1, minimum=-(2**31))
     elif field.type is FieldType.CENTS:  # a filter gives cents, as JSON does

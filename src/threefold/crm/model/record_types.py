@@ -245,6 +245,16 @@ _KINDS: Final = (
         owner="contact_id",
         sort="-created_at",
     ),
+    RecordType(  # what employees write down about an account
+        "notes",
+        "note",
+        (
+            Field("account_id", FieldType.ID, refers="accounts", required=True),
+            Field("body", FieldType.LONG, label="Note", required=True, maximum=20_000),
+        ),
+        columns=("body", "account_id", "created_at"),
+        sort="-created_at",
+    ),
     RecordType(
         "tasks",
         "task",

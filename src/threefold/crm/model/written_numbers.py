@@ -86,7 +86,7 @@ def read_amount(text: str, decimal: str = "") -> Amount:
     plain = _plain(text, _AN_AMOUNT)
     bracketed = plain.startswith("(") and plain.endswith(")")  # a negative amount in accounting
     found = _AMOUNT.fullmatch(plain[1:-1] if bracketed else plain)
-    if found is None:
+    if found is None or sum(map(bool, (bracketed, found["sign"], found["inner"], found["last"]))) > 1:
         raise InvalidValue(_AN_AMOUNT)
     number = found["number"].strip()
     if not decimal and _TWO_MEANINGS.fullmatch(number):

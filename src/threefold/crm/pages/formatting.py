@@ -52,25 +52,6 @@ def amount(cents: int | None) -> str:
     return f"{sign}{abs(cents) // 100}.{abs(cents) % 100:02d}"
 
 
-def cents(text: str) -> int | str:
-    """Parse an amount of money into hundredths. An invalid text is returned unchanged, and validation rejects it.
-
-    ``1,299.99``, ``1299.9``, ``1 299`` and ``1.299,99`` are valid. The last point or comma is the decimal separator if
-    one or two digits follow it; all others are group separators.
-    """
-    kept = text.strip().replace("\u00a0", " ").replace(" ", "").replace("'", "")
-    sign = -1 if kept.startswith("-") else 1
-    kept = kept[1:] if kept[:1] in ("-", "+") else kept
-    at = max(kept.rfind("."), kept.rfind(","))
-    whole, rest = (kept, "") if at < 0 or len(kept) - at - 1 not in {1, 2} else (kept[:at], kept[at + 1 :])
-    groups = whole.replace(",", ".").split(".")
-    well_grouped = all(len(group) == 3 for group in groups[1:]) and (len(groups) == 1 or 1 <= len(groups[0]) <= 3)
-    digits = "".join(groups)
-    if not (digits + rest).isascii() or not (digits + rest).isdigit() or not well_grouped:
-        return text
-    return sign * (int(digits or "0") * 100 + int(rest.ljust(2, "0") if rest else "0"))
-
-
 def instant(at: datetime | date | str | None) -> str:
     """ISO 8601 in UTC, for attributes that scripts read."""
     if at is None:

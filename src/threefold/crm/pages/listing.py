@@ -9,16 +9,19 @@ This module does no input or output.
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Final
 from urllib.parse import urlencode
 from uuid import UUID
 
+from threefold.crm.model.errors import Invalid, InvalidValue
 from threefold.crm.model.record_types import Field, FieldType, RecordType
+from threefold.crm.model.validation import parse_text
+from threefold.crm.pages import typing_context
 from threefold.crm.pages.visibility import Titles, readable
 
 Pairs = list[tuple[str, str]]
-_PAGE_PARAMETERS: Final = ("view", "columns", "ff", "fo", "fv", "after", "before")
+_PAGE_PARAMETERS: Final = ("view", "columns", "ff", "fo", "fv", "after", "before", *typing_context.FIELDS)
 _NO_PERSON: Final = "none"
 # The sortable columns of long lists: 003-indexes.sql and 020-pages.sql have an index for each. Record types that are
 # not listed here are short, and every column is sortable.
@@ -31,6 +34,7 @@ SORTED: Final[Mapping[str, tuple[str, ...]]] = {
     "queries": ("resolution_due_at", "updated_at"),
     "requests": ("resolution_due_at", "updated_at"),
     "interactions": ("created_at",),
+    "notes": ("created_at",),
     "tasks": ("due_at", "updated_at"),
     "deals": ("value_cents", "close_on", "updated_at"),
     "taggings": ("updated_at",),
@@ -98,6 +102,30 @@ def pairs_of(given: Sequence[tuple[str, str]]) -> Pairs:
         else:
             pairs.append((name, several[-1]))
     return pairs
+
+
+def with_typed_value(kind: RecordType, pairs: Pairs, texts: Mapping[str, str]) -> Pairs:
+    """Convert the value typed under "Another field" to its form in a URL: a price to cents, a day to ISO 8601.
+
+    Raises Invalid if it cannot be read, or if no field is chosen for it.
+    """
+    field, op, text = kind.field(texts.get("ff", "")), texts.get("fo", ""), texts.get("fv", "").strip()
+    if not text or op == "empty":
+        return pairs
+    if field is None:
+        raise Invalid("invalid filter", {"filter": f"please choose a field for “{text[:60]}”"})
+    if field.type not in (FieldType.CENTS, FieldType.INTEGER, FieldType.DATE) and field.name != "country":
+        return pairs
+    if op in ("contains", "starts"):  # the first operator of the form; for these fields it can only mean "is"
+        if field.name == "country" and len(text) < 3:
+            return pairs
+        pairs, op = [pair for pair in pairs if pair[0] != f"{field.name}.{op}"], "eq"
+    try:
+        value = parse_text(replace(field, minimum=0, maximum=10**15), text, typing_context.writing_of(texts))
+    except InvalidValue as error:
+        raise Invalid("invalid filter", {field.title: f"“{text[:60]}” {error}"}) from None
+    name = f"{field.name}.{op}"
+    return [*(pair for pair in pairs if pair[0] != name), (name, str(value))]
 
 
 def presets(kind: RecordType, me: UUID | None) -> list[tuple[str, Pairs]]:

@@ -6,13 +6,17 @@ The edge stores both (``app.state.intake``, ``app.state.read_only``). These page
 from __future__ import annotations
 
 import json
+from contextlib import suppress
 from datetime import UTC, datetime
 from typing import Any
 from urllib.parse import parse_qsl
 
 from fastapi import APIRouter, Request, Response
 
-from threefold.crm.model.errors import Invalid
+from threefold.crm.model.errors import Invalid, InvalidValue
+from threefold.crm.model.record_types import Field, FieldType
+from threefold.crm.model.validation import parse_text
+from threefold.crm.pages import typing_context
 from threefold.crm.pages.rendering import render, to_response
 from threefold.crm.pages.staff import (
     error_alert,
@@ -26,9 +30,10 @@ from threefold.crm.pages.staff import (
 from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx
 from threefold.kernel.errors import BadInput
 from threefold.kernel.time_text import read_moment
+from threefold.webui.text import sentence
 
 router = APIRouter(include_in_schema=False)
-_TECHNICAL_FIELDS = {"id", "about"}  # form fields that the sender did not write
+_TECHNICAL_FIELDS = {"id", "about", "typed_zone", "choices"}  # form fields that the sender did not write
 
 
 @router.get("/intake")
@@ -97,7 +102,7 @@ async def set_read_only(request: Request, ctx: CurrentContext) -> Response:
     typed = {"reason": texts.get("reason", ""), "until": texts.get("until", "")}
     mode = request.app.state.read_only
     try:
-        until = _moment(typed["until"]) if on else None
+        until = _until(texts) if on else None
 
         async def work(tx: Tx) -> Reply:
             await mode.set(tx, on=on, reason=typed["reason"], until=until)
@@ -111,11 +116,14 @@ async def set_read_only(request: Request, ctx: CurrentContext) -> Response:
     return to_response(reply) if reply.status >= 400 else with_message(await _mode(request), message)
 
 
-def _moment(text: str) -> datetime | None:
-    """Parse the value of a date and time field. It is in UTC, as the field's label says."""
-    if not text:
-        return None
+def _until(texts: dict[str, str]) -> datetime | None:
+    """The expected end. A form that names no time zone means UTC."""
+    text, writing = texts.get("until", ""), typing_context.writing_of(texts)
+    if writing.now is None:
+        with suppress(BadInput):
+            return read_moment(text, default_zone=UTC)
     try:
-        return read_moment(text, default_zone=UTC)
-    except BadInput:
-        raise Invalid("invalid time", {"until": "must be a time like 2026-11-24T22:00"}) from None
+        until: datetime | None = parse_text(Field("until", FieldType.TIME), text, writing)
+    except InvalidValue as error:
+        raise Invalid("invalid time", {"until": sentence(str(error))}) from None
+    return until

@@ -15,7 +15,9 @@ from typing import Any, Final
 from threefold.crm.model.errors import Invalid
 from threefold.crm.model.record_types import CASES, Field, FieldType, RecordType
 from threefold.crm.model.validation import parse_text
-from threefold.crm.pages.formatting import amount, cents, instant
+from threefold.crm.model.written_numbers import read_amount
+from threefold.crm.pages.formatting import amount, instant
+from threefold.crm.pages.typing_context import writing_of
 
 Texts = dict[str, str]
 _MAX_WAS: Final = 100_000  # characters of `was`; the CRM's own forms stay below this
@@ -48,20 +50,31 @@ def texts_of(fields: Iterable[Field], row: Mapping[str, Any]) -> Texts:
     return {field.name: text_of(field, row.get(field.name)) for field in fields}
 
 
-def value_of(field: Field, text: str) -> Any:
-    """Parse the text of one field. Raises ValueError with a message for the user."""
-    if field.required and not text.strip():
-        title = field.title.lower()
-        choose = f"please choose {'an' if title[0] in 'aeio' else 'a'} {title}"
-        raise ValueError(choose if field.type is FieldType.ID else "please fill in this field")
+def value_of(field: Field, texts: Mapping[str, str]) -> Any:
+    """Parse one field of a submitted form. Raises ValueError with a message for the user."""
+    text = texts.get(field.name, "")
+    if not text.strip() and (field.required or unchosen(field, texts)):
+        raise ValueError(_missing(field, unchosen(field, texts)))
     if field.type is FieldType.BOOLEAN:
         return text == "true"
-    if field.type is FieldType.CENTS and text.strip():
-        typed = cents(text)
-        if not isinstance(typed, int) or typed < 0:
-            raise ValueError("must be an amount like 12.50")
-        return parse_text(field, f"{typed // 100}.{typed % 100:02d}")
-    return parse_text(field, text.replace("\r\n", "\n"))
+    value = parse_text(field, text.replace("\r\n", "\n"), writing_of(texts))
+    currency = texts.get("currency", "").strip().upper()
+    if field.type is FieldType.CENTS and currency and not (typed := read_amount(text)).fits(currency):
+        raise ValueError(f"is in {typed.currency}, but the currency is {currency}: change one of them")
+    return value
+
+
+def unchosen(field: Field, texts: Mapping[str, str]) -> str:
+    """The name that was typed into the field's picker, if no record was chosen for it."""
+    return "" if texts.get(field.name) else texts.get(f"{field.name}.typed", "").strip()
+
+
+def _missing(field: Field, typed: str) -> str:
+    if field.type not in (FieldType.ID, FieldType.CHOICE):
+        return "please fill in this field"
+    title = field.title.lower()
+    choose = f"please choose {'an' if title[0] in 'aeio' else 'a'} {title}"
+    return f"{choose} from the list" if typed else choose
 
 
 def values_of(fields: Iterable[Field], texts: Mapping[str, str], *, given: bool = False) -> dict[str, Any]:
@@ -72,11 +85,10 @@ def values_of(fields: Iterable[Field], texts: Mapping[str, str], *, given: bool 
     values: dict[str, Any] = {}
     wrong: dict[str, str] = {}
     for field in fields:
-        text = texts.get(field.name, "")
-        if given and not text.strip() and not field.required:
+        if given and not (field.required or texts.get(field.name, "").strip() or unchosen(field, texts)):
             continue
         try:
-            values[field.name] = value_of(field, text)
+            values[field.name] = value_of(field, texts)
         except ValueError as error:
             wrong[field.name] = str(error)
     if wrong:
@@ -99,7 +111,11 @@ def unpacked(text: str) -> Texts:
 
 def changed(fields: Iterable[Field], typed: Mapping[str, str], was: Mapping[str, str]) -> list[Field]:
     """The fields that the user changed. Line endings are ignored, because browsers convert them."""
-    return [field for field in fields if _normalized(typed.get(field.name, "")) != _normalized(was.get(field.name, ""))]
+    return [
+        field
+        for field in fields
+        if _normalized(typed.get(field.name, "")) != _normalized(was.get(field.name, "")) or unchosen(field, typed)
+    ]
 
 
 def _normalized(text: str) -> str:

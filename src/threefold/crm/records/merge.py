@@ -20,6 +20,7 @@ from threefold.crm.clocks import case_clocks, case_states
 from threefold.crm.model import permissions
 from threefold.crm.model.errors import Conflict, Invalid
 from threefold.crm.model.record_types import MERGEABLE, RECORD_TYPES, FieldType, RecordType
+from threefold.crm.notifications import unread
 from threefold.crm.records import edits
 from threefold.crm.records.edits import Edit
 from threefold.crm.request_context import Change, Connection, Row, Tx
@@ -46,6 +47,7 @@ REFERENCES: Final[Mapping[str, tuple[tuple[str, str], ...]]] = {
         ("interactions", "account_id"),
         ("affiliations", "account_id"),
         ("deals", "account_id"),
+        ("notes", "account_id"),
         *_LINK_COLUMNS,
     ),
     "queries": (("interactions", "query_id"), *_LINK_COLUMNS),
@@ -149,6 +151,7 @@ async def merge_cases(tx: Tx, kind: RecordType, into: UUID, other: UUID) -> Row:
     applied += await edits.put(tx, kind.name, into, combined)
     closed = {"status": case_states.MERGED[kind.name], "resolved_at": _text(merged["resolved_at"] or tx.now)}
     applied += await edits.put(tx, kind.name, other, {**closed, "paused_at": None, "merged_into_id": str(into)})
+    await unread.count_merge(tx, kind.name, into)
     await _store_merge(tx, kind, into, other, applied)
     return await case_clocks.lock_case(tx, kind, into)
 
@@ -193,6 +196,18 @@ async def merges(connection: Connection, kind: RecordType, limit: int = 50) -> l
         " LEFT JOIN crm.users u ON u.id = m.by WHERE m.kind = %s ORDER BY at DESC, m.id DESC LIMIT %s"
     ).format(title=title, table=repository.table(kind.name))
     return await (await connection.execute(statement, [kind.name, limit])).fetchall()
+
+
+async def successor(connection: Connection, id_: UUID) -> UUID:
+    """The record that ``id_`` was merged into, or ``id_`` itself. For a form that was filled in before the merge."""
+    query = """
+        WITH RECURSIVE chain (id, step) AS (
+            SELECT %s::uuid, 0 UNION ALL
+            SELECT kept_id, step + 1 FROM chain JOIN crm.merges m ON dropped_id = chain.id
+            WHERE undone_at IS NULL AND step < 50)
+        SELECT id FROM chain ORDER BY step DESC LIMIT 1"""
+    found: UUID = (await (await connection.execute(query, [id_])).fetchall())[0]["id"]
+    return found
 
 
 async def _lock_pair(tx: Tx, kind: RecordType, keep: UUID, drop: UUID) -> tuple[Row, Row]:
@@ -268,7 +283,8 @@ def _merged_values(kind: RecordType, kept: Row, dropped: Row, choices: Mapping[s
         name = field.name
         if field.kept or choices.get(name) == "keep":
             continue
-        empty = kept[name] in (None, "") and dropped[name] not in (None, "")
+        unnamed = name == "full_name" and kept[name] == kept["phone"]  # a caller who left only a number
+        empty = (unnamed or kept[name] in (None, "")) and dropped[name] not in (None, "")
         # An opt-out of either contact applies to the merged one, unless `choices` says "keep".
         opted_out = name == "do_not_contact" and dropped[name]
         if choices.get(name) == "drop" or empty or opted_out:

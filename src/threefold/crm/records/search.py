@@ -2,25 +2,35 @@
 
 A record matches if each word of the query is a word, or the beginning of a word, in the record. Case and accents are
 ignored. Each record type has its own full-text index. At most `_MAX_CANDIDATES` matches of each type are ranked, so a
-frequent word costs no more than a rare one. Records whose title starts with the query come first, then the most
-recently changed ones.
+frequent word costs no more than a rare one. A contact also matches by a telephone number in any spelling. Contacts
+with exactly that number come first, then records whose title starts with the query, then the most recently changed.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass
-from functools import lru_cache
-from typing import Any
+from typing import Final, LiteralString
 from uuid import UUID
 
 from psycopg import sql
 
+from threefold.crm.model import phone_numbers
 from threefold.crm.model.actor import Actor
 from threefold.crm.model.record_types import CUSTOMER_READABLE, RECORD_TYPES, RecordType
 from threefold.crm.request_context import Connection
-from threefold.crm.sql import repository
+from threefold.crm.sql import matching, repository
+from threefold.crm.sql.matching import Condition
 
 _MAX_CANDIDATES = 200  # for each record type
+_DETAILS: Final[dict[str, LiteralString]] = {
+    "accounts": "concat_ws(', ', nullif(city, ''), nullif(country, ''))",
+    "contacts": "coalesce(nullif(email, ''), phone)",
+    "products": "sku",
+    "queries": "status",
+    "requests": "status",
+    "tasks": "CASE WHEN done_at IS NULL THEN 'to do' ELSE 'done' END",
+    "deals": "stage",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,44 +43,41 @@ class Hit:
 
 async def search(connection: Connection, actor: Actor, text: str, limit: int = 20) -> list[Hit]:
     """The best matches first. Text without a letter or digit matches nothing."""
-    parts, params = [], []
-    for kind in RECORD_TYPES.values():
-        if not kind.searched or (actor.is_customer and not kind.owner and kind.name not in CUSTOMER_READABLE):
-            continue
-        scope = repository.scope(actor, kind)
-        parts.append(_select_for(kind).format(scope=scope.text))
-        params += [text, *scope.params, _MAX_CANDIDATES]
-    statement = sql.SQL(
-        "SELECT kind, id, title, detail FROM ({}) found"
-        " ORDER BY starts_with(crm.plain(title), crm.plain(%s)) DESC, updated_at DESC, id LIMIT %s"
-    ).format(sql.SQL(" UNION ALL ").join(parts))
-    # Not prepared: the best plan depends on how frequent the words are.
-    cursor = await connection.execute(statement, [*params, text, limit], prepare=False)
+    text = text.replace("\0", " ")
+    parts = [
+        _select_for(actor, kind, text)
+        for kind in RECORD_TYPES.values()
+        if kind.searched and (not actor.is_customer or kind.owner or kind.name in CUSTOMER_READABLE)
+    ]
+    statement = matching.filled(
+        "SELECT kind, id, title, detail FROM ({parts}) found"
+        " ORDER BY is_number DESC, starts_with(crm.plain(title), crm.plain({text})) DESC, updated_at DESC, id"
+        " LIMIT {limit}",
+        parts=matching.joined_by(" UNION ALL ", parts),
+        text=_parameter(text),
+        limit=_parameter(limit),
+    )
+    cursor = await connection.execute(statement.text, statement.params)
     return [Hit(row["kind"], row["id"], row["title"], row["detail"]) for row in await cursor.fetchall()]
 
 
-@lru_cache
-def _select_for(kind: RecordType) -> Any:
-    details = {
-        "accounts": "concat_ws(', ', nullif(city, ''), nullif(country, ''))",
-        "contacts": "concat_ws(' · ', nullif(email, ''), nullif(phone, ''))",
-        "products": "sku",
-        "queries": "status",
-        "requests": "status",
-        "tasks": "CASE WHEN done_at IS NULL THEN 'to do' ELSE 'done' END",
-        "deals": "stage",
-    }
-    return _Template(
-        f"(SELECT '{kind.name}' AS kind, id, {kind.title} AS title, {details[kind.name]}::text AS detail, updated_at"  # noqa: S608 - constants
-        f" FROM crm.{kind.name} WHERE {{words}} @@ crm.asked_words(%s) AND deleted_at IS NULL AND {{scope}} LIMIT %s)",
-        repository.words(kind),
+def _select_for(actor: Actor, kind: RecordType, text: str) -> Condition:
+    is_number = Condition(sql.SQL("false"), [])
+    if kind.name == "contacts" and phone_numbers.is_number(text):
+        is_number = Condition(
+            sql.SQL("phone <> '' AND crm.national_number(phone) = %s"), [phone_numbers.national(text)]
+        )
+    return matching.filled(
+        "(SELECT {kind} AS kind, id, {title} AS title, {detail}::text AS detail, updated_at, {is_number} AS is_number"
+        " FROM {table} WHERE id = ANY(ARRAY({ids})))",
+        kind=sql.Literal(kind.name),
+        title=sql.Identifier(kind.title),
+        detail=sql.SQL(_DETAILS[kind.name]),
+        is_number=is_number,
+        table=repository.table(kind.name),
+        ids=matching.some_ids(kind, text, repository.scope(actor, kind), _MAX_CANDIDATES),
     )
 
 
-@dataclass(frozen=True, slots=True)
-class _Template:
-    text: str
-    words: sql.Composable
-
-    def format(self, *, scope: sql.Composable) -> sql.Composable:
-        return sql.SQL(self.text).format(words=self.words, scope=scope)
+def _parameter(value: object) -> Condition:
+    return Condition(sql.SQL("%s"), [value])

@@ -32,6 +32,7 @@ ORDER: Final = (
     "requests",
     "interactions",
     "affiliations",
+    "notes",
     "deals",
     "users",
     "tasks",

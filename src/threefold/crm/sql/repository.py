@@ -8,7 +8,7 @@ that customers reach only their own rows.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import replace
 from functools import lru_cache
 from typing import Any, Final, LiteralString
 from uuid import UUID
@@ -31,14 +31,14 @@ from threefold.crm.model.record_types import (
 )
 from threefold.crm.model.validation import nullable
 from threefold.crm.request_context import Change, Connection, Row, Tx
+from threefold.crm.sql import matching
 from threefold.crm.sql.locks import RANK
+from threefold.crm.sql.matching import Condition as Condition  # noqa: PLC0414 - part of this interface
 from threefold.kernel.errors import NotFound
-
-Params = list[Any]
 
 # Records that are deleted and restored together with their parent: (record type, column that refers to the parent).
 CHILDREN: Final[Mapping[str, tuple[tuple[str, str], ...]]] = {
-    "accounts": (("affiliations", "account_id"), ("deals", "account_id")),
+    "accounts": (("affiliations", "account_id"), ("deals", "account_id"), ("notes", "account_id")),
     "contacts": (("affiliations", "contact_id"),),
     "products": (("prices", "product_id"),),
     "queries": (("interactions", "query_id"),),
@@ -53,14 +53,6 @@ _SQL_OPERATORS: Final[dict[str, LiteralString]] = {
     "gt": ">",
     "ge": ">=",
 }
-
-
-@dataclass(frozen=True, slots=True)
-class Condition:
-    """A part of a statement with its parameters."""
-
-    text: sql.SQL | sql.Composed
-    params: Params
 
 
 def children(kind: RecordType) -> Iterable[tuple[RecordType, str]]:
@@ -110,12 +102,6 @@ def as_json(kind: RecordType) -> sql.SQL:
     return flat(columns_as_json)
 
 
-@lru_cache
-def words(kind: RecordType) -> sql.SQL:
-    """The indexed search vector. The expression must equal that of the indexes in 003-indexes.sql."""
-    return flat(sql.SQL("crm.words({})").format(sql.SQL(" || ' ' || ").join(map(sql.Identifier, kind.searched))))
-
-
 def scope(actor: Actor, kind: RecordType) -> Condition:
     """The condition for the rows that the actor may see. Raises NotFound if it may not see this record type at all."""
     if not actor.is_customer:
@@ -135,13 +121,12 @@ def where(actor: Actor, kind: RecordType, query: ListQuery) -> Condition:
     conditions.append(Condition(sql.SQL("deleted_at IS NOT NULL" if query.deleted else "deleted_at IS NULL"), []))
     conditions += [_filter(kind, one) for one in query.filters]
     if query.text:
-        conditions.append(Condition(sql.SQL("{} @@ crm.asked_words(%s)").format(words(kind)), [query.text]))
+        conditions.append(matching.condition(kind, query.text))
     return joined(conditions)
 
 
 def joined(conditions: Sequence[Condition]) -> Condition:
-    text = sql.SQL(" AND ").join(condition.text for condition in conditions)
-    return Condition(text, [param for condition in conditions for param in condition.params])
+    return matching.joined_by(" AND ", list(conditions))
 
 
 _EMPTY_CONDITIONS: Final[dict[FieldType, LiteralString]] = {
@@ -189,12 +174,16 @@ def page(actor: Actor, kind: RecordType, query: ListQuery, shown: sql.Composable
     paging_request = query.page_request(kind.sort)
     start = paging_request.place
     column = sql.Identifier(name)
-    basis = where(actor, kind, query)
+    searches = bool(query.text) and not query.deleted  # the word indexes have no deleted records
+    basis = where(actor, kind, replace(query, text="") if searches else query)
     direction_sql, operator_sql = paging_request.walk(order)
     direction, operator = sql.SQL(" " + direction_sql), sql.SQL(operator_sql)
 
     def part(ordered: sql.Composable, *conditions: Condition) -> Condition:
         all_of = joined([basis, *conditions])
+        if searches:
+            ids = matching.first_ids(kind, query.text, all_of, name, ordered, query.limit + 1)
+            all_of = matching.filled("id = ANY(ARRAY({ids}))", ids=ids)
         return Condition(
             sql.SQL("(SELECT {}, r.{}::text AS _value, id AS _id FROM {} r WHERE {} ORDER BY {} LIMIT %s)").format(
                 shown, column, table(kind.name), all_of.text, ordered

@@ -214,7 +214,8 @@ async def office(request: Request, ctx: CurrentContext) -> Response:
 
 
 def _time(typed: dict[str, Any], name: str) -> time:
+    text = typed[name].strip()
     try:
-        return read_clock(typed[name])
+        return read_clock(f"{text}:00" if text.isdigit() and len(text) < 3 else text)
     except BadInput:
         raise Invalid("invalid time of day", {name: "must be a time like 09:00"}) from None

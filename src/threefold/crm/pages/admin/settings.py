@@ -7,7 +7,8 @@ from typing import Any, Final
 
 from fastapi import APIRouter, Request, Response
 
-from threefold.crm.model.errors import Invalid, Stale
+from threefold.crm.model.errors import Invalid, InvalidValue, Stale
+from threefold.crm.model.written_numbers import read_whole
 from threefold.crm.pages.rendering import render, to_response
 from threefold.crm.pages.staff import error_alert, form_of, require_administrator, text_fields, version_of, with_message
 from threefold.crm.records import settings
@@ -65,12 +66,17 @@ def _values(texts: Mapping[str, str]) -> dict[str, int | None]:
     wrong: dict[str, str] = {}
     for name in (*_NUMBERS, "audit_days"):
         text = texts.get(name, "").strip()
-        if text.isascii() and text.isdigit() and len(text) < 10:
-            values[name] = int(text)
-        elif name == "audit_days" and not text:
-            values[name] = None
-        else:
-            wrong[name] = "must be a whole number"
+        try:
+            values[name] = None if name == "audit_days" and not text else _number(text)
+        except InvalidValue as error:
+            wrong[name] = str(error)
     if wrong:
         raise Invalid("invalid settings", wrong)
     return values
+
+
+def _number(text: str) -> int:
+    number = read_whole(text)
+    if not 0 <= number < 10**9:
+        raise InvalidValue("must be from 0 to 999,999,999")
+    return number

@@ -15,7 +15,8 @@ from fastapi import APIRouter, Request, Response
 from threefold.crm.model import permissions
 from threefold.crm.model.errors import Conflict, Invalid, Stale
 from threefold.crm.model.record_types import RECORD_TYPES, RecordType
-from threefold.crm.pages import record_forms
+from threefold.crm.pages import record_forms, typing_context
+from threefold.crm.pages.employee import readings
 from threefold.crm.pages.employee.record import record_response
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
 from threefold.crm.pages.staff import (
@@ -33,6 +34,7 @@ from threefold.crm.request_context import Connection, CurrentContext, Reply, Req
 from threefold.webui.text import sentence
 
 router = APIRouter(include_in_schema=False)
+router.include_router(readings.router)
 
 
 @router.get("/records/{kind}/new")
@@ -66,9 +68,11 @@ async def create(request: Request, ctx: CurrentContext, kind: str) -> Response:
 
 
 def _page_after_create(kind: RecordType, row: Row) -> str:
-    """The page to open. Prices, affiliations and linked tasks are shown on the record that they belong to."""
+    """The page to open. Prices, notes, affiliations and linked tasks are shown on the record they belong to."""
     if kind.name == "prices":
         return f"/records/products/{row['product_id']}"
+    if kind.name == "notes":
+        return f"/records/accounts/{row['account_id']}"
     if kind.name == "affiliations":
         return f"/records/contacts/{row['contact_id']}"
     if kind.name == "tasks" and row["record_id"]:
@@ -131,10 +135,10 @@ async def change(request: Request, ctx: CurrentContext, kind: str, record: str) 
     form = text_fields(await form_of(request))
     fields = record_forms.editable(of)
     was = record_forms.unpacked(form.get("was", ""))
-    typed = {each.name: form.get(each.name, "") for each in fields}
+    typed = dict.fromkeys((each.name for each in fields), "") | form
     for each in fields:  # the choice between two versions, after a conflict
         if form.get(f"take.{each.name}") == "theirs":
-            typed[each.name] = was.get(each.name, "")
+            typed |= {each.name: was.get(each.name, ""), f"{each.name}.typed": ""}
     version = version_of(form.get("version", ""))
     mine = record_forms.changed(fields, typed, was)
     try:
@@ -171,6 +175,7 @@ async def _show_conflict(
     mine = {each.name for each in record_forms.changed(fields, typed, was)}
     theirs = {each.name for each in record_forms.changed(fields, now, was)}
     texts = {name: typed[name] if name in mine else text for name, text in now.items()}
+    texts |= {name: typed[name] for name in typing_context.FIELDS if name in typed}
     conflict = {
         "who": titles.get(row["updated_by"], "Another user"),
         "at": row["updated_at"],
@@ -242,9 +247,12 @@ async def delete(request: Request, ctx: CurrentContext, kind: str, record: str) 
     version = version_of(text_fields(await form_of(request)).get("version", ""))
 
     async def work(tx: Tx) -> Reply:
+        back = f"/records/{of.name}"
+        if of.name == "notes":
+            back = _page_after_create(of, await records.get(tx.connection, tx.actor, of, id_))
         await records.delete(tx, of, id_, version)
         undo = f"/bin/{of.name}/{id_}/restore"
-        return redirect_reply(f"/records/{of.name}", f"{of.one.capitalize()} moved to the recycle bin.", undo=undo)
+        return redirect_reply(back, f"{of.one.capitalize()} moved to the recycle bin.", undo=undo)
 
     return to_response(await ctx.write(work))
 

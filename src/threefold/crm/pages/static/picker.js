@@ -25,21 +25,30 @@
     } else input.removeAttribute("aria-activedescendant");
   };
 
+  const showError = (picker, text) => {
+    const { input } = getElements(picker);
+    picker.querySelector("[data-error]").textContent = text;
+    if (text) input.setAttribute("aria-invalid", "true");
+    else input.removeAttribute("aria-invalid");
+  };
+
   const selectOption = (picker, option) => {
     const { input, id } = getElements(picker);
     id.value = option?.dataset.id ?? "";
     input.value = option?.dataset.title ?? "";
-    input.dataset.title = input.value;
+    showError(picker, "");
     id.dispatchEvent(new Event("change", { bubbles: true }));
     close(picker);
   };
 
   const loadOptions = async (picker) => {
-    const { input, list } = getElements(picker);
-    const text = input.value === (input.dataset.title ?? input.defaultValue) ? "" : input.value;
+    const { input, list, id } = getElements(picker);
+    const typed = input.value;
+    const text = id.value ? "" : typed;
     const response = await threefold.device.fetch(`${picker.dataset.picker}?q=${encodeURIComponent(text)}`).catch(() => null);
-    if (!response?.ok || document.activeElement !== input) return;
-    list.innerHTML = await response.text(); // rendered and escaped by this server
+    const options = response?.ok ? await response.text() : null;
+    if (options === null || document.activeElement !== input || input.value !== typed) return;
+    list.innerHTML = options; // rendered and escaped by this server
     for (const option of list.querySelectorAll("[role=option]")) option.id = `${list.id}-${option.dataset.id}`;
     list.hidden = false;
     input.setAttribute("aria-expanded", "true");
@@ -48,23 +57,36 @@
   document.addEventListener("input", ({ target }) => {
     const picker = target.matches?.("[role=combobox]") && target.closest("[data-picker]");
     if (!picker) return;
-    if (!target.value) selectOption(picker, null);
+    getElements(picker).id.value = ""; // the text no longer names the chosen record
+    showError(picker, "");
+    close(picker); // Enter must not choose an option of the previous text
     clearTimeout(debounceTimers.get(picker));
     debounceTimers.set(picker, setTimeout(() => loadOptions(picker), 180));
   });
   document.addEventListener("focusin", ({ target }) => {
     const picker = target.matches?.("[role=combobox]") && target.closest("[data-picker]");
     if (!picker) return;
-    target.dataset.title ??= target.defaultValue;
     target.select();
     loadOptions(picker);
   });
   document.addEventListener("focusout", ({ target }) => {
     const picker = target.matches?.("[role=combobox]") && target.closest("[data-picker]");
     if (!picker) return;
-    target.value = target.dataset.title ?? ""; // typed text without a selected record is discarded
     close(picker);
   });
+  // A typed name stays in the field. The form is not sent until a record is chosen or the name is removed.
+  document.addEventListener("submit", (event) => {
+    const open = [...event.target.querySelectorAll("[data-picker]")].filter((picker) => {
+      const { input, id } = getElements(picker);
+      const isOpen = !id.value && !input.disabled && (input.value.trim() || "required" in picker.dataset);
+      if (isOpen) showError(picker, `${picker.dataset.choose}${input.value.trim() ? " from the list" : ""}.`);
+      return isOpen;
+    });
+    if (!open.length || event.target.matches("[data-outbox]")) return; // the server names all invalid fields at once
+    event.preventDefault();
+    event.stopPropagation();
+    getElements(open[0]).input.focus();
+  }, true);
   document.addEventListener("keydown", (event) => {
     const picker = event.target.matches?.("[role=combobox]") && event.target.closest("[data-picker]");
     if (!picker) return;

@@ -33,29 +33,13 @@
   const formatTimes = (root = document) => {
     for (const element of root.querySelectorAll("time[data-when]")) {
       const text = element.getAttribute("datetime");
-      const date = new Date(text);
+      const date = new Date(text.length > 10 ? text : `${text}T12:00`); // a day alone is the same in every zone
       if (Number.isNaN(date.getTime())) continue;
       element.textContent =
         (text.length > 10 ? formatters[element.dataset.when] || fullFormat.format : formatters.date)(date);
       element.title = text.length > 10 ? fullFormat.format(date) : dateFormat.format(date);
     }
-    for (const input of root.querySelectorAll("input[data-utc]:not([data-local])")) {
-      const date = new Date(`${input.getAttribute("value")}Z`); // the attribute has no time zone
-      if (!Number.isNaN(date.getTime())) input.value = new Date(date - date.getTimezoneOffset() * 60000).toISOString().slice(0, 16);
-      input.dataset.local = "";
-    }
   };
-
-  // Convert chosen local times to UTC before sending.
-  const toUtc = (form, get, set) => {
-    for (const input of form?.querySelectorAll?.("input[data-utc][name]") ?? [])
-      if (get(input.name)) set(input.name, new Date(get(input.name)).toISOString());
-  };
-  document.addEventListener("formdata", ({ target, formData }) => toUtc(target, (name) => formData.get(name), (name, value) => formData.set(name, value)));
-  document.addEventListener("htmx:configRequest", ({ detail }) => {
-    const form = detail.elt.closest?.("form");
-    toUtc(form, (name) => (/Z$/.test(detail.parameters[name]) ? "" : detail.parameters[name]), (name, value) => (detail.parameters[name] = value));
-  });
 
   addEventListener("DOMContentLoaded", () => formatTimes());
   document.addEventListener("htmx:afterSettle", (event) => formatTimes(event.detail.target?.parentElement || document));

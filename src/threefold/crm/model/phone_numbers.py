@@ -1,0 +1,70 @@
+"""What the search makes of a typed telephone number, so that it finds the number in any spelling.
+
+Numbers are stored as typed. They are compared as national numbers: digits only, without the country code and leading
+zeros (`crm.national_number` in 032-callers.sql). This module does no input or output.
+"""
+
+from __future__ import annotations
+
+import re
+from dataclasses import dataclass
+from typing import Final
+
+from threefold.kernel.time_text import clean
+
+_NUMBER: Final = re.compile(r"(?:tel:? ?)?[0-9 +()./-]+", re.IGNORECASE)
+# No country code is the beginning of another one, so its first digits give its length.
+_COUNTRY_CODE: Final = re.compile(
+    r"(?:\+|00)([17]|2[07]|3[0-469]|4[013-9]|5[1-8]|6[0-6]|8[1246]|9[0-58]"
+    r"|(?:2[1-689]|3[578]|42|5[09]|6[7-9]|8[035789]|9[679])[0-9])"
+)
+_MIN_DIGITS: Final = 3
+_MAX_DIGITS: Final = 20
+_MIN_WHOLE: Final = 6  # digits of the shortest number that can stand alone
+
+
+@dataclass(frozen=True, slots=True)
+class NumberSearch:
+    """A national number matches if it begins with one of ``starts``, ends with ``end``, or is one of ``wholes``."""
+
+    starts: tuple[str, ...]
+    end: str
+    wholes: tuple[str, ...]
+
+
+def national(phone: str) -> str:
+    digits = _digits(phone)
+    code = _COUNTRY_CODE.match(digits)
+    return digits[code.end() if code else 0 :].replace("+", "").lstrip("0")
+
+
+def is_number(text: str) -> bool:
+    plain = clean(text)
+    return bool(_NUMBER.fullmatch(plain)) and _MIN_DIGITS <= len(_digits(plain).lstrip("+")) <= _MAX_DIGITS
+
+
+def same(one: str, other: str) -> bool:
+    """Whether two texts are spellings of one complete number."""
+    countries = {code[1] for text in (one, other) if (code := _COUNTRY_CODE.match(_digits(text)))}
+    return len(countries) < 2 and len(national(one)) >= _MIN_WHOLE - 1 and national(one) == national(other)
+
+
+def search_for(text: str) -> NumberSearch | None:
+    """None if the text is not a telephone number or a part of one."""
+    if not is_number(text):
+        return None
+    digits = _digits(clean(text))
+    number, bare = national(digits), digits.isdigit()
+    if bare and len(digits) < _MIN_WHOLE and digits.startswith("0"):  # an area code, or last digits such as 0042
+        return NumberSearch((number,) if len(number) > 1 and digits[1] != "0" else (), digits, ())
+    if not number:
+        return None
+    # A display may show the country code without a plus, and a stored number may lack its area code.
+    without_code = national("+" + digits) if bare and digits[0] != "0" and len(digits) > _MIN_WHOLE else ""
+    starts = tuple(dict.fromkeys(filter(None, (number, without_code))))
+    wholes = tuple(number[cut:] for cut in range(1, len(number) - _MIN_WHOLE + 1))
+    return NumberSearch(starts, number if len(number) >= _MIN_WHOLE - 1 or bare else "", wholes)
+
+
+def _digits(text: str) -> str:
+    return re.sub("[^0-9+]", "", text)

@@ -1,0 +1,164 @@
+"""Statements that find records by their words, and contacts also by a telephone number in any spelling.
+
+PostgreSQL cannot estimate how many records have a word. Left to itself, it walks through a whole list for a rare word,
+or collects a million index entries for a common one. These statements leave it no choice. They first test a window: the
+first records of the list, which is enough for a common word. Only if that finds too few do they use the word index.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import lru_cache
+from string import Formatter
+from typing import Any, Final, LiteralString
+from uuid import UUID
+
+from psycopg import sql
+
+from threefold.crm.model import phone_numbers
+from threefold.crm.model.record_types import RecordType
+from threefold.crm.request_context import Connection
+
+_LIST_WINDOW: Final = 3000
+_SMALL_WINDOW: Final = 400  # where the order does not matter, and for numbers, which take longer to test
+# These expressions must equal those of the indexes in 032-callers.sql.
+_START: Final = 'crm.national_number(phone) COLLATE "C"'
+_END: Final = 'reverse(crm.national_number(phone)) COLLATE "C"'
+_AFTER_DIGITS: Final = ":"  # the character after 9
+# Splitting a text into words is slow. An ASCII text that does not contain the first word is skipped without it.
+_QUICK_TEST: Final = """
+    CASE WHEN octet_length({text}) = length({text})
+          AND strpos(lower({text}), (SELECT split_part(btrim(crm.plain({asked})), ' ', 1))) = 0
+         THEN false ELSE {words} END"""
+_FIRST_IDS: Final = """
+    WITH first AS MATERIALIZED (SELECT id, {columns} FROM {table} r WHERE {others} ORDER BY {order} LIMIT {window}),
+         hits AS MATERIALIZED (SELECT id FROM first WHERE {test} LIMIT {limit}),
+         indexed AS MATERIALIZED (SELECT id, {sorted} FROM {table} WHERE deleted_at IS NULL AND {match} AND {others})
+    SELECT id FROM hits UNION ALL
+    (SELECT id FROM indexed r WHERE (SELECT count(*) FROM hits) < {limit} AND (SELECT count(*) FROM first) = {window}
+     ORDER BY {order} LIMIT {limit})"""
+_INDEXED: Final = """
+    (WITH indexed AS MATERIALIZED (SELECT id FROM {table} WHERE deleted_at IS NULL AND {match} AND {others})
+     TABLE indexed)"""
+_RECENT: Final = """
+    (SELECT id FROM (SELECT id, {columns} FROM {table} WHERE deleted_at IS NULL AND {others}
+                     ORDER BY updated_at DESC, id DESC LIMIT {window}) first WHERE {test})"""
+
+
+@dataclass(frozen=True, slots=True)
+class Condition:
+    """A part of a statement with its parameters."""
+
+    text: sql.SQL | sql.Composed
+    params: list[Any]
+
+
+def filled(template: LiteralString, **parts: Condition | sql.Composable | int) -> Condition:
+    """Fill the places of a template. The parameters follow in the order of the places."""
+    texts = {name: part.text if isinstance(part, Condition) else part for name, part in parts.items()}
+    used = [parts[name] for _, name, _, _ in Formatter().parse(template) if name]
+    params = [param for part in used if isinstance(part, Condition) for param in part.params]
+    return Condition(sql.SQL(template).format(**texts), params)
+
+
+def joined_by(separator: LiteralString, parts: list[Condition]) -> Condition:
+    text = sql.SQL(separator).join(part.text for part in parts)
+    return Condition(text, [param for part in parts for param in part.params])
+
+
+def condition(kind: RecordType, text: str) -> Condition:
+    """The condition for the records that match, in the form that the indexes serve."""
+    return _either([*_numbers(kind, text), _words(kind, text)])
+
+
+def first_ids(
+    kind: RecordType, text: str, others: Condition, column: str, order: sql.Composable, limit: int
+) -> Condition:
+    """A SELECT of ids that include the first ``limit`` matches of a list. ``order`` sorts ``r`` by ``column``."""
+    numbers = _numbers(kind, text)
+    has_index = column in (kind.sort.removeprefix("-"), kind.title, "id")
+    return filled(
+        _FIRST_IDS,
+        **_names(kind),
+        others=others,
+        order=order,
+        sorted=sql.Identifier(column) if column != "id" else sql.SQL("true"),
+        window=(_SMALL_WINDOW if numbers else _LIST_WINDOW) if has_index else 0,
+        test=_either([*numbers, _quick_words(kind, text)]),
+        match=condition(kind, text),
+        limit=limit,
+    )
+
+
+def some_ids(kind: RecordType, text: str, others: Condition, limit: int, *, words: bool = True) -> Condition:
+    """A SELECT of about ``limit`` matches; an id may be repeated. Matches of a telephone number come first."""
+    names = _names(kind)
+    parts = [
+        filled(
+            "(SELECT id FROM {table} WHERE deleted_at IS NULL AND {match} AND {others} ORDER BY {key} LIMIT {limit})",
+            **names,
+            match=match,
+            others=others,
+            key=sql.SQL(key),
+            limit=limit,
+        )
+        for key, match in _number_ranges(kind, text)
+    ]
+    if words and kind.name == "contacts":  # the domain of their addresses is a word that most of them can share
+        parts.append(filled(_RECENT, **names, others=others, window=_SMALL_WINDOW, test=_quick_words(kind, text)))
+    if words or not parts:
+        parts.append(filled(_INDEXED, **names, match=_words(kind, text), others=others))
+    return filled("SELECT id FROM ({parts}) matches LIMIT {limit}", parts=joined_by(" UNION ALL ", parts), limit=limit)
+
+
+async def ids(connection: Connection, kind: RecordType, text: str, limit: int, *, words: bool = True) -> list[UUID]:
+    """Run `some_ids` for an employee. Without ``words``, a telephone number is looked for in the numbers only."""
+    found = some_ids(kind, text, Condition(sql.SQL("true"), []), limit, words=words)
+    return [row["id"] for row in await (await connection.execute(found.text, found.params)).fetchall()]
+
+
+def _names(kind: RecordType) -> dict[str, Any]:
+    return {
+        "table": sql.Identifier("crm", kind.name),
+        "columns": sql.SQL(", ").join(map(sql.Identifier, kind.searched)),
+    }
+
+
+@lru_cache
+def _searched_text(kind: RecordType) -> sql.SQL:
+    """The expression must equal that of the indexes in 003-indexes.sql."""
+    return sql.SQL(sql.SQL(" || ' ' || ").join(map(sql.Identifier, kind.searched)).as_string(None))
+
+
+def _words(kind: RecordType, text: str) -> Condition:
+    return Condition(sql.SQL("crm.words({}) @@ (SELECT crm.asked_words(%s))").format(_searched_text(kind)), [text])
+
+
+def _quick_words(kind: RecordType, text: str) -> Condition:
+    asked = Condition(sql.SQL("%s"), [text])
+    return filled(_QUICK_TEST, text=_searched_text(kind), asked=asked, words=_words(kind, text))
+
+
+def _numbers(kind: RecordType, text: str) -> list[Condition]:
+    return [match for _, match in _number_ranges(kind, text)]
+
+
+def _number_ranges(kind: RecordType, text: str) -> list[tuple[LiteralString, Condition]]:
+    """The conditions for a telephone number, each with the key of its index."""
+    number = phone_numbers.search_for(text) if kind.name == "contacts" else None
+    if number is None:
+        return []
+    beginnings: list[tuple[LiteralString, str]] = [(_START, start) for start in number.starts]
+    if number.end:
+        beginnings.insert(0, (_END, number.end[::-1]))
+    ranges = [
+        (key, Condition(sql.SQL(f"phone <> '' AND {key} >= %s AND {key} < %s"), [digits, digits + _AFTER_DIGITS]))
+        for key, digits in beginnings
+    ]
+    if number.wholes:
+        ranges.append((_START, Condition(sql.SQL(f"phone <> '' AND {_START} = ANY(%s)"), [list(number.wholes)])))
+    return ranges
+
+
+def _either(conditions: list[Condition]) -> Condition:
+    return filled("(({any}))", any=joined_by(") OR (", conditions))
