@@ -1,14 +1,16 @@
-"""The CRM of `threefold up`: its links enrol devices, and a recovery does not restore erased customers."""
+"""The CRM of `threefold up`: its links enrol devices, and a recovery restores files, but no erased customers."""
 
 from __future__ import annotations
 
 import json
 import os
+import random
 import signal
 import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from hashlib import sha256
 from pathlib import Path
 from typing import Any
 
@@ -71,6 +73,11 @@ def test_erased_customer_stays_erased_after_a_recovery(place: Path) -> None:
         assert [row["id"] for row in found] == [reported["id"]]
         assert customer.get("/api/v1/accounts").status == 404
 
+        manual = random.Random(25).randbytes(25 * 2**20)
+        product = employee.get("/api/v1/products").json()["items"][0]["id"]
+        octets = {"Content-Type": "application/octet-stream"}
+        file = employee.request("POST", f"/api/v1/products/{product}/attachments", manual, headers=octets).json()
+
         before = _lsn(home)
         erased = employee.post(f"/api/v1/contacts/{contact}/erasure", {"reason": "asked by letter"})
         assert erased.status == 200, erased.json()
@@ -91,9 +98,15 @@ def test_erased_customer_stays_erased_after_a_recovery(place: Path) -> None:
         try:
             with psycopg.connect(f"{dsn} password={home.secret('crm.password')}") as recovered:
                 assert _name(recovered, contact) != "Erased person"
-                elsewhere = f"127.0.0.1:{free_port()}"
+                crm_port = free_port()
+                elsewhere = f"127.0.0.1:{crm_port}"
                 with serving("crm", "serve", "--config", config, "--listen", elsewhere, THREEFOLD_CRM__DSN=dsn) as crm:
                     assert crm["listening"] == elsewhere
+                    reader = employee.twin()
+                    reader.connect = ("127.0.0.1", crm_port)
+                    download = reader.get(f"/files/{file['id']}")
+                    reader.close()
+                    assert sha256(download.body).digest() == sha256(manual).digest(), download.status
                 assert _name(recovered, contact) == "Erased person"
 
                 # Verification detects a change that bypassed the CRM.

@@ -86,6 +86,11 @@ async def put(
     ``interaction``: the id of the message that the file belongs to. If that message went to another case, because this
     one was merged, the file goes there too.
     """
+    return await _put(tx, kind, id_, NewFile(name, media_type, data), interaction, tx.new_id())
+
+
+async def _put(tx: Tx, kind: RecordType, id_: UUID, file: NewFile, interaction: UUID | None, file_id: UUID) -> Row:
+    data = file.data
     if interaction is not None and kind.name in CASES:
         message = await repository.one(
             tx.connection, tx.actor, RECORD_TYPES["interactions"], interaction, deleted=False
@@ -96,7 +101,7 @@ async def put(
         raise Invalid(f"the file {problem}", {"file": problem}, hint="send a smaller file, or a link to it")
     if tx.actor.is_customer:  # the lock serialises uploads, so that concurrent ones cannot exceed the limits together
         await tx.connection.execute("SELECT FROM crm.users WHERE id = %s FOR NO KEY UPDATE", [tx.actor.user])
-        await check_quota(tx, [NewFile(name, media_type, data)])
+        await check_quota(tx, [file])
     tx.bulky = tx.bulky or len(data) > _BULKY_SIZE
     sha256 = hashlib.sha256(data).digest()
     await tx.connection.execute(
@@ -106,7 +111,7 @@ async def put(
     cursor = await tx.connection.execute(
         "INSERT INTO crm.attachments AS a (id, record_kind, record_id, name, media_type, size, sha256, interaction_id)"  # noqa: S608 - constants
         f" VALUES (%s, %s, %s, %s, %s, %s, %s, %s) RETURNING {_COLUMNS}, {_CUSTOMER_SEES} AS customer_sees",
-        [tx.new_id(), kind.name, id_, safe_name(name), safe_type(media_type), len(data), sha256, interaction],
+        [file_id, kind.name, id_, safe_name(file.name), safe_type(file.media_type), len(data), sha256, interaction],
     )
     row = (await cursor.fetchall())[0]
     await _note_change(tx, row)
@@ -116,8 +121,9 @@ async def put(
 async def put_all(
     tx: Tx, kind: RecordType, id_: UUID, files: Sequence[NewFile], *, interaction: UUID | None = None
 ) -> list[Row]:
-    """Attach the files of a form, in their order."""
-    return [await put(tx, kind, id_, file.name, file.media_type, file.data, interaction=interaction) for file in files]
+    """Attach several files. They are listed in this order, because their ids ascend."""
+    ids = sorted(tx.new_id() for _ in files)
+    return [await _put(tx, kind, id_, file, interaction, file_id) for file, file_id in zip(files, ids, strict=True)]
 
 
 async def of(connection: Connection, actor: Actor, kind: RecordType, id_: UUID, *, deleted: bool = False) -> list[Row]:
