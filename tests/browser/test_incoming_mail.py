@@ -10,6 +10,7 @@ from playwright.async_api import Browser, expect
 from tests.browser.world import CrmServer, Person
 from tests.imap_server import imap_server
 from tests.mail_samples import OWN, delivery_report, message
+from tests.processes import until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -60,7 +61,7 @@ async def test_an_employee_works_through_incoming_mail(browser: Browser, crm: Cr
             issue = await read_the_conversation(ada)
             await handle_what_was_set_aside(ada)
             await confirm_senders(ada)
-        await expect_the_error(ada)
+        await expect_the_error(ada, crm)
         await carla.join()
         await carla.page.goto(issue.replace("/records/", "/cases/"))
         await expect(carla.page.get_by_text("Still broken.")).to_be_visible()
@@ -104,7 +105,11 @@ async def confirm_senders(ada: Person) -> None:
     await expect(ada.page.get_by_text("home@example.com").first).to_be_visible()
 
 
-async def expect_the_error(ada: Person) -> None:
+async def expect_the_error(ada: Person, crm: CrmServer) -> None:
+    async def failed() -> bool:
+        return bool(await crm.cluster.sql("SELECT 1 FROM crm.mailboxes WHERE error <> ''"))
+
+    await until(failed, "error of the mailbox")
     await ada.page.goto("/mail/incoming")
-    await expect(ada.page.get_by_text("Cannot connect to 127.0.0.1")).to_be_visible()
+    await expect(ada.page.locator("#mailbox")).to_contain_text(re.compile("Cannot .*New messages wait", re.DOTALL))
     await check(ada, "error")
