@@ -117,7 +117,8 @@ async def marked_queue(
     limit: int = 50,
 ) -> list[Row]:
     """The open cases that are unread, newest message first; or those with a customer's reply, longest wait first."""
-    conditions = ["a.replied AND {replied}" if replied else "{unread}"]
+    # coalesce hides the status from the planner, which would count it and `is_open` as two independent filters.
+    conditions = ["a.replied", "coalesce({replied}, false)"] if replied else ["{unread}", "coalesce({is_open}, false)"]
     if mine or unassigned:
         conditions.append("c.assignee_id = %(user)s" if mine else "c.assignee_id IS NULL")
     if team is not None:
@@ -126,7 +127,8 @@ async def marked_queue(
     part = _QUEUE_PART.replace("{conditions}", " AND ".join(conditions)).replace("{order}", order)
     parts = sql.SQL(" UNION ALL ").join(_statement(part, kind) for kind in CASES)
     statement = sql.SQL(_QUEUE).format(parts=parts, order=sql.SQL(order))
-    return await (await connection.execute(statement, {"user": actor.user, "team": team, "limit": limit})).fetchall()
+    params = {"user": actor.user, "team": team, "limit": limit}
+    return await (await connection.execute(statement, params, prepare=False)).fetchall()  # the plan depends on the user
 
 
 def _statement(text: str, kind: str) -> sql.Composed:
@@ -201,7 +203,7 @@ _QUEUE_PART: Final = """
             escalated_at, created_at, updated_at, a.at
      FROM crm.case_activity a JOIN {cases} c ON c.id = a.case_id
      LEFT JOIN crm.case_reads r ON r.case_id = a.case_id AND r.user_id = %(user)s
-     WHERE a.kind = {kind} AND a.is_open AND {is_open} AND c.deleted_at IS NULL AND {conditions}
+     WHERE a.kind = {kind} AND a.is_open AND c.deleted_at IS NULL AND {conditions}
      ORDER BY a.{order} LIMIT %(limit)s)
 """
 _QUEUE: Final = """
