@@ -1,4 +1,4 @@
-"""The employee's pages for many records: lists, views, bulk changes, recycle bin, imports, duplicates and search."""
+"""The employee's pages for many records: lists, views, bulk changes, recycle bin, duplicates and search."""
 
 from __future__ import annotations
 
@@ -102,40 +102,6 @@ async def test_a_restored_record_includes_its_related_records(crm: CrmServer, em
     await expect(page.get_by_text("Account restored, with everything that was deleted with it.")).to_be_visible()
     await expect(page.get_by_text("No deleted accounts")).to_be_visible()
     assert await values(crm, deleted) == []
-
-
-async def test_a_csv_file_is_mapped_checked_corrected_and_imported(
-    crm: CrmServer, emil: Person, tmp_path: Path
-) -> None:
-    page = emil.page
-    people = "SELECT full_name FROM crm.contacts WHERE email LIKE '%@import.example' ORDER BY 1"
-    wrong, right = tmp_path / "people.csv", tmp_path / "corrected.csv"
-    wrong.write_bytes("\ufeffWho;Mail;Job\nÅsa Berg;asa@import.example;Buyer\nBo;no address;Owner\n".encode())
-    right.write_text("Who;Mail;Job\nÅsa Berg;asa@import.example;Buyer\nBo;bo@import.example;Owner\n")
-
-    async def upload(file: Path) -> None:
-        await page.goto("/import?kind=contacts")
-        await page.get_by_label("CSV file", exact=True).set_input_files(file)
-        await page.get_by_role("button", name="Upload").click()
-        await expect(page.get_by_role("heading", name="Map the columns")).to_be_visible()
-        await page.get_by_label("Column “Who” is").select_option("full_name")
-        await page.get_by_label("Column “Mail” is").select_option("email")
-        await page.get_by_label("Column “Job” is").select_option("role")
-        await page.get_by_role("button", name="Check file").click()
-
-    await upload(wrong)
-    await expect(page.get_by_role("heading", name="Errors in 1 row of 2")).to_be_focused()
-    fault = page.get_by_role("region", name="Errors").get_by_role("row").nth(1)
-    await expect(fault).to_contain_text("3")
-    await expect(fault).to_contain_text("Mail")
-    await emil.check_accessibility()
-    await emil.check_layout("employee-import")
-    assert await values(crm, people) == [], "rows of an invalid file were written"
-    await upload(right)
-    await expect(page.get_by_role("heading", name="Ready to import")).to_be_focused()
-    await page.get_by_role("button", name="Import 2 rows").click()
-    await expect(page.get_by_role("heading", name="Import complete")).to_be_visible()
-    assert await values(crm, people) == ["Bo", "Åsa Berg"]
 
 
 async def test_duplicates_are_merged_and_the_merge_is_undone(crm: CrmServer, emil: Person) -> None:

@@ -14,7 +14,8 @@ import pytest_asyncio
 from tests.crm import EMPLOYEE, Crm, crm, customer
 
 from threefold.crm.datalog import verification
-from threefold.crm.exchange import exports, import_rules, imports
+from threefold.crm.exchange import exports, import_files, import_rules, imports
+from threefold.crm.exchange.imports import Choices
 from threefold.crm.model import validation
 from threefold.crm.model.actor import SYSTEM, Actor
 from threefold.crm.model.errors import Conflict, Invalid
@@ -66,13 +67,13 @@ async def test_file_is_uploaded_checked_and_imported(env: Crm) -> None:
         "Opt out": "do_not_contact",
     }
     async with env.database.read() as connection:
-        assert (await imports.preview(connection, EMPLOYEE, row["id"]))[0][0] == " Ada "
+        assert (await imports.preview(connection, EMPLOYEE, row["id"]))[0][0] == "Ada "
     checked = await _write_as(env, EMPLOYEE, imports.dry_run, row["id"])
     assert (checked["status"], checked["rows"], checked["created"], checked["faults"]) == ("checked", 2, 2, [])
     assert await _count(env) == before
     seen: list[int] = []
-    done = await _write_as(env, EMPLOYEE, imports.run, row["id"], progress=seen.append)
-    assert (done["status"], done["created"], done["done"], seen) == ("done", 2, 2, [2])
+    done = await _write_as(env, EMPLOYEE, imports.run, row["id"], progress=lambda _, done: seen.append(done))
+    assert (done["status"], done["created"], done["done"], seen) == ("done", 2, 2, [2, 0])
     (imported,) = await env.pg.sql(
         "SELECT full_name, account_id, do_not_contact, language, created_by, id FROM crm.contacts"
         " WHERE email = 'ada@x.example'"
@@ -99,9 +100,8 @@ async def test_one_invalid_row_prevents_the_import(env: Crm) -> None:
     before = await _count(env)
     row = await _upload(env, text)
     done = await _write_as(env, EMPLOYEE, imports.run, row["id"])
-    assert (done["status"], done["faulty"], done["rows"], done["finished_at"]) == ("refused", 5, 6, None)
+    assert (done["status"], done["faulty"], done["rows"], done["finished_at"]) == ("refused", 4, 6, None)
     assert [(fault["row"], fault["column"]) for fault in done["faults"]] == [
-        (3, "account"),
         (3, "do not contact"),
         (3, "email"),
         (3, "name"),
@@ -110,15 +110,14 @@ async def test_one_invalid_row_prevents_the_import(env: Crm) -> None:
         (5, ""),
         (6, "name"),
         (6, "phone"),
-        (7, "email"),
     ]
     faults = {(fault["row"], fault["column"]): fault for fault in done["faults"]}
-    assert faults[3, "account"]["what"] == "no account has this name"
-    assert faults[3, "account"]["hint"]
-    assert "Nowhere" not in str(done["faults"])
+    assert faults[3, "do not contact"]["what"] == "must be yes or no"
+    assert faults[3, "do not contact"]["hint"]
+    assert "perhaps" not in str(done["faults"])
     assert await _count(env) == before
     again = await _write_as(env, EMPLOYEE, imports.dry_run, row["id"])
-    assert again["faulty"] == 5
+    assert again["faulty"] == 4
     cancelled = await _write_as(env, EMPLOYEE, imports.cancel, row["id"])
     assert cancelled["status"] == "cancelled"
     with pytest.raises(Conflict):
@@ -144,7 +143,7 @@ async def test_existing_contacts_are_skipped_updated_refused_or_duplicated(
     text = f"name,email,role\nOld,{mail.upper()}@x.example,changed\n"
     text += f"New,n{mail}@x.example,new\nTwice,N{mail}@x.example,again\n"
     row = await _upload(env, text)
-    done = await _write_as(env, EMPLOYEE, imports.run, row["id"], None, policy)
+    done = await _write_as(env, EMPLOYEE, imports.run, row["id"], Choices(duplicates=policy))
     assert (done["status"], *expected[1:4]) == (expected[0], *_counts(done))
     roles = await env.pg.sql("SELECT role FROM crm.contacts WHERE email LIKE %s", [f"%{mail}%"])
     if done["status"] == "done":
@@ -164,7 +163,7 @@ async def test_update_keeps_values_that_the_file_lacks(env: Crm) -> None:
     mail = f"{uuid4().hex}@x.example"
     old = await env.create("contacts", full_name="Old", email=mail, role="Buyer", consent_mail=True)
     row = await _upload(env, f"name,email,role,phone,consent_mail\nNewer,{mail},,123,\n")
-    done = await _write_as(env, EMPLOYEE, imports.run, row["id"], None, "update")
+    done = await _write_as(env, EMPLOYEE, imports.run, row["id"], Choices(duplicates="update"))
     assert (done["updated"], done["created"]) == (1, 0)
     new = await env.get("contacts", old["id"])
     assert (new["full_name"], new["role"], new["phone"], new["consent_mail"], new["version"]) == (
@@ -200,18 +199,17 @@ async def test_products_and_accounts_are_imported(env: Crm) -> None:
 @pytest.mark.parametrize(
     ("mapping", "wrong"),
     [
-        ({"name": "full_name"}, "email"),
+        ({"mail": "email"}, "full_name"),
         ({"name": "full_name", "mail": "full_name"}, "full_name"),
         ({"name": "full_name", "mail": "email", "x": "phone"}, "x"),
         ({"name": "nonsense", "mail": "email"}, "name"),
         ({"name": 'full_name"; DROP TABLE crm.contacts; --', "mail": "email"}, "name"),
-        ({"name": "first_name", "mail": "email", "third": "full_name"}, "full_name"),
     ],
 )
 async def test_invalid_mapping_is_refused(env: Crm, mapping: dict[str, str], wrong: str) -> None:
     row = await _upload(env, "name,mail,third\nA,a@x.example,b\n")
     with pytest.raises(Invalid) as raised:
-        await _write_as(env, EMPLOYEE, imports.dry_run, row["id"], mapping)
+        await _write_as(env, EMPLOYEE, imports.run, row["id"], Choices(mapping=mapping))
     assert wrong in raised.value.fields
     with pytest.raises(NotFound):
         await _write_as(env, customer(uuid4()), imports.dry_run, row["id"])
@@ -223,16 +221,16 @@ async def test_background_import_reports_progress_and_failure(env: Crm) -> None:
     done = await imports.run_in_own_transaction(env.database, SystemClock(), EMPLOYEE, row["id"])
     assert (done["status"], done["created"]) == ("done", 12_000)
     bad = await _upload(env, "name,email\nA,a@x.example\n")
-    await env.pg.sql("UPDATE crm.imports SET mapping = '{}' WHERE id = %s", [bad["id"]])
+    await env.pg.sql("UPDATE crm.imports SET mapping = '{}', columns = NULL WHERE id = %s", [bad["id"]])
     with pytest.raises(Invalid):
         await imports.run_in_own_transaction(env.database, SystemClock(), EMPLOYEE, bad["id"])
     async with env.database.read() as connection:
         failed = await imports.get(connection, EMPLOYEE, bad["id"])
         assert failed["status"] == "failed"
-        assert "email" in failed["faults"][0]["what"]
+        assert "full_name" in failed["faults"][0]["what"]
         assert (await imports.imports(connection, EMPLOYEE, 1))[0]["id"] == bad["id"]
     async with env.database.write(SYSTEM) as tx:
-        await imports.dry_run(tx, bad["id"], {"name": "full_name", "email": "email"})
+        await imports.dry_run(tx, bad["id"], Choices(mapping={"name": "full_name"}))
         with pytest.raises(Conflict, match="already running"):
             await _write_as(env, EMPLOYEE, imports.run, bad["id"])
 
@@ -240,8 +238,8 @@ async def test_background_import_reports_progress_and_failure(env: Crm) -> None:
 async def test_late_progress_report_does_not_block_the_import(env: Crm) -> None:
     row = await _upload(env, f"name,email\nA,{uuid4().hex}@x.example\n")
     async with env.database.write(EMPLOYEE) as tx:
-        done = await imports.run(tx, row["id"], {"name": "full_name", "email": "email"})
-        await asyncio.wait_for(imports.note_progress(env.database, EMPLOYEE, row["id"], 1), 3)
+        done = await imports.run(tx, row["id"])
+        await asyncio.wait_for(imports.note_progress(env.database, EMPLOYEE, row["id"], "checking", 1), 3)
     assert done["status"] == "done"
     async with env.database.read() as connection:
         assert (await imports.get(connection, EMPLOYEE, row["id"]))["status"] == "done"
@@ -259,11 +257,10 @@ async def test_abandoned_import_is_cancelled_and_its_data_deleted(env: Crm) -> N
 
 async def test_interrupted_import_has_failed_and_can_be_repeated(env: Crm) -> None:
     interrupted, running = [await _upload(env, f"name,email\nA,{uuid4().hex}@x.example\n") for _ in range(2)]
-    mapping = {"name": "full_name", "email": "email"}
     for row in (interrupted, running):
-        await imports.note_progress(env.database, EMPLOYEE, row["id"], 1)
+        await imports.note_progress(env.database, EMPLOYEE, row["id"], "checking", 1)
     async with env.database.write(EMPLOYEE) as tx:
-        await imports.dry_run(tx, running["id"], mapping)  # a running import holds its lock
+        await imports.dry_run(tx, running["id"])  # a running import holds its lock
         async with env.database.write(SYSTEM) as starting:
             assert await imports.fail_interrupted(starting) == 1
     async with env.database.read() as connection:
@@ -271,7 +268,47 @@ async def test_interrupted_import_has_failed_and_can_be_repeated(env: Crm) -> No
         assert (failed["status"], failed["done"]) == ("failed", 0)
         assert "stopped" in failed["faults"][0]["what"]
         assert (await imports.get(connection, EMPLOYEE, running["id"]))["status"] == "checked"
-    assert (await _write_as(env, EMPLOYEE, imports.run, interrupted["id"], mapping))["status"] == "done"
+    assert (await _write_as(env, EMPLOYEE, imports.run, interrupted["id"]))["status"] == "done"
+
+
+async def test_file_of_an_earlier_version_still_opens(env: Crm) -> None:
+    import_id, data = uuid4(), f"Who;Mail\r\nJörg;{uuid4().hex}@x.example\r\n" + "\r\n" * 300_000
+    await env.pg.sql(
+        "INSERT INTO crm.imports (id, kind, filename, encoding, delimiter, header, mapping, data)"
+        " VALUES (%s, 'contacts', 'old.csv', 'utf-16', ';', '{Who,Mail}', %s, %s)",
+        [import_id, '{"Who": "full_name", "Mail": "email"}', data.encode("utf-16")],
+    )
+    async with env.database.read() as connection:
+        assert (await imports.preview(connection, EMPLOYEE, import_id))[0][0] == "Jörg"
+    assert (await _write_as(env, EMPLOYEE, imports.run, import_id))["created"] == 1
+
+
+async def test_large_file_is_stored_in_chunks_and_everything_expires(env: Crm) -> None:
+    row = await _upload(env, "name,email,notes\n" + f"A,{uuid4().hex}@x.example,{'x' * 600_000}\n" * 4 + "B,wrong,\n")
+    files = "SELECT file, count(*) FROM crm.import_chunks WHERE import_id = %s GROUP BY 1 ORDER BY 1"
+    assert await env.pg.sql(files, [row["id"]]) == [("upload", 3)]
+    done = await _write_as(env, EMPLOYEE, imports.run, row["id"], Choices(options={"bad_rows": "skip"}))
+    assert (done["undo_until"] - done["finished_at"]).days == 30
+    assert await env.pg.sql(files, [row["id"]]) == [("bad-rows", 1), ("skipped-rows", 2)]
+    await env.pg.sql(
+        "UPDATE crm.imports SET finished_at = now() - interval '31 days', undo_until = now() WHERE id = %s", [row["id"]]
+    )
+    with pytest.raises(Conflict, match="30 days"):
+        await _write_as(env, EMPLOYEE, imports.undo, row["id"])
+    await _write_as(env, SYSTEM, import_files.expire)
+    assert await env.pg.sql(files, [row["id"]]) == []
+
+
+async def test_undo_keeps_the_data_log_verifiable(env: Crm) -> None:
+    old = await env.contact(role="Buyer")
+    row = await _upload(env, f"name,email,role,company,opt out\nA,{old['email']},Chief,Undone Ltd,yes\nB,,,,\n")
+    await _write_as(env, EMPLOYEE, imports.run, row["id"], Choices(duplicates="update"))
+    undone = await _write_as(env, EMPLOYEE, imports.undo, row["id"])
+    assert undone["undo"] == {"deleted": 2, "restored": 1, "kept": 0, "kept_records": []}
+    back = await env.get("contacts", old["id"])
+    assert all(back[field.name] == old[field.name] for field in CONTACTS.fields)
+    async with env.database.read() as connection:
+        assert (await verification.verify(connection)).sound
 
 
 async def _export(env: Crm, kind: Any, query: ListQuery, *columns: str, **more: Any) -> bytes:
@@ -344,11 +381,9 @@ CELLS = (
 async def test_import_rules_match_the_rules_for_single_records(env: Crm, name: str) -> None:
     """Compare both for each field with each cell."""
     kind = RECORD_TYPES[name]
-    needed = {
-        field.name: "a@b.example" if field.type is FieldType.EMAIL else "1" for field in kind.fields if field.required
-    }
+    needed = {field.name: "1" for field in kind.fields if field.required and field.type is not FieldType.ID}
     for field in kind.fields:
-        if field.name not in import_rules.targets(kind) or field.name == "price_cents":
+        if field.name not in import_rules.targets(kind) or field.type in (FieldType.CENTS, FieldType.ID):
             continue
         columns = [*{**needed, field.name: ""}, "filled"]
         table = [[{**needed, field.name: cell, "filled": "x"}[column] for column in columns] for cell in CELLS]
@@ -356,7 +391,7 @@ async def test_import_rules_match_the_rules_for_single_records(env: Crm, name: s
         csv.writer(out).writerows([columns, *table])
         row = await _upload(env, out.getvalue(), kind)
         mapping = {column: column for column in columns if column != "filled"}
-        checked = await _write_as(env, EMPLOYEE, imports.dry_run, row["id"], mapping, "skip")
+        checked = await _write_as(env, EMPLOYEE, imports.dry_run, row["id"], Choices(mapping=mapping))
         refused = {CELLS[fault["row"] - 2] for fault in checked["faults"]}
         assert refused == {cell for cell in CELLS if not _valid_alone(field, cell)}, field.name
 

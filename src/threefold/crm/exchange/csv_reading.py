@@ -93,11 +93,6 @@ def count_rows(file: IO[bytes], sheet: Sheet) -> int:
     return max(filled - sheet.header_row, 0)
 
 
-def escape_formula(cell: str) -> str:
-    """A cell of a report: only a formula gets an apostrophe, so that numbers and dates stay what they are."""
-    return f"'{cell}" if import_cells.FORMULA.match(cell) else cell
-
-
 def too_many_rows() -> Invalid:
     return Invalid(f"the file has more than {MAX_ROWS} rows", hint=SPLIT_HINT)
 

@@ -63,6 +63,8 @@ class ImportLoader:
             if plan.reading.duplicates == "update":
                 await self._update(rows)
             await self._merge_search_index()
+        if plan.last_row > _BATCH:  # the next queries need statistics before autovacuum has them
+            await plan.run(f"ANALYZE (SKIP_LOCKED) crm.{self._kind}")
         if self._kind == "contacts":  # also from skipped and bad rows, and for every contact with the address
             await self._noted("contacts", _OPT_OUTS.replace("{lookup}", import_plan.lookup("contacts")), created=False)
         if self._kind == "accounts":
@@ -118,6 +120,7 @@ class ImportLoader:
     async def _noted(self, kind: str, statement: str, *, created: bool) -> None:
         """Run a statement that writes the table ``t``, and store the ids and versions of its records."""
         self._step += 1
+        await self._plan.run(import_plan.REPLAN)
         await self._plan.run(
             f"""
             WITH written AS ({statement} RETURNING t.id, t.version)

@@ -25,6 +25,8 @@ from threefold.crm.request_context import Row, Tx
 
 LISTED: Final = 1_000  # errors and passed rows that an import stores
 Progress = Callable[[str, int], None]  # the phase, and the rows so far
+# The trigger of the data log keeps the plan of its first call. A plan for one row takes minutes for 10,000 rows.
+REPLAN: Final = "DISCARD PLANS"
 _BATCH: Final = 2_000
 _MAX_BLANK_LISTED: Final = 100
 _STAGED: Final = {

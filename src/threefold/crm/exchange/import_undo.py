@@ -11,7 +11,7 @@ from __future__ import annotations
 from typing import Any, Final
 from uuid import UUID
 
-from threefold.crm.exchange.import_plan import LISTED, Progress
+from threefold.crm.exchange.import_plan import LISTED, REPLAN, Progress
 from threefold.crm.model.record_types import RECORD_TYPES, RecordType
 from threefold.crm.request_context import Row, Tx
 
@@ -48,6 +48,7 @@ async def reverse(tx: Tx, import_id: UUID, progress: Progress) -> dict[str, Any]
             f" FOR {'UPDATE' if created else 'NO KEY UPDATE'}) held"
         )
         await tx.connection.execute(lock.encode(), params)
+        await tx.connection.execute(REPLAN)
         statement = _deletion(kind) if created else _restoration(kind)
         row: Row = (await (await tx.connection.execute(statement.encode(), params)).fetchall())[0]
         result["deleted" if created else "restored"] += row["reversed"]

@@ -184,8 +184,9 @@ class RowReader:
             raise InvalidValue(_SHORTENED)
         if written_values.is_spreadsheet_error(text):
             raise InvalidValue(_ERROR)
-        number = re.sub(r"^(?:tel: ?|'(?=[+\d]))|(?<=\d{5})\.0$", "", self._first_of(text, ",;"))
-        return validation.validate_value(self._fields["phone"], number)
+        if self._reading.source == "Threefold":
+            return validation.validate_value(self._fields["phone"], text)
+        return validation.parse_text(self._fields["phone"], self._first_of(text, ",;"))
 
     def _account(self, text: str) -> Any:
         return _text(self._fields["account"], self._first_of(text, ";") if self._reading.source == "HubSpot" else text)

@@ -270,6 +270,7 @@ async def undo(tx: Tx, import_id: UUID, progress: Progress = _no_progress) -> Ro
     """Reverse an import. Raises Conflict if it is not imported, is already undone, or is too old."""
     row = await _lock(tx, import_id)
     check_undoable(row)
+    tx.bulky = True
     await tx.connection.execute(f"{_NO_TIMEOUT}; SELECT set_config('crm.reason', 'undo of an import', true)".encode())
     result = await import_undo.reverse(tx, import_id, progress)
     ended = {"undone_at": tx.now, "undone_by": tx.actor.user, "phase": ""}
