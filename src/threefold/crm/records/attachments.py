@@ -101,7 +101,7 @@ async def _put(tx: Tx, kind: RecordType, id_: UUID, file: NewFile, interaction: 
         raise Invalid(f"the file {problem}", {"file": problem}, hint="send a smaller file, or a link to it")
     if tx.actor.is_customer:  # the lock serialises uploads, so that concurrent ones cannot exceed the limits together
         await tx.connection.execute("SELECT FROM crm.users WHERE id = %s FOR NO KEY UPDATE", [tx.actor.user])
-        await check_quota(tx, [file])
+        await check_quota(tx, [file], with_name=False)
     tx.bulky = tx.bulky or len(data) > _BULKY_SIZE
     sha256 = hashlib.sha256(data).digest()
     await tx.connection.execute(
@@ -239,8 +239,8 @@ async def restore(tx: Tx, attachment: UUID) -> None:
     await _set_deleted(tx, attachment, deleted=False)
 
 
-async def check_quota(tx: Tx, files: Sequence[NewFile]) -> None:
-    """Raise Invalid, with the name of the file, if these files exceed the limits of a customer.
+async def check_quota(tx: Tx, files: Sequence[NewFile], *, with_name: bool = True) -> None:
+    """Raise Invalid if these files exceed the limits of a customer.
 
     A form calls this before its first write, so that it is refused at once also while the database is away.
     """
@@ -263,7 +263,11 @@ async def check_quota(tx: Tx, files: Sequence[NewFile]) -> None:
         else:
             left -= len(file.data)
             continue
-        raise refusal(file.name, problem, hint)
+        raise (
+            refusal(file.name, problem, hint)
+            if with_name
+            else Invalid(f"the file {problem}", {"file": problem}, hint=hint)
+        )
 
 
 def refusal(name: str, problem: str, hint: str) -> Invalid:
