@@ -12,7 +12,9 @@ from uuid import UUID
 from threefold.crm.model.record_types import CASES
 from threefold.crm.notifications import event_types, inbox, mentions, unread
 from threefold.crm.notifications.delivery import Notice, notify
-from threefold.crm.request_context import Row, Tx
+from threefold.crm.request_context import Change, Row, Tx
+
+_ACTIVITY: Final = "activity"  # the live event for a new message, which may leave its case unchanged
 
 
 async def after_create(tx: Tx, kind: str, row: Row) -> None:
@@ -78,6 +80,7 @@ async def _message_added(tx: Tx, message: Row) -> None:
         return
     from_customer = message["direction"] == "in"
     case = await unread.count_message(tx, kind, record, replied=None if message["internal"] else from_customer)
+    tx.changed.add(Change(_ACTIVITY, record))
     event = event_types.NOTE if message["internal"] else event_types.CUSTOMER if from_customer else event_types.ANSWER
     await notify(tx, Notice(event, kind, record, message["id"]), _followers(case))
 

@@ -24,7 +24,6 @@ from threefold.crm.sql import repository
 from threefold.kernel.errors import NotFound
 
 ENDED: Final = ("answered", "closed", "done", "cancelled")  # the states of case_states.ENDED
-ACTIVITY: Final = "activity"  # the live event for a new message in a case
 CASE_COLUMN: Final = {"queries": "query_id", "requests": "request_id"}  # of interactions
 
 
@@ -52,7 +51,6 @@ async def count_message(tx: Tx, kind: str, id_: UUID, *, replied: bool | None) -
     """
     params = {"id": id_, "author": tx.actor.user, "replied": replied}
     cursor = await tx.connection.execute(_statement(_COUNT_MESSAGE, kind), params)
-    tx.changed.add(Change(ACTIVITY, id_))
     return (await cursor.fetchall())[0]
 
 
