@@ -123,7 +123,8 @@ EXPORTS = {
         STOPPED,
         (
             "Person - Name,Person - First name,Person - Last name,Person - Organization,"
-            "Person - Email - Work,Person - Email - Home,Person - Phone - Work,Person - Job title,Person - Marketing status"
+            "Person - Email - Work,Person - Email - Home,Person - Phone - Work,Person - Job title,"
+            "Person - Marketing status"
         ),
         'Anna Berg,Anna,Berg,Nordwind,,anna@x.example,"+49 30 123456, +49 30 9999",Buyer,Unsubscribed',
     ),
@@ -131,7 +132,8 @@ EXPORTS = {
         NORDWIND,
         (
             "Organization - Name,Organization - People,Organization - Website,"
-            "Organization - City/town/village/locality of Address,Organization - Country of Address,Organization - Number of employees"
+            "Organization - City/town/village/locality of Address,Organization - Country of Address,"
+            "Organization - Number of employees"
         ),
         "Nordwind,3,nordwind.example,Berlin,Germany,250",
     ),
@@ -201,6 +203,11 @@ FILES = [
     ("products", "SKU,Name,Amount,Price\nH-1,Hammer,40,12.5000", [HAMMER]),
     ("products", 'SKU;Product;Name;Price\n="H-1";P-77;Hammer;12,50 €', [HAMMER]),
     ("products", "SKU;Name;Price\nA;A;1.234\nB;B;£2,50", [("A", "A", 123400, "EUR"), ("B", "B", 250, "GBP")]),
+    (
+        "contacts",
+        "Name,Status\nA,Unsubscribed\nB,Customer",
+        [("A", "", "", "", "", True), ("B", "", "", "", "", False)],
+    ),
     ("accounts", "Title,Company,City\nCEO,Acme,Leeds", [("Acme", "Leeds", "", None, "")]),
     (
         "contacts",
@@ -287,7 +294,7 @@ async def test_a_dry_run_keeps_a_file_with_open_questions(env: Api) -> None:
 @pytest.mark.parametrize(
     "cell",
     ["Do Not Call:1", "Opted out of email:true", "Subscribed:no", "Marketing consent:FALSE", "Nicht anrufen:x",
-     "Ne pas appeler:oui", "Einwilligung:nein", "Status:unsubscribed", "Unsubscribe date:2026-01-02"],
+     "Ne pas appeler:oui", "Einwilligung:nein", "No consent:yes", "Status:unsubscribed", "Unsubscribe date:2026-01-02"],
 )  # fmt: skip
 async def test_opt_outs_are_kept_for_new_skipped_and_updated_contacts(env: Api, cell: str) -> None:
     name, value = cell.split(":")

@@ -122,6 +122,7 @@ _OPT_OUT: Final = re.compile(
     "|keine?(?:werbung|anruf|e?mails|newsletter|kontakt)|nepas(?:appel|contact|envoy)|desabonn|desinscri"
     "|no(?:llamar|contactar)|dadodebaja|non(?:chiamare|contattare)|disiscri|niet(?:bellen|benaderen|mailen)"
     "|afgemeld|uitgeschreven|nao(?:ligar|contatar|contactar)|descadastr"
+    "|^(?:no|not|keine|ohne)(?:consent|subscribed|optin|einwilligung)|consent(?:withdrawn|revoked|denied)|widerruf"
 )
 _OPT_IN: Final = re.compile(
     "opt(?:ed)?in(?!g)|subscribed|subscriptionstatus|consent|accepts\\w*marketing|(?:marketing|email|contact)permission"
@@ -130,7 +131,7 @@ _OPT_IN: Final = re.compile(
     "|consenso"
 )
 _DETAIL: Final = re.compile("(?:date|time|timestamp|mode|reason|source|method|datum|grund|edat|edon|outat|dam)$")
-_NO_FLAG: Final = re.compile("(?:url|link|token|ip|id|count|rate|text|version)$")
+_NO_FLAG: Final = re.compile("(?:url|link|token|ip|id|count|rate|(?<!not)text|version)$")
 # Names that show which program wrote a file. Each group must be complete.
 _SOURCES: Final = {
     "Threefold": "id, created_at, updated_at",

@@ -13,7 +13,7 @@ from functools import lru_cache, partial
 from typing import Any, Final
 from uuid import UUID
 
-from threefold.crm.exchange import column_mapping, import_cells, import_rules, import_words
+from threefold.crm.exchange import column_mapping, column_names, import_cells, import_rules, import_words
 from threefold.crm.exchange.import_rules import OPT_OUTS, RowError
 from threefold.crm.model import validation, written_dates, written_numbers, written_values
 from threefold.crm.model.errors import InvalidValue
@@ -90,7 +90,7 @@ class RowReader:
             positions = [at for at, each in enumerate(reading.columns) if each == target]
             ranked = column_mapping.ranked(reading.kind.name, reading.header, positions)
             self._labels[target] = import_rules.column_label(reading.header, ranked[0])
-            self._steps += [(target, at, self._parser(target)) for at in ranked]
+            self._steps += [(target, at, self._parser(target, reading.header[at])) for at in ranked]
         self._owners = [at for at, target in enumerate(reading.columns) if target == "owner"]
         self._is_foreign = reading.source not in ("", "Threefold")
         self._finish = {"contacts": self._contact, "products": self._product, "deals": self._deal}.get(
@@ -130,7 +130,9 @@ class RowReader:
         faults += [RowError(number, self.label(name), "is required") for name in self._required if name not in values]
         return values, faults
 
-    def _parser(self, target: str) -> Callable[[str], Any]:
+    def _parser(self, target: str, name: str) -> Callable[[str], Any]:
+        if target == "subscribed" and column_names.meaning("contacts", name) is None:
+            return import_words.permission_in_status
         own: dict[str, Callable[[str], Any]] = {
             "email": self._email,
             "phone": self._phone,

@@ -18,11 +18,10 @@ _OPTED_OUT: Final = re.compile(
     "|nicht(?:anrufen|kontaktieren)|desabonnee?|desinscrite?|afgemeld|uitgeschreven|dadodebaja"
 )
 _REFUSED: Final = re.compile("withdrawn|revoked|denied|declined|refused|widerrufen|abgelehnt|blocked|spam|complained")
-_AGREED: Final = re.compile(
-    "subscribed|opt(?:ed)?in|granted|given|confirmed|allowed|active|angemeldet|erteilt|abonnee?"
-)
+_AGREED: Final = re.compile("subscribed|opt(?:ed)?in|granted|given|confirmed|allowed|angemeldet|erteilt|abonnee?")
 _UNDECIDED: Final = re.compile(
-    "noconsent|(?:not|non|never)subscribed|pending.*|bounced|cleaned|archived|unknown|notspecified|transactional|unbekannt"
+    "(?:in)?active|noconsent|(?:not|non|never)subscribed|pending.*|bounced|cleaned|archived|unknown|notspecified"
+    "|transactional|unbekannt"
 )
 _DATE: Final = re.compile(r"\d{1,4}[./-]\d{1,2}[./-]\d{2,4}.*")
 _STAGES: Final = (  # the first match counts
@@ -57,6 +56,11 @@ def permission(text: str) -> bool | None:
     if _UNDECIDED.fullmatch(word):
         return None
     return bool(_AGREED.fullmatch(word) or _DATE.fullmatch(text)) or written_values.read_yes_no(text)
+
+
+def permission_in_status(text: str) -> bool | None:
+    """Like `permission`, for a column such as "Status" that also has other words."""
+    return permission(text) if is_permission(text) else None
 
 
 @lru_cache(maxsize=256)

@@ -111,6 +111,8 @@ def _code_page(phrases: list[bytes]) -> str:
     if sum(map(len, re.findall(rb"[\x80-\xff]{3,}", sample))) * 2 > high:  # whole words: not the Latin script
         return _other_script(phrases)
     fits = {page: sum(_fitting(phrase.decode(page, "replace")) for phrase in phrases) / high for page in _LATIN_PAGES}
+    if b"\xff" in sample:  # a space in cp850, which fits everywhere
+        fits["cp850"] = 0
     best = next(page for page in _LATIN_PAGES if fits[page] >= max(fits.values()) - 0.03)
     return best if fits[best] >= _MIN_FIT else ""
 
