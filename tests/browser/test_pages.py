@@ -157,9 +157,11 @@ async def test_toasts_leave_every_button_and_link_reachable(company: Company) ->
 
 async def test_a_bulk_change_is_undone_and_a_value_restored_from_the_history(crm: CrmServer, company: Company) -> None:
     ada, page = company.ada, company.ada.page
+    # A second new request: one of the sample company would be escalated as soon as it is urgent.
+    await crm.create("requests", subject="Second", kind="repair", contact_id=company.long["contacts"]["id"])
 
     async def set_priority(name: str) -> None:
-        await page.goto("/records/requests")
+        await page.goto(f"/records/requests?contact_id={company.long['contacts']['id']}")
         for row in (0, 1):
             await page.locator("[data-pick]").nth(row).check()
         await page.get_by_label("Action", exact=True).select_option("set:priority")
