@@ -37,6 +37,9 @@ pytestmark = pytest.mark.asyncio(loop_scope="module")
 _ROWS = 3_000
 _ROW_FACTOR = 1_000  # the statistics claim this many times the rows
 _MAX_PLAN_COST = 5_000.0  # a scan of three million rows costs 30,000 or more
+# The estimate for a search includes all matches in its indexes, although it stops at its limit.
+# test_crm_calls.py counts the rows that it really reads.
+_MAX_SEARCH_COST = 25_000.0
 _ADMINISTRATOR = UUID(int=7)
 
 
@@ -161,7 +164,7 @@ async def _expensive_statements(env: Env, sent: list[Sent]) -> list[str]:
             plan = "\n".join(row["QUERY PLAN"] for row in await cursor.fetchall())
             whole = re.search(r"\.\.([\d.]+) ", plan)
             assert whole is not None
-            if float(whole[1]) > _MAX_PLAN_COST:
+            if float(whole[1]) > (_MAX_SEARCH_COST if "CTE indexed" in plan else _MAX_PLAN_COST):
                 found.append(f"{' '.join(one.text.split())}\n{one.params}\n{plan}")
     return found
 
