@@ -44,7 +44,7 @@ _OF_OTHERS: Final = re.compile(
 _PERSON: Final = column_names.Meaning("full_name")
 _BY_VALUES: Final = 50  # the rank of a column without a known name
 _MISFIT: Final = 100  # added to the rank of a column whose values do not fit its name
-_SIGNS_OF_KIND: Final = {
+_SIGNS_OF_KIND: Final[Mapping[str, Mapping[str, float]]] = {
     "deals": {"stage": 4, "close_on": 3, "value": 1, "value_cents": 3},
     "products": {"sku": 3, "price": 3, "price_cents": 3, "category": 1},
     "contacts": {"first_name": 3, "last_name": 3, "email": 2, "role": 1, "phone": 0.5, "do_not_contact": 1},

@@ -204,7 +204,7 @@ def _permission(name: str) -> Meaning | None:
 
 @cache
 def _meanings(kind: str) -> dict[str, Meaning]:
-    found = {}
+    found: dict[str, Meaning] = {}
     for target, listed in _NAMES[kind].items():
         clear, _, vague = listed.partition("?")
         groups = clear.split("|")

@@ -126,8 +126,9 @@ class ImportPlan:
                 if len(self.passed) < (_MAX_BLANK_LISTED if passed == table_layout.BLANK else LISTED):
                     self.passed.append((number, passed))
                 continue
+            values: import_values.Values = {}
             if error:
-                values, faults = {}, [RowError(number, "", error, csv_reading.QUOTE_HINT)]
+                faults = [RowError(number, "", error, csv_reading.QUOTE_HINT)]
             else:
                 values, faults = self._reader.read(number, cells)
             self.last_row = number

@@ -246,7 +246,7 @@ class RowReader:
             self.notes["the contact has opted out; this is also saved if the contact already exists"] += 1
         name, first, last = values.get("full_name"), values.get("first_name"), values.get("last_name")
         if name and first and "last_name" not in self._labels and first.casefold() not in name.casefold():
-            name, last = None, name  # "Name" beside "Vorname" is the last name
+            name, last = None, name  # in a file with "Vorname", "Name" is the last name
         if (first or last) and (not name or (first and last and name.startswith(f"{last},"))):
             name = " ".join(filter(None, (first, values.get("middle_name"), last)))
             values["name_is"] = None if first and last else "part"
