@@ -189,3 +189,15 @@ async def test_a_note_is_added_to_an_account_and_deleted(crm: CrmServer, emil: P
     await expect(page.get_by_text("There are no notes yet.")).to_be_visible()
     await emil.press("Undo")
     await expect(page.locator("#note-list")).to_contain_text("Ask for Ms Sand.")
+
+
+async def test_a_past_version_is_found_by_a_typed_time(crm: CrmServer, emil: Person) -> None:
+    account = await crm.create("accounts", name="Westwind")
+    page = emil.page
+    await page.goto(f"/records/accounts/{account['id']}")
+    await emil.press("View past version")
+    for typed, at in (("1.7.2025 14.30", "2025-07-01T12%3A30"), ("2 Jan 2025 9am", "2025-01-02T08%3A00")):
+        await page.get_by_label("Day and time").fill(typed)
+        await page.keyboard.press("Enter")
+        await page.wait_for_url(re.compile(rf"\?at={at}%3A00Z$"))
+    await expect(page.get_by_label("Day and time")).to_have_value("2 Jan 2025, 09:00")
