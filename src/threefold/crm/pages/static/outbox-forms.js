@@ -23,11 +23,14 @@
     for (const input of form.querySelectorAll("input[data-new-id]")) input.value = uuid7();
   };
 
-  // Customers see a field's problem only under its label; the name of a column would mean nothing to them.
+  // The problem of each field, after its label. Customers never see the name of a column or a header.
   const fieldProblems = (problem, labels = {}, except = []) =>
     Object.entries(problem?.fields || {})
-      .filter(([name]) => !except.includes(name) && (labels[name] || document.querySelector(".frame-staff")))
-      .map(([name, text]) => `${labels[name] || name.replace(/_id$/, "").replaceAll("_", " ")}: ${text}.`);
+      .filter(([name]) => !except.includes(name) && name !== "Idempotency-Key")
+      .map(([name, text]) => {
+        const label = labels[name] || (document.querySelector(".frame-staff") && name.replace(/_id$/, "").replaceAll("_", " "));
+        return label ? `${label}: ${text}.` : `${text[0].toUpperCase()}${text.slice(1)}.`;
+      });
 
   const showErrors = (form, problem) => {
     const fields = problem?.fields || {};
