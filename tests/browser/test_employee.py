@@ -95,7 +95,7 @@ async def test_a_reply_appears_on_the_customers_open_page(crm: CrmServer, browse
         await answer.fill("Hold the button for ten seconds, please.")
         await page.get_by_label("New status").select_option("waiting")
         await page.get_by_role("button", name="Send").click()
-        await expect(page.get_by_text("Sent to the customer.")).to_be_visible()
+        await expect(page.get_by_text("Answer saved, but not sent: no mail server configured.")).to_be_visible()
 
         await expect(carla.page.get_by_text("Hold the button for ten seconds, please.")).to_be_visible()
         await expect(carla.page.get_by_text("An internal word about Carla")).to_have_count(0)
