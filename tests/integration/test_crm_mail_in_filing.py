@@ -201,7 +201,7 @@ async def test_receipts_and_messages_of_one_sender_are_limited(desk: Crm) -> Non
 
 async def test_a_message_that_was_set_aside_is_filed_once_on_request(desk: Crm) -> None:
     sender = address()
-    raw = message(sender=OWN, Reply_To=f"Carla <{sender}>", files=[PICTURE])
+    raw = message(sender=OWN, Reply_To=f"Carla <{sender}>", files=[PICTURE], Auto_Submitted="auto-generated")
     await deliver(desk.database, raw)
     id_ = await row_id(desk, raw)
     async with desk.database.write(SYSTEM) as tx:
@@ -257,3 +257,60 @@ async def test_an_erased_person_does_not_come_back(desk: Crm, tmp_path: Path) ->
         traces = "incoming_mail m WHERE strpos(m::text || coalesce(encode(raw, 'escape'), ''), %s) > 0"
         assert await count(desk, traces, sender) == 0
         await desk.pg.sql("DELETE FROM crm.incoming_mail WHERE outcome = 'erased'")
+
+
+@pytest.mark.parametrize("form", [OWN, "shop@example.org", "WordPress <wordpress@example.net>"])
+async def test_each_user_of_a_contact_form_is_a_customer(desk: Crm, form: str) -> None:
+    for sender in (address(), address()):
+        filed = await deliver(desk.database, message(sender=form, Reply_To=f"Carla <{sender}>"))
+        assert (filed.outcome, filed.receipt) == (Outcome.ISSUE, False)
+        assert (await desk.get("contacts", filed.contact_id))["email"] == sender
+
+
+async def test_reply_to_does_not_turn_a_person_into_the_customer(desk: Crm) -> None:
+    thread = await Thread(desk).open()
+    await desk.create("users", full_name="Erna", email="erna@example.org", role="employee")
+    for sender in ("erna@example.org", "colleague@example.org", address()):
+        assert (await thread.reply(sender=sender, Reply_To=thread.sender)).outcome is Outcome.NOTE
+    filed = await deliver(desk.database, message(sender="erna@example.org", Reply_To=thread.sender))
+    assert filed.category == "employee"
+
+
+async def test_a_domain_with_accents_is_the_same_in_both_spellings(desk: Crm) -> None:
+    for name, stored_as, sent_as in (("a", "müller", "xn--mller-kva"), ("b", "xn--mller-kva", "müller")):
+        contact = await desk.create("contacts", full_name="Jörg", email=f"{name}@{stored_as}.example")
+        filed = await deliver(desk.database, f"From: {name}@{sent_as}.example\n\nText".encode())
+        assert filed.contact_id == contact["id"]
+
+
+async def test_the_token_of_a_deleted_issue_does_not_hide_that_of_its_successor(desk: Crm) -> None:
+    thread, subject = await Thread(desk).open(), "Re: Printer"
+    await desk.delete("queries", thread.id)
+    filed = thread.filed
+    for outcome in (Outcome.ISSUE, Outcome.ANSWER):
+        [(token,)] = await desk.pg.sql("SELECT token FROM crm.mail_tokens WHERE case_id = %s", [filed.record_id])
+        subject += f" [#{token}]"
+        filed = await deliver(desk.database, message(sender=thread.sender, subject=subject))
+        assert filed.outcome is outcome
+
+
+async def test_files_keep_their_order(desk: Crm) -> None:
+    files = [(f"page {number}.png", "image/png", b"x") for number in range(12)]
+    filed = await deliver(desk.database, message(files=files))
+    async with desk.database.read() as connection:
+        found = await attachments.of(connection, SYSTEM, QUERIES, filed.record_id)
+    assert [each["name"] for each in found] == [each[0] for each in files]
+
+
+async def test_an_erasure_reaches_notifications_and_forwarded_messages(desk: Crm, tmp_path: Path) -> None:
+    thread, sender, employee = await Thread(desk).open(), address(), address()
+    user = await desk.create("users", full_name="Nora", email=employee, role="employee")
+    await desk.pg.sql("INSERT INTO crm.notification_choices VALUES ('note', %s, true, true)", [user["id"]])
+    await desk.update("queries", await desk.get("queries", thread.id), assignee_id=user["id"])
+    filed = await thread.reply("I live in Secret Street.", sender)
+    await deliver(desk.database, message(f"From: {sender}\n\nSecret Street", sender=employee, subject="Fwd: Printer"))
+    traces = ("outgoing_mail WHERE body ~ 'Secret Street'", "incoming_mail WHERE preview ~ 'Secret Street'")
+    assert [await count(desk, each) for each in traces] == [1, 1]
+    async with desk.database.write(SYSTEM) as tx:
+        await erasure.erase(tx, filed.contact_id, "on request", ErasureLedger(tmp_path / "ledger"))
+    assert [await count(desk, each) for each in traces] == [0, 0]

@@ -20,7 +20,7 @@ from threefold.crm.mail_out.smtp import SmtpServer
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.errors import Conflict
 from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import attachments
+from threefold.crm.records import attachments, merge
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 QUERIES = RECORD_TYPES["queries"]
@@ -220,3 +220,71 @@ async def test_of_two_senders_with_the_same_message_only_one_sends_the_last_byte
         await send_all(desk, inbox.port, tmp_path)
     assert second_started
     assert len(inbox.received) == 1
+
+
+async def test_a_waiting_answer_goes_to_the_corrected_address(desk, tmp_path) -> None:
+    case = await new_case(desk, email="mistyped@example.com")
+    await answer(desk, case)
+    await desk.update("contacts", await desk.get("contacts", case["contact_id"]), email="right@example.com")
+    with smtp_server() as inbox:
+        inbox.at_recipient = lambda address: "450 unknown domain" if address.startswith("mistyped") else None
+        await send_all(desk, inbox.port, tmp_path)
+    assert [each.recipients for each in inbox.received] == [["right@example.com"]]
+
+
+@pytest.mark.parametrize("moment", ["waiting", "in transfer"])
+async def test_the_former_customer_of_an_issue_gets_nothing(desk, tmp_path, moment) -> None:
+    case, loop = await new_case(desk), asyncio.get_running_loop()
+    other = await desk.create("contacts", full_name="Otto Other", email="otto@example.com")
+    row = await answer(desk, case)
+
+    async def change() -> None:
+        await desk.update("queries", await desk.get("queries", case["id"]), contact_id=other["id"])
+
+    with smtp_server() as inbox:
+        if moment == "waiting":
+            await change()
+        else:
+            inbox.at_recipient = lambda _: asyncio.run_coroutine_threadsafe(change(), loop).result(30)
+        await send_all(desk, inbox.port, tmp_path)
+        assert inbox.received == []
+        assert await state_of(desk, row) == "Delivery failed: the issue has another customer now"
+        await act(desk, overview.send_again)
+        await send_all(desk, inbox.port, tmp_path)
+    assert [each.message["To"] for each in inbox.received] == ["Otto Other <otto@example.com>"]
+    assert await desk.pg.sql("SELECT contact_id FROM crm.outgoing_mail") == [(other["id"],)]
+
+
+async def test_merges_do_not_stop_an_answer(desk, tmp_path) -> None:
+    case, kept = await new_case(desk), await new_case(desk, email="second@example.com")
+    await answer(desk, case)
+    async with desk.database.write(SYSTEM) as tx:
+        await merge.merge(tx, RECORD_TYPES["contacts"], kept["contact_id"], case["contact_id"], {})
+        await cases.merge_cases(tx, QUERIES, kept["id"], case["id"])
+    with smtp_server() as inbox:
+        await send_all(desk, inbox.port, tmp_path)
+    assert [each.recipients for each in inbox.received] == [["second@example.com"]]
+
+
+async def test_nothing_is_sent_for_a_deleted_issue_or_to_a_former_employee(desk, tmp_path) -> None:
+    case = await new_case(desk)
+    user = await desk.create("users", full_name="Fred Former", email="fred@example.org", role="employee")
+    await desk.update("queries", case, assignee_id=user["id"])
+    await answer(desk, case)
+    async with desk.database.write(SYSTEM) as tx:
+        await queue.send_receipt(tx, "queries", case)
+    await desk.update("users", user, active=False)
+    await desk.delete("queries", case["id"])
+    with smtp_server() as inbox:
+        await send_all(desk, inbox.port, tmp_path)
+    assert inbox.received == []
+    assert await desk.pg.sql("SELECT state FROM crm.outgoing_mail") == [("cancelled",)] * 3
+
+
+async def test_a_cancelled_message_may_have_arrived_after_an_attempt_without_an_answer(desk, tmp_path) -> None:
+    row = await answer(desk, await new_case(desk))
+    with smtp_server() as inbox:
+        inbox.at_message = lambda _: CUT_OFF
+        await send_all(desk, inbox.port, tmp_path)
+    await act(desk, overview.cancel)
+    assert await state_of(desk, row) == "Possibly sent, and not repeated: cancelled by Emma"

@@ -333,6 +333,12 @@ def test_time_for_html_is_linear(piece: str) -> None:
     assert time.process_time() - began < 2
 
 
+def test_time_for_parameters_is_bounded() -> None:
+    began = time.process_time()
+    assert parse(HEAD + multipart("mixed", *[b'Content-Type: text/plain; a="' + b";" * 7900 + b"\n\nx"] * 50)).text
+    assert time.process_time() - began < 2
+
+
 PIECES = [b"\0", b"\n", b"\n\n", b"\r", b"\xff\xfe", b"=?utf-7?q?+2AA-?=", b"=?utf-16?b?2A?=", b"(" * 900, b'"', b";"]
 PIECES += [b"*0*=", b"*=x''%ff", b"<", b">", b"--", b"&#xD800;", b"\xc2\x85", b"\xe2\x80\xa8", b"@", b"\x1b$B", b" "]
 

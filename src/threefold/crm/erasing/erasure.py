@@ -207,6 +207,8 @@ _FILES: Final = """
 _OUTGOING_MAIL: Final = """
     DELETE FROM crm.outgoing_mail m
     WHERE contact_id = ANY(%(persons)s) OR case_id = ANY(%(records)s) OR interaction_id = ANY(%(interactions)s)
+       OR purpose = 'notification' AND case_id IN (
+           SELECT coalesce(query_id, request_id) FROM crm.interactions WHERE id = ANY(%(interactions)s))
        OR purpose = 'notification' AND EXISTS (
            SELECT FROM unnest(%(words)s::text[]) word WHERE position(word IN lower(m.subject || ' ' || m.body)) > 0)
 """
@@ -215,11 +217,14 @@ _MAIL_THREADS: Final = """
     WITH tokens AS (DELETE FROM crm.mail_tokens WHERE case_id = ANY(%(records)s))
     DELETE FROM crm.mail_references WHERE case_id = ANY(%(records)s)
 """
-# The row stays, because its fingerprint prevents that the message is filed again.
+# The row stays, because its fingerprint prevents that the message is filed again. An employee's message that was set
+# aside is often a forwarded message of a customer.
 _INCOMING_MAIL: Final = """
     UPDATE crm.incoming_mail SET outcome = 'erased', category = '', reason = '', sender = '', sender_name = '',
         subject = '', preview = '', quoted = '', warning = '', raw = NULL
     WHERE contact_id = ANY(%(persons)s) OR record_id = ANY(%(records)s) OR sender = ANY(%(words)s)
+       OR category = 'employee' AND EXISTS (
+           SELECT FROM unnest(%(words)s::text[]) word WHERE word LIKE '%%@%%' AND position(word IN lower(preview)) > 0)
     RETURNING fingerprint
 """
 _BLOBS: Final = """

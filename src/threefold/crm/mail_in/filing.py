@@ -11,7 +11,7 @@ of programs make no record at all, so that they cause no notification, which a p
 from __future__ import annotations
 
 from collections.abc import Collection
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from datetime import datetime, timedelta
 from enum import StrEnum
 from typing import Final
@@ -89,6 +89,8 @@ async def file(
     if mail.fingerprint in erased:
         await store(tx, Mail(mail.fingerprint), Filed(Outcome.ERASED), arrived_at)
         return Filed(Outcome.ERASED)
+    if await _is_from_form(tx, mail, own_addresses):
+        mail = replace(mail, sender=mail.reply_to, sender_name=mail.reply_to_name, accepts_receipt=False)
     try:
         async with tx.connection.transaction():  # a savepoint
             filed = await _decide(tx, mail, arrived_at, own_addresses)
@@ -148,6 +150,14 @@ def _is_temporary(error: Exception) -> bool:
         return False
     of_schema = (psycopg.errors.UndefinedTable, psycopg.errors.UndefinedColumn)
     return isinstance(error, (Unavailable, psycopg.OperationalError, psycopg.InterfaceError, *of_schema))
+
+
+async def _is_from_form(tx: Tx, mail: Mail, own_addresses: Collection[str]) -> bool:
+    """Whether the company's web site sent the message for the person in Reply-To. A form never sends a reply."""
+    if mail.references or mail.bounce or not screening.is_from_own_site(mail.sender, mail.reply_to, own_addresses):
+        return False
+    is_own = screening.is_own_address(mail.sender, own_addresses)
+    return is_own or not await senders.employee_name(tx.connection, mail.sender)
 
 
 async def _decide(tx: Tx, mail: Mail, arrived_at: datetime, own_addresses: Collection[str]) -> Filed:
@@ -248,10 +258,8 @@ async def _reopen(tx: Tx, kind: str, case: Row) -> None:
 
 
 async def _attach(tx: Tx, mail: Mail, key: CaseKey, interaction: UUID | None) -> None:
-    for each in mail.files:
-        await attachments.put(
-            tx, RECORD_TYPES[key[0]], key[1], each.name, each.media_type, each.data, interaction=interaction
-        )
+    files = [attachments.NewFile(each.name, each.media_type, each.data) for each in mail.files]
+    await attachments.put_all(tx, RECORD_TYPES[key[0]], key[1], files, interaction=interaction)
 
 
 _FROM_EMPLOYEE: Final = Finding(Category.EMPLOYEE, "An employee sent this message, and it belongs to no issue.")

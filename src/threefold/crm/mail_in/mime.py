@@ -19,6 +19,7 @@ MAX_PARTS: Final = 500
 MAX_LINES: Final = 2_000_000  # each line costs memory; 25 MiB in base64 are 460,000 lines
 _MAX_HEADER_LENGTH: Final = 8000
 _MAX_HEADERS_SIZE: Final = 256 * 2**10
+_MAX_PARAMETERS: Final = 100  # the standard library needs quadratic time for semicolons after an open quotation mark
 _BLOCK_SIZE: Final = 2**16
 _OPAQUE: Final = "x-opaque-"
 _FIELD: Final = re.compile(rb"([!-9;-~]+)[ \t]*:")
@@ -87,6 +88,8 @@ class _Policy(Compat32):
         name, _, value = "".join(line.rstrip("\r\n") for line in sourcelines).partition(":")
         if len(value) > _MAX_HEADER_LENGTH:
             value = f"{value[: _MAX_HEADER_LENGTH // 2]} {value[-_MAX_HEADER_LENGTH // 2 :]}"
+        if name.lower() in ("content-type", "content-disposition"):
+            value = ";".join(value.split(";", _MAX_PARAMETERS)[:_MAX_PARAMETERS])
         return name, value.replace("\0", "").strip()
 
     def header_fetch_parse(self, name: str, value: str) -> str:  # noqa: ARG002 - the signature of the base class

@@ -17,6 +17,7 @@ _ORIGINAL_ID: Final = re.compile(r"^message-id:\s{0,20}(<[!-;=?-~]{1,500}>)", re
 _SMTP_REPLY: Final = re.compile(r"\b5\d\d[ -].{1,200}")
 _DAEMON: Final = re.compile(r"mailer-daemon@")
 _NO_REPLY: Final = re.compile(r"(no[-_.]?reply|do[-_.]?not[-_.]?reply|postmaster|bounces?|owner-[^@]*)[@+-]")
+_WEB_SERVER: Final = re.compile(r"(wordpress|www|www-data|apache|website|webforms?|form-?(submission|response)s?)@")
 _DELAY_SUBJECT: Final = re.compile(r"delay|warning|still being retried", re.IGNORECASE)
 _AUTOMATIC_SUBJECT: Final = re.compile(
     r"(automatic reply|auto(matic)?[- ]?(reply|response)|out of office( autoreply| reply)?|automatische antwort"
@@ -75,7 +76,14 @@ def accepts_receipt(headers: Part, sender: str) -> bool:
 
 
 def is_no_reply(address: str) -> bool:
-    return bool(_NO_REPLY.match(address))
+    """Whether the name of the address shows that no person reads its mail."""
+    return bool(_NO_REPLY.match(address) or _WEB_SERVER.match(address))
+
+
+def is_from_own_site(sender: str, reply_to: str, own_addresses: Collection[str]) -> bool:
+    """Whether an address of the CRM's domain asks for replies to another domain, as a contact form does."""
+    domains = {each.lower().rpartition("@")[2] for each in own_addresses if each}
+    return bool(reply_to) and sender.rpartition("@")[2] in domains and reply_to.rpartition("@")[2] not in domains
 
 
 def is_own_address(address: str, own_addresses: Collection[str]) -> bool:

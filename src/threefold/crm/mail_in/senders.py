@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+from contextlib import suppress
 from typing import Final
 from uuid import UUID
+
+import idna
 
 from threefold.crm.model import permissions
 from threefold.crm.model.record_types import RECORD_TYPES
@@ -41,9 +44,20 @@ _TAGGINGS: Final = """
 async def contacts_of(tx: Tx, address: str) -> list[UUID]:
     """The contacts with this address, oldest first. They are locked against a merge and an erasure."""
     for statement in (_CONTACTS, _CONTACTS_BY_OTHER_ADDRESS) if address else ():
-        if rows := await (await tx.connection.execute(statement, {"address": address})).fetchall():
-            return [row["id"] for row in rows]
+        for spelling in _spellings(address):
+            if rows := await (await tx.connection.execute(statement, {"address": spelling})).fetchall():
+                return [row["id"] for row in rows]
     return []
+
+
+def _spellings(address: str) -> list[str]:
+    """The address, also with the other form of its domain: mail programs write müller.de as xn--mller-kva.de."""
+    local, _, domain = address.rpartition("@")
+    with suppress(UnicodeError):
+        other = idna.decode(domain) if domain.isascii() else idna.encode(domain, uts46=True).decode()
+        if other != domain:
+            return [address, f"{local}@{other}"]
+    return [address]
 
 
 async def employee_name(connection: Connection, address: str) -> str:

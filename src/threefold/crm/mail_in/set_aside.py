@@ -19,7 +19,7 @@ from threefold.crm.request_context import Change, Row, Tx
 KEPT_AFTER_DISMISSAL: Final = timedelta(days=30)
 
 _SELECT: Final = """
-    SELECT fingerprint, arrived_at, category, reason, raw FROM crm.incoming_mail
+    SELECT fingerprint, arrived_at, category, reason, sender, raw FROM crm.incoming_mail
     WHERE id = %s AND outcome IN ('set aside', 'dismissed') AND raw IS NOT NULL FOR UPDATE
 """
 _DISMISS: Final = """
@@ -59,7 +59,7 @@ def _as_personal(mail: Mail, row: Row) -> Mail:
     """The message with the person behind it as its sender: a contact form names that person in Reply-To."""
     mail = replace(mail, fingerprint=bytes(row["fingerprint"]))
     if row["category"] == Category.TOO_LARGE:
-        return replace(mail, files=(), notes=(row["reason"],))
-    if row["category"] == Category.LOOP or (mail.reply_to and not mail.sender):
+        mail = replace(mail, files=(), notes=(row["reason"],))
+    if row["category"] == Category.LOOP or (mail.reply_to and row["sender"] in ("", mail.reply_to)):
         return replace(mail, sender=mail.reply_to, sender_name=mail.reply_to_name)
     return mail

@@ -21,8 +21,11 @@ def token_from(bits: int) -> str:
 
 
 def tokens_in(texts: Iterable[str]) -> list[str]:
-    """The possible tokens in addresses (``support+TOKEN@``) and subjects (``[#TOKEN]``), in their order."""
-    found = (match.upper() for text in texts for match in _TOKEN.findall(text))
+    """The possible tokens in addresses (``support+TOKEN@``) and subjects (``[#TOKEN]``), in the order of the texts.
+
+    The last token of a subject comes first: it was added last, and an earlier one may belong to a deleted case.
+    """
+    found = (match.upper() for text in texts for match in reversed(_TOKEN.findall(text)))
     return list(dict.fromkeys(found))[:_MAX_TOKENS]
 
 

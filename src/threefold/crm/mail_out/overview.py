@@ -8,7 +8,7 @@ from uuid import UUID
 
 from psycopg import sql
 
-from threefold.crm.mail_out import rules
+from threefold.crm.mail_out import recipients, rules
 from threefold.crm.mail_out.queue import LIVE_KIND
 from threefold.crm.model.errors import Conflict
 from threefold.crm.model.paging import PagePosition, cut, page_request
@@ -63,16 +63,19 @@ async def send_again(tx: Tx, mail: UUID) -> str:
 
     It gets a new Message-ID, because mail servers drop a message whose Message-ID they have seen.
     """
-    row = await (await tx.connection.execute(_LOCK_WITH_RECIPIENT, [mail])).fetchone()
+    row = await (await tx.connection.execute(_LOCK, [mail])).fetchone()
     if row is None:
         raise NotFound("message not found")
     if row["state"] not in {"failed", "cancelled"}:
         raise Conflict("this message is already sent or in the queue", hint="reload the page to see its state")
-    if not row["address"]:
+    recipient = await recipients.current(tx.connection, mail)
+    if recipient is None:
+        raise Conflict(rules.NO_RECIPIENT, hint="restore or activate it, then send the message again")
+    if not recipient["address"]:
         raise Conflict("the recipient has no e-mail address", hint="add one to the contact, then send it again")
-    await tx.connection.execute(_REQUEUE, [row["address"], rules.lifetime(row["purpose"]), mail])
+    await tx.connection.execute(_REQUEUE, recipient | {"lifetime": rules.lifetime(row["purpose"]), "id": mail})
     tx.changed.add(Change(LIVE_KIND, mail))
-    return str(row["address"])
+    return str(recipient["address"])
 
 
 async def cancel(tx: Tx, mail: UUID) -> None:
@@ -96,19 +99,12 @@ _PAGE: Final = """
            created_at, due_at, settled_at
     FROM crm.outgoing_mail WHERE {where} ORDER BY created_at {direction}, id {direction} LIMIT %(limit)s
 """
-# The case names the customer, because the contact of the message may have been merged into another one.
-_LOCK_WITH_RECIPIENT: Final = """
-    SELECT m.state, m.purpose, CASE WHEN m.user_id IS NOT NULL
-        THEN (SELECT email FROM crm.users WHERE id = m.user_id AND active AND deleted_at IS NULL)
-        ELSE (SELECT email FROM crm.contacts WHERE email NOT LIKE '%%@invalid.example' AND id = coalesce(
-            (SELECT contact_id FROM crm.queries WHERE id = m.case_id),
-            (SELECT contact_id FROM crm.requests WHERE id = m.case_id), m.contact_id)) END AS address
-    FROM crm.outgoing_mail m WHERE m.id = %s FOR UPDATE OF m
-"""
+_LOCK: Final = "SELECT state, purpose FROM crm.outgoing_mail WHERE id = %s FOR UPDATE"
 _REQUEUE: Final = """
-    UPDATE crm.outgoing_mail SET to_address = %s, expires_at = now() + %s, state = 'waiting', due_at = now(),
+    UPDATE crm.outgoing_mail SET to_address = %(address)s, to_name = %(name)s, contact_id = %(contact_id)s,
+        expires_at = now() + %(lifetime)s, state = 'waiting', due_at = now(),
         body = coalesce((SELECT body FROM crm.interactions WHERE id = interaction_id), body),
         message_id = NULL, claim = NULL, attempts = 0, resends = resends + 1, in_doubt = false, error = '',
         settled_at = NULL
-    WHERE id = %s
+    WHERE id = %(id)s
 """

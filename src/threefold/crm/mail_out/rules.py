@@ -9,6 +9,8 @@ from enum import StrEnum
 from typing import Any, Final
 
 NO_ADDRESS: Final = "the customer has no e-mail address"
+NO_RECIPIENT: Final = "the issue or the recipient was deleted or deactivated"
+OTHER_CUSTOMER: Final = "the issue has another customer now"
 NOT_CONFIGURED: Final = "no mail server configured"
 _LIFETIMES: Final = {"answer": timedelta(days=5)}  # RFC 5321, 4.5.4.1
 _AUTOMATIC_LIFETIME: Final = timedelta(days=1)  # a later receipt or notification would only confuse
@@ -62,6 +64,8 @@ def delivery_text(mail: Mapping[str, Any], server: Mapping[str, Any]) -> Deliver
     state, error = mail["state"], mail["error"]
     if state == "sent":
         return DeliveryText("Sent, possibly twice" if mail["in_doubt"] else "Sent", "green")
+    if state == "cancelled" and mail["in_doubt"]:
+        return DeliveryText(f"Possibly sent, and not repeated: {error}", "amber")
     if state == "failed":
         return DeliveryText(f"Not sent: {error}" if error == NO_ADDRESS else f"Delivery failed: {error}", "red")
     if state == "cancelled":

@@ -6,7 +6,7 @@ from datetime import timedelta
 from typing import Any, Final
 from uuid import UUID
 
-from threefold.crm.mail_out import rules
+from threefold.crm.mail_out import recipients, rules
 from threefold.crm.mail_out.compose import File
 from threefold.crm.mail_out.journal import Accepted
 from threefold.crm.mail_out.queue import LIVE_KIND, MAX_ERROR
@@ -42,7 +42,10 @@ async def lease(tx: Tx, duration: timedelta) -> Row | None:
     The lease only avoids double work. `claim` decides, so this commit does not wait for the stores.
     """
     await tx.connection.execute("SET LOCAL synchronous_commit = off")
-    return await (await tx.connection.execute(_LEASE, [duration])).fetchone()
+    while (mail := await (await tx.connection.execute(_LEASE, [duration])).fetchone()) is not None:
+        if not await _revise(tx, mail):
+            return mail
+    return None
 
 
 async def files_of(connection: Connection, mail: Row) -> list[File]:
@@ -54,7 +57,7 @@ async def files_of(connection: Connection, mail: Row) -> list[File]:
 
 async def claim(tx: Tx, mail: Row, claim_id: UUID, message_id: str) -> bool:
     """Take the right to send the last byte. False: the message has changed since its lease, or was withdrawn."""
-    if await _change(tx, _WITHDRAW, {"id": mail["id"]}):
+    if await _revise(tx, mail):
         return False
     values = {name: mail[name] for name in ("id", "attempts", "resends")}
     return await _change(tx, _CLAIM, values | {"claim": claim_id, "message_id": message_id})
@@ -83,6 +86,25 @@ async def record_failure(tx: Tx, mail: Row, claim_id: UUID, outcome: rules.Outco
 async def take_over(tx: Tx, claim_with_heartbeat: str) -> None:
     """Queue a message again whose sender has stopped. ``claim_with_heartbeat``: from `pending_work`."""
     await _change(tx, _TAKE_OVER, {"seen": claim_with_heartbeat})
+
+
+async def _revise(tx: Tx, mail: Row) -> bool:
+    """Withdraw or readdress a message whose records have changed. Returns whether it must not be sent as it is."""
+    values = {name: mail[name] for name in ("id", "resends")}
+    if await _change(tx, _WITHDRAW, values):
+        return True
+    recipient = await recipients.current(tx.connection, mail["id"])
+    if recipient is None:
+        await _change(tx, _STOP, values | {"state": "cancelled", "error": rules.NO_RECIPIENT})
+    elif recipient["address"] == mail["to_address"]:
+        return False
+    elif recipient["is_same"] and recipient["address"]:
+        await _change(tx, _READDRESS, values | recipient)
+    else:
+        state = "failed" if mail["purpose"] == "answer" else "cancelled"
+        error = rules.NO_ADDRESS if recipient["is_same"] else rules.OTHER_CUSTOMER
+        await _change(tx, _STOP, values | {"state": state, "error": error})
+    return True
 
 
 async def _change(tx: Tx, statement: str, values: dict[str, Any]) -> bool:
@@ -130,6 +152,14 @@ _WITHDRAW: Final = """
         SELECT FROM crm.interactions i
         WHERE i.id = m.interaction_id AND i.deleted_at IS NULL AND NOT i.internal AND i.body = m.body)
     RETURNING id
+"""
+_STOP: Final = """
+    UPDATE crm.outgoing_mail SET state = %(state)s, error = %(error)s, settled_at = now()
+    WHERE id = %(id)s AND state = 'waiting' AND resends = %(resends)s RETURNING id
+"""
+_READDRESS: Final = """
+    UPDATE crm.outgoing_mail SET to_address = %(address)s, to_name = %(name)s, error = '', due_at = now()
+    WHERE id = %(id)s AND state = 'waiting' AND resends = %(resends)s RETURNING id
 """
 _CLAIM: Final = """
     UPDATE crm.outgoing_mail
