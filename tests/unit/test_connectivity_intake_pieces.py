@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import random
 from dataclasses import replace
-from datetime import UTC, datetime
+from datetime import UTC, datetime, timedelta
 from typing import Any, cast
 from urllib.parse import parse_qsl
 from uuid import UUID
@@ -62,6 +62,9 @@ class Store(MemoryStore):
         self.bytes_read += len(answer) if isinstance(answer, bytes) else 0
         return answer
 
+    async def list(self, *args: Any, **more: Any) -> Any:
+        return Unknown("away") if self.away else await super().list(*args, **more)
+
 
 class Clock(SystemClock):
     seconds = 0.0
@@ -78,6 +81,22 @@ def three_stores() -> tuple[list[Store], StoreIntake]:
 def test_an_envelope_without_pieces_has_the_format_of_version_1() -> None:
     assert SMALL.body == b"subject=Hi"
     assert json.loads(SMALL.for_storing("any").encode()) == VERSION_1
+
+
+@pytest.mark.parametrize(
+    ("target", "media_type"),
+    [
+        ("/report", MULTIPART),
+        ("/call", SMALL.media_type),
+        (f"/records/accounts/{ID}/notes", SMALL.media_type),
+        (f"/api/v1/queries/{ID}/attachments?name=a.bin", "application/octet-stream"),
+    ],
+)
+def test_a_small_request_that_an_earlier_build_cannot_file_has_version_2(target: str, media_type: str) -> None:
+    """Such a build would file a report without its files, and reject the others. It leaves version 2 alone."""
+    envelope = replace(SMALL, target=target, media_type=media_type).for_storing("any")
+    assert json.loads(envelope.encode())["version"] == 2
+    assert Envelope.decode(envelope.encode()) == envelope
 
 
 async def test_a_listing_reads_no_pieces_and_any_store_gives_the_body() -> None:
@@ -113,6 +132,27 @@ async def test_only_pieces_without_an_envelope_are_removed_after_an_hour() -> No
         await deferral.refresh()
         assert len(await intake.names()) == left
     assert await intake.names() == {ID, *LARGE.piece_names}
+
+
+async def test_pieces_stay_while_a_store_that_may_have_their_envelope_is_away() -> None:
+    stores, intake = three_stores()
+    await intake_pieces.store(intake, LARGE)
+    await stores[0].delete([f"intake/{LARGE.piece_names[0]}"])
+    await intake.put(ID, LARGE.encode(), LARGE.same)
+    for each in stores[1:]:  # the envelope of the first attempt reached one store only
+        await each.delete([f"intake/{ID}"])
+    stores[0].away = True
+    clock = Clock()
+    deferral = DeferredRequests(cast("Any", None), clock, intake)
+    for clock.seconds in (0, 3700, 7400):
+        await deferral.refresh()
+
+    repeated = replace(LARGE, taken=NOW + timedelta(hours=3)).for_storing("second")
+    await intake_pieces.store(intake, repeated)
+    await intake.put(ID, repeated.encode(), repeated.same)
+    stores[0].away = False
+    chosen, _ = deferrable.choose_copy(await intake.read(ID))
+    assert await intake_pieces.load(intake, chosen) == BODY
 
 
 @pytest.mark.parametrize(("author", "mib"), [(UUID(ID), 255), (UUID(int=8), 2047)])

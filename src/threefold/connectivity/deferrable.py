@@ -7,7 +7,8 @@ case, a telephone call, a note, or a file.
 The name of an intake is derived from its author and its Idempotency-Key, or without a key from its proof, which is used
 once. So a repeated request finds the same intake, on any edge process and after a restart.
 
-An envelope of version 1 contains its body. One of version 2 names the pieces of a larger body (intake_pieces.py).
+An envelope contains its body, or names the pieces of a larger one (intake_pieces.py). Version 1 is for the requests
+that every build can file. An earlier build leaves an envelope of version 2 on the stores.
 """
 
 from __future__ import annotations
@@ -40,7 +41,7 @@ MAX_LARGE_BYTES_PER_CUSTOMER: Final = 256 * 2**20
 MAX_LARGE_BYTES: Final = 2 * 2**30
 
 _ID: Final = r"[0-9a-fA-F-]{36}"
-_PATHS: Final = tuple(
+_VERSION_1_PATHS: Final = tuple(
     re.compile(pattern)
     for pattern in (
         r"/api/v1/(?:queries|requests|interactions)",
@@ -49,10 +50,13 @@ _PATHS: Final = tuple(
         rf"/cases/(?:queries|requests)/{_ID}/answer",
         r"/records/(?:queries|requests|interactions)",
         rf"/records/(?:queries|requests|contacts)/{_ID}/answer",
-        rf"/records/(?:{'|'.join(LINKABLE)})/{_ID}/files",
-        rf"/records/accounts/{_ID}/notes",
-        r"/call",
     )
+)
+_PATHS: Final = (
+    *_VERSION_1_PATHS,
+    re.compile(rf"/records/(?:{'|'.join(LINKABLE)})/{_ID}/files"),
+    re.compile(rf"/records/accounts/{_ID}/notes"),
+    re.compile(r"/call"),
 )
 _UPLOAD_PATH: Final = re.compile(rf"/api/v1/(?:{'|'.join(LINKABLE)})/{_ID}/attachments(?:\?.*)?")
 _TICK: Final = timedelta(microseconds=1)
@@ -144,10 +148,10 @@ class Envelope:
         return replace(self, body=b"")
 
     def encode(self) -> bytes:
-        if self.pieces:
-            record = asdict(self) | {"body": "", "version": 2}
-        else:
-            record = asdict(self) | {"body": b64encode(self.body).decode(), "version": 1}
+        record = asdict(self) | {"body": "" if self.pieces else b64encode(self.body).decode(), "version": 2}
+        text_only = not self.pieces and bare_type(self.media_type) in {JSON, FORM}
+        if text_only and any(path.fullmatch(self.target) for path in _VERSION_1_PATHS):
+            record["version"] = 1
             del record["pieces"], record["body_digest"]
         return json.dumps(record, default=str).encode()
 

@@ -42,7 +42,6 @@ MESSAGE: Final = "Received: it will be filed as soon as the system is back."
 _LOCKS: Final = re.compile(r"\s+FOR (?:NO KEY UPDATE|KEY SHARE|UPDATE|SHARE)(?: SKIP LOCKED| NOWAIT)?", re.IGNORECASE)
 _COLUMNS: Final = "id, user_id, state, title, link, taken_at, applied_at, problem, sent, handled_at"
 _RETRY_AFTER_S: Final = 10
-_MAX_REMOVED: Final = 200  # pieces after one listing
 
 
 class Deferred(Exception):
@@ -214,8 +213,7 @@ class DeferredRequests:
         for name in (self._listed & self.waiting.keys()) - names:
             del self.waiting[name]
         self._listed = names
-        if abandoned := self._abandoned.among(listed, map(str, self.waiting), self._clock.monotonic()):
-            await self.stores.remove(*abandoned[:_MAX_REMOVED])
+        await self._abandoned.remove(self.stores, listed, map(str, self.waiting), self._clock.monotonic())
 
     def dropped(self, name: UUID) -> None:
         self.waiting.pop(name, None)

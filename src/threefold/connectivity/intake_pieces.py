@@ -17,6 +17,7 @@ from threefold.connectivity.deferrable import PIECE_BYTES, Envelope
 from threefold.kernel.errors import Damaged, Unavailable
 
 ABANDONED_AFTER_S: Final = 3600.0  # far longer than any attempt takes
+_MAX_REMOVED: Final = 200  # pieces after one listing
 
 
 class IntakeStores(Protocol):
@@ -68,14 +69,34 @@ async def load(stores: IntakeStores, envelope: Envelope) -> bytes:
 
 
 class AbandonedPieces:
-    """Finds pieces that have had no envelope for a long time: a process died while it wrote or removed them."""
+    """Removes pieces that have had no envelope for a long time: a process died while it wrote or removed them.
+
+    A listing only names candidates. The envelope may be on a store that did not answer, and may later be the copy that
+    is filed. So pieces are removed only when every store has answered that it has no envelope.
+    """
 
     def __init__(self) -> None:
         self._since: dict[str, float] = {}
 
-    def among(self, listed: set[str], waiting: Iterable[str], now: float) -> list[str]:
-        """``listed``: the names in the newest listing. ``waiting``: the intakes that are known to wait."""
+    async def remove(self, stores: IntakeStores, listed: set[str], waiting: Iterable[str], now: float) -> None:
+        """Remove the pieces of at most one intake.
+
+        ``listed``: the names in the newest listing. ``waiting``: the intakes that are known to wait.
+        """
         envelopes = listed.union(waiting)
-        alone = [name for name in listed if name.partition(".")[0] not in envelopes]
-        self._since = {name: self._since.get(name, now) for name in alone}
-        return [name for name, since in self._since.items() if now - since > ABANDONED_AFTER_S]
+        self._since = {name: self._since.get(name, now) for name in listed if _intake_of(name) not in envelopes}
+        due = [name for name, since in self._since.items() if now - since > ABANDONED_AFTER_S]
+        if not due:
+            return
+        intake = _intake_of(due[0])
+        try:
+            envelope = await stores.read_first(intake)
+        except Unavailable:
+            self._since.clear()  # wait anew, so that a silent store does not delay each round of filing
+            return
+        if envelope is None:
+            await stores.remove(*[name for name in due if _intake_of(name) == intake][:_MAX_REMOVED])
+
+
+def _intake_of(name: str) -> str:
+    return name.partition(".")[0]
