@@ -6,10 +6,10 @@ import io
 import random
 
 import pytest
-from PIL import Image, PngImagePlugin
+from PIL import Image, JpegImagePlugin, PngImagePlugin
 from tests.sent_files import SCRIPT, SVG, picture
 
-from threefold.crm.records.previews import SMALL, preview
+from threefold.crm.records.previews import LARGE, SMALL, preview
 
 
 def opened(data: bytes) -> Image.Image:
@@ -64,6 +64,28 @@ def test_other_files_and_huge_pictures_have_no_preview() -> None:
     many_scans = picture(format_="JPEG", progressive=True) + b"\xff\xda" * 300
     for data in (SVG, SCRIPT, b"%PDF-1.7", picture()[:200], picture(format_="TIFF"), huge, many_scans):
         assert preview(data, SMALL) is None
+
+
+def declared(jpeg: bytes, width: int, height: int) -> bytes:
+    """A JPEG of 16 by 16 pixels with another size in its header. The decoder fills the rest with grey."""
+    frame = b"\xff\xc0\x00\x11\x08"
+    assert frame + b"\x00\x10" * 2 in jpeg
+    return jpeg.replace(frame + b"\x00\x10" * 2, frame + height.to_bytes(2) + width.to_bytes(2))
+
+
+def test_a_panorama_is_decoded_at_a_reduced_size(monkeypatch: pytest.MonkeyPatch) -> None:
+    decoded = []
+    monkeypatch.setattr(JpegImagePlugin.JpegImageFile, "load_end", lambda image: decoded.append(image.size))
+    assert preview(declared(picture((16, 16), "JPEG"), 20_000, 3000), LARGE) is not None
+    assert decoded == [(2500, 375)]
+
+
+def test_a_photo_with_a_scan_for_each_colour_has_the_lower_limit() -> None:
+    """The decoder keeps the whole picture until the last scan."""
+    start, _, rest = picture((16, 16), "JPEG").partition(b"\xff\xda")
+    one_colour = start + b"\xff\xda\x00\x08\x01\x01\x00\x00\x3f\x00" + rest[12:]
+    assert preview(one_colour, SMALL) is not None
+    assert preview(declared(one_colour, 8000, 8000), SMALL) is None
 
 
 def test_damaged_pictures_raise_no_error() -> None:

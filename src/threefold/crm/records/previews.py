@@ -18,7 +18,7 @@ _MAX_WEBP_PIXELS: Final = 13_000_000  # its decoder holds several copies
 _MAX_SIDE: Final = 30_000
 _MAX_JPEG_SCANS: Final = 200  # the decoder passes over the whole picture for each scan
 _START_OF_SCAN: Final = b"\xff\xda"
-_MAX_PHOTO_PIXELS: Final = 64_000_000  # a baseline JPEG is decoded at a reduced size
+_MAX_PHOTO_PIXELS: Final = 64_000_000  # a JPEG with one scan is decoded at a reduced size
 
 
 def preview(data: bytes, side: int) -> bytes | None:
@@ -32,16 +32,18 @@ def preview(data: bytes, side: int) -> bytes | None:
 def _encode(data: bytes, side: int) -> bytes | None:
     from PIL import Image, ImageOps  # noqa: PLC0415 - only processes that show pictures load the library
 
-    with Image.open(io.BytesIO(data), formats=_FORMATS) as picture:
+    file = io.BytesIO(data)
+    with Image.open(file, formats=_FORMATS) as picture:
         limit = _MAX_WEBP_PIXELS if picture.format == "WEBP" else _MAX_PIXELS
         if picture.format in {"JPEG", "MPO"}:
-            if not picture.info.get("progressive"):
+            if not picture.info.get("progressive") and _scan_has(len(picture.getbands()), data, file.tell()):
                 limit = _MAX_PHOTO_PIXELS
             elif data.count(_START_OF_SCAN) > _MAX_JPEG_SCANS:
                 return None
         if picture.width * picture.height > limit or max(picture.size) > _MAX_SIDE:
             return None
-        picture.draft(None, (side, side))
+        longer = max(picture.size)
+        picture.draft(None, (picture.width * side // longer or 1, picture.height * side // longer or 1))
         small: Image.Image = picture
         if picture.mode.startswith("I"):  # 16 bits of grey
             small = picture.point(lambda value: value / 256)
@@ -53,3 +55,9 @@ def _encode(data: bytes, side: int) -> bytes | None:
     result = io.BytesIO()
     upright.save(result, "WEBP", quality=85, method=1)
     return result.getvalue()
+
+
+def _scan_has(colours: int, data: bytes, end: int) -> bool:
+    """Whether the JPEG scan whose header ends at ``end`` has all colours. If not, the decoder keeps every pixel."""
+    length = 6 + 2 * colours
+    return data.endswith(_START_OF_SCAN + length.to_bytes(2), 0, end - length + 2)
