@@ -104,6 +104,23 @@ async def test_the_files_of_an_internal_note_do_not_exist_for_customers(crm: Crm
         assert {each.contact for each in tx.changed} == {None}, "the customer's live stream learns nothing"
 
 
+async def test_a_case_that_goes_to_another_customer_shows_no_files_of_hidden_messages(crm: CrmDeployment) -> None:
+    case = await report(crm, "The wrong customer")
+    reply = await send(
+        crm, "customer", f"/cases/queries/{case}/answer", {"body": "Mine"}, [("passport.png", picture())]
+    )
+    assert reply.status == 200
+    (file,) = (await files_of(crm, "customer", case)).values()
+    contact = crm.people["thief"].who["user"]["contact_id"]
+    await crm.sql("UPDATE crm.queries SET contact_id = %s WHERE id = %s", [contact, case])
+    page = (await crm.ask("thief", "GET", f"/cases/queries/{case}")).body.decode()
+    assert "The wrong customer" in page
+    assert "Mine" not in page
+    assert "passport" not in page
+    assert (await crm.ask("thief", "GET", f"/files/{file['id']}")).status == 404
+    assert not (await files_of(crm, "employee", case))["passport.png"]["customer_sees"]
+
+
 async def test_a_file_is_a_download_that_cannot_run(crm: CrmDeployment) -> None:
     case = await report(crm, "Scripts", ("<img src=x>ü.png", SVG))
     (file,) = (await files_of(crm, "employee", case)).values()

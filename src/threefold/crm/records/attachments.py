@@ -3,7 +3,8 @@
 The content is untrusted, so it is served only as a download, or as a preview that was encoded anew (previews.py).
 
 A file belongs to a record, and may also belong to one message (an interaction). A customer sees the files of their own
-cases, except those of messages that they cannot see: internal notes and deleted messages.
+cases, except those of messages that they cannot see: internal notes, deleted messages, and the messages of an earlier
+customer of the case.
 """
 
 from __future__ import annotations
@@ -34,7 +35,9 @@ _COLUMNS: Final = (
 # Whether the customer of the case sees the file `a`.
 _CUSTOMER_SEES: Final = """(a.record_kind IN ('queries', 'requests') AND (a.interaction_id IS NULL OR EXISTS (
     SELECT FROM crm.interactions i WHERE i.id = a.interaction_id AND NOT i.internal AND i.deleted_at IS NULL
-        AND a.record_id IN (i.query_id, i.request_id))))"""
+        AND a.record_id IN (i.query_id, i.request_id) AND i.contact_id = coalesce(
+            (SELECT contact_id FROM crm.queries WHERE id = i.query_id),
+            (SELECT contact_id FROM crm.requests WHERE id = i.request_id)))))"""
 _VISIBLE_FILES: Final = (
     f"SELECT {_COLUMNS}, {_CUSTOMER_SEES} AS customer_sees FROM crm.attachments a"  # noqa: S608 - constants
     f" WHERE deleted_at IS NULL AND (NOT %(customer)s OR {_CUSTOMER_SEES})"
