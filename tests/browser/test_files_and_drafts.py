@@ -126,6 +126,9 @@ async def test_an_issue_with_a_screenshot_takes_four_clicks_and_its_answer_two(
     async with page.expect_download() as download:
         await page.locator(".file-link").first.click()
     assert (await (await download.value).path()).read_bytes() == SCREENSHOT
+    policy = "async ({href}) => (await fetch(href)).headers.get('Content-Security-Policy')"
+    for link in (".file-link", ".file-preview"):
+        assert (await page.locator(link).first.evaluate(policy)).startswith("sandbox;")
     await carla.check_accessibility()
     await carla.check_layout("files-customer-case")
     assert carla.console_errors() == emil.console_errors() == []
@@ -229,6 +232,31 @@ async def test_the_offline_page_has_the_draft_and_the_outbox_keeps_its_file(crm:
     await expect(page.get_by_role("link", name="Written offline")).to_be_visible(timeout=45_000)
     stored = "SELECT bytes FROM crm.blobs JOIN crm.attachments USING (sha256) WHERE name = 'offline.png'"
     assert await crm.cluster.sql(stored) == [(SCREENSHOT,)]
+
+
+async def test_the_next_user_of_a_device_sees_no_draft_and_no_outbox_of_the_earlier_one(
+    crm: CrmServer, browser: Browser
+) -> None:
+    async with crm.person(browser, await crm.invite_customer("Fay First", "fay@example.com")) as person:
+        await person.join()
+        page = person.page
+        await page.goto("/report")
+        await page.get_by_label("Description").fill("A private draft")
+        entry = {"key": "k", "url": "/report", "fields": [["body", "Private"]], "title": "Private", "state": "refused"}
+        await page.evaluate("(entry) => threefold.outbox.add({...entry, user: document.body.dataset.user})", entry)
+        await page.goto("/outbox")
+        await expect(page.locator("[data-entry]")).to_contain_text("Private")
+
+        person.token = await crm.invite_customer("Nils Next", "nils@example.com")
+        await person.join()
+        await page.goto("/outbox")
+        await page.evaluate("threefold.outbox.add({key: 'own', fields: [], title: 'Own', state: 'refused'})")
+        await expect(page.locator("[data-entry] .strong")).to_have_text(["Own"])
+        await page.goto("/report#mend=k")
+        await expect(page.locator("[data-outbox-count]").first).to_have_text("1")
+        await page.evaluate("threefold.outbox.all()")
+        await expect(page.get_by_label("Description")).to_have_value("")
+        assert await page.evaluate("threefold.store.get('outbox', 'k')"), "it waits for its author"
 
 
 async def test_a_draft_ends_when_it_is_discarded_and_at_sign_out(emil: Person, carla: Person) -> None:

@@ -290,7 +290,7 @@
     for (const form of document.querySelectorAll("form[data-outbox]")) renewIds(form);
     await renderOutbox();
     const key = /^#mend=(.+)$/.exec(location.hash)?.[1];
-    const entry = key && (await store.get("outbox", key).catch(() => null));
+    const entry = key && (await outbox.all().catch(() => [])).find((each) => each.key === key);
     if (entry) {
       history.replaceState(null, "", location.pathname + location.search);
       const form = [...document.querySelectorAll("form[data-outbox]")].find((candidate) => new URL(candidate.action).pathname === entry.url);

@@ -15,7 +15,11 @@
   };
   channel.onmessage = () => self.dispatchEvent(new Event("threefold:outbox"));
 
-  const all = async () => (await store.all("outbox")).sort((a, b) => a.at - b.at);
+  // The writes of the device's current user. Those of an earlier user are neither shown nor sent until that user returns.
+  const all = async () => {
+    const user = await store.get("notes", "user");
+    return (await store.all("outbox")).filter((entry) => !entry.user || entry.user === user).sort((a, b) => a.at - b.at);
+  };
 
   const add = async (entry) => {
     await store.put("outbox", { state: "pending", at: Date.now(), tries: 0, next: 0, problem: null, ...entry });
@@ -87,10 +91,9 @@
   const send = ({ force = false } = {}) =>
     self.navigator.locks.request("threefold-outbox", { ifAvailable: true }, async (lock) => {
       if (!lock) return 0;
-      const user = await store.get("notes", "user");
       let sent = 0;
       for (const entry of await all()) {
-        if (entry.state !== "pending" || (entry.user && user && entry.user !== user)) continue;
+        if (entry.state !== "pending") continue;
         if (!force && entry.next > Date.now()) continue;
         const { outcome, responseBody } = await sendOne(entry);
         if (outcome === "done") {
