@@ -25,7 +25,7 @@ from threefold.crm.request_context import Row, Tx
 
 LISTED: Final = 1_000  # errors and passed rows that an import stores
 Progress = Callable[[str, int], None]  # the phase, and the rows so far
-# The trigger of the data log keeps the plan of its first call. A plan for one row takes minutes for 10,000 rows.
+# Triggers and foreign keys keep the plans of their first calls, which may be from when the tables were small.
 REPLAN: Final = "DISCARD PLANS"
 _BATCH: Final = 2_000
 _MAX_BLANK_LISTED: Final = 100
