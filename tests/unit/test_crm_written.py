@@ -149,8 +149,8 @@ def test_a_time_is_read_in_the_zone_of_the_writer(text: str, wall: str) -> None:
         ("tomorrow at 3", "03:00 or 15:00"),
         ("31.2.", "not a day of the calendar"),
         ("Monday 24.12.", "is a Thursday"),
-        ("28.3.2027 2:30", "clocks go forward"),
-        ("31.10.2027 2:30", r"add \+02:00 or \+01:00"),
+        ("28.3.2027 02:30", "clocks go forward"),
+        ("31.10.2027 02:30", r"add \+02:00 or \+01:00"),
         ("24.12.0026", "years 1900"),
         *((text, "like tomorrow") for text in ("soon", "24", "24.12.202", "tomorrow 25:00", "Dec 24 15", "Dec 2026")),
     ],
@@ -179,3 +179,20 @@ def test_any_text_is_read_or_refused(text: str) -> None:
             read(text)
     with suppress(InvalidValue):
         written_dates.read_time(text, NOW)
+
+
+def test_an_early_hour_needs_am_pm_or_a_zero() -> None:
+    with pytest.raises(InvalidValue, match="03:30 or 15:30"):
+        written_dates.read_time("tomorrow 3:30", NOW)
+    texts = ("3:30 pm tomorrow", "at 3 pm tomorrow", "tomorrow 03:30")
+    assert [written_dates.read_time(text, NOW).astimezone(BERLIN).hour for text in texts] == [15, 15, 3]
+
+
+def test_a_dash_for_the_cents_shows_the_decimal_mark() -> None:
+    assert written_numbers.read_amount("1.000,-").cents == 100_000
+
+
+@pytest.mark.parametrize("text", ["a@b.example!", "a@b.example?", "(a@b.example"])
+def test_punctuation_beside_an_address_is_refused(text: str) -> None:
+    with pytest.raises(InvalidValue):
+        written_values.read_email(text)

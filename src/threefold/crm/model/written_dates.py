@@ -146,15 +146,15 @@ def _in_zone(wall: datetime, zone: tzinfo) -> datetime:
 def _wall_time(plain: str, now: datetime, order: str, *, past: bool) -> datetime:
     """The day and the time of day, in either order, or one of them alone."""
     today, wall_now = now.date(), now.replace(tzinfo=None)
+    _refuse_day_or_time(plain)
     if clock := _clock(plain, alone=True):
-        _refuse_day_or_time(plain)
         wall = datetime.combine(today, clock)
         return wall + timedelta(days=(-(wall > wall_now)) if past else wall < wall_now)
     if day := _day(plain, today, order, past=past):
         late = day == today and now.time() >= END_OF_WORK
         return datetime.combine(day, time(23, 59) if late else END_OF_WORK)
     for day_text, clock_text in _halves(plain):
-        if (clock := _clock(clock_text)) and (day := _day(day_text, today, order, past=past)):
+        if _is_clock(clock_text) and (day := _day(day_text, today, order, past=past)) and (clock := _clock(clock_text)):
             later_today = day - today == timedelta(7) and day_text in _WEEKDAYS and clock > now.time()
             return datetime.combine(today if later_today else day, clock)
     raise InvalidValue(_A_TIME)
@@ -168,12 +168,20 @@ def _halves(plain: str) -> list[tuple[str, str]]:
 
 def _refuse_day_or_time(plain: str) -> None:
     found = re.fullmatch(r"([0-9]{1,2})\.([0-9]{2})", plain)
-    if found and int(found[1]) > 0 and 1 <= int(found[2]) <= 12:
+    if found and 0 < int(found[1]) < 24 and 1 <= int(found[2]) <= 12:
         raise InvalidValue(f"can be a day or a time: write {plain}. for the day or {found[1]}:{found[2]} for the time")
 
 
+def _is_clock(text: str) -> bool:
+    """Also true for a time of day that has two meanings."""
+    try:
+        return _clock(text) is not None
+    except InvalidValue:
+        return True
+
+
 def _clock(text: str, *, alone: bool = False) -> time | None:
-    """A time of day. A bare hour needs a word beside it, and 1 to 6 need am or pm: "at 3" seldom means the night."""
+    """A time of day. A bare hour needs a word beside it, and 1 to 6 need am, pm or a 0: 3:30 is seldom at night."""
     if named := _PARTS_OF_DAY.get(re.sub("^(?:at|this|in the) ", "", text)):
         return named
     found = _CLOCK.fullmatch(text)
@@ -186,6 +194,9 @@ def _clock(text: str, *, alone: bool = False) -> time | None:
         if 1 <= int(clock) <= 6 and not clock.startswith("0"):
             raise InvalidValue(f"can mean {int(clock):02d}:00 or {int(clock) + 12}:00: write one of them")
         clock += ":00"
+    elif early := re.fullmatch("([1-6])[:.]([0-5][0-9])", clock):
+        hour, minutes = int(early[1]), early[2]
+        raise InvalidValue(f"can mean {hour:02d}:{minutes} or {hour + 12}:{minutes}: write one of them")
     if clock.startswith("24") or (alone and clock.count(".") > 1 and "m" not in clock):
         return None  # 10.11.26 is a day
     try:

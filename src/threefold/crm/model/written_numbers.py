@@ -89,6 +89,8 @@ def read_amount(text: str, decimal: str = "") -> Amount:
     if found is None or sum(map(bool, (bracketed, found["sign"], found["inner"], found["last"]))) > 1:
         raise InvalidValue(_AN_AMOUNT)
     number = found["number"].strip()
+    if dash := re.search("([.,])--?(?![0-9])", plain):  # 1.000,- shows its decimal mark
+        decimal = dash[1]
     if not decimal and _TWO_MEANINGS.fullmatch(number):
         digits = re.sub("[.,]", "", number)
         raise InvalidValue(

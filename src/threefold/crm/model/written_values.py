@@ -16,12 +16,14 @@ from threefold.crm.model.written_numbers import is_shortened
 
 _QUOTES: Final = "\"'`\u2018\u2019\u201a\u201c\u201d\u201e\u00ab\u00bb\u2039\u203a"
 EMAIL: Final = re.compile(r"[^\s@<>\",;:]+@[^\s@<>\",;:]+\.[^\s@<>\",;:.]+")
+_STRAY: Final = re.compile(r"[\u2018-\u201f\u00ab\u00bb]|^[(\[]|@.*[()\[\]/\\!?*|]|@\.|@.*\.\.")
 _NAMED_EMAIL: Final = re.compile(r"[^<>]*<([^<>]*)>")
 _SPREADSHEET_ERROR: Final = re.compile(r"#[^\W\d][\w/ ]*[!?]|#(?:N/A|NV|N/D|N/B|#+)|Err:[0-9]{3}")
 _NO_VALUE: Final = frozenset({"", "null", "(null)", "\\n", "none", "nil", "nan", "n/a", "n.a.", "-", "--", "\u2013"})
 _YES_WORDS: Final = (
     "true yes y t 1 1.0 on x checked \u2713 \u2714 ja j wahr waar oui vrai si verdadero vero sim verdadeiro sant sand"
     " sann kylla tosi tak prawda ano pravda igen igaz evet dogru da да истина так 是 はい"
+    " -1"  # Microsoft Access
 )
 _NO_WORDS: Final = (
     "false no n f 0 0.0 off unchecked nein falsch nee onwaar non faux falso nao nej nei falskt falsk usann ei epatosi"
@@ -102,14 +104,23 @@ def read_country(text: str) -> str:
     """The two-letter code for a code of two or three letters, or for a name in a common language."""
     if is_no_value(text):
         return ""
-    key = _country_key(text[:200])
-    if code := _english_countries().get(key) or _translated_countries().get(key):
+    if code := _country(text[:200]):
+        return code
+    codes = {_country(part) for part in re.split(r"[(/]| - ", text[:200])}  # "Germany (DE)"
+    if len(codes) == 1 and (code := codes.pop()):
         return code
     raise InvalidValue("must be the name of a country or its two-letter code, such as DE")
 
 
+def _country(name: str) -> str | None:
+    key = _country_key(name)
+    return _english_countries().get(key) or _translated_countries().get(key)
+
+
 def read_phone(text: str) -> str:
     """A telephone number as it was typed, without invisible characters and quotes. Empty for no value."""
+    if len(text.strip().splitlines()) > 1:  # two numbers must not become one
+        raise InvalidValue("must be a single line")
     number = visible(text).strip(_QUOTES + " ")
     if is_no_value(number):
         return ""
@@ -140,7 +151,7 @@ def read_email(text: str) -> str:
         address = unquote(address.removeprefix("mailto:").partition("?")[0]).strip()
     if len(re.findall(r"@[^@\s,;]+\.", address)) > 1:
         raise InvalidValue("must be one email address, not several")
-    if not EMAIL.fullmatch(address) or re.search(r"[\u2018-\u201f\u00ab\u00bb]|@.*[()\[\]/]|@\.|@.*\.\.", address):
+    if not EMAIL.fullmatch(address) or _STRAY.search(address):
         raise InvalidValue("must be an email address")
     return address
 
