@@ -407,3 +407,20 @@ async def test_a_file_over_the_size_limit_is_refused_before_it_is_read(env: Api)
     headers = {**CSV, "Content-Length": str(csv_reading.MAX_BYTES + 1)}
     answer = await env.ask("POST", "/imports/contacts", raw=b"Name\n", headers=headers)
     assert (answer.status, answer.json()["detail"]) == (413, "the file is larger than 150 MiB")
+
+
+async def test_contacts_without_an_address_stay_apart(env: Api) -> None:
+    file = "Name,Email,Phone,Do not call\nAnna,,030 111111,\nBob,,030 222222,yes\nCarl,,,\nDora,N/A,,\n"
+    assert (await send(env, "contacts", file)).json()["created"] == 4
+    again = await send(env, "contacts", "Name,Email,Do not call\nEmil,,yes\n", duplicates="update")
+    assert (again.json()["created"], again.json()["updated"]) == (1, 0)
+    stopped = [name for name, stop in await stored(env, "contacts", "full_name, do_not_contact") if stop]
+    assert stopped == ["Bob", "Emil"]
+
+
+async def test_customers_reach_neither_notes_nor_imports(env: Api) -> None:
+    account = await env.make("accounts", {"name": "Acme"})
+    note = await env.make("notes", {"account_id": account["id"], "body": "Pays late"})
+    for path in ("/notes", f"/notes/{note['id']}", "/exports/notes.csv", "/imports"):
+        assert (await env.ask("GET", path, by="customer")).status == 404
+    assert b"Pays" not in (await env.ask("GET", "/search", by="customer", q="late")).body

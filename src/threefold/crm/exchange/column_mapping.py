@@ -38,9 +38,10 @@ _EVIDENT: Final = {
     "website": (r"(?:https?://|www\.)[^/\s]+/?", "web addresses"),
 }
 _OF_OTHERS: Final = re.compile(
-    "owner|assistant|assistent|manager|(?:ed|t)(?:by|von)|fax|pager|reportsto|referr|(?:id|nr|code|iban)$|account"
+    f"{column_names.OF_OTHERS}|(?:ed|t)(?:by|von)|reportsto|referr|(?:id|nr|code|iban)$|account"
     "|konto|customern|kundenn|zip|plz|displayname|angezeigter|linkedin|facebook|twitter"
 )
+_OF_PHONE: Final = re.compile("^$|phon|tel|mobil|cell|gsm|handy|whatsapp|festnetz|landline")
 _PERSON: Final = column_names.Meaning("full_name")
 _BY_VALUES: Final = 50  # the rank of a column without a known name
 _MISFIT: Final = 100  # added to the rank of a column whose values do not fit its name
@@ -147,9 +148,14 @@ def _candidates(kind: str, at: int, name: str, values: tuple[str, ...]) -> tuple
         found["subscribed"] = _Candidate(at, 0, "The values include opt-outs.", values)
     elif not _OF_OTHERS.search(column_names.folded(name)):
         for target, (shape, what) in _EVIDENT.items():
-            if filled and _share(shape, filled) >= 0.8:
+            if filled and _share(shape, filled) >= 0.8 and not (target == "phone" and _is_code(name, filled)):
                 found[target] = _Candidate(at, _BY_VALUES, f"The values are {what}.", values)
     return found, reason
+
+
+def _is_code(name: str, filled: Sequence[str]) -> bool:
+    """Digits alone can also be a tax number or an order number."""
+    return all(map(str.isdigit, filled)) and not _OF_PHONE.search(column_names.folded(name))
 
 
 def _fits(target: str, filled: Sequence[str]) -> bool:

@@ -20,7 +20,9 @@ ERROR_COLUMNS: Final = ("Import error", "Import row")  # the first columns of a 
 _COMPANY: Final = (
     "company, company name, account name, organization, organisation, organization name, organisation name,"
     "organization 1 name, firma, firmenname, unternehmen, unternehmensname, name des unternehmens, societe, entreprise,"
-    "empresa, azienda, bedrijf, bedrijfsnaam, company account, account name account name, business name"
+    "empresa, azienda, bedrijf, bedrijfsnaam, company account, account name account name, business name,"
+    "raison sociale, razon social, ragione sociale, företag, virksomhed, yritys, nazwa firmy, společnost,"
+    "компания, организация"
 )
 _ACCOUNT: Final = f"{_COMPANY} | associated company, primary associated company, associated company primary, employer"
 _ACCOUNT_ID: Final = (
@@ -39,19 +41,24 @@ _NAMES: Final[Mapping[str, Mapping[str, str]]] = {
     "contacts": {
         "id": "id",
         "full_name": "full name, name, contact name, person name, vollstandiger name, name vorname, vorname name,"
-        "vor und nachname, nom complet, nombre completo, naam | display name, ansprechpartner, customer name"
+        "vor und nachname, nom complet, nombre completo, naam, nome completo, namn, navn, imię i nazwisko, фио,"
+        "contact person, ansprechpartner, kontaktperson, contactpersoon | display name, customer name"
         "? contact, customer, person, kontakt, kunde",
-        "first_name": "first name, given name, forename, vorname, prenom, nombre, voornaam, nome, first, fname",
-        "middle_name": "middle name, additional name, weitere vornamen",
+        "first_name": "first name, given name, forename, vorname, prenom, nombre, voornaam, nome, first, fname,"
+        "förnamn, fornavn, etunimi, imię, jméno, имя",
+        "middle_name": "middle name, additional name, weitere vornamen, tussenvoegsel, namenszusatz",
         "last_name": "last name, surname, family name, nachname, familienname, nom, nom de famille, apellido,"
-        "apellidos, achternaam, cognome, sobrenome, last, lname",
+        "apellidos, achternaam, cognome, sobrenome, last, lname, zuname, efternamn, efternavn, etternavn, sukunimi,"
+        "nazwisko, příjmení, фамилия",
         "email": "email, mail, email address, mail address, email adresse, mailadresse, adresse email, courriel,"
-        "correo, correo electronico, email 1 value, email 1, primary email, contact email, emailadres"
+        "correo, correo electronico, email 1 value, email 1, primary email, contact email, emailadres,"
+        "e-post, sähköposti, почта"
         "| email work, work email, business email | email home, home email, personal email"
         "| email 2 value, email 2 address, email 2 adresse, email 2, secondary email | email other, other email"
         "| email 3 value, email 3 address, email 3 adresse, email 3",
         "phone": "phone, telephone, phone number, telephone number, tel, telefon, telefonnummer, telefono, telefoon,"
-        "telefone, phone 1 value, phone 1, rufnummer, contact phone, phone no, tel nr | primary phone, haupttelefon"
+        "telefone, phone 1 value, phone 1, rufnummer, contact phone, phone no, tel nr, puhelin, телефон"
+        "| primary phone, haupttelefon"
         "| business phone, work phone, phone work, office phone, telefon geschaftlich, direct phone"
         "| mobile, mobile phone, mobile number, mobile phone number, phone mobile, cell, cell phone, mobil,"
         "mobiltelefon, mobilnummer, handy, handynummer, portable, movil, mobiel | phone 2 value, phone 2"
@@ -81,14 +88,18 @@ _NAMES: Final[Mapping[str, Mapping[str, str]]] = {
         "owner": _OWNER,
     },
     "products": {
-        "sku": "sku, stock keeping unit, product sku | product code, article number, item number, artikelnummer,"
-        "art nr, artikel nr, part number, item code, produktcode ? code, reference",
-        "name": "name, product name, item name, produktname, artikelname, bezeichnung, artikelbezeichnung, nom"
+        "sku": "sku, stock keeping unit, product sku, variant sku | product code, article number, item number,"
+        "artikelnummer, art nr, artikel nr, part number, item code, produktcode ? code, reference",
+        "name": "name, product name, item name, produktname, artikelname, bezeichnung, artikelbezeichnung, nom,"
+        "désignation, nombre, naam"
         "? product, title, item, artikel, produkt",
         "category": "category, product category, product family, family, kategorie, warengruppe | product type",
         "description": "description, product description, beschreibung",
-        "price": "price, unit price, preis, einzelpreis, prix, precio, prijs | list price, standard price,"
-        "sales price, listenpreis, verkaufspreis, unit prices, net price, nettopreis ? amount, betrag",
+        "price": "price, unit price, preis, einzelpreis, prix, precio, prijs, prezzo, preço, pris, cena"
+        "| list price, standard price, sales price, listenpreis, verkaufspreis, unit prices, net price, nettopreis,"
+        "price per unit, price each, selling price, retail price, regular price, variant price, stückpreis, vk,"
+        "vk preis, vk netto, preis netto, prix ht, prix unitaire, precio unitario"
+        "| gross price, bruttopreis, preis brutto, vk brutto, prix ttc ? amount, betrag",
         "price_cents": "price cents, price in cents",
         "currency": _CURRENCY,
     },
@@ -123,15 +134,28 @@ _OPT_OUT: Final = re.compile(
     "|no(?:llamar|contactar)|dadodebaja|non(?:chiamare|contattare)|disiscri|niet(?:bellen|benaderen|mailen)"
     "|afgemeld|uitgeschreven|nao(?:ligar|contatar|contactar)|descadastr"
     "|^(?:no|not|keine|ohne)(?:consent|subscribed|optin|einwilligung)|consent(?:withdrawn|revoked|denied)|widerruf"
+    "|^(?:is|e?mail|contact|kontakt)?(?:dnd|stop|blocked|gesperrt|sperrvermerk)$|^c?tps(?:registered|listed)?$"
+    "|excluded?from\\w*(?:mail|marketing|campaign|call)|nie(?:kontaktowac|dzwonic)|kontakta(?:ej|inte)|ejkontakt"
 )
 _OPT_IN: Final = re.compile(
     "opt(?:ed)?in(?!g)|subscribed|subscriptionstatus|consent|accepts\\w*marketing|(?:marketing|email|contact)permission"
     "|(?:marketing|email|member)status$|newsletter|contactable|mailable|(?:may|can|okto|allowedto)(?:contact|call|e?mail)"
     "|(?:e?mail|call|marketing|contact)s?allowed|einwilligung|zustimmung|werbungerlaubt|abonn|suscrit|toestemming"
-    "|consenso"
+    "|consenso|zgoda|samty[ck]ke|permission(?:to|for)(?:contact|call|e?mail|marketing)"
+    "|(?:kontakt|kontaktaufnahme|werbung|anrufe?|e?mails?)(?:erlaubt|erwunscht|gestattet)|darf\\w+werden"
+    "|^(?:allows?|accepts?|receives?|wants?|send)(?:bulk)?(?:e?mail|marketing|(?:phone)?call)"
+    "|^(?:e?mail)?marketing(?:e?mails?|ok)?$|^(?:werbung|mailing|mailinglist)$"
 )
-_DETAIL: Final = re.compile("(?:date|time|timestamp|mode|reason|source|method|datum|grund|edat|edon|outat|dam)$")
-_NO_FLAG: Final = re.compile("(?:url|link|token|ip|id|count|rate|(?<!not)text|version)$")
+_DETAIL: Final = re.compile("(?:date|time|timestamp|mode|reason|source|method|datum|grund|edat|edon|outat|dam|title)$")
+_NO_FLAG: Final = re.compile("(?:url|link|token|ip|id|count|rate|(?<!not)text|version)$|cookie")
+# Words that make a column one of another person or of another device, as in "Email (owner)".
+OF_OTHERS: Final = (
+    "owner|assistant|assistent|manager|supervisor|secretar|sekretar|spouse|ehepartner|emergency|notfall|salesrep|agent"
+    "|betreuer|fax|pager"
+)
+_CHANGES_MEANING: Final = re.compile(
+    rf"(?i){OF_OTHERS}|thousand|million|tausend|\b(?:tsd|mio|000s?|[kmt](?:eur|usd))\b|\b[kmt] ?[€$£]|[€$£]k"
+)
 # Names that show which program wrote a file. Each group must be complete.
 _SOURCES: Final = {
     "Threefold": "id, created_at, updated_at",
@@ -169,7 +193,8 @@ def meaning(kind: str, name: str) -> Meaning | None:
     found = known.get(folded(name)) or known.get(folded(short))
     if found is None and kind == "contacts":
         found = _permission(folded(short.removesuffix("__c")))
-    if found is None and (close := known.get(folded(bare))) and (bare + " ID" != short):
+    is_same = bare + " ID" != short and not _CHANGES_MEANING.search(short[len(bare) :])
+    if found is None and is_same and (close := known.get(folded(bare))):
         return Meaning(close.target, close.rank + 1, vague=close.vague)
     return found
 

@@ -180,13 +180,16 @@ def _repaired(number: int, taken: list[str], delimiter: str) -> tuple[Record, in
 
 
 def _plain_quotes(source: Iterator[str], delimiter: str) -> Iterator[str]:
-    """Replace typographic quotes around cells, which a word processor puts there, in lines without plain quotes."""
+    """In lines without plain quotes, replace typographic quotes around cells, and single quotes around all cells."""
     edge = re.escape(delimiter)
     quoted = re.compile(rf"(^|{edge}) *[{_TYPOGRAPHIC}]([^{_TYPOGRAPHIC}]*)[{_TYPOGRAPHIC}] *(?={edge}|\r|$)")
+    single = re.compile(rf"'[^']*'(?:{edge} ?'[^']*')+\s*")
     inside = False  # a cell in plain quotes continues on this line
     for line in source:
         if '"' in line:
             inside ^= line.count('"') % 2 == 1
             yield line
+        elif line[0] == "'" and not inside and single.fullmatch(line):
+            yield line.replace("'", '"')
         else:
             yield line if inside or line.isascii() else quoted.sub(r'\1"\2"', line)

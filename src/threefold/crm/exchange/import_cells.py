@@ -16,15 +16,16 @@ FORMULA: Final = re.compile(r"\s*[=+\-@\uff1d\uff0b\uff0d\uff20]|[\t\r]")
 _LOSES_DIGITS: Final = re.compile(r"0\d+|\d{12,}|\d+[eE]\d+")
 _BECOMES_NUMBER: Final = re.compile(r"\d+(?:[.,/:-]\d+){1,2}(?:[eE][+-]?\d+)?|\(\d+\)|\d+ ?%|(?i:true|false)")
 _TEXT_CELL: Final = re.compile(r'="((?:[^"]|"")*)"')
-_QUOTED: Final = re.compile(r"[\u201c\u201e]([^\u201c-\u201e]*)[\u201c\u201d]")
+_QUOTED: Final = re.compile(r"[\u201c\u201e\u2018«]([^\u201c-\u201e\u2018«»]*)[\u201c\u201d\u2019»]")
 _INVISIBLE: Final = re.compile(r"[\u00ad\u200b\u200e\u200f\u202a-\u202e\u2060\u2066-\u2069\ufeff]")
 _READ_AS_CP1252: Final = re.compile(r"[ÃÅÄ][\u0080-\u00bf\u0152-\u0192\u02c6\u02dc\u2013-\u2122]|â€")
 # "Null" and "Nan" are names of people, and "NA" is Namibia.
 _NO_VALUE: Final = frozenset(
     {"NULL", "null", "(null)", "\\N", "N/A", "n/a", "N/a", "n.a.", "#N/A", "#NV", "NaN", "nan", "None", "(none)"}
     | {"(No value)", "undefined", "-", "--", "\u2013", "\u2014", "-None-"}
+    | {"<NA>", "<null>", "<NULL>", "(NULL)", "[NULL]", "NaT", "(blank)", "(empty)", "(leer)", "(Leer)", "k.A.", "k. A."}
 )
-_ERRORS: Final = re.compile(r"#[A-ZÄÖÜ][A-ZÄÖÜ0/ ]+[!?]|#{3,}|Err:\d{3}")
+_ERRORS: Final = re.compile(r"#[¡¿]?[A-ZÀ-ÞА-Я][A-ZÀ-ÞА-Я0/. ]+[!?]|#{3,}|Err:\d{3}")
 
 
 def escape(text: str) -> str:

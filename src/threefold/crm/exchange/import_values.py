@@ -30,12 +30,17 @@ _TIME_OF_DAY: Final = re.compile(r"(?i),?[ T]\d{1,2}:\d{2}.*")
 _FORMAT_AS_TEXT: Final = "format the column as text in the spreadsheet and enter the value again"
 _SHORTENED: Final = "was shortened by a spreadsheet to a number with E+, and digits are lost"
 _ERROR: Final = "is an error of the spreadsheet, which reads a leading + or = as a formula"
+_CALCULATED: Final = "was turned into a date or a negative number by a spreadsheet"
+_CALCULATED_PHONE: Final = re.compile(r"-\d{2,}|(?:19|20)\d\d-[01]\d-[0-3]\d")  # +49-30-123 gives -104
+_FLOAT_NOISE: Final = re.compile(r"\d{1,9}\.\d\d(?:0{7,}|9{7,})\d{1,3}")  # 19.989999999999998
+_FREE_TEXT: Final = re.compile("status|tags?$|label|group|note|notiz|comment|kommentar|bemerk|remark|description")
 _TWO_AMOUNTS: Final = "has a mark that can separate thousands or decimals, and the column does not show which"
 _TWO_DATES: Final = "can have the day or the month first, and the column does not show which"
 HINTS: Final = {
     "must be yes or no": "write yes or no, true or false, 1 or 0",
     _SHORTENED: _FORMAT_AS_TEXT,
     _ERROR: _FORMAT_AS_TEXT,
+    _CALCULATED: _FORMAT_AS_TEXT,
     _TWO_AMOUNTS: "choose the decimal mark (option `decimal`), or write two decimals as in 12.50",
     _TWO_DATES: "choose the order of dates (option `dates`), or write them like 2026-11-24",
 }
@@ -92,6 +97,14 @@ class RowReader:
             self._labels[target] = import_rules.column_label(reading.header, ranked[0])
             self._steps += [(target, at, self._parser(target, reading.header[at])) for at in ranked]
         self._owners = [at for at, target in enumerate(reading.columns) if target == "owner"]
+        self._unread = [  # columns that are left out, and in which people note an opt-out
+            at
+            for at, name in enumerate(reading.header)
+            if reading.kind.name == "contacts"
+            and not reading.columns[at]
+            and _FREE_TEXT.search(column_names.folded(name))
+        ]
+        self._has_bare_name = column_names.folded(self._labels.get("full_name", "")) in ("name", "naam", "navn", "namn")
         self._is_foreign = reading.source not in ("", "Threefold")
         self._finish = {"contacts": self._contact, "products": self._product, "deals": self._deal}.get(
             reading.kind.name
@@ -123,6 +136,10 @@ class RowReader:
                 _note_permission(values, target, value)
             elif value is not None and value != "":
                 values[target] = value
+        for at in self._unread:
+            if cells[at] and not values.get("do_not_contact") and import_words.mentions_opt_out(cells[at]):
+                label = import_rules.column_label(self._reading.header, at)
+                self.notes[f"the column “{label}” mentions an opt-out and is not imported"] += 1
         if self._owners:
             values["no_owner"] = not any(cells[at].strip() for at in self._owners)
         if self._finish and (problem := self._finish(values)):
@@ -131,7 +148,7 @@ class RowReader:
         return values, faults
 
     def _parser(self, target: str, name: str) -> Callable[[str], Any]:
-        if target == "subscribed" and column_names.meaning("contacts", name) is None:
+        if target == "subscribed" and (column_names.meaning("contacts", name) is None or "status" in name.lower()):
             return import_words.permission_in_status
         own: dict[str, Callable[[str], Any]] = {
             "email": self._email,
@@ -180,6 +197,8 @@ class RowReader:
         return validation.parse_text(self._fields["email"], text if "<" in text else self._first_of(text, ",;"))
 
     def _phone(self, text: str) -> Any:
+        if _CALCULATED_PHONE.fullmatch(text) and self._reading.source != "Threefold":
+            raise InvalidValue(_CALCULATED)
         if _PLAIN_PHONE.fullmatch(text):
             return text
         if written_numbers.is_shortened(text):
@@ -188,7 +207,7 @@ class RowReader:
             raise InvalidValue(_ERROR)
         if self._reading.source == "Threefold":
             return validation.validate_value(self._fields["phone"], text)
-        return validation.parse_text(self._fields["phone"], self._first_of(text, ",;"))
+        return validation.parse_text(self._fields["phone"], self._first_of(text, ",;\n"))
 
     def _account(self, text: str) -> Any:
         return _text(self._fields["account"], self._first_of(text, ";") if self._reading.source == "HubSpot" else text)
@@ -215,6 +234,8 @@ class RowReader:
 
     def _amount(self, target: str, text: str) -> written_numbers.Amount:
         decimal = self._decimal(target)
+        if _FLOAT_NOISE.fullmatch(text):
+            text = f"{float(text):.2f}"
         try:
             amount = written_numbers.read_amount(text, decimal)
         except InvalidValue as error:
@@ -241,12 +262,21 @@ class RowReader:
             two = not order and re.fullmatch(r"(?:0?[1-9]|1[0-2])([/-])(?:0?[1-9]|1[0-2])\1\d{2,4}", day)
             raise InvalidValue(_TWO_DATES if two else str(error)) from None
 
+    def _names(self, values: Values) -> tuple[str | None, str | None, str | None]:
+        """The full, first and last name. "Name" is the last name beside "Vorname", and the first beside "Surname"."""
+        name, first, last = values.get("full_name"), values.get("first_name"), values.get("last_name")
+        has_first, has_last = "first_name" in self._labels, "last_name" in self._labels
+        if not name or not self._has_bare_name or has_first == has_last:
+            return name, first, last
+        words, other = _words(name), _words(first or last or "")
+        if other <= words if other else len(words) > 1:
+            return name, first, last
+        return (None, first, name) if has_first else (None, name, last)
+
     def _contact(self, values: Values) -> tuple[str, str] | None:
         if values.get("do_not_contact"):
             self.notes["the contact has opted out; this is also saved if the contact already exists"] += 1
-        name, first, last = values.get("full_name"), values.get("first_name"), values.get("last_name")
-        if name and first and "last_name" not in self._labels and first.casefold() not in name.casefold():
-            name, last = None, name  # in a file with "Vorname", "Name" is the last name
+        name, first, last = self._names(values)
         if (first or last) and (not name or (first and last and name.startswith(f"{last},"))):
             name = " ".join(filter(None, (first, values.get("middle_name"), last)))
             values["name_is"] = None if first and last else "part"
@@ -287,6 +317,10 @@ def required(reading: Reading) -> list[str]:
     """The fields that a row needs to create a record."""
     names = [each.name for each in reading.kind.fields if each.required and each.type is not FieldType.ID]
     return [name for name in names if name != "price_cents" or reading.source in ("", "Threefold")]
+
+
+def _words(name: str) -> set[str]:
+    return set(re.findall(r"\w+", name.casefold()))
 
 
 def _text(of: Field, text: str) -> Any:

@@ -16,16 +16,25 @@ from threefold.crm.model.errors import InvalidValue
 _OPTED_OUT: Final = re.compile(
     "unsubscribed?|opt(?:ed)?out|donot(?:contact|call|e?mail)|dnc|abgemeldet|abbestellt|widersprochen|werbesperre"
     "|nicht(?:anrufen|kontaktieren)|desabonnee?|desinscrite?|afgemeld|uitgeschreven|dadodebaja"
+    "|donot(?:allow|send)|optedoutof\\w+|nichtzulassen|nichtsenden|keinewerbung"
 )
-_REFUSED: Final = re.compile("withdrawn|revoked|denied|declined|refused|widerrufen|abgelehnt|blocked|spam|complained")
-_AGREED: Final = re.compile("subscribed|opt(?:ed)?in|granted|given|confirmed|allowed|angemeldet|erteilt|abonnee?")
+_MENTION: Final = re.compile(
+    r"(?i)unsubscribed|opted.out|(?:do not|don.t) (?:contact|call|e?-?mail)|\bdnc\b|abgemeldet|werbesperre"
+    r"|keine werbung|nicht (?:mehr )?(?:anrufen|kontaktieren)"
+)
+_REFUSED: Final = re.compile(
+    "withdrawn|revoked|denied|declined|refused|widerrufen|abgelehnt|blocked|spam|complained|out"
+)
+_AGREED: Final = re.compile(
+    "subscribed|(?:opt|opted)?in|granted|given|confirmed|allow(?:ed)?|send|zulassen|senden|angemeldet|erteilt|abonnee?"
+)
 _UNDECIDED: Final = re.compile(
     "(?:in)?active|noconsent|(?:not|non|never)subscribed|pending.*|bounced|cleaned|archived|unknown|notspecified"
     "|transactional|unbekannt"
 )
 _DATE: Final = re.compile(r"\d{1,4}[./-]\d{1,2}[./-]\d{2,4}.*")
 _STAGES: Final = (  # the first match counts
-    ("lost", "lost|verloren|perdu|perdid|disqualified|unqualified|deleted|cancell?ed|abgesagt"),
+    ("lost", "lost|verloren|perdu|perdid|disqualified|unqualified|deleted|cancell?ed|abgesagt|notwon|^wont|nichtgew"),
     ("won", "won$|^won|closedwon|gewonnen|gagne|ganad"),
     ("negotiation", "negotiat|contract|decisionmakerbought|verhandl|vertrag|negocia"),
     ("proposal", "propos|quote|presentation|demo|offer|angebot|decisionmakers|perception|prasentation"),
@@ -35,8 +44,13 @@ _STAGES: Final = (  # the first match counts
 
 
 def is_opt_out(text: str) -> bool:
-    """Whether the text itself says that the person has opted out."""
-    return len(text) < 30 and _OPTED_OUT.fullmatch(folded(text)) is not None
+    """Whether the text, or one entry of a list of tags, says that the person has opted out."""
+    return any(len(each) < 30 and _OPTED_OUT.fullmatch(folded(each)) for each in re.split("[,;|]|:::", text[:300]))
+
+
+def mentions_opt_out(text: str) -> bool:
+    """Whether a free text may speak of an opt-out."""
+    return _MENTION.search(text) is not None
 
 
 def is_permission(text: str) -> bool:
@@ -60,7 +74,7 @@ def permission(text: str) -> bool | None:
 
 def permission_in_status(text: str) -> bool | None:
     """Like `permission`, for a column such as "Status" that also has other words."""
-    return permission(text) if is_permission(text) else None
+    return permission(text) if is_permission(text) else False if is_opt_out(text) else None
 
 
 @lru_cache(maxsize=256)
@@ -69,7 +83,9 @@ def opt_out(text: str) -> bool:
     word = folded(text)
     if _AGREED.fullmatch(word) or _UNDECIDED.fullmatch(word) or word == "notoptedout":
         return False
-    return bool(_OPTED_OUT.fullmatch(word) or _DATE.fullmatch(text)) or written_values.read_yes_no(text)
+    return bool(_OPTED_OUT.fullmatch(word) or word == "out" or _DATE.fullmatch(text)) or written_values.read_yes_no(
+        text
+    )
 
 
 @lru_cache(maxsize=256)

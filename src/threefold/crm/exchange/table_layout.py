@@ -20,15 +20,19 @@ HEAD_ROWS: Final = 40  # the header is one of these
 _MAX_FOOTER_ROWS: Final = 20
 _TOTAL: Final = re.compile(
     r"(?i)(?:(?:grand |sub-? ?)?totals?|(?:gesamt|zwischen|end)?summen?|gesamt(?:ergebnis)?|insgesamt|sum|totaal|totale"
-    r"|total général|sous-total):?(?: ?\(?[\d.,]+ \w+\)?|:? [\d.,]+)?"
+    r"|total général|sous-total|(?:record |row )?count|anzahl|average|durchschnitt|mittelwert)"
+    r"(?: \(?(?:all|records|rows|count|amount|value|accounts|companies|customers|contacts|products|deals|employees"
+    r"|datensätze|firmen|kunden|kontakte|mitarbeiter)\)?)?:?(?: ?\(?[\d.,]+ \w+\)?|:? [\d.,]+)?"
 )
 _FIGURE: Final = re.compile(r"(?i)\W*(?:[a-z]{3} )?[\d.,' \u00a0]+(?:\W*|[a-z]+)|sum|count|avg|summe|anzahl")
 _FOOTER: Final = re.compile(
     r"(?i)copyright\b.*\d{4}|©|confidential information|vertrauliche informationen|.*all rights reserved"
-    r"|(?:generated|exported|printed|created|erstellt|exportiert|generiert) (?:by|on|at|from|am|von)\b"
-    r"|end of (?:report|list)"
+    r"|(?:report |list |bericht )?(?:generated|exported|printed|created|erstellt|exportiert|generiert|gedruckt)"
+    r"(?: (?:by|on|at|from|am|von)\b|:| \d)|report run\b|(?:stand|source|quelle|as of|filters?|date|datum|note):\s"
+    r"|\W*end of (?:report|list|file|data)|\W+ende?\W+$"
     r"|(?:page|seite) \d+ (?:of|von) \d+$|\(?[\d.,]+ (?:records?|rows?|datensätze|zeilen)(?: affected| selected)?\)?$"
 )
+_RULE: Final = re.compile(r"[-=_*]{3,}")
 _VALUE: Final = re.compile(r"\S+@\S+\.\w+|\+?[\d ()/.,-]{6,}")
 
 
@@ -50,7 +54,9 @@ def header_of(head: Sequence[Record]) -> Record | None:
         below_titles = all(len(_filled(above.cells)) == 1 for above in filled[:at])
         wider = best is not None and known == most and len(_filled(best.cells)) == 1 < len(_filled(row.cells))
         if any("@" in cell for cell in row.cells):
-            break
+            if best is not None:
+                break
+            continue  # a title can name its author
         if (known > most and (known > 1 or below_titles)) or (wider and below_titles):
             best, most = row, known
     if best is not None or not filled:
@@ -87,7 +93,7 @@ def _filled(cells: Sequence[str]) -> list[str]:
 
 
 def _why_passed(cells: list[str], filled: list[str], header: list[str]) -> str:
-    if not filled:
+    if all(map(_RULE.fullmatch, filled)):
         return BLANK
     if cells == header and len(header) > 1:
         return HEADER

@@ -66,7 +66,7 @@ def detect(file: IO[bytes], named: str = "") -> tuple[str, bool]:
         for _ in text_blocks(file, "utf-8"):
             pass
     except Invalid:
-        if page := _code_page(_phrases(file)):
+        if page := _code_page(_phrases(file), old_mac=b"\r" in head and b"\n" not in head):
             return page, True
         raise
     return "utf-8", False
@@ -103,17 +103,20 @@ def _phrases(file: IO[bytes]) -> list[bytes]:
     return found[:_MAX_PHRASES]
 
 
-def _code_page(phrases: list[bytes]) -> str:
+def _code_page(phrases: list[bytes], *, old_mac: bool) -> str:
+    """``old_mac``: the lines end as in Excel's "CSV (Macintosh)"."""
     if sum(_is_utf8(phrase) for phrase in phrases) * 2 >= len(phrases):
         return ""  # UTF-8 with some damaged bytes
     sample = b"\n".join(phrases)
     high = sum(byte > 127 for byte in sample)
-    if sum(map(len, re.findall(rb"[\x80-\xff]{3,}", sample))) * 2 > high:  # whole words: not the Latin script
-        return _other_script(phrases)
     fits = {page: sum(_fitting(phrase.decode(page, "replace")) for phrase in phrases) / high for page in _LATIN_PAGES}
+    is_latin = max(fits.values()) > 0.95 and re.search(rb"[a-z][\x80-\xff]|[\x80-\xff][a-z]", sample)  # Żółć
+    if not is_latin and sum(map(len, re.findall(rb"[\x80-\xff]{3,}", sample))) * 2 > high:  # whole words
+        return _other_script(phrases)
     if b"\xff" in sample:  # a space in cp850, which fits everywhere
         fits["cp850"] = 0
-    best = next(page for page in _LATIN_PAGES if fits[page] >= max(fits.values()) - 0.03)
+    pages = ("mac-roman", *_LATIN_PAGES) if old_mac else _LATIN_PAGES
+    best = next(page for page in pages if fits[page] >= max(fits.values()) - 0.03)
     return best if fits[best] >= _MIN_FIT else ""
 
 

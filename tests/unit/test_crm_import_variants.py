@@ -1,0 +1,156 @@
+"""Variants of ordinary files, from their bytes to the values of their rows."""
+
+from __future__ import annotations
+
+import io
+from typing import Any
+
+import pytest
+
+from threefold.crm.exchange import column_mapping, csv_reading, file_reading, import_cells
+from threefold.crm.exchange.import_values import Reading, RowReader
+from threefold.crm.model.record_types import RECORD_TYPES
+
+
+def read(kind: str, file: str | bytes) -> tuple[list[dict[str, Any]], list[str]]:
+    """The values of each record with its errors under "faults", and the notes."""
+    opened = file_reading.open_file(io.BytesIO(file.encode() if isinstance(file, str) else file))
+    columns = column_mapping.propose(RECORD_TYPES[kind], opened.sheet.header, opened.sample)
+    reader = RowReader(Reading(RECORD_TYPES[kind], opened.sheet.header, [each.field for each in columns]), {})
+    rows = [reader.read(row.number, row.cells) for row in csv_reading.rows(opened.file, opened.sheet) if not row.passed]
+    return [{**values, "faults": [each.what for each in faults]} for values, faults in rows], list(+reader.notes)
+
+
+def only(kind: str, file: str | bytes) -> dict[str, Any]:
+    (row,), _ = read(kind, file)
+    assert row["faults"] == []
+    return row
+
+
+@pytest.mark.parametrize(
+    ("file", "name"),
+    [
+        ("Name;Vorname\nJansen;Jan", "Jan Jansen"),
+        ("Name;Vorname\nJan Jansen;Jan", "Jan Jansen"),
+        ("Name,Surname\nAnna,Berg", "Anna Berg"),
+        ("Name,Surname\nAnna Berg,Berg", "Anna Berg"),
+        ("Full name,First name\nBob Smith,Robert", "Bob Smith"),
+        ("Voornaam;Tussenvoegsel;Achternaam\nJan;van der;Berg", "Jan van der Berg"),
+        ("Förnamn;Efternamn\nÅsa;Öberg".encode("cp1252"), "Åsa Öberg"),
+        ("Imię;Nazwisko\nŁukasz;Żółć".encode("cp1250"), "Łukasz Żółć"),
+        ("Имя;Фамилия\nИван;Петров".encode("cp1251"), "Иван Петров"),  # noqa: RUF001
+        ("Name,Email\rJörg,j@x.example".encode("mac-roman"), "Jörg"),
+        ("'Name','Email'\n'Anna Berg','a@x.example'", "Anna Berg"),
+        ("Name,Email\n«Anna Berg»,a@x.example", "Anna Berg"),
+        ("Customers\nExported by,bob@x.example\n\nName,Email\nAnna Berg,a@x.example", "Anna Berg"),
+    ],
+)
+def test_names(file: str | bytes, name: str) -> None:
+    assert only("contacts", file)["full_name"] == name
+
+
+def test_a_last_name_alone_is_a_part_of_a_name() -> None:
+    assert only("contacts", "Name;Vorname;E-Mail\nBerg;;a@x.example")["name_is"] == "part"
+
+
+def test_a_name_beside_a_contact_person_is_a_question() -> None:
+    columns = column_mapping.propose(RECORD_TYPES["contacts"], ["Name", "Ansprechpartner"], [["Acme GmbH", "Anna"]])
+    assert [each.question for each in columns] == ["full_name", "full_name"]
+
+
+@pytest.mark.parametrize(
+    ("column", "cell"),
+    [
+        ("Phone (fax)", "030 123456"),
+        ("Emergency phone", "+49 30 123456"),
+        ("VAT", "0123456789"),
+        ("Email (Owner)", "bob@x.example"),
+        ("Sales rep email", "bob@x.example"),
+        ("Phone", "<NA>"),
+        ("Phone", "k.A."),
+    ],
+)
+def test_values_that_are_not_the_contacts_own(column: str, cell: str) -> None:
+    assert not {"email", "phone"} & set(only("contacts", f"Name,{column}\nAnna,{cell}"))
+
+
+@pytest.mark.parametrize(
+    ("column", "stop", "go"),
+    [
+        ("Marketing", "No", "Yes"),
+        ("Gesperrt", "ja", "nein"),
+        ("DND", "true", "false"),
+        ("Allow emails", "No", "Yes"),
+        ("Do not allow Emails", "Do Not Allow", "Allow"),
+        ("Send marketing materials", "Do Not Send", "Send"),
+        ("Kontakt erlaubt", "nein", "ja"),
+        ("Permission to contact", "no", "yes"),
+        ("Exclude from mailings", "yes", "no"),
+        ("Unsubscribed", "-1", "0"),
+        ("Opt in/out", "out", "in"),
+        ("Tags", "vip; do not contact", "vip"),
+        ("Email Status", "Unsubscribed", "Verified"),
+        ("UNSUB_CAMPAIGN_TITLE", "Spring news", ""),
+    ],
+)
+def test_opt_outs(column: str, stop: str, go: str) -> None:
+    rows, _ = read("contacts", f"Name,Email,{column}\nAnna,a@x.example,{stop}\nBob,b@x.example,{go}")
+    assert [(row.get("do_not_contact"), row["faults"]) for row in rows] == [(True, []), (None, [])]
+
+
+def test_an_opt_out_below_the_sample_or_in_a_note_is_reported() -> None:
+    _, notes = read("contacts", "Name,Status,Notes\n" + "Anna,Lead,\n" * 300 + "Bob,Unsubscribed,Asks: do not call me")
+    assert notes == [f"the column “{name}” mentions an opt-out and is not imported" for name in ("Status", "Notes")]
+
+
+@pytest.mark.parametrize("cell", ["-104", "2020-01-02", "#¡VALOR!", "#ЗНАЧ!"])
+def test_phone_numbers_that_a_spreadsheet_has_changed(cell: str) -> None:
+    (row,), _ = read("contacts", f"Name,Phone,Email\nAnna,{cell},a@x.example")
+    assert "spreadsheet" in row["faults"][0]
+
+
+@pytest.mark.parametrize(
+    "line",
+    [
+        "Total records: 1",
+        "Count: 1",
+        "Total (all),,4",
+        "Summe Mitarbeiter,,4",
+        "Average,,4",
+        "Stand: 01.02.2026,,",
+        "Report run by anna@x.example on 2026-01-01",
+        "Report generated 2026-01-01 10:00",
+        "*** End ***",
+        "-----,-----,---",
+    ],
+)
+def test_last_lines_of_reports(line: str) -> None:
+    assert only("accounts", f"Name,City,Employees\nTotal Energies,,4\n{line}")["name"] == "Total Energies"
+
+
+@pytest.mark.parametrize(
+    "file",
+    [
+        "SKU,Name,Amount,Price per unit\nA,Hammer,3,19.99",
+        "Title,Variant SKU,Variant Price,Variant Compare At Price\nHammer,A,19.99,25",
+        "Artikelnr.;Bezeichnung;VK;EK\nA;Hammer;19,99;4",
+        "SKU,Name,Price\nA,Hammer,19.989999999999998",
+    ],
+)
+def test_prices(file: str) -> None:
+    assert only("products", file)["price_cents"] == 1999
+
+
+def test_a_deal_that_is_not_won_and_an_amount_in_thousands() -> None:
+    row = only("deals", "Name,Company,Value (k€),Stage\nPumps,Acme,12,Not won")
+    assert (row["stage"], row.get("value_cents")) == ("lost", None)
+
+
+@pytest.mark.parametrize("country", ["Germany (DE)", "DE - Germany"])
+def test_a_country_with_its_code(country: str) -> None:
+    assert only("accounts", f"Name,Country\nAcme,{country}")["country"] == "DE"
+
+
+@pytest.mark.parametrize("text", ["«Acme»", "<NA>", "k.A.", "#¡VALOR!"])
+def test_texts_that_an_import_cleans_come_back_from_an_export(text: str) -> None:
+    assert import_cells.clean(import_cells.escape(text)) == text
