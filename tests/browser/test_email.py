@@ -61,4 +61,11 @@ async def test_an_answer_is_sent_when_a_server_is_configured_and_the_reply_retur
             await ada.check_layout("conversation-by-email")
             await ada.check_accessibility()
             assert len(inbox.received) == 1
+        await expect(page.locator("#record-timeline").get_by_role("button", name="Restore")).to_have_count(0)
+
+        caller = await crm.create("contacts", full_name="A caller", phone="030 123")
+        called = await crm.create("queries", contact_id=caller["id"], subject="By telephone")
+        await page.goto(f"/records/queries/{called['id']}")
+        await expect(page.locator("#record-answer")).to_contain_text("This customer has no e-mail address")
+        await expect(page.get_by_label("Channel")).to_have_value("call")
         assert ada.console_errors() == []

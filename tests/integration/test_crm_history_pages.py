@@ -113,7 +113,8 @@ async def test_restoring_follows_the_rules_of_a_normal_change(office: Office) ->
     case = await office.crm.create("queries", subject="S", contact_id=(await office.crm.contact())["id"])
     await office.crm.update("queries", case, status="closed")
     path = f"/records/queries/{case['id']}"
-    (button,) = await office.restore_buttons(path)  # the clocks have no button
+    assert await office.restore_buttons(path) == []  # neither for the clocks, nor for a status that cannot return
+    button = {"field": "status", "source": 1, "version": 2}
     with pytest.raises(Conflict, match="the status cannot change from closed to new"):
         await office.post(f"{path}/restore-value", button)
     for wrong in ({"field": "resolved_at"}, {"field": "satisfaction"}, {"field": "x"}, {"source": 0}, {"source": 9}):

@@ -303,6 +303,15 @@ async def test_the_command_files_a_message_once(desk: Crm, tmp_path: Path) -> No
     assert (code, result["outcome"]) == (0, "set aside")
 
 
+async def test_the_command_tells_open_pages(desk: Crm, tmp_path: Path) -> None:
+    (file := tmp_path / "a.eml").write_bytes(message())
+    async with await psycopg.AsyncConnection.connect(desk.pg.dsn(), autocommit=True) as listener:
+        await listener.execute("LISTEN crm_live")
+        _, result = await mail_in(tmp_path, file, "--config", settings_file(desk, tmp_path))
+        events = [each.payload async for each in listener.notifies(timeout=5, stop_after=1)]
+    assert result["record_id"] in "".join(events)
+
+
 @pytest.mark.long
 async def test_the_command_asks_for_a_retry_unless_the_message_is_saved(desk: Crm, tmp_path: Path) -> None:
     (file := tmp_path / "a.eml").write_bytes(message())

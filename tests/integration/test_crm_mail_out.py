@@ -164,7 +164,7 @@ async def test_tls_is_verified_and_a_failed_server_keeps_messages_waiting(desk, 
     with smtp_server(**options) as inbox, smtp_server() as plain:
         for server, reason in (
             (SmtpServer("127.0.0.1", free_port(), "none"), "connection refused"),
-            (SmtpServer("127.0.0.1", plain.port, "starttls"), "STARTTLS"),
+            (SmtpServer("127.0.0.1", plain.port, "starttls"), "does not offer STARTTLS; set smtp_tls"),
             (SmtpServer("127.0.0.1", inbox.port, "starttls"), "certificate is not trusted"),
             (SmtpServer("127.0.0.1", inbox.port, "starttls", pem), "does not take mail from support@example.org: 530"),
             (SmtpServer("127.0.0.1", inbox.port, "starttls", pem, "crm", lambda: "wrong"), "login was rejected"),

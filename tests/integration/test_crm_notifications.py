@@ -199,6 +199,13 @@ async def test_the_assignee_and_watchers_are_notified_but_never_the_actor(desk: 
     assert await desk.headlines(former) == await desk.headlines(desk.carla) == []
 
 
+async def test_a_reply_to_an_unassigned_case_notifies_the_last_employee_who_answered(desk: Desk) -> None:
+    case = await desk.case()
+    for author in (desk.zoe, desk.emil, desk.carla):
+        await desk.say(author, case)
+    assert (await desk.headlines(desk.emil), await desk.headlines(desk.zoe)) == (["Ada replied"], [])
+
+
 async def test_assignments_notify_by_every_route_and_once_for_a_bulk_change(desk: Desk) -> None:
     ids = [await desk.case() for _ in range(9)]
     to_zoe = {"assignee_id": str(desk.zoe.user)}

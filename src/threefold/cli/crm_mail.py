@@ -17,6 +17,7 @@ from threefold.cli.find_settings import settings_file
 from threefold.cli.options import CONFIG, Json, Quiet
 from threefold.cli.output import Output
 from threefold.connectivity import read_only_state
+from threefold.crm.datalog.change_hub import publish_once
 from threefold.crm.mail_in import filing, parser
 from threefold.crm.mail_in.filing import Filed, Outcome
 from threefold.crm.mail_in.parser import Mail
@@ -142,8 +143,12 @@ def _read_stream(stream: BinaryIO) -> tuple[bytes, int]:
 async def _file(settings: CrmSettings, mail: Mail) -> Filed:
     own_addresses = [settings.crm.mail.address] if settings.crm.mail.address else []
     erased = crm.ledger_of(settings).messages()
-    async with crm.database_of(settings, SystemClock()) as database, database.write(SYSTEM, filing.REASON) as tx:
-        mode = await read_only_state.read(tx.connection)
-        if mode.on:
-            raise Unavailable(f"the CRM is read-only: {mode.sentence}", hint="deliver the message when that has ended")
-        return await filing.file(tx, mail, tx.now, own_addresses, erased)
+    async with crm.database_of(settings, SystemClock()) as database:
+        async with database.write(SYSTEM, filing.REASON) as tx:
+            mode = await read_only_state.read(tx.connection)
+            if mode.on:
+                hint = "deliver the message when that has ended"
+                raise Unavailable(f"the CRM is read-only: {mode.sentence}", hint=hint)
+            filed = await filing.file(tx, mail, tx.now, own_addresses, erased)
+        await publish_once(database, tx.changed)
+    return filed

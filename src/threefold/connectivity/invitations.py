@@ -20,7 +20,7 @@ from threefold.connectivity import audit
 from threefold.connectivity.authentication import token_digest
 from threefold.connectivity.edge_errors import NoLongerValid
 from threefold.crm.model.actor import SYSTEM, Actor, Role
-from threefold.crm.model.errors import Forbidden, Invalid
+from threefold.crm.model.errors import Conflict, Forbidden, Invalid
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.records import records
 from threefold.crm.request_context import Connection, Row, Tx
@@ -170,6 +170,17 @@ async def withdraw(tx: Tx, invitation: UUID) -> Row:
     return row
 
 
+async def _check_unused(tx: Tx, email: str) -> None:
+    cursor = await tx.connection.execute(
+        "SELECT FROM crm.users WHERE lower(email) = lower(%s) AND deleted_at IS NULL", (email,)
+    )
+    if cursor.rowcount:
+        raise Conflict(
+            f"{email} belongs to a user who is not an active administrator",
+            hint="this command invites only administrators; invite other users on the page People",
+        )
+
+
 async def first_administrator(
     database: Database, *, name: str, email: str, lifetime: timedelta = LIFETIME, again: bool = False
 ) -> str:
@@ -194,5 +205,6 @@ async def first_administrator(
             )
         known = next((row["id"] for row in administrators if row["same"]), None)
         if known is None:
+            await _check_unused(tx, email)
             known = (await _new_person(tx, {"full_name": name, "email": email, "role": "administrator"}))["id"]
         return (await invite(tx, known, lifetime)).token

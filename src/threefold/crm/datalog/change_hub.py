@@ -22,12 +22,13 @@ from uuid import UUID
 import psycopg
 
 from threefold.crm.datalog.presence import Presence, Visit
-from threefold.crm.model.actor import Actor
+from threefold.crm.model.actor import SYSTEM, Actor
 from threefold.crm.model.record_types import CUSTOMER_READABLE
 from threefold.crm.request_context import Change
 from threefold.crm.sql.database import Database
 from threefold.kernel.clock import Clock
 from threefold.kernel.deadline import deadline
+from threefold.kernel.errors import ThreefoldError
 
 _CHANNEL: Final = "crm_live"
 _PRESENCE_CHANNEL: Final = "crm_presence"
@@ -96,6 +97,18 @@ class Subscription(AsyncIterator[Event]):
         if not self.actor.is_customer or change.kind in CUSTOMER_READABLE:
             return True
         return change.contact is not None and change.contact == self.actor.contact
+
+
+async def publish_once(database: Database, changed: Iterable[Change]) -> None:
+    """Send the changes of a committed transaction from a process that has no hub. Raises no errors."""
+    packed = [[change.kind, str(change.id), str(change.contact or "")] for change in changed]
+    payload = json.dumps(["", packed])
+    if len(payload) > _PAYLOAD:
+        payload = json.dumps(["", [[EVERYTHING[0], str(EVERYTHING[1]), ""]]])
+    with suppress(ThreefoldError):
+        async with database.write(SYSTEM) as tx:  # it writes nothing else, and does not wait for the stores
+            await tx.connection.execute("SET LOCAL synchronous_commit = off")
+            await tx.connection.execute("SELECT pg_notify(%s, %s)", (_CHANNEL, payload))
 
 
 class ChangeHub:

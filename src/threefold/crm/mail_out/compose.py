@@ -26,6 +26,10 @@ _ADDRESS: Final = re.compile(r"[\w!#$%&'*+/=?^`{|}~.-]{1,64}@[\w.-]{1,253}")
 _PLAIN_NAME: Final = re.compile(r"[A-Za-z0-9 .,'()&-]{0,60}")
 _NOT_IN_HEADER: Final = re.compile(r"[\s\x00-\x1f\x7f-\x9f\u202a-\u202e\u2066-\u2069]+")
 _REPLY_PREFIX: Final = re.compile(r"(?:re|aw): ", re.IGNORECASE)
+_CUSTOMER_FOOTER: Final = (
+    "You can reply to this e-mail. If you have access to our customer portal, ",
+    "view the issue",
+)
 _HTML: Final = """<!doctype html>
 <html><body style="font-family: sans-serif; line-height: 1.5">
 <div style="white-space: pre-wrap">{text}</div>{link}
@@ -147,9 +151,9 @@ def _bodies(mail: Mapping[str, Any], identity: Identity) -> tuple[str, str]:
     if not mail["link"]:
         return text + "\n", _HTML.format(text=html, link="")
     url = identity.public_url.rstrip("/") + mail["link"]
-    label = "Open it in the CRM" if mail["purpose"] == "notification" else "View this issue in the customer portal"
-    link = f'\n<p style="font-size: small"><a href="{escape(url)}">{label}</a></p>'
-    return f"{text}\n\n-- \n{label}:\n{url}\n", _HTML.format(text=html, link=link)
+    lead, label = ("", "Open it in the CRM") if mail["purpose"] == "notification" else _CUSTOMER_FOOTER
+    link = f'\n<p style="font-size: small">{lead}<a href="{escape(url)}">{label}</a></p>'
+    return f"{text}\n\n-- \n{lead}{label}:\n{url}\n", _HTML.format(text=html, link=link)
 
 
 def _attachment_type(media_type: str) -> tuple[str, str]:

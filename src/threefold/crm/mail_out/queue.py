@@ -109,6 +109,10 @@ async def mark_bounced(tx: Tx, message_id: str, reason: str) -> bool:
     return await threads.is_own(tx.connection, message_id)
 
 
+async def has_address(connection: Connection, contact: UUID) -> bool:
+    return bool((await _customer(connection, contact))["email"])
+
+
 async def _customer(connection: Connection, contact: UUID) -> Row:
     """The name and the address of a contact. The address of an erased contact is empty."""
     cursor = await connection.execute(

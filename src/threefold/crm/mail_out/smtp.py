@@ -106,7 +106,7 @@ class SmtpSession:
         return outcome_of_reply(reply.code, reply.message)
 
     def abort(self) -> None:
-        """Close the connection at once. The server discards a message without its final dot."""
+        """Close the connection immediately. The server discards a message without its final dot."""
         if self._transport is not None:
             self._transport.abort()
         self._client.close()
@@ -159,6 +159,8 @@ def _reason(error: BaseException) -> str:
         return f"the login was rejected ({error.code})"
     if isinstance(error, aiosmtplib.SMTPResponseException):
         return " ".join([str(error.code), *error.message.split()])
+    if isinstance(error, aiosmtplib.SMTPException) and "STARTTLS extension not supported" in error.message:
+        return 'it does not offer STARTTLS; set smtp_tls to "tls", or to "none" for a server in your own network'
     if isinstance(error, TimeoutError):
         return "no answer in time"
     for each in (error, error.__cause__):

@@ -71,7 +71,7 @@ async def heartbeat(tx: Tx, claim_id: UUID) -> None:
 
 
 async def record_sent(tx: Tx, accepted: Accepted) -> None:
-    """Also applies if the claim was taken over meanwhile: the mail server has the message."""
+    """Also applies if the claim has been taken over: the mail server has the message."""
     await _change(tx, _SENT, {"id": accepted[0], "resends": accepted[1]})
 
 

@@ -20,7 +20,7 @@ from threefold.crm.notifications import inbox
 from threefold.crm.notifications.event_types import EventType
 from threefold.crm.request_context import Change, Row, Tx
 
-_FOOTER: Final = "You can choose which e-mails you receive under Notifications, Settings."
+_FOOTER: Final = "You can choose which e-mails you receive on the page Notification settings."
 
 
 @dataclass(frozen=True, slots=True)

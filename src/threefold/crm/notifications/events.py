@@ -1,13 +1,16 @@
 """Decides which changes of records are events, and whom they concern.
 
 records.py calls these functions after each write, so they cover the pages, the API and incoming e-mail alike. A case
-concerns its assignee and its watchers.
+concerns its assignee and its watchers. Without an assignee, a customer's message also concerns the last employee who
+answered.
 """
 
 from __future__ import annotations
 
 from typing import Final
 from uuid import UUID
+
+from psycopg import sql
 
 from threefold.crm.model.record_types import CASES
 from threefold.crm.notifications import event_types, inbox, mentions, unread
@@ -82,7 +85,16 @@ async def _message_added(tx: Tx, message: Row) -> None:
     case = await unread.count_message(tx, kind, record, replied=None if message["internal"] else from_customer)
     tx.changed.add(Change(_ACTIVITY, record))
     event = event_types.NOTE if message["internal"] else event_types.CUSTOMER if from_customer else event_types.ANSWER
-    await notify(tx, Notice(event, kind, record, message["id"]), _followers(case))
+    users = _followers(case)
+    if from_customer and case["assignee_id"] is None:
+        users.append(await _last_answerer(tx, kind, record))
+    await notify(tx, Notice(event, kind, record, message["id"]), users)
+
+
+async def _last_answerer(tx: Tx, kind: str, case: UUID) -> UUID | None:
+    statement = sql.SQL(_LAST_ANSWERER).format(sql.Identifier(unread.CASE_COLUMN[kind]))
+    row = await (await tx.connection.execute(statement, [case])).fetchone()
+    return row["created_by"] if row else None
 
 
 def _record_of(message: Row) -> tuple[str, UUID]:
@@ -97,6 +109,10 @@ def _followers(case: Row) -> list[UUID | None]:
     return [case["assignee_id"], *case["watchers"]]
 
 
+_LAST_ANSWERER: Final = """
+    SELECT created_by FROM crm.interactions WHERE {} = %s AND direction = 'out' AND NOT internal AND deleted_at IS NULL
+    ORDER BY created_at DESC, id DESC LIMIT 1
+"""
 _SUBSCRIBERS: Final = "SELECT user_id FROM crm.notification_choices WHERE event = %s AND (on_page OR by_mail)"
 _RESPONSIBLE: Final = """
     SELECT id FROM crm.users WHERE role <> 'customer' AND deleted_at IS NULL

@@ -15,11 +15,12 @@ from uuid import UUID
 
 from fastapi import APIRouter, Request, Response
 
+from threefold.crm.clocks import case_states
 from threefold.crm.datalog import bulk_history, timeline
 from threefold.crm.datalog.history import python_values
 from threefold.crm.model import permissions
 from threefold.crm.model.errors import Conflict, Invalid, Stale
-from threefold.crm.model.record_types import LINKABLE, Field, FieldType, RecordType
+from threefold.crm.model.record_types import CASES, LINKABLE, Field, FieldType, RecordType
 from threefold.crm.pages.employee import bulk_changes
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
 from threefold.crm.pages.staff import form_of, id_of, kind_of, require_staff, text_fields, version_of, with_message
@@ -106,7 +107,7 @@ def _history_entry(kind: RecordType, row: Row, entry: Row, titles: related.Title
             field,
             _shown(kind, field, old, titles),
             _shown(kind, field, new, titles),
-            restorable=entry["op"] == "update" and _is_restorable(field) and earlier[name] != row[name],
+            restorable=entry["op"] == "update" and _can_return(kind, field, row, earlier[name]),
         )
         for name, (old, new) in changes.items()
         if (field := kind.field(name)) is not None and name not in ("deleted_at", "paused_seconds")
@@ -125,6 +126,13 @@ def _is_restorable(field: Field) -> bool:
     return not field.kept and field.name not in _NOT_RESTORABLE
 
 
+def _can_return(kind: RecordType, field: Field, row: Row, earlier: Any) -> bool:
+    """Whether to offer the earlier value of a field. A case cannot return to every status."""
+    if kind.name in CASES and field.name == "status":
+        return earlier in case_states.FOLLOWS[kind.name][row["status"]]
+    return _is_restorable(field) and earlier != row[field.name]
+
+
 async def past_response(request: Request, ctx: RequestContext, kind: RecordType, id_: UUID, at: str) -> Response:
     """The record at a past time. The values that differ from today's can be restored."""
     permissions.check(ctx.actor, permissions.Permission.HISTORY, kind.name)
@@ -140,6 +148,7 @@ async def past_response(request: Request, ctx: RequestContext, kind: RecordType,
     ctx.audit_view(kind.name, id_)
     fields = [field for field in kind.fields if field.name not in ("watchers", "paused_seconds")]
     differs = [field for field in fields if row[field.name] != now[field.name]]
+    restorable = [field for field in differs if _can_return(kind, field, now, row[field.name])]
     context = {
         "kind": kind,
         "row": row,
@@ -149,7 +158,7 @@ async def past_response(request: Request, ctx: RequestContext, kind: RecordType,
         "missing": missing,
         "fields": fields,
         "differs": differs,
-        "restorable": [field for field in differs if _is_restorable(field)] if can_change(ctx, kind, now) else [],
+        "restorable": restorable if can_change(ctx, kind, now) else [],
         "titles": titles,
     }
     return render(request, "employee/past.html", context)

@@ -13,6 +13,7 @@ from uuid import UUID
 from fastapi import APIRouter, Request, Response
 
 from threefold.crm.clocks import case_states, policies
+from threefold.crm.mail_out import queue as mail_queue
 from threefold.crm.model import permissions
 from threefold.crm.model.record_types import CASES, CHANNELS, LINKABLE, MERGEABLE, RECORD_TYPES, RecordType
 from threefold.crm.notifications import unread
@@ -143,6 +144,7 @@ async def _talk(connection: Connection, ctx: RequestContext, kind: RecordType, r
     context: dict[str, Any] = {"talk": None, "channels": CHANNELS}
     if kind.name in CASES:
         context["reading"] = await unread.reading(connection, ctx.actor, row["id"])
+        context["can_mail"] = await mail_queue.has_address(connection, row["contact_id"])
         context["first_message"] = await conversation.first_message(connection, ctx.actor, kind, row)
     if kind.name in _MAX_MESSAGES:
         messages = await related.conversation(connection, kind, row["id"], _MAX_MESSAGES[kind.name])
