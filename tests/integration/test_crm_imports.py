@@ -407,3 +407,12 @@ def _valid_alone(field: Field, cell: str) -> bool:
     except ValueError:
         return False
     return True
+
+
+async def test_the_notes_name_the_values_that_are_not_imported(env: Crm) -> None:
+    text = f"Name,Email,Phone,Mobile,Hobby,Shoe size\nA,{uuid4().hex}@x.example,030 123,0171 456,Chess,\n"
+    row = await _write_as(env, EMPLOYEE, imports.dry_run, (await _upload(env, text))["id"])
+    assert row["notes"] == [
+        "In 1 row, only one telephone number is kept; a further one is left out.",
+        "These columns have values, but are not imported: Hobby.",
+    ]

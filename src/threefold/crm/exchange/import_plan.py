@@ -27,6 +27,7 @@ LISTED: Final = 1_000  # errors and passed rows that an import stores
 Progress = Callable[[str, int], None]  # the phase, and the rows so far
 # Triggers and foreign keys keep the plans of their first calls, which may be from when the tables were small.
 REPLAN: Final = "DISCARD PLANS"
+_NAMED_COLUMNS: Final = 20
 _BATCH: Final = 2_000
 _MAX_BLANK_LISTED: Final = 100
 _STAGED: Final = {
@@ -263,7 +264,11 @@ class ImportPlan:
         counted = dict(self._reader.notes)
         for text, condition in conditions.items():
             counted[text] = (await self.run(f"SELECT count(*) n FROM planned WHERE {condition}"))[0]["n"]
-        return [f"In {many:,} row{'s' * (many != 1)}, {text}." for text, many in counted.items() if many]
+        notes = [f"In {many:,} row{'s' * (many != 1)}, {text}." for text, many in counted.items() if many]
+        if lost := self._reader.lost_columns():
+            more = f" and {len(lost) - _NAMED_COLUMNS} more" if len(lost) > _NAMED_COLUMNS else ""
+            notes.append(f"These columns have values, but are not imported: {', '.join(lost[:_NAMED_COLUMNS])}{more}.")
+        return notes
 
     async def reasons(self, verdict: str) -> AsyncIterator[list[RowError]]:
         """The reasons for the rows with the verdict "bad" or "skip", in batches and in the order of the file."""

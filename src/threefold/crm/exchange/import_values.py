@@ -33,6 +33,7 @@ _ERROR: Final = "is an error of the spreadsheet, which reads a leading + or = as
 _CALCULATED: Final = "was turned into a date or a negative number by a spreadsheet"
 _CALCULATED_PHONE: Final = re.compile(r"-\d{2,}|(?:19|20)\d\d-[01]\d-[0-3]\d")  # +49-30-123 gives -104
 _FLOAT_NOISE: Final = re.compile(r"\d{1,9}\.\d\d(?:0{7,}|9{7,})\d{1,3}")  # 19.989999999999998
+_ONLY_ONE: Final = {"phone": "telephone number", "email": "email address"}
 _FREE_TEXT: Final = re.compile("status|tags?$|label|group|note|notiz|comment|kommentar|bemerk|remark|description")
 _TWO_AMOUNTS: Final = "has a mark that can separate thousands or decimals, and the column does not show which"
 _TWO_DATES: Final = "can have the day or the month first, and the column does not show which"
@@ -96,6 +97,11 @@ class RowReader:
             ranked = column_mapping.ranked(reading.kind.name, reading.header, positions)
             self._labels[target] = import_rules.column_label(reading.header, ranked[0])
             self._steps += [(target, at, self._parser(target, reading.header[at])) for at in ranked]
+        self._alternatives = {
+            target: [at for at, each in enumerate(reading.columns) if each == target]
+            for target in _ONLY_ONE
+            if reading.columns.count(target) > 1
+        }
         self._owners = [at for at, target in enumerate(reading.columns) if target == "owner"]
         self._unread = [  # columns that are left out, and in which people note an opt-out
             at
@@ -104,6 +110,8 @@ class RowReader:
             and not reading.columns[at]
             and _FREE_TEXT.search(column_names.folded(name))
         ]
+        self._left_out = [at for at, target in enumerate(reading.columns) if not target]
+        self._empty_so_far = self._left_out
         self._has_bare_name = column_names.folded(self._labels.get("full_name", "")) in ("name", "naam", "navn", "namn")
         self._is_foreign = reading.source not in ("", "Threefold")
         self._finish = {"contacts": self._contact, "products": self._product, "deals": self._deal}.get(
@@ -115,6 +123,18 @@ class RowReader:
         """The column that supplies a field; empty if there is none."""
         others = ("last_name", "first_name") if name == "full_name" else (name.removesuffix("_cents"),)
         return next((self._labels[each] for each in (name, *others) if each in self._labels), "")
+
+    def lost_columns(self) -> list[str]:
+        """The columns that are left out, and had a value in one of the rows that were read."""
+        filled = sorted(set(self._left_out) - set(self._empty_so_far))
+        return [import_rules.column_label(self._reading.header, at) for at in filled]
+
+    def _note_losses(self, cells: Sequence[str], values: Values) -> None:
+        if any(cells[at] for at in self._empty_so_far):
+            self._empty_so_far = [at for at in self._empty_so_far if not cells[at]]
+        for target, positions in self._alternatives.items():
+            if target in values and len({import_cells.clean(cells[at]) for at in positions if cells[at]} - {""}) > 1:
+                self.notes[f"only one {_ONLY_ONE[target]} is kept; a further one is left out"] += 1
 
     def read(self, number: int, cells: Sequence[str]) -> tuple[Values, list[RowError]]:
         values: Values = {}
@@ -140,6 +160,7 @@ class RowReader:
             if cells[at] and not values.get("do_not_contact") and import_words.mentions_opt_out(cells[at]):
                 label = import_rules.column_label(self._reading.header, at)
                 self.notes[f"the column “{label}” mentions an opt-out and is not imported"] += 1
+        self._note_losses(cells, values)
         if self._owners:
             values["no_owner"] = not any(cells[at].strip() for at in self._owners)
         if self._finish and (problem := self._finish(values)):

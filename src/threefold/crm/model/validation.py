@@ -177,6 +177,8 @@ def _a_text(field: Field, value: object) -> str:
         raise InvalidValue("contains an invalid Unicode character") from None
     if field.required and not value.strip():
         raise InvalidValue("is required")
+    if field.name == "currency" and value and len(value) != 3:
+        raise InvalidValue("must be a code of three letters, such as EUR")
     if len(value) > field.maximum:
         raise InvalidValue(f"is longer than {field.maximum} characters")
     if value and len(value) < field.minimum:

@@ -42,8 +42,9 @@ def _read(field: Field, text: str, writing: Writing) -> dict[str, str]:
         return {"value": str(value), "shown": f"{value // 100:,}.{value % 100:02d}"}
     if field.type is FieldType.INTEGER:
         return {"value": str(value), "shown": f"{value:,}"}
+    later = ", next year" if writing.now and value.year == writing.now.year + 1 else ""
     if not isinstance(value, datetime):
-        return {"value": str(value), "shown": f"{value:%A, %-d %B %Y}"}
+        return {"value": str(value), "shown": f"{value:%A, %-d %B %Y}{later}"}
     local = value.astimezone(writing.now.tzinfo) if writing.now else value
     gone = ", in the past" if writing.now and value < writing.now.replace(second=0) and not writing.past else ""
-    return {"value": instant(value), "shown": f"{local:%A, %-d %B %Y, %H:%M} ({local.tzinfo}){gone}"}
+    return {"value": instant(value), "shown": f"{local:%A, %-d %B %Y, %H:%M} ({local.tzinfo}){gone or later}"}
