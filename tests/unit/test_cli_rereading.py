@@ -75,7 +75,7 @@ async def test_changed_settings_are_used_when_the_process_is_idle(tmp_path: Path
     ("broken", "reason"),
     [
         ("[system", "not valid TOML"),
-        (text("two").replace("dsn", "dns"), "system.dsn is missing"),
+        (text("two").replace("dsn", "dns"), "unknown key system.dns"),
         (text("unusable"), "cannot be used"),
     ],
 )
