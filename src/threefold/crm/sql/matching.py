@@ -20,6 +20,7 @@ from threefold.crm.model.record_types import RecordType
 from threefold.crm.request_context import Connection
 
 _LIST_WINDOW: Final = 3000
+_LARGE_WINDOW: Final = 8000  # for two letters, whose many matches take longer to collect from the index
 _SMALL_WINDOW: Final = 400  # where the order does not matter, and for numbers, which take longer to test
 # These expressions must equal those of the indexes in 032-callers.sql.
 _START: Final = 'crm.national_number(phone) COLLATE "C"'
@@ -68,7 +69,8 @@ def joined_by(separator: LiteralString, parts: list[Condition]) -> Condition:
 
 def condition(kind: RecordType, text: str) -> Condition:
     """The condition for the records that match, in the form that the indexes serve."""
-    return _either([*_numbers(kind, text), _words(kind, text)])
+    numbers = _numbers(kind, text)
+    return _either(numbers if _is_only_number(kind, text) else [*numbers, _words(kind, text)])
 
 
 def first_ids(
@@ -83,8 +85,8 @@ def first_ids(
         others=others,
         order=order,
         sorted=sql.Identifier(column) if column != "id" else sql.SQL("true"),
-        window=(_SMALL_WINDOW if numbers else _LIST_WINDOW) if has_index else 0,
-        test=_either([*numbers, _quick_words(kind, text)]),
+        window=_window(kind, text) if has_index else 0,
+        test=_either(numbers if _is_only_number(kind, text) else [*numbers, _quick_words(kind, text)]),
         match=condition(kind, text),
         limit=limit,
     )
@@ -92,7 +94,7 @@ def first_ids(
 
 def some_ids(kind: RecordType, text: str, others: Condition, limit: int, *, words: bool = True) -> Condition:
     """A SELECT of about ``limit`` matches; an id may be repeated. Matches of a telephone number come first."""
-    names = _names(kind)
+    names, words = _names(kind), words and not _is_only_number(kind, text)
     parts = [
         filled(
             "(SELECT id FROM {table} WHERE deleted_at IS NULL AND {match} AND {others} ORDER BY {key} LIMIT {limit})",
@@ -115,6 +117,17 @@ async def ids(connection: Connection, kind: RecordType, text: str, limit: int, *
     """Run `some_ids` for an employee. Without ``words``, a telephone number is looked for in the numbers only."""
     found = some_ids(kind, text, Condition(sql.SQL("true"), []), limit, words=words)
     return [row["id"] for row in await (await connection.execute(found.text, found.params)).fetchall()]
+
+
+def _window(kind: RecordType, text: str) -> int:
+    if _numbers(kind, text):
+        return _SMALL_WINDOW
+    return _LIST_WINDOW if len(text.strip()) > 2 else _LARGE_WINDOW
+
+
+def _is_only_number(kind: RecordType, text: str) -> bool:
+    """Whether the text is an international number. As a word, its country code would match most contacts."""
+    return text.lstrip().startswith("+") and bool(_number_ranges(kind, text))
 
 
 def _names(kind: RecordType) -> dict[str, Any]:
