@@ -96,7 +96,7 @@ class CrmServer:
             await asyncio.sleep(0.5)  # the changes are sent to the pages
             await live.close()
 
-    async def create(self, kind: str, **values: Any) -> Row:
+    async def create(self, kind: str, /, **values: Any) -> Row:
         async with self.database() as database, database.write(SYSTEM) as tx:
             return await records.create(tx, RECORD_TYPES[kind], values)
 
