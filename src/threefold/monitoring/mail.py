@@ -12,10 +12,12 @@ from email.message import EmailMessage
 from email.utils import format_datetime
 from pathlib import Path
 
-from threefold.kernel.errors import BadInput, Unavailable
-from threefold.kernel.text_file import pem_text
+from threefold.kernel.errors import Unavailable
+from threefold.kernel.tls import client_context
 from threefold.monitoring.channels import SOCKET_TIMEOUT_S
 from threefold.monitoring.messages import Message
+
+_CA_SETTING = "smtp_ca_file in [alerts]"
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +37,7 @@ class MailServer:
         try:
             with closing(self._connect()) as client:
                 if self.tls == "starttls":
-                    client.starttls(context=self._tls_context())
+                    client.starttls(context=client_context(self.ca_file, _CA_SETTING))
                 if self.user is not None:
                     self._log_in(client, self.user)
                 client.send_message(self._compose(recipient, message, now), self.sender, [recipient])
@@ -46,17 +48,10 @@ class MailServer:
 
     def _connect(self) -> smtplib.SMTP:
         if self.tls == "tls":
-            return smtplib.SMTP_SSL(self.host, self.port, timeout=SOCKET_TIMEOUT_S, context=self._tls_context())
+            return smtplib.SMTP_SSL(
+                self.host, self.port, timeout=SOCKET_TIMEOUT_S, context=client_context(self.ca_file, _CA_SETTING)
+            )
         return smtplib.SMTP(self.host, self.port, timeout=SOCKET_TIMEOUT_S)
-
-    def _tls_context(self) -> ssl.SSLContext:
-        context = ssl.create_default_context()
-        if self.ca_file is not None:
-            try:
-                context.load_verify_locations(cadata=pem_text(self.ca_file.read_bytes(), str(self.ca_file)) or " ")
-            except OSError as error:
-                raise BadInput(f"cannot read certificates from {self.ca_file}: {error.strerror}") from None
-        return context
 
     def _log_in(self, client: smtplib.SMTP, user: str) -> None:
         if (user + self.password).isascii():

@@ -16,7 +16,7 @@ from typing import Any, Final
 
 from threefold.crm.mail_in.parser import HEAD_SIZE, MAX_MESSAGE_SIZE
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.text_file import pem_text
+from threefold.kernel.tls import client_context
 
 _TIMEOUT_S: Final = 30.0  # for each read and write of the socket
 _SETTINGS: Final = "in [crm.mail]"
@@ -64,11 +64,7 @@ class Folder:
         from imapclient import IMAPClient  # noqa: PLC0415 - only a CRM with a mailbox needs it
 
         box = self._mailbox
-        password = box.password()
-        with _errors(f"cannot read ca_file {box.ca_file}", f"check ca_file {_SETTINGS}"):
-            context = ssl.create_default_context()
-            if box.ca_file is not None:
-                context.load_verify_locations(cadata=pem_text(box.ca_file.read_bytes(), str(box.ca_file)) or " ")
+        password, context = box.password(), client_context(box.ca_file, f"ca_file {_SETTINGS}")
         with _errors(f"cannot connect to {box.host}:{box.port}", f"check imap_server and imap_tls {_SETTINGS}"):
             self._client = IMAPClient(
                 box.host, box.port, ssl=box.tls == "tls", ssl_context=context, timeout=self._timeout_s

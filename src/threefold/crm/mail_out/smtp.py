@@ -21,7 +21,7 @@ from threefold.crm.mail_out.compose import Composed
 from threefold.crm.mail_out.rules import Outcome, Result, outcome_of_reply
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.text_file import pem_text
+from threefold.kernel.tls import client_context
 
 _COMMAND_TIMEOUT_S: Final = 60.0
 _ANSWER_TIMEOUT_S: Final = 600.0  # RFC 5321, 4.5.3.2.6: a shorter wait causes duplicates
@@ -29,6 +29,7 @@ _QUIT_TIMEOUT_S: Final = 2.0
 _BLOCK_BYTES: Final = 256 * 1024
 _DRAIN_INTERVAL_S: Final = 0.005
 _LINE_WITH_DOT: Final = re.compile(rb"^\.", re.MULTILINE)
+_CA_SETTING: Final = "ca_file in [crm.mail]"
 _LOGIN_REQUIRED: Final = 530
 _TOO_LARGE: Final = 552
 _FAILURES: Final = (aiosmtplib.SMTPException, OSError)
@@ -64,7 +65,9 @@ class SmtpSession:
         """Connect, verify the certificate and log in. There is no fallback to plain text. Raises ServerFailed."""
         server = self._server
         try:
-            context = None if server.tls == "none" else await asyncio.to_thread(_tls_context, server.ca_file)
+            context = (
+                None if server.tls == "none" else await asyncio.to_thread(client_context, server.ca_file, _CA_SETTING)
+            )
             await self._client.connect(
                 use_tls=server.tls == "tls", start_tls=server.tls == "starttls", tls_context=context
             )
@@ -142,16 +145,6 @@ class SmtpSession:
             async with asyncio.timeout(_COMMAND_TIMEOUT_S):
                 while not writer.is_closing() and writer.get_write_buffer_size():
                     await self._clock.sleep(_DRAIN_INTERVAL_S)
-
-
-def _tls_context(ca_file: Path | None) -> ssl.SSLContext:
-    context = ssl.create_default_context()
-    if ca_file is not None:
-        try:
-            context.load_verify_locations(cadata=pem_text(ca_file.read_bytes(), str(ca_file)) or " ")
-        except OSError as error:
-            raise OSError(f"cannot read certificates from {ca_file}: {error.strerror}") from None
-    return context
 
 
 def _reason(error: BaseException) -> str:

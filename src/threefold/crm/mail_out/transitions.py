@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 from datetime import timedelta
+from itertools import groupby
+from operator import itemgetter
 from typing import Any, Final
 from uuid import UUID
 
@@ -12,6 +14,7 @@ from threefold.crm.mail_out.journal import Accepted
 from threefold.crm.mail_out.queue import LIVE_KIND, MAX_ERROR
 from threefold.crm.request_context import Change, Connection, Row, Tx
 
+_PIECE_BYTES: Final = 256 * 1024  # libpq keeps a buffer of the largest row for as long as the connection lives
 _NOTIFICATION_RETENTION: Final = timedelta(days=30)
 
 
@@ -51,8 +54,9 @@ async def lease(tx: Tx, duration: timedelta) -> Row | None:
 async def files_of(connection: Connection, mail: Row) -> list[File]:
     if mail["interaction_id"] is None:
         return []
-    cursor = await connection.execute(_FILES, [mail["interaction_id"]], binary=True)
-    return [File(row["name"], row["media_type"], row["bytes"]) for row in await cursor.fetchall()]
+    cursor = await connection.execute(_FILES, {"answer": mail["interaction_id"], "piece": _PIECE_BYTES}, binary=True)
+    files = groupby(await cursor.fetchall(), itemgetter("id", "name", "media_type"))
+    return [File(name, media_type, b"".join(row["piece"] for row in rows)) for (_, name, media_type), rows in files]
 
 
 async def claim(tx: Tx, mail: Row, claim_id: UUID, message_id: str) -> bool:
@@ -142,8 +146,9 @@ _LEASE: Final = """
     RETURNING m.*, (SELECT token FROM crm.mail_tokens t WHERE t.case_id = m.case_id)
 """
 _FILES: Final = """
-    SELECT name, media_type, bytes FROM crm.attachments a JOIN crm.blobs USING (sha256)
-    WHERE a.interaction_id = %s AND a.deleted_at IS NULL ORDER BY a.created_at, a.id
+    SELECT a.id, name, media_type, substring(bytes FROM start FOR %(piece)s) AS piece
+    FROM crm.attachments a JOIN crm.blobs USING (sha256), generate_series(1, a.size, %(piece)s::integer) start
+    WHERE a.interaction_id = %(answer)s AND a.deleted_at IS NULL ORDER BY a.created_at, a.id, start
 """
 _WITHDRAW: Final = """
     UPDATE crm.outgoing_mail m

@@ -5,7 +5,6 @@ from __future__ import annotations
 from threefold.crm.mail_in import stored
 from threefold.crm.mail_out import overview
 from threefold.crm.model.actor import Actor
-from threefold.crm.model.record_types import RecordType
 from threefold.crm.records import attachments, related
 from threefold.crm.request_context import Connection, Row
 
@@ -24,9 +23,8 @@ async def with_details(connection: Connection, actor: Actor, messages: list[Row]
     ]
 
 
-async def first_message(connection: Connection, actor: Actor, kind: RecordType, case: Row) -> Row | None:
+async def first_message(connection: Connection, actor: Actor, case: Row) -> Row | None:
     """The text and the files with which a case was opened, as a message. None if it has neither."""
-    del kind
     message = {name: case[name] for name in ("id", "body", "created_at", "contact_id")}
     author = (await related.titles(connection, {"users": {case["created_by"]}})).get(case["created_by"])
     (first,) = await with_details(connection, actor, [message | {"author": author, "direction": "in"}])

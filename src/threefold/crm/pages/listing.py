@@ -229,3 +229,18 @@ def comparable(kind: RecordType) -> list[Field]:
         if field.type in (FieldType.TEXT, FieldType.EMAIL, FieldType.INTEGER, FieldType.CENTS, FieldType.DATE)
         and field.name != "priority"
     ]
+
+
+def cell_class(field: Field, value: object) -> str:
+    """How a cell uses its width (lists.css). A long text may break anywhere, so that it cannot widen the table."""
+    if field.type in (FieldType.CENTS, FieldType.INTEGER):
+        return "" if field.name == "priority" else "number one-line"
+    if field.type in (FieldType.TIME, FieldType.DATE):
+        return "one-line"
+    if not value:
+        return ""
+    if field.type in (FieldType.TEXT, FieldType.LONG):
+        return "wraps" if len(str(value)) > (20 if field.name == "phone" else 12) else "one-line"
+    if field.type is FieldType.EMAIL:
+        return "wraps address"
+    return "wraps" if field.type is FieldType.ID and field.refers != "users" else ""

@@ -92,6 +92,7 @@ async def _context(connection: Connection, ctx: RequestContext, kind: RecordType
         "kind": kind,
         "fields": [field for field in map(kind.field, columns) if field is not None],
         "columns": columns,
+        "cell_class": listing.cell_class,
         "rows": found.rows,
         "marks": await unread.marks(connection, ctx.actor, [kind.name], [row["id"] for row in found.rows]),
         "titles": titles,

@@ -145,7 +145,7 @@ async def _talk(connection: Connection, ctx: RequestContext, kind: RecordType, r
     if kind.name in CASES:
         context["reading"] = await unread.reading(connection, ctx.actor, row["id"])
         context["can_mail"] = await mail_queue.has_address(connection, row["contact_id"])
-        context["first_message"] = await conversation.first_message(connection, ctx.actor, kind, row)
+        context["first_message"] = await conversation.first_message(connection, ctx.actor, row)
     if kind.name in _MAX_MESSAGES:
         messages = await related.conversation(connection, kind, row["id"], _MAX_MESSAGES[kind.name])
         context["talk"] = await conversation.with_details(connection, ctx.actor, messages)
