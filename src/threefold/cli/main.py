@@ -46,6 +46,7 @@ _VERBS: Final = {
     "status": ("status", "status", _EVERY_DAY),
     "snapshot": ("snapshot", "snapshot", _EVERY_DAY),
     "prune": ("prune", "prune", _EVERY_DAY),
+    "drill": ("drill", "app", _EVERY_DAY),
     "cost": ("cost", "cost", _EVERY_DAY),
     "sentinel": ("sentinel", "sentinel", _EVERY_DAY),
     "service": ("service", "app", _EVERY_DAY),
@@ -56,6 +57,8 @@ _VERBS: Final = {
     "storage": ("storage", "app", _EVERY_DAY),
     "store": ("store", "app", _EVERY_DAY),
     "crm": ("crm", "app", _EVERY_DAY),
+    "plan": ("plan", "app", _DISASTER),
+    "calls": ("calls", "app", _DISASTER),
     "records": ("records", "app", _DISASTER),
     "list": ("list_points", "list_points", _DISASTER),
     "failover": ("failover", "failover", _DISASTER),
@@ -74,6 +77,9 @@ _GROUPS: Final = {
     "storage": "Run the included storage server: S3 for a plain disk.",
     "store": "Scrub, repair, lock and replace the three stores.",
     "records": "Take back a wrong change or restore single records, and keep all newer work.",
+    "drill": "Prove the recovery on an isolated copy, and keep signed reports.",
+    "plan": "Read the disaster plan and the incidents without the database, or serve them at the second site.",
+    "calls": "Move telephone calls to the second contact centre, and back.",
     "crm": "Run and administer the included CRM.",
 }
 

@@ -29,8 +29,11 @@ from threefold.kernel.errors import BadInput
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.toml_text import parse_toml
 from threefold.settings.alerts import Alerts
+from threefold.settings.calls import Calls
 from threefold.settings.cost import Cost
 from threefold.settings.crm import Crm
+from threefold.settings.drill import Drill
+from threefold.settings.plan import Plan
 from threefold.settings.records import Records
 from threefold.settings.retention import Locks, Retention
 from threefold.settings.source import Source
@@ -313,6 +316,9 @@ class Settings(_File):
     cost: Cost = Cost()
     records: Records = Records()
     alerts: Alerts = Alerts()
+    drill: Drill = Drill()
+    plan: Plan = Plan()
+    calls: Calls = Calls()
     crm: Crm | None = None
     source: Source | None = None
 

@@ -12,12 +12,12 @@ from typing import Any
 
 from fastapi import APIRouter, Request, Response
 
-from threefold.crm.pages import admin, customer, employee, live, maintenance, personal, public
+from threefold.crm.pages import admin, customer, employee, live, maintenance, personal, public, readiness
 from threefold.crm.pages.rendering import ENVIRONMENT, render
 from threefold.crm.pages.site import ServingSite
 
 router = APIRouter(include_in_schema=False)
-for part in (public, live, personal, customer, maintenance, employee, admin):
+for part in (public, live, personal, customer, maintenance, readiness, employee, admin):
     router.include_router(part.router)
 
 

@@ -53,6 +53,7 @@ _EMPLOYEE = (
             MenuItem("Products", "/records/products", "box"),
         ),
     ),
+    ("Disaster", (MenuItem("Plan", "/plan", "shield"), MenuItem("Incidents", "/incidents", "alert"))),
     (
         "Tools",
         (

@@ -1,0 +1,1 @@
+"""Moves telephone calls to the second contact centre, and back."""

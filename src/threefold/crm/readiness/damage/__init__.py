@@ -1,0 +1,1 @@
+"""Estimates what an incident costs, by customer and product."""

@@ -1,0 +1,1 @@
+"""Incidents, with their timelines, next steps and reviews."""

@@ -1,0 +1,1 @@
+"""Tells the customers whom an incident affects, in waves of e-mail."""

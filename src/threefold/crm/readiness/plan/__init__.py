@@ -1,0 +1,1 @@
+"""The plan: board, priorities, agreements, scripts and extra seats."""

@@ -1,0 +1,1 @@
+"""Drills: a recovery into an isolated copy, its checks, and the signed report."""

@@ -1,0 +1,1 @@
+"""Documents for people to read and print, as HTML and PDF: the report of a drill, and the plan."""

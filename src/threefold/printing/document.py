@@ -1,0 +1,74 @@
+"""A document as plain data, which html.py and pdf.py render. Pure. All text is plain text, never markup."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass
+from typing import Any
+
+
+@dataclass(frozen=True, slots=True)
+class Paragraph:
+    """Line breaks in the text are kept."""
+
+    text: str
+
+
+@dataclass(frozen=True, slots=True)
+class Facts:
+    """Pairs of a label and a value."""
+
+    pairs: tuple[tuple[str, str], ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Table:
+    """``empty``: the sentence that is shown instead of a table without rows."""
+
+    columns: tuple[str, ...]
+    rows: tuple[tuple[str, ...], ...]
+    empty: str = "None."
+
+
+@dataclass(frozen=True, slots=True)
+class Subheading:
+    title: str
+
+
+Block = Paragraph | Facts | Table | Subheading
+
+
+@dataclass(frozen=True, slots=True)
+class Section:
+    title: str
+    blocks: tuple[Block, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Document:
+    """``footer``: a line on every printed page."""
+
+    title: str
+    subtitle: str
+    sections: tuple[Section, ...]
+    footer: str = ""
+
+    def as_record(self) -> dict[str, Any]:
+        """The document for JSON. The stores keep this form, so its field names are part of a format."""
+        return asdict(self)
+
+    @classmethod
+    def from_record(cls, record: Mapping[str, Any]) -> Document:
+        """Raises KeyError or TypeError for an invalid record."""
+        sections = tuple(Section(each["title"], tuple(map(_block, each["blocks"]))) for each in record["sections"])
+        return cls(record["title"], record["subtitle"], sections, record["footer"])
+
+
+def _block(record: Mapping[str, Any]) -> Block:
+    if "text" in record:
+        return Paragraph(record["text"])
+    if "pairs" in record:
+        return Facts(tuple((label, value) for label, value in record["pairs"]))
+    if "columns" in record:
+        return Table(tuple(record["columns"]), tuple(map(tuple, record["rows"])), record["empty"])
+    return Subheading(record["title"])
