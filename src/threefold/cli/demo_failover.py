@@ -6,7 +6,7 @@ from rich.console import Group, RenderableType
 from rich.text import Text
 
 from threefold.cli import words
-from threefold.demo.failover_demo import FailoverDemo, FailoverOutcome, SwitchMeasurements
+from threefold.demo.two_sites import FailoverOutcome, SwitchMeasurements, TwoSites
 
 
 def failover_table(outcome: FailoverOutcome) -> RenderableType:
@@ -43,7 +43,7 @@ def _customers(switch: SwitchMeasurements) -> str:
     )
 
 
-def failover_closing_note(run: FailoverDemo, *, keep: bool, folder: object) -> str:
+def failover_closing_note(run: TwoSites, *, keep: bool, folder: object) -> str:
     """With ``keep``, the commands to use and stop the running demo; otherwise what remains of it."""
     if not keep:
         return (
