@@ -1,0 +1,250 @@
+"""What a drill found out: the facts of its report. Pure.
+
+Times are ISO 8601 texts in UTC, durations are seconds, positions in the log are LSNs as text. None means *unknown* or
+*not reached*, never zero. `dataclasses.asdict` gives JSON. No field contains a secret or a row of the database.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Literal
+
+Outcome = Literal["passed", "failed", "stopped"]  # stopped: it gave way to a real disaster
+StepOutcome = Literal["passed", "failed", "stopped", "skipped"]
+
+
+@dataclass(frozen=True, slots=True)
+class Participant:
+    role: str
+    name: str
+
+
+@dataclass(frozen=True, slots=True)
+class Scope:
+    """Content 1. ``plan``: the drill plan's name. ``plan_version``, ``approved_by``: of the recovery plan; "": none."""
+
+    system: str
+    plan: str = "default"
+    machine: str = ""
+    stores: tuple[str, ...] = ()
+    databases: tuple[str, ...] = ()
+    postgresql: int | None = None
+    threefold: str = ""  # its version
+    plan_version: str = ""
+    approved_by: str = ""
+    approved_at: str = ""
+    next_due: str = ""  # if this drill passed; a failed or stopped drill does not move the date
+
+
+@dataclass(frozen=True, slots=True)
+class Criteria:
+    """Content 2, fixed at ``set_at``, before the first step. ``source``: where the objectives come from.
+
+    ``rto_seconds``, ``rpo_seconds``: None if no objective is set. ``checks``: the other criteria, as sentences.
+    """
+
+    scenario: str
+    set_at: str
+    rto_seconds: float | None = None
+    rpo_seconds: float | None = None
+    source: str = ""
+    checks: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Estimate:
+    """What the drill said that it would need. ``basis``: sentences on what the figures rest on."""
+
+    seconds: float | None
+    disk_bytes: int
+    free_bytes: int
+    download_bytes: int
+    money: float
+    currency: str
+    basis: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Step:
+    """Content 4. ``output``: what the step printed; ``sha256``: of ``output`` in UTF-8."""
+
+    name: str  # stable: estimate, recover, isolation, recovery-point, integrity, application, contact-centre, clean-up
+    title: str
+    began_at: str
+    seconds: float
+    outcome: StepOutcome
+    output: str
+    sha256: str
+
+
+@dataclass(frozen=True, slots=True)
+class Phase:
+    """Content 5: a part of the recovery time."""
+
+    name: str  # stable: plan, restore, wal, replay, application
+    title: str
+    seconds: float
+
+
+@dataclass(frozen=True, slots=True)
+class Write:
+    """A committed transaction in the log. ``at``: by the primary's clock."""
+
+    position: str
+    at: str
+    transaction: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryPoint:
+    """Content 5: the log's confirmed end when the drill began, against what the copy replayed.
+
+    ``lost``, ``replayed``: at most the newest 100 of ``lost_count`` and ``replayed_count``. ``lost_seconds``: the
+    measured RPO. ``notes``: what the figures do not prove.
+    """
+
+    snapshot: str
+    snapshot_at: str
+    confirmed_end: str
+    replayed_to: str
+    last_commit_at: str = ""  # "": none after the snapshot
+    replayed_bytes: int = 0
+    replayed_count: int | None = None
+    replayed: tuple[Write, ...] = ()
+    lost_count: int | None = None
+    lost: tuple[Write, ...] = ()
+    lost_seconds: float | None = None
+    notes: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Check:
+    """One result. ``passed``: None if it could not be checked; ``detail`` then says why."""
+
+    name: str
+    passed: bool | None
+    detail: str = ""
+    seconds: float | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class TableResult:
+    """``checksum``: of the table's rows, independent of their order."""
+
+    database: str
+    table: str
+    rows: int
+    checksum: str
+
+
+@dataclass(frozen=True, slots=True)
+class ForeignKeyResult:
+    """``orphans``: rows without their parent. ``validated``: False for NOT VALID, which may have orphans."""
+
+    database: str
+    table: str
+    name: str
+    references: str
+    orphans: int
+    validated: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class Integrity:
+    """Content 6. ``checks`` sum up the lists: row counts, page checksums, amcheck, table checksums, foreign keys."""
+
+    checks: tuple[Check, ...] = ()
+    tables: tuple[TableResult, ...] = ()
+    foreign_keys: tuple[ForeignKeyResult, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class Isolation:
+    """Content 8. ``measures``: those in force. ``proofs``: attempts from inside the copy, which pass if they fail.
+
+    ``disabled``: what the database has that connects to other servers. ``not_covered``: the limits of the measures.
+    """
+
+    measures: tuple[str, ...] = ()
+    proofs: tuple[Check, ...] = ()
+    disabled: tuple[str, ...] = ()
+    not_covered: tuple[str, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class StoreUse:
+    store: str
+    requests: int
+    bytes_read: int
+    bytes_written: int
+    money: float
+
+
+@dataclass(frozen=True, slots=True)
+class Cost:
+    """Content 8: the measured requests and bytes. ``basis``: the prices."""
+
+    stores: tuple[StoreUse, ...]
+    money: float
+    currency: str
+    disk_bytes: int | None = None  # of the copy
+    basis: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Deviation:
+    """Content 9. ``due``: a date."""
+
+    text: str
+    owner: str
+    due: str
+
+
+@dataclass(frozen=True, slots=True)
+class Objective:
+    """Content 10. ``target``, ``result``: texts for people. ``met``: None if unknown, or if no target is set."""
+
+    name: str
+    target: str
+    result: str
+    met: bool | None
+
+
+@dataclass(frozen=True, slots=True)
+class Failure:
+    """Why a drill failed or stopped. ``step``: a `Step.name`."""
+
+    step: str
+    reason: str
+    hint: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class DrillResult:
+    """One drill. ``id``: such as 20261226T031000Z-3fa2; ids sort by the time of the start.
+
+    ``recovery_seconds``: the measured RTO, the sum of ``phases``; None if the copy did not get that far.
+    ``contact_centre``: empty for a system without the CRM.
+    """
+
+    id: str
+    outcome: Outcome
+    began_at: str
+    ended_at: str
+    scope: Scope
+    criteria: Criteria
+    participants: tuple[Participant, ...] = ()
+    failure: Failure | None = None
+    estimate: Estimate | None = None
+    steps: tuple[Step, ...] = ()
+    phases: tuple[Phase, ...] = ()
+    recovery_seconds: float | None = None
+    recovery_point: RecoveryPoint | None = None
+    integrity: Integrity = field(default_factory=Integrity)
+    application: tuple[Check, ...] = ()
+    contact_centre: tuple[Check, ...] = ()
+    isolation: Isolation = field(default_factory=Isolation)
+    clean_up: tuple[Check, ...] = ()
+    cost: Cost | None = None
+    deviations: tuple[Deviation, ...] = ()
+    objectives: tuple[Objective, ...] = ()
