@@ -29,6 +29,12 @@ class Table:
     rows: tuple[tuple[str, ...], ...]
     empty: str = "None."
 
+    def rectangular(self) -> tuple[tuple[str, ...], list[tuple[str, ...]]]:
+        """The columns and the rows, filled with empty cells to the same length."""
+        width = max(map(len, (self.columns, *self.rows)))
+        columns, *rows = ((*row, *[""] * (width - len(row))) for row in (self.columns, *self.rows))
+        return columns, rows
+
 
 @dataclass(frozen=True, slots=True)
 class Subheading:
