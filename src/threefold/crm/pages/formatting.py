@@ -9,10 +9,10 @@ import zlib
 from datetime import UTC, date, datetime
 from typing import Any, Final
 
+from threefold.crm.model.money import money
 from threefold.crm.model.record_types import PRIORITIES
 from threefold.webui.text import plural, sentence
 
-_SIGNS: Final = {"EUR": "€", "USD": "$", "GBP": "£", "JPY": "¥", "INR": "₹"}
 _TONES: Final = {
     "new": "blue",
     "open": "violet",
@@ -33,15 +33,6 @@ _TONES: Final = {
     "revoked": "red",
 }
 _COLOURS: Final = ("blue", "violet", "amber", "green", "red", "accent", "grey")
-
-
-def money(cents: int | None, currency: str = "EUR") -> str:
-    """``€ 1,299.99``. Currencies without a known symbol get their code."""
-    if cents is None:
-        return ""
-    sign = "-" if cents < 0 else ""
-    whole, rest = divmod(abs(cents), 100)
-    return f"{sign}{_SIGNS.get(currency, currency)} {whole:,}.{rest:02d}"
 
 
 def amount(cents: int | None) -> str:

@@ -1,0 +1,16 @@
+"""Formats amounts of money. This module does no input or output."""
+
+from __future__ import annotations
+
+from typing import Final
+
+_SIGNS: Final = {"EUR": "€", "USD": "$", "GBP": "£", "JPY": "¥", "INR": "₹"}
+
+
+def money(cents: int | None, currency: str = "EUR") -> str:
+    """``€ 1,299.99``. Currencies without a known symbol get their code."""
+    if cents is None:
+        return ""
+    sign = "-" if cents < 0 else ""
+    whole, rest = divmod(abs(cents), 100)
+    return f"{sign}{_SIGNS.get(currency, currency)} {whole:,}.{rest:02d}"
