@@ -1,0 +1,70 @@
+"""Resolves an incident, reopens it, and completes its review."""
+
+from __future__ import annotations
+
+from datetime import datetime
+from uuid import UUID
+
+from threefold.crm.model.errors import Conflict
+from threefold.crm.readiness.damage import estimates
+from threefold.crm.readiness.incidents import tables, timeline
+from threefold.crm.readiness.outreach import summary as outreach
+from threefold.crm.readiness.plan.reading import read_plan
+from threefold.crm.readiness.plan.seats import lock_seats
+from threefold.crm.request_context import Connection, Tx
+
+
+async def warnings(connection: Connection, incident_id: UUID) -> list[str]:
+    """What goes on although the incident is resolved."""
+    calls = await timeline.calls(connection)
+    found = ["Calls still go to the second centre."] if calls.centre == "second" else []
+    if calls.waiting:
+        found.append("A request to move calls is not carried out yet.")
+    if (await outreach.figures(connection, incident_id)).get("sending"):
+        found.append("Messages to customers are still being sent.")
+    return found
+
+
+async def resolve(tx: Tx, incident_id: UUID, note: str = "", *, anyway: bool = False) -> None:
+    """``anyway``: the user has seen the `warnings`. Raises NotFound, Conflict."""
+    await tables.lock(tx)
+    incident = await tables.leading(tx.connection, incident_id)
+    if incident["state"] != "open":
+        return
+    unfinished = await warnings(tx.connection, incident["id"])
+    if unfinished and not anyway:
+        raise Conflict(" ".join(unfinished).rstrip("."), hint="finish that first, or choose “Resolve anyway”")
+    # The review is measured against today's objectives, also after the plan has changed.
+    data = {"objectives": (await read_plan(tx.connection)).objectives}
+    await tables.add_entry(tx, incident["id"], "resolved", " ".join(["Resolved.", note, *unfinished]).strip(), data)
+    await mark_resolved(tx, incident["id"], tx.now)
+
+
+async def mark_resolved(tx: Tx, incident_id: UUID, at: datetime) -> None:
+    """Set the state, lock the extra seats, and fix the estimate of the damage."""
+    for each in await tables.set_state(tx, incident_id, "resolved", at):
+        await lock_seats(tx, each)
+    await estimates.fix(tx, incident_id)
+
+
+async def reopen(tx: Tx, incident_id: UUID) -> None:
+    """The extra seats stay locked. Raises NotFound."""
+    await tables.lock(tx)
+    incident = await tables.leading(tx.connection, incident_id)
+    if incident["state"] != "open":
+        await tables.set_state(tx, incident["id"], "open", None)
+        await tables.add_entry(tx, incident["id"], "reopened", "Reopened.")
+
+
+async def complete_review(tx: Tx, incident_id: UUID) -> None:
+    """Raises NotFound, Conflict."""
+    await tables.lock(tx)
+    incident = await tables.leading(tx.connection, incident_id)
+    if incident["state"] == "reviewed":
+        return
+    if incident["state"] == "open":
+        raise Conflict("the incident is still open", hint="resolve it first")
+    if not incident["causes"].strip():
+        raise Conflict("the review names no cause", hint="write the causes and save them")
+    await tables.set_state(tx, incident["id"], "reviewed", incident["resolved_at"])
+    await tables.add_entry(tx, incident["id"], "reviewed", "The review is complete.")
