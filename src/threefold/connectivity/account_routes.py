@@ -176,6 +176,11 @@ def invited_answer(edge: Edge, invited: invitations.IssuedInvitation) -> Respons
     return responses.json_response({**fields, "user": responses.person(invited.person)}, 201)
 
 
+async def invitation_link(edge: Edge, tx: Tx, user: UUID) -> str:
+    """Invite a user within a page's transaction. The link is a secret: it must stay out of the stored reply."""
+    return link(edge, (await invitations.invite(tx, user)).token)
+
+
 def link(edge: Edge, token: str) -> str:
     return f"{edge.origin.url}/join#{token}"
 

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from functools import partial
 from importlib.resources import files
 from typing import Any, Final, Protocol
 from urllib.parse import quote
@@ -134,6 +135,7 @@ def create_app(parts: AppDeps) -> FastAPI:
     for name, value in {**state, **parts.state}.items():
         setattr(app.state, name, value)
     app.state.edge = edge
+    app.state.invite = partial(account_routes.invitation_link, edge)
     _add_error_handlers(app, edge)
     # Mounts first: a mount matches one prefix, an included router tries each of its routes.
     if parts.api is not None:

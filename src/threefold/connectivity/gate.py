@@ -46,7 +46,7 @@ PUBLIC: Final = frozenset(
         *("/healthz", "/readyz", "/api/v1/openapi.json", "/api/v1/docs"),
     }
 )
-PUBLIC_FOLDERS: Final = ("/static/", "/api/v1/docs/")
+PUBLIC_FOLDERS: Final = ("/static/", "/api/v1/docs/", "/unsubscribe/")
 BEGIN: Final = frozenset(
     {
         "/connect/invitation",

@@ -36,9 +36,7 @@ def translate_error(error: psycopg.Error, *, committing: bool = False) -> Threef
         column = (error.diag.constraint_name or "").removeprefix(f"{error.diag.table_name}_").removesuffix("_fkey")
         return Invalid("a referenced record does not exist", {column: "record not found"})
     if isinstance(error, (errors.CheckViolation, errors.NotNullViolation)):
-        name = error.diag.constraint_name or error.diag.column_name or ""
-        column = name.removeprefix(f"{error.diag.table_name}_").removesuffix("_check")
-        return Invalid("a value is not allowed", {column: "this value is not allowed"})
+        return _not_allowed(error)
     if isinstance(error, errors.DataError):
         return Invalid("PostgreSQL cannot store a value", hint=(error.diag.message_primary or "").lower())
     if isinstance(error, _RETRY_ERRORS):
@@ -59,6 +57,15 @@ def translate_error(error: psycopg.Error, *, committing: bool = False) -> Threef
     if isinstance(error, (psycopg.OperationalError, psycopg.InterfaceError)):
         return ConnectionLost("the connection to the database was lost; nothing was changed", hint="try again")
     raise error
+
+
+def _not_allowed(error: psycopg.Error) -> Invalid:
+    name = error.diag.constraint_name or error.diag.column_name or ""
+    if name == "seat_locked":
+        hint = "unlock the seat on the page of an open incident"
+        return Invalid("this login is a locked extra seat", {"active": f"is locked: {hint}"}, hint=hint)
+    column = name.removeprefix(f"{error.diag.table_name}_").removesuffix("_check")
+    return Invalid("a value is not allowed", {column: "this value is not allowed"})
 
 
 def _duplicate(error: errors.UniqueViolation) -> ThreefoldError:

@@ -85,8 +85,15 @@ UNASSIGNED: Final = EventType(
     Channels(on_page=False),
     secondary=True,
 )
+AGREEMENT: Final = EventType(
+    "agreement",
+    "An agreement of the plan ends soon (administrators only)",
+    "An agreement of the plan {status}",
+    "{count} agreements of the plan end soon",
+    Channels(by_mail=True),
+)
 EVENT_TYPES: Final = {
-    each.name: each for each in (MENTION, ASSIGNED, CUSTOMER, ANSWER, NOTE, STATUS, ESCALATED, UNASSIGNED)
+    each.name: each for each in (MENTION, ASSIGNED, CUSTOMER, ANSWER, NOTE, STATUS, ESCALATED, UNASSIGNED, AGREEMENT)
 }
 
 
@@ -98,6 +105,8 @@ def headline(event: EventType, count: int, *, who: str | None, customer: str | N
 
 def link(event: EventType, kind: str, record: object, user: object) -> str:
     """The page of the record. For a bulk change (``record`` is None), the list that contains its records."""
+    if event is AGREEMENT:
+        return "/plan/agreements"
     if record is not None:
         return f"/records/{kind}/{record}"
     if event is ASSIGNED:

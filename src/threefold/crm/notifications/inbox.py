@@ -102,12 +102,14 @@ _NEWEST: Final = """
 """
 _BEFORE: Final = "AND (at, id) < ((SELECT at FROM crm.notifications WHERE id = %(before)s), %(before)s)"
 _DESCRIBED: Final = """
-    SELECT n.*, coalesce(q.subject, r.subject, a.name, c.full_name) AS title, {body} AS body, c.id AS contact_id,
-           c.full_name AS customer, actor.full_name AS who, u.full_name AS to_name, u.email AS to_address
+    SELECT n.*, coalesce(q.subject, r.subject, a.name, c.full_name, p.partner) AS title, {body} AS body,
+           c.id AS contact_id, c.full_name AS customer, actor.full_name AS who, u.full_name AS to_name,
+           u.email AS to_address
     FROM ({which}) n
     LEFT JOIN crm.queries q ON n.record_kind = 'queries' AND q.id = n.record_id
     LEFT JOIN crm.requests r ON n.record_kind = 'requests' AND r.id = n.record_id
     LEFT JOIN crm.accounts a ON n.record_kind = 'accounts' AND a.id = n.record_id
+    LEFT JOIN crm.plan_agreements p ON n.record_kind = 'plan_agreements' AND p.id = n.record_id
     LEFT JOIN crm.contacts c ON c.id = coalesce(q.contact_id, r.contact_id, n.record_id)
     LEFT JOIN LATERAL (SELECT body FROM crm.interactions WHERE id = n.interaction_id AND deleted_at IS NULL
                        UNION ALL SELECT body FROM crm.notes WHERE id = n.interaction_id AND deleted_at IS NULL

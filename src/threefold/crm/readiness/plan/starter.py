@@ -1,0 +1,120 @@
+"""The steps and scripts that a new plan can start with. Pure.
+
+The scripts state only what is true of every incident of their scenario. They promise no time and no outcome.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+LEAD: Final = "Incident lead"
+IT: Final = "IT"
+SERVICE: Final = "Customer service"
+COMMUNICATIONS: Final = "Communications"
+ROLES: Final = (LEAD, IT, SERVICE, COMMUNICATIONS)
+
+_CALL_BOARD: Final = (LEAD, "Call the board. If a member does not answer, call the substitute.")
+_SAFETY: Final = (LEAD, "Make sure that all people are safe. Call the emergency services if they are needed.")
+_SWITCH_CALLS: Final = (SERVICE, "Switch the calls to the second site, and make a test call.")
+_SEATS: Final = (SERVICE, "Call the partner for extra seats. Unlock the seats and hand out the invitations.")
+_TELL: Final = (COMMUNICATIONS, "Set the time of the next update, and tell the affected customers.")
+_CHECK: Final = (SERVICE, "Sign in, open a recent case and save a note, to check that work can go on.")
+_DAMAGE: Final = (LEAD, "Estimate the damage, and set a date for the review.")
+_STEPS: Final = {
+    "site-lost": (
+        _SAFETY,
+        _CALL_BOARD,
+        (
+            IT,
+            "Check that the second site has taken over. If it has not, start the failover or recover from the stores.",
+        ),
+        _CHECK,
+        _SWITCH_CALLS,
+        _SEATS,
+        _TELL,
+        (IT, "When the main site is back, plan the failback, and switch the calls back."),
+        _DAMAGE,
+    ),
+    "database-down": (
+        (IT, "Run threefold status, and find out whether the database, its machine or the network has failed."),
+        _CALL_BOARD,
+        (IT, "Restart the database, or fail over if that is faster."),
+        _CHECK,
+        (SERVICE, "Check the changes that were received while the system was down."),
+        _TELL,
+        _DAMAGE,
+    ),
+    "data-damaged": (
+        (IT, "Stop the program or import that damages the data. Set the CRM to read-only if the cause is unknown."),
+        _CALL_BOARD,
+        (IT, "Find out when the damage began and which records it affects."),
+        (IT, "Take back the faulty transactions, or recover a copy from before the damage."),
+        (SERVICE, "Check a sample of the repaired records."),
+        _TELL,
+        _DAMAGE,
+    ),
+    "attack": (
+        (IT, "Disconnect the affected machines from the network. Keep them and their logs as evidence."),
+        (LEAD, "Call the board by telephone. Do not use the company's e-mail or chat."),
+        (IT, "Revoke the affected devices, and change the passwords and access keys."),
+        (IT, "Recover to a time before the attack, on a clean machine."),
+        (LEAD, "Inform the police and the insurer. Check the deadline for reporting a data breach (GDPR: 72 hours)."),
+        _CHECK,
+        _TELL,
+        _DAMAGE,
+    ),
+    "centre-lost": (
+        _SAFETY,
+        _CALL_BOARD,
+        _SWITCH_CALLS,
+        _SEATS,
+        (SERVICE, "Tell the agents where to work, and answer the urgent cases first."),
+        _TELL,
+        (SERVICE, "When the contact centre is back, switch the calls back and lock the extra seats."),
+        _DAMAGE,
+    ),
+    "other": (
+        (LEAD, "Write down what happened, when it began, and what does not work."),
+        _CALL_BOARD,
+        (LEAD, "Decide by the priorities what comes back first, and give each task an owner."),
+        _TELL,
+        _DAMAGE,
+    ),
+}
+_SITUATIONS: Final = {
+    "site-lost": "Our main site is not available at the moment. We are moving our work to our second site.",
+    "database-down": "One of our systems is not available at the moment. We are working to bring it back.",
+    "data-damaged": "We have found a fault in some of our records, and we are correcting it.",
+    "attack": "We are investigating a security incident. We will never ask you for a password or a payment code.",
+    "centre-lost": "Our contact centre is not available at the moment. Other colleagues are taking over its calls.",
+    "other": "Our service is disrupted at the moment. We are working to restore it.",
+}
+_CALL: Final = """Hello {{name}}, thank you for calling.
+
+{situation}
+
+Our answer may take longer than usual. I will write down your request now, so you do not need to call again.
+
+Next update: {{next_update}}."""
+_MAIL: Final = """Dear {{name}},
+
+{situation}
+
+Our answers and deliveries may take longer than usual. You do not need to send your requests again. If something is \
+urgent, please reply to this e-mail.
+
+Next update: {{next_update}}.
+
+We are sorry for the inconvenience."""
+
+
+def steps_of(scenario: str) -> list[dict[str, str]]:
+    return [{"scenario": scenario, "owner": owner, "text": text} for owner, text in _STEPS[scenario]]
+
+
+def scripts_of(scenario: str) -> list[dict[str, str]]:
+    """A script for calls and one for e-mail."""
+    common, situation = {"scenario": scenario, "language": "en"}, _SITUATIONS[scenario]
+    call = {"channel": "call", "title": "Answer to a caller", "subject": ""}
+    mail = {"channel": "mail", "title": "First notice", "subject": "Service notice: {incident}"}
+    return [common | each | {"body": text.format(situation=situation)} for each, text in ((call, _CALL), (mail, _MAIL))]
