@@ -8,6 +8,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontext
 
 from threefold.bootstrap.alerts import channels_of, check_secrets
 from threefold.bootstrap.components import Components, primary_of
+from threefold.bootstrap.reports import schedule_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.monitoring.condition import WorkFailure
@@ -120,11 +121,11 @@ def _configure(monitor: SystemMonitor, settings: Settings) -> None:
     max_ages = {
         "snapshot": alerts.max_snapshot_age,
         "scrub": alerts.max_scrub_age,
-        "drill": alerts.max_drill_age,
         "upgrade": alerts.max_upgrade_age,
     }
     max_ages_s = {task: age.total_seconds() for task, age in max_ages.items()}
-    monitor.limits = MonitorLimits(alerts.delay.total_seconds(), alerts.refresh.total_seconds(), max_ages_s)
+    delay_s, refresh_s = alerts.delay.total_seconds(), alerts.refresh.total_seconds()
+    monitor.limits = MonitorLimits(delay_s, refresh_s, max_ages_s, schedule_of(settings))
     monitor.notifier.channels = channels_of(settings) if alerts.faults else {}
     monitor.source = _source_fault(settings) if monitor.notifier.channels else None
     try:

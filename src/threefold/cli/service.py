@@ -59,7 +59,7 @@ def install(
         list[str] | None,
         typer.Option(
             help="Only these roles, separated by commas: protect, standby, sentinel, source, crm, records, watch, "
-            "snapshot, prune, scrub.",
+            "plan, snapshot, prune, scrub, drill.",
             metavar="ROLES",
         ),
     ] = None,
@@ -77,9 +77,9 @@ def install(
 ) -> None:
     """Write the systemd units of a system, and enable and start them.
 
-    By default these are the DRaaS server, timers for snapshot, prune and scrub, and what the settings describe: a warm
-    standby, a managed source, the CRM. Variables for env: secrets come from /etc/threefold/NAME.env. A second run
-    restarts only the services whose units changed.
+    By default these are the DRaaS server, timers for snapshot, prune, scrub and drill, and what the settings describe:
+    a warm standby, a managed source, the CRM, the plan. Variables for env: secrets come from /etc/threefold/NAME.env. A
+    second run restarts only the services whose units changed.
 
     [bold]Examples:[/]
 

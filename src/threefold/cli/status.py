@@ -13,7 +13,7 @@ import typer
 from rich.console import RenderableType
 from rich.markup import escape
 
-from threefold.cli import source_view, status_alerts, status_check, status_sites, status_view
+from threefold.cli import source_view, status_alerts, status_check, status_drills, status_sites, status_view
 from threefold.cli.common import execute
 from threefold.cli.list_points import facts as points_facts
 from threefold.cli.options import AllSystems, KeyOptions, opens_the_stores
@@ -85,8 +85,8 @@ def _check(given: KeyOptions) -> int:
 async def _observe_and_assess(settings: Settings, opener: Opener | None) -> tuple[Observed, Assessment, datetime]:
     async with observing(settings, opener, ask=False) as observation:
         observed = await observation.run()
-    assessment = observed.assessment()
-    return observed, assessment, SystemClock().now()
+    now = SystemClock().now()
+    return observed, status_check.with_faults(observed.assessment(), status_drills.faults(settings, observed, now)), now
 
 
 async def _status(settings: Settings, output: Output, opener: Opener | None) -> None:
@@ -108,11 +108,13 @@ async def _status(settings: Settings, output: Output, opener: Opener | None) -> 
         **status_sites.facts(observed.sites, assessment),
         **protection_facts(observed.stores, assessment, now),
         **status_alerts.facts(watcher, now),
+        **status_drills.facts(settings, observed, now),
         **({"source": source_view.status_facts(observed.source)} if observed.source else {}),
     }
     output.result(
         facts,
         *_recovery_lines(extent, catalogue, trouble),
+        *status_drills.human(settings, observed, now),
         *status_sites.human(observed.sites),
         *status_alerts.human(watcher, now),
     )

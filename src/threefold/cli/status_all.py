@@ -17,7 +17,7 @@ from rich.console import RenderableType
 from rich.markup import escape
 
 from threefold.bootstrap.systems import load_system
-from threefold.cli import status_check
+from threefold.cli import status_check, status_drills
 from threefold.cli.common import execute
 from threefold.cli.find_settings import all_systems
 from threefold.cli.options import KeyOptions
@@ -28,6 +28,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.open_files import raise_open_file_limit
 from threefold.kernel.wrapped_keys import Opener
+from threefold.monitoring.faults import Finding
 from threefold.protect.protection import Assessment, Protection, Reason, StoreSeen
 from threefold.stores.clients import shared_clients
 
@@ -41,6 +42,7 @@ class _Row:
     assessment: Assessment
     stores: tuple[StoreSeen, ...] = ()
     active_site: str | None = None
+    drill_faults: tuple[Finding, ...] = ()
 
 
 def status_of_all(given: KeyOptions, *, check: bool) -> int:
@@ -59,8 +61,9 @@ def _check(given: KeyOptions) -> int:
         except ThreefoldError as error:
             text, code = status_check.failed(error.message), status_check.UNKNOWN
         else:
-            text = status_check.line_of_all({row.system: row.assessment for row in rows})
-            code = status_check.exit_code(rows[0].assessment)
+            systems = [(row.system, status_check.with_faults(row.assessment, row.drill_faults)) for row in rows]
+            systems.sort(key=lambda each: list(_COLOURS).index(each[1].protection))
+            text, code = status_check.line_of_all(dict(systems)), status_check.exit_code(systems[0][1])
     if given.output.as_json:
         given.output.result({"check": text, "exit_code": code})
     else:
@@ -92,10 +95,12 @@ async def _observe_all(files: Mapping[str, Path], opener: Opener | None) -> list
 
 
 async def _observe(name: str, file: Path, opener: Opener | None) -> _Row:
-    async with observing(load_system(name, file), opener, ask=False, one_of_many=True) as queries:
+    settings = load_system(name, file)
+    async with observing(settings, opener, ask=False, one_of_many=True) as queries:
         observed = await queries.run()
     active = observed.sites.active
-    return _Row(name, observed.assessment(), observed.stores, active.site if active else None)
+    faults = tuple(status_drills.faults(settings, observed, SystemClock().now()))
+    return _Row(name, observed.assessment(), observed.stores, active.site if active else None, faults)
 
 
 def _facts(rows: list[_Row]) -> dict[str, Any]:
@@ -128,7 +133,9 @@ def _reasons(rows: list[_Row]) -> list[str]:
     systems: dict[tuple[str, str], list[str]] = {}
     for row in rows:
         reasons = row.assessment.reasons
-        for reason in [each for each in reasons if each.protection is not Protection.DEGRADED] or reasons[:1]:
+        serious = [each for each in reasons if each.protection is not Protection.DEGRADED] or reasons[:1]
+        shown: list[Reason | Finding] = [*serious, *row.drill_faults]
+        for reason in shown:
             systems.setdefault((reason.text, reason.hint), []).append(row.system)
     lines = []
     for (text, hint), names in systems.items():

@@ -6,11 +6,13 @@ monitoring system can plot.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
 from threefold.cli.status_view import format_since
+from threefold.monitoring.faults import Finding
 from threefold.protect.beacon import LeaderStatus
 from threefold.protect.protection import Assessment, Protection, Reason, StoreSeen
 
@@ -26,6 +28,13 @@ _CODES: Final = {
 
 def exit_code(assessment: Assessment) -> int:
     return _CODES[assessment.protection][0]
+
+
+def with_faults(assessment: Assessment, faults: Iterable[Finding]) -> Assessment:
+    """Adds faults that do not affect the protection, such as an overdue drill. They turn OK into WARNING."""
+    reasons = tuple(Reason(Protection.DEGRADED, f"{each.text} (hint: {each.hint})", each.hint) for each in faults)
+    state = Protection.DEGRADED if reasons and assessment.protection is Protection.PROTECTED else assessment.protection
+    return replace(assessment, protection=state, reasons=(*assessment.reasons, *reasons))
 
 
 def line(

@@ -23,6 +23,7 @@ from threefold.cost.traffic_recorder import TrafficRecorder
 from threefold.failover.switching.steps import Switches
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.wrapped_keys import Opener
+from threefold.monitoring.stored_facts import Drills, StoreAccess, read_drills
 from threefold.protect.beacon import LEADER, LeaderStatus, decode_each
 from threefold.protect.primary_watch import PrimaryAnswer, PrimaryLink
 from threefold.protect.protection import Assessment, Commits, LeaderSeen, Protection, Reason, StoreSeen, assess
@@ -65,6 +66,7 @@ class Observed:
     upgrade: str = ""  # see `assess`
     source: CopyCondition | None = None
     held_back: Reason | None = None  # why no DRaaS server can lead
+    drills: Drills | None = None
 
     def assessment(self) -> Assessment:
         pending = self.leader is not None and self.leader.snapshot_pending
@@ -138,6 +140,7 @@ class StatusQueries:
             self._watcher_task = asyncio.create_task(self._read_watcher())
         snapshots = asyncio.create_task(self._before_deadline(self._count_snapshots(), None))
         upgrade = asyncio.create_task(self._read_upgrade())
+        drills = asyncio.create_task(self._read_drills()) if len(voters) - len(self._silent) >= QUORUM else None
         unknown_sites = Sites(None, Switches(), {}, {}, "too few stores answer")
         # The journal is read only from stores that have just answered. A longer deadline helps slow machines.
         if len(voters) - len(self._silent) >= QUORUM:
@@ -164,6 +167,7 @@ class StatusQueries:
             await self._before_deadline(upgrade, ""),
             source=await source,
             held_back=await self._before_deadline(self._held_back(dsn), None) if could_lead else None,
+            drills=await self._before_deadline(drills, None) if drills else None,
         )
 
     async def recovery_points(self, *, extend_deadline: bool) -> tuple[Extent | None, Catalogue]:
@@ -225,6 +229,13 @@ class StatusQueries:
     async def _read_upgrade(self) -> str:
         notice, _ = await find_notice(self._parts.stores, self._parts.keyring)
         return notice.sentence if notice.in_progress else ""
+
+    async def _read_drills(self) -> Drills | None:
+        parts = self._parts
+        try:
+            return await read_drills(StoreAccess(parts.stores, parts.keyring, parts.health, parts.clock))
+        except ThreefoldError:
+            return None
 
     async def _held_back(self, dsn: str) -> Reason | None:
         """A DRaaS server that waits for older processes has no epoch, and so no beacon that could say it."""

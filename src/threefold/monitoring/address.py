@@ -21,6 +21,7 @@ DEFAULT_PORTS: Final = {
     "records-serve": 9785,
     "records-watch": 9786,
     "source": 9787,
+    "plan-serve": 9788,
 }
 SPARE_PORTS: Final = range(11500, 12000)
 _ADDRESS: Final = re.compile(r"(\[[0-9a-fA-F:.]+\]|(?:[\w-]{1,63}\.)*[\w-]{1,63})(?::(\d{1,5}))?", re.ASCII)

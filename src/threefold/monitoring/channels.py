@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
-from concurrent.futures import Future
 from datetime import datetime
-from threading import Thread
+from functools import partial
 from typing import Final
 
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.webhook import NoAnswer, in_own_thread
 from threefold.monitoring.messages import Message, mass_change_message
 from threefold.records.alerts.beacon import Alert
 
@@ -25,14 +25,10 @@ async def deliver(channel: Channel, message: Message, now: datetime) -> str:
 
     Uses a thread of its own: receivers that hang would exhaust the event loop's pool, which the protection needs.
     """
-    outcome: Future[str] = Future()
-    outcome.set_running_or_notify_cancel()
-    Thread(target=lambda: outcome.set_result(_attempt(channel, message, now)), daemon=True).start()
     try:
-        async with asyncio.timeout(_DELIVERY_TIMEOUT_S):
-            return await asyncio.wrap_future(outcome)
-    except TimeoutError:
-        return f"no answer within {_DELIVERY_TIMEOUT_S:g} s"
+        return await in_own_thread(partial(_attempt, channel, message, now), _DELIVERY_TIMEOUT_S)
+    except NoAnswer as error:
+        return error.message
 
 
 def _attempt(channel: Channel, message: Message, now: datetime) -> str:

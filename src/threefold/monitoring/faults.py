@@ -11,6 +11,7 @@ from math import isinf
 from typing import Final
 
 from threefold.monitoring.condition import Condition
+from threefold.monitoring.stored_facts import Drills
 from threefold.protect.protection import Protection
 
 _STORE: Final = "store/"
@@ -18,7 +19,7 @@ _FIRST_TASK_GRACE_S: Final = 3600.0
 _TASK_HINTS: Final = {
     "snapshot": "threefold snapshot",
     "scrub": "threefold store scrub",
-    "drill": "threefold recover --into DIR --start --port 5433",
+    "drill": "threefold drill run",
 }
 
 
@@ -71,6 +72,17 @@ def of_tasks(ages_s: Mapping[str, float | None], max_ages_s: Mapping[str, float]
             yield Finding(task, True, f"a {task} is overdue: the newest is {_duration(age)} old", hint)
         else:
             yield Finding(task, False, f"the newest {task} is {_duration(age)} old")
+
+
+def of_failed_drill(drills: Drills | None) -> Iterator[Finding]:
+    """The fault lasts until a drill passes."""
+    if drills is None:
+        return
+    if failed := drills.history.failed:
+        text = f"a drill failed: report {failed.number} of {failed.began:%Y-%m-%d}, at step {failed.failure}"
+        yield Finding("drill-failed", True, text, "correct the cause, then: threefold drill run")
+    else:
+        yield Finding("drill-failed", False, "the newest drill passed")
 
 
 def of_upgrade(age_s: float | None, limit_s: float) -> Iterator[Finding]:

@@ -134,7 +134,17 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: '{{ $labels.system }}: a drill is overdue'
-          description: 'Run: threefold recover --into DIR --start --port 5433'
+          description: 'Run: threefold drill run'
+
+      - alert: ThreefoldDrillFailed
+        expr: |
+          max by (system) (threefold_drill_failed) > 0
+          or max by (system) (threefold:held{alert="DrillFailed"}) unless on (system) threefold_drill_failed
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.system }}: a drill failed'
+          description: 'For the step and the reason, run: threefold drill list'
 
       - alert: ThreefoldUpgradeUnfinished
         expr: |

@@ -13,9 +13,10 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.monitoring.stored_facts import (
     NEVER,
+    Drills,
     Snapshots,
     StoreAccess,
-    read_drill_time,
+    read_drills,
     read_scrub_time,
     read_snapshots,
     read_upgrade,
@@ -65,7 +66,7 @@ class SlowFacts:
         self.slot_bytes = Cached[float](clock)
         self._notice = Cached[UpgradeNotice](clock)
         self._scrub = Cached[float](clock)
-        self._drill = Cached[float](clock)
+        self.drills = Cached[Drills](clock)
 
     async def refresh(
         self, access: StoreAccess, read_slot: Callable[[], Awaitable[float | None]], interval_s: float
@@ -79,7 +80,7 @@ class SlowFacts:
             ),
             self._notice.refresh(lambda: read_upgrade(access), interval_s, force=bool(self.upgrade)),
             self._scrub.refresh(lambda: read_scrub_time(access), interval_s),
-            self._drill.refresh(lambda: read_drill_time(access), interval_s),
+            self.drills.refresh(lambda: read_drills(access), interval_s),
         )
 
     @property
@@ -100,7 +101,8 @@ class SlowFacts:
         """The age of the newest snapshot, scrub and drill. Infinite: there is none. None: unknown."""
         snapshots, now = self.snapshots.value, self._clock.now().timestamp()
         newest = max(snapshots.times, default=NEVER) if snapshots else None
-        times = {"snapshot": newest, "scrub": self._scrub.value, "drill": self._drill.value}
+        drills = self.drills.value
+        times = {"snapshot": newest, "scrub": self._scrub.value, "drill": drills.proven if drills else None}
         return {task: None if at is None else max(now - at, 0.0) for task, at in times.items()}
 
 

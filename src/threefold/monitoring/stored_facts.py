@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
-from datetime import datetime
+from datetime import UTC, datetime
 from math import inf
 from typing import Final
 
 from threefold.cost import traffic
+from threefold.drill.reports.schedule import History
+from threefold.drill.reports.stored import StoredReports
 from threefold.kernel.clock import Clock
 from threefold.kernel.keys import Keyring
 from threefold.kernel.majority import QUORUM
@@ -41,6 +43,23 @@ class Snapshots:
 
     keys: frozenset[str] | None
     times: tuple[float, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Drills:
+    """``recovered``: the Unix time at which `threefold recover --start` last succeeded."""
+
+    history: History
+    recovered: float
+
+    @property
+    def proven(self) -> float:
+        """The Unix time of the newest passed drill or recovery."""
+        return max(self.recovered, self.history.passed.began.timestamp() if self.history.passed else NEVER)
+
+    @property
+    def proven_at(self) -> datetime | None:
+        return None if self.proven == NEVER else datetime.fromtimestamp(self.proven, UTC)
 
 
 async def read_snapshots(access: StoreAccess, before: Snapshots | None) -> Snapshots | None:
@@ -82,13 +101,16 @@ async def read_scrub_time(access: StoreAccess) -> float | None:
     return await _newest_time(access, scrub_record.KEY, of_current) if time == NEVER else time
 
 
-async def read_drill_time(access: StoreAccess) -> float | None:
-    """When `threefold recover --start` last succeeded."""
+async def read_drills(access: StoreAccess) -> Drills | None:
+    """Raises Unavailable."""
 
     def times(body: bytes) -> list[str]:
         return [each.at for each in traffic.decode(body, "recover", access.keyring).recovered]
 
-    return await _newest_time(access, traffic.key_of("recover"), times)
+    recovered = await _newest_time(access, traffic.key_of("recover"), times)
+    if recovered is None:
+        return None
+    return Drills(await StoredReports(access.stores, access.keyring, access.clock).history(), recovered)
 
 
 async def read_upgrade(access: StoreAccess) -> UpgradeNotice | None:

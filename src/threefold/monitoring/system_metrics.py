@@ -28,6 +28,7 @@ SLOT = Metric("threefold_slot_retained_bytes", "WAL that the primary keeps for t
 OLDEST = Metric("threefold_oldest_recoverable_timestamp_seconds", "Unix time of the oldest snapshot.")
 AGES = {task: Metric(f"threefold_{task}_age_seconds", f"Age of the newest {task}; +Inf: none.") for task in _TASKS}
 MAX_AGES = {task: Metric(f"threefold_{task}_max_age_seconds", f"[alerts] max_{task}_age.") for task in _TASKS}
+DRILL_FAILED = Metric("threefold_drill_failed", "1 if a drill has failed, and none has passed since.")
 UPGRADE_AGE = Metric("threefold_upgrade_age_seconds", "How long an upgrade of PostgreSQL has paused fail-over.")
 UPGRADE_MAX_AGE = Metric("threefold_upgrade_max_age_seconds", "[alerts] max_upgrade_age.")
 FAILING_CHANNELS = Metric("threefold_alert_receivers_failing", "Receivers that do not accept a message about a fault.")
@@ -60,6 +61,8 @@ def of_slow_facts(facts: SlowFacts, max_ages_s: Mapping[str, float]) -> Iterator
     yield SLOT.of(facts.slot_bytes.value)
     snapshots = facts.snapshots.value
     yield OLDEST.of(min(snapshots.times, default=None) if snapshots else None)
+    drills = facts.drills.value
+    yield DRILL_FAILED.of(drills.history.failed is not None if drills else None)
     yield UPGRADE_AGE.of(facts.upgrade_age_s())
     yield UPGRADE_MAX_AGE.of(max_ages_s.get("upgrade"))
     for task, age in facts.ages_s().items():

@@ -13,6 +13,7 @@ from functools import partial
 from math import inf
 from typing import Final
 
+from threefold.drill.reports.schedule import DrillSchedule
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.metrics import Sample
@@ -36,11 +37,12 @@ _RECOVERED_AFTER_S: Final = 30.0  # work that has run for this time has overcome
 
 @dataclass(frozen=True, slots=True)
 class MonitorLimits:
-    """From [alerts]. ``max_ages_s``: by snapshot, scrub, drill and upgrade."""
+    """From [alerts]. ``max_ages_s``: by snapshot, scrub and upgrade. ``drills`` gives that of a drill."""
 
     delay_s: float = _MAX_INTERVAL_S
     refresh_s: float = SHORT_INTERVAL_S
     max_ages_s: Mapping[str, float] = field(default_factory=dict)
+    drills: DrillSchedule | None = None
 
 
 class SystemMonitor:
@@ -96,7 +98,7 @@ class SystemMonitor:
         yield system_metrics.UNPROTECTED.of(self._unprotected_s)
         yield system_metrics.UNPROTECTED_FOR.of(self._unprotected_for_s)
         yield from system_metrics.of_leader(self.feed, self._access, self._clock.monotonic())
-        yield from system_metrics.of_slow_facts(self._facts, self.limits.max_ages_s)
+        yield from system_metrics.of_slow_facts(self._facts, self._max_ages_s())
         yield system_metrics.FAILING_CHANNELS.of(len(self.notifier.failures.keys() & self.notifier.channels))
 
     def not_protecting(self) -> str:
@@ -130,9 +132,17 @@ class SystemMonitor:
         yield from faults.of_stores(condition, self.notifier.log.open_faults())
         # Only the leader: the caches of two processes would contradict each other for minutes.
         if self.feed.leads(self._clock.monotonic()):
-            yield from faults.of_tasks(self._facts.ages_s(), self.limits.max_ages_s)
+            yield from faults.of_tasks(self._facts.ages_s(), self._max_ages_s())
+            yield from faults.of_failed_drill(self._facts.drills.value)
             yield from faults.of_upgrade(self._facts.upgrade_age_s(), self.limits.max_ages_s.get("upgrade", 0.0))
             yield from self.source.findings if self.source else ()
+
+    def _max_ages_s(self) -> Mapping[str, float]:
+        schedule, drills = self.limits.drills, self._facts.drills.value
+        if schedule is None:
+            return self.limits.max_ages_s
+        limit_s = schedule.max_age_s(drills.proven_at if drills else None, self._clock.now())
+        return {**self.limits.max_ages_s, "drill": limit_s}
 
     def _led_site(self) -> str | None:
         return self.feed.status.site if self.feed.status and self.feed.leads(self._clock.monotonic()) else None

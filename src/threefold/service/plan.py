@@ -7,6 +7,7 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Final
 
+from threefold.bootstrap.calls import spool_folders
 from threefold.bootstrap.failover import data_dir_of, site_of
 from threefold.kernel.errors import BadInput, Fenced
 from threefold.postgres.conninfo import database_name
@@ -26,14 +27,17 @@ _ROLES: Final = {
     Role.CRM: ("CRM", "crm serve", ("crm",)),
     Role.RECORDS: ("records API", "records serve --api-only", (*_STORES, "records", "crm")),
     Role.WATCH: ("mass change alerts", "records watch", (*_STORES, "records", "alerts")),
+    Role.PLAN: ("disaster plan", "plan serve", (*_STORES, "crm", "calls")),
     Role.SNAPSHOT: ("daily snapshot", "snapshot", _STORES),
     Role.PRUNE: ("daily prune", "prune", _STORES),
     Role.SCRUB: ("monthly scrub", "store scrub --rate 20MB/s", _STORES),
+    Role.DRILL: ("drill, when it is due", "drill run --if-due", _STORES),
 }
 _SCHEDULES: Final = {
     Role.SNAPSHOT: Schedule("*-*-* 00:00", spread="4h", retry="15min"),
     Role.PRUNE: Schedule("*-*-* 05:00", spread="2h", retry="1h"),
     Role.SCRUB: Schedule("*-*-01 08:00", spread="1d", retry="1d"),
+    Role.DRILL: Schedule("*-*-* 01:00", spread="3h", retry=None),  # the command decides when to try again
 }
 _SLOW_WATCHDOG_S: Final = 300  # these processes delete and scan large folders between two iterations of the event loop
 
@@ -65,6 +69,7 @@ def _roles(system: SystemSettings, chosen: Sequence[Role]) -> list[Role]:
         Role.SOURCE: settings.source,
         Role.CRM: settings.crm,
         Role.RECORDS: settings.crm and settings.crm.records_url,
+        Role.PLAN: "plan" in settings.model_fields_set,
     }
     roles = set(chosen) or {Role.PROTECT, *_SCHEDULES, *(role for role, setting in implied.items() if setting)}
     if Role.PROTECT in roles and _has_agent(settings):
@@ -103,6 +108,10 @@ def _service(system: SystemSettings, role: Role, site: str | None) -> Service:
             return _source(service, system, settings)
         case Role.RECORDS:
             return _records(service, system, settings)
+        case Role.PLAN:
+            return _plan(service, system, settings)
+        case Role.DRILL:
+            return _drill(service, system, settings)
         case _:
             return service
 
@@ -162,6 +171,23 @@ def _records(service: Service, system: SystemSettings, settings: Settings) -> Se
         files=(system.path(own.audit),),
         watchdog_s=_SLOW_WATCHDOG_S,
     )
+
+
+def _plan(service: Service, system: SystemSettings, settings: Settings) -> Service:
+    tls_files = (system.path(path) for path in (settings.plan.tls_certificate, settings.plan.tls_key) if path)
+    return replace(
+        service,
+        reads=(*service.reads, *tls_files),
+        folders=tuple(spool_folders(settings)[:1]) if "calls" in settings.model_fields_set else (),
+        port=int(settings.plan.listen.rpartition(":")[2]),
+    )
+
+
+def _drill(service: Service, system: SystemSettings, settings: Settings) -> Service:
+    """The copy is isolated in namespaces of its own."""
+    work_dir = (system.path(settings.drill.work_dir),) if settings.drill.work_dir else ()
+    reports = system.path(settings.drill.reports) / settings.system.name
+    return replace(service, folders=(reports, *work_dir), namespaces=("user", "net", "mnt", "pid"))
 
 
 def _merge(role: Role, services: Sequence[Service], systems_dir: Path) -> Service:

@@ -17,9 +17,11 @@ class Role(StrEnum):
     CRM = "crm"
     RECORDS = "records"
     WATCH = "watch"
+    PLAN = "plan"
     SNAPSHOT = "snapshot"
     PRUNE = "prune"
     SCRUB = "scrub"
+    DRILL = "drill"
     STORAGE = "storage"
 
 

@@ -75,7 +75,8 @@ def _target_name(unit: InstalledUnit) -> str:
     if unit.role is Role.STORAGE:
         command = values_of(unit.text, "ExecStart")
         return f"storage-{command[command.index('--listen') + 1].rpartition(':')[2]}"
-    process = {Role.RECORDS: "records-serve", Role.WATCH: "records-watch"}.get(unit.role, unit.role)
+    processes = {Role.RECORDS: "records-serve", Role.WATCH: "records-watch", Role.PLAN: "plan-serve"}
+    process = processes.get(unit.role, unit.role)
     return f"{process}-{unit.system or 'all'}"
 
 

@@ -28,7 +28,6 @@ _SANDBOX: Final = (
     "ProtectKernelModules=yes",
     "ProtectKernelTunables=yes",
     "RestrictAddressFamilies=AF_UNIX AF_INET AF_INET6 AF_NETLINK",
-    "RestrictNamespaces=yes",
     "RestrictRealtime=yes",
     "RestrictSUIDSGID=yes",
     "LockPersonality=yes",
@@ -60,11 +59,14 @@ class Runtime:
 
 @dataclass(frozen=True, slots=True)
 class Schedule:
-    """When a job runs, in the notation of systemd.time(7). ``spread``: the jobs of many systems start within it."""
+    """When a job runs, in the notation of systemd.time(7). ``spread``: the jobs of many systems start within it.
+
+    ``retry``: the pause before a failed job is started again. None: it waits for the timer.
+    """
 
     calendar: str
     spread: str
-    retry: str
+    retry: str | None
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,6 +87,7 @@ class Service:
     starts_postgres: bool = False
     reloads: bool = False
     port: int | None = None
+    namespaces: tuple[str, ...] = ()  # the kinds that it may create
     final_exit_code: int | None = None  # no restart follows it
 
     @property
@@ -128,6 +131,7 @@ def _service(service: Service, runtime: Runtime) -> Iterator[str]:
         yield "EnvironmentFile=-" + _literal(glob.escape(str(path)).replace("\\", "\\\\"))
     yield from (f"ReadWritePaths={_word(f'-{path}')}" for path in writable)
     yield from _SANDBOX
+    yield f"RestrictNamespaces={' '.join(service.namespaces) or 'yes'}"
     if service.port and service.port < 1024:
         yield from ("CapabilityBoundingSet=CAP_NET_BIND_SERVICE", "AmbientCapabilities=CAP_NET_BIND_SERVICE")
     elif runtime.user != "root":  # root starts PostgreSQL as another user, which needs capabilities
@@ -151,7 +155,10 @@ def _server(service: Service, runtime: Runtime) -> Iterator[str]:
 
 
 def _job(schedule: Schedule) -> Iterator[str]:
-    yield from ("Type=exec", "Restart=on-failure", f"RestartSec={schedule.retry}", "Nice=10")
+    yield "Type=exec"
+    if schedule.retry:
+        yield from ("Restart=on-failure", f"RestartSec={schedule.retry}")
+    yield "Nice=10"
 
 
 def _timer(service: Service, schedule: Schedule) -> Iterator[str]:

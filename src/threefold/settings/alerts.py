@@ -79,8 +79,10 @@ class Alerts(Section):
     max_scrub_age: Duration = Field(
         default=timedelta(days=40), description="A scrub is overdue after this time, by default 40d. 0s: never."
     )
-    max_drill_age: Duration = Field(
-        default=timedelta(days=100), description="A drill is overdue after this time, by default 100d. 0s: never."
+    max_drill_age: Duration | None = Field(
+        default=None,
+        description="A drill is overdue this long after the last passed one. 0s: never. Absent: two days after it is "
+        "due by [drill].",
     )
     max_upgrade_age: Duration = Field(
         default=timedelta(hours=6),
