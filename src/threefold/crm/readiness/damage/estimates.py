@@ -51,9 +51,9 @@ async def for_plan(connection: Connection, seconds: int) -> Damage:
     return Damage(found, await _with_merges(connection, await _compute(connection, found)))
 
 
-async def for_incident(connection: Connection, incident_id: UUID) -> Damage:
-    """Raises NotFound. It only reads, so it works on a standby."""
-    found = await situation.of_incident(connection, incident_id)
+async def for_incident(connection: Connection, incident_id: UUID, now: datetime | None = None) -> Damage:
+    """It only reads, so it works on a standby. ``now``: see `situation.of_incident`. Raises NotFound."""
+    found = await situation.of_incident(connection, incident_id, now)
     fixed: list[Row] = []
     if found.times.final:
         fixed = await (await connection.execute(_FIXED, {"incident": incident_id, "limit": _MAX_LISTED})).fetchall()

@@ -97,10 +97,11 @@ async def of_plan(connection: Connection, seconds: int) -> Situation:
     return Situation(None, times, Scope(), company, office, has_data, {}, own, await entered.costs(connection, None))
 
 
-async def of_incident(connection: Connection, incident: UUID) -> Situation:
-    """Raises NotFound."""
+async def of_incident(connection: Connection, incident: UUID, now: datetime | None = None) -> Situation:
+    """``now``: the time up to which an open incident counts; by default the database's. Raises NotFound."""
     cursor = await connection.execute(
-        "SELECT state, began_at, restored_at, resolved_at, now() AS now FROM crm.incidents WHERE id = %s", [incident]
+        "SELECT state, began_at, restored_at, resolved_at, coalesce(%s, now()) AS now FROM crm.incidents WHERE id = %s",
+        [now, incident],
     )
     row = await cursor.fetchone()
     if row is None:

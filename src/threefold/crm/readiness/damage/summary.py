@@ -6,6 +6,7 @@ These copies go where no erasure reaches them, so they have sums alone: no custo
 from __future__ import annotations
 
 from collections.abc import Mapping
+from datetime import datetime
 from typing import Any, Final
 from uuid import UUID
 
@@ -53,9 +54,9 @@ async def figures(connection: Connection, incident_id: UUID) -> dict[str, Any]:
     }
 
 
-async def section(connection: Connection, incident_id: UUID) -> Section:
-    """Raises NotFound."""
-    damage = await estimates.for_incident(connection, incident_id)
+async def section(connection: Connection, incident_id: UUID, now: datetime | None = None) -> Section:
+    """``now``: the time up to which an open incident counts; by default the database's. Raises NotFound."""
+    damage = await estimates.for_incident(connection, incident_id, now)
     estimate = damage.estimate
     if estimate is None:
         return Section(_TITLE, (Paragraph(_NO_DATA), *_actual_costs(damage)))
