@@ -91,12 +91,12 @@ async def _events(request: Request, ctx: RequestContext, case: UUID | None) -> A
                 yield presence
             next_change = next_change or asyncio.ensure_future(anext(changes))
             done, _ = await asyncio.wait([next_change], timeout=SITE_CHECK_SECONDS)
+            quiet_seconds += 0.0 if done else SITE_CHECK_SECONDS
+            now = _site(request, ctx)  # also after a change: on a busy day the wait never times out
+            if quiet_seconds >= HEARTBEAT_SECONDS or _state(now) != _state(last_sent):
+                quiet_seconds, last_sent = 0.0, now
+                yield _event(now)
             if not done:
-                quiet_seconds += SITE_CHECK_SECONDS
-                now = _site(request, ctx)
-                if quiet_seconds >= HEARTBEAT_SECONDS or _state(now) != _state(last_sent):
-                    quiet_seconds, last_sent = 0.0, now
-                    yield _event(now)
                 continue
             try:
                 kind, record = next_change.result()
@@ -126,4 +126,4 @@ def _event(site: dict[str, Any]) -> bytes:
 
 def _state(site: dict[str, Any]) -> tuple[Any, ...]:
     """The parts of the site's state whose change is sent immediately. The data's age waits for the heartbeat."""
-    return site["state"], site["writes"], site.get("lacking")
+    return site["state"], site["writes"], site.get("lacking"), site.get("incidents")

@@ -8,8 +8,31 @@ This module does no input or output.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
-from typing import Any
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass
+from typing import Any, Final
+
+# The server monitor sends this query with each check. Real incidents come before exercises.
+OPEN_INCIDENTS: Final = b"""
+    SELECT json_agg(i) FROM (
+        SELECT id, title, scenario, exercise, next_update_at FROM crm.incidents
+        WHERE state = 'open' AND duplicate_of IS NULL ORDER BY exercise, began_at DESC, id LIMIT 5) i"""
+
+
+@dataclass(frozen=True, slots=True)
+class OpenIncident:
+    """What the banner shows. A page reloads its scripts when any field changes."""
+
+    id: str
+    title: str
+    scenario: str
+    exercise: bool
+    next_update_at: str | None
+
+
+def open_incidents(row: Mapping[str, Any] | None) -> tuple[OpenIncident, ...]:
+    """``row``: has the result of `OPEN_INCIDENTS` in its column ``incidents``."""
+    return tuple(OpenIncident(**each) for each in (row or {}).get("incidents") or ())
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,6 +45,7 @@ class ServingSite:
     ``read_only``: the reason, if an administrator has switched off changes.
     ``reachable``: a database answers.
     ``lacking``: the missing parts of the protection, as text. Only employees see it.
+    ``incidents``: the open incidents. Only employees see them.
     """
 
     name: str = "this machine"
@@ -33,6 +57,7 @@ class ServingSite:
     read_only: str = ""
     reachable: bool = True
     lacking: str = ""
+    incidents: tuple[OpenIncident, ...] = ()
 
     @property
     def writes(self) -> str:
@@ -95,7 +120,7 @@ class ServingSite:
         if customer:
             return {"state": self.state, "words": "", "line": self.customer_line, "writes": self.writes}
         data = {"state": self.state, "words": self.words, "line": self.line, "writes": self.writes}
-        return {**data, "lacking": self.lacking}
+        return {**data, "lacking": self.lacking, "incidents": [asdict(each) for each in self.incidents]}
 
 
 def span(seconds: int) -> str:

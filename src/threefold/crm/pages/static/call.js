@@ -22,6 +22,8 @@
   const noteChoices = () => {
     form.elements.about.disabled = Boolean(chosenIssue());
     form.elements.choices.value = `${form.querySelector("[name=contact_id]:checked")?.value ?? ""} ${chosenIssue()}`;
+    const choice = { contact: chosenContact() ?? "", case: chosenIssue().split(":").slice(0, 2).join(":") };
+    form.dispatchEvent(new CustomEvent("threefold:caller", { bubbles: true, detail: choice })); // for incident-scripts.js
   };
 
   // Select an earlier choice again, also if the list no longer has it or cannot be read.

@@ -30,6 +30,18 @@
     return [...document.querySelectorAll("[data-live]")].filter((region) => region.dataset.live.split(/\s+/).some((name) => nameSet.has(name)));
   };
 
+  // The banner changes only with its text, so that a screen reader does not repeat it with each heartbeat.
+  const showIncidents = (incidents) => {
+    const banner = document.querySelector("[data-incidents]");
+    if (!banner) return;
+    const links = incidents.map(({ id, title, exercise }) =>
+      Object.assign(document.createElement("a"), { href: `/incidents/${id}`, textContent: `${exercise ? "Exercise" : "Incident"}: ${title}` }));
+    const text = (elements) => [...elements].map((link) => link.href + link.textContent).join();
+    if (text(links) !== text(banner.children)) banner.replaceChildren(...links);
+    banner.hidden = !links.length;
+    document.dispatchEvent(new CustomEvent("threefold:incidents", { detail: incidents }));
+  };
+
   let writeMode = "";
   const showSiteStatus = (site) => {
     if (writeMode && writeMode !== site.writes) document.dispatchEvent(new Event("threefold:site"));
@@ -46,6 +58,7 @@
       banner.hidden = !site.lacking;
       banner.querySelector("[data-lacking-line]").textContent = site.lacking;
     }
+    showIncidents(site.incidents ?? []);
   };
 
   const showPresence = (people) => document.dispatchEvent(new CustomEvent("threefold:presence", { detail: people }));

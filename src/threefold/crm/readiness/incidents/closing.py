@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-from datetime import datetime
 from uuid import UUID
 
 from threefold.crm.model.errors import Conflict
-from threefold.crm.readiness.damage import estimates
 from threefold.crm.readiness.incidents import tables, timeline
 from threefold.crm.readiness.outreach import summary as outreach
-from threefold.crm.readiness.plan.reading import read_plan
-from threefold.crm.readiness.plan.seats import lock_seats
+from threefold.crm.readiness.plan.export import objectives
 from threefold.crm.request_context import Connection, Tx
 
 
@@ -35,16 +32,9 @@ async def resolve(tx: Tx, incident_id: UUID, note: str = "", *, anyway: bool = F
     if unfinished and not anyway:
         raise Conflict(" ".join(unfinished).rstrip("."), hint="finish that first, or choose “Resolve anyway”")
     # The review is measured against today's objectives, also after the plan has changed.
-    data = {"objectives": (await read_plan(tx.connection)).objectives}
+    data = {"objectives": await objectives(tx.connection)}
     await tables.add_entry(tx, incident["id"], "resolved", " ".join(["Resolved.", note, *unfinished]).strip(), data)
-    await mark_resolved(tx, incident["id"], tx.now)
-
-
-async def mark_resolved(tx: Tx, incident_id: UUID, at: datetime) -> None:
-    """Set the state, lock the extra seats, and fix the estimate of the damage."""
-    for each in await tables.set_state(tx, incident_id, "resolved", at):
-        await lock_seats(tx, each)
-    await estimates.fix(tx, incident_id)
+    await timeline.mark_resolved(tx, incident["id"], tx.now)
 
 
 async def reopen(tx: Tx, incident_id: UUID) -> None:

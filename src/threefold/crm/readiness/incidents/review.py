@@ -8,10 +8,9 @@ from typing import Any
 
 from threefold.crm.readiness.damage import summary as damage
 from threefold.crm.readiness.incidents import printed, steps, timeline
-from threefold.crm.readiness.incidents.entries import storable
 from threefold.crm.readiness.incidents.measures import Measures, measure
 from threefold.crm.readiness.outreach import summary as outreach
-from threefold.crm.readiness.plan.reading import read_plan
+from threefold.crm.readiness.plan import export as plan
 from threefold.crm.request_context import Connection, Row
 from threefold.printing.document import Document, Section
 
@@ -27,7 +26,7 @@ class Review:
 
 async def read(connection: Connection, incident: Row, objectives: Mapping[str, int | None] | None = None) -> Review:
     """``objectives``: those of the plan, if the caller has read them."""
-    objectives = (await read_plan(connection)).objectives if objectives is None else objectives
+    objectives = await plan.objectives(connection) if objectives is None else objectives
     entries = await timeline.entries_of(connection, incident["id"])
     told = await outreach.figures(connection, incident["id"])
     actions = await steps.steps_of(connection, incident["id"], of_review=True)
@@ -35,11 +34,11 @@ async def read(connection: Connection, incident: Row, objectives: Mapping[str, i
 
 
 async def figures(connection: Connection, incident: Row) -> dict[str, Any]:
-    """The review for JSON."""
+    """The review as plain data."""
     review = await read(connection, incident)
     measures = review.measures
-    found = {
-        "incident": {name: incident[name] for name in ("id", "title", "scenario", "state", "exercise", "began_at")},
+    return {
+        "incident": facts(incident),
         "times": {name: asdict(each) for name, each in measures.times.items()},
         "objectives": {name: getattr(measures, name) for name in ("rto_seconds", "rto_met", "rpo_seconds", "rpo_met")},
         "lost": asdict(measures.loss),
@@ -47,9 +46,17 @@ async def figures(connection: Connection, incident: Row) -> dict[str, Any]:
         "damage": await damage.figures(connection, incident["id"]),
         "causes": incident["causes"],
         "went_well": incident["went_well"],
-        "actions": [{name: row[name] for name in ("text", "owner", "due_on", "done_at")} for row in review.actions],
+        "steps": [_step(row) for row in await steps.steps_of(connection, incident["id"])],
+        "actions": [_step(row) for row in review.actions],
     }
-    return dict(storable(found))
+
+
+def facts(incident: Row) -> dict[str, Any]:
+    return {name: incident[name] for name in ("id", "title", "scenario", "state", "exercise", "began_at")}
+
+
+def _step(row: Row) -> dict[str, Any]:
+    return {name: row[name] for name in ("id", "text", "owner", "due_on", "done_at")}
 
 
 async def document(connection: Connection, review: Review, estimate: Section, *, with_timeline: bool) -> Document:

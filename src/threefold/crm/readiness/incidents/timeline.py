@@ -7,15 +7,18 @@ any order and more than once. An entry is kept even if its incident is not opene
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
+from datetime import datetime
 from typing import Any
 from uuid import UUID
 
+from threefold.crm.readiness.damage import estimates
 from threefold.crm.readiness.incidents import opening, tables
 from threefold.crm.readiness.incidents.entries import CallState, call_state, row_of, time_of
 from threefold.crm.readiness.incidents.tables import add_entry
+from threefold.crm.readiness.plan.seats import lock_seats
 from threefold.crm.request_context import Connection, Row, Tx
 
-__all__ = ["add_entry", "calls", "entries_of", "file_entries"]
+__all__ = ["add_entry", "calls", "entries_of", "file_entries", "mark_resolved"]
 
 
 async def entries_of(connection: Connection, incident_id: UUID) -> list[Row]:
@@ -69,14 +72,19 @@ async def _apply(tx: Tx, incident_id: UUID, filed: list[Row]) -> None:
 
 
 async def _apply_state(tx: Tx, incident: Row) -> None:
-    from threefold.crm.readiness.incidents import closing  # noqa: PLC0415 - the seats, which it locks, add entries
-
     entries = await entries_of(tx.connection, incident["id"])
     last = [each for each in entries if each["kind"] in {"resolved", "reopened"}][-1]
     if last["kind"] == "reopened":
         await tables.set_state(tx, incident["id"], "open", None)
     elif incident["state"] == "open":
-        await closing.mark_resolved(tx, incident["id"], last["at"])
+        await mark_resolved(tx, incident["id"], last["at"])
+
+
+async def mark_resolved(tx: Tx, incident_id: UUID, at: datetime) -> None:
+    """Set the state, lock the extra seats, and fix the estimate of the damage."""
+    for each in await tables.set_state(tx, incident_id, "resolved", at):
+        await lock_seats(tx, each)
+    await estimates.fix(tx, incident_id)
 
 
 def _new_incident(opened: Row) -> opening.NewIncident:

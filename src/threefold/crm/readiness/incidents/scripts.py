@@ -1,0 +1,83 @@
+"""The approved scripts of the open incidents, filled in for one customer."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from datetime import datetime, tzinfo
+from typing import Final
+from uuid import UUID
+
+from psycopg import sql
+
+from threefold.crm.readiness.incidents import incidents
+from threefold.crm.readiness.plan.placeholders import PLACEHOLDERS, fill
+from threefold.crm.readiness.plan.scripts import approved_scripts
+from threefold.crm.request_context import Connection, Row
+
+_MAX_INCIDENTS: Final = 5
+_CONTACT: Final = """
+    SELECT c.full_name, c.phone, c.email, c.language, a.name AS company
+    FROM crm.contacts c LEFT JOIN crm.accounts a ON a.id = c.account_id AND a.deleted_at IS NULL
+    WHERE c.id = %s AND c.deleted_at IS NULL"""
+_CASE: Final = sql.SQL("""
+    SELECT c.contact_id, c.subject AS issue, p.name AS product
+    FROM crm.{} c LEFT JOIN crm.products p ON p.id = c.product_id WHERE c.id = %s AND c.deleted_at IS NULL""")
+
+
+@dataclass(frozen=True, slots=True)
+class IncidentScripts:
+    """``scripts``: with ``text``, in which a value that is not known is a gap such as ``[first name]``."""
+
+    incident: Row
+    language: str
+    scripts: list[Row]
+
+
+async def customer_of(connection: Connection, contact: UUID | None, kind: str, case: UUID | None) -> Row:
+    """What scripts can say about a contact, or about a case of the type ``kind`` and its contact."""
+    found: Row = {}
+    if case is not None:
+        found = await (await connection.execute(_CASE.format(sql.Identifier(kind)), (case,))).fetchone() or {}
+    if contact := found.get("contact_id", contact):
+        found |= await (await connection.execute(_CONTACT, (contact,))).fetchone() or {}
+    return found
+
+
+async def for_customer(connection: Connection, customer: Row, channel: str, zone: tzinfo) -> list[IncidentScripts]:
+    """``channel``: empty for all. ``zone``: of the time of the next update."""
+    found = []
+    language = customer.get("language", "")
+    for incident in await incidents.listed(connection, _MAX_INCIDENTS, only_open=True):
+        values = _values(incident, customer, zone)
+        scripts = in_language(await approved_scripts(connection, incident["scenario"], channel), language)
+        filled = [script | {"text": fill(script["body"], values)} for script in scripts]
+        found.append(IncidentScripts(incident, language, filled))
+    return found
+
+
+def in_language(scripts: Sequence[Row], language: str) -> list[Row]:
+    """For each channel the scripts in the language, else those in English, else all. All for an unknown customer."""
+
+    def rank(script: Row) -> int:
+        own, wanted = (each.lower().replace("_", "-") for each in (script["language"], language))
+        return [own == wanted, own.split("-")[0] == wanted.split("-")[0], own.startswith("en"), True].index(True)
+
+    best: dict[str, int] = {}
+    for script in scripts:
+        best[script["channel"]] = min(rank(script), best.get(script["channel"], rank(script)))
+    return [script for script in scripts if not language or rank(script) == best[script["channel"]]]
+
+
+def _values(incident: Row, customer: Row, zone: tzinfo) -> dict[str, str]:
+    name = customer.get("full_name", "")
+    if name in (customer.get("phone"), customer.get("email")):  # a caller who gave no name
+        name = ""
+    promised: datetime | None = incident["next_update_at"]
+    known = customer | {
+        "name": name,
+        "first_name": name.partition(" ")[0],
+        "incident": incident["title"],
+        "next_update": promised and f"{promised.astimezone(zone):%Y-%m-%d %H:%M %Z}",
+    }
+    return {key: known.get(key) or f"[{key.replace('_', ' ')}]" for key in PLACEHOLDERS}
