@@ -12,12 +12,14 @@ from typing import Any
 from urllib.parse import urlencode
 from uuid import UUID, uuid4
 
+import psycopg
 import pytest
 import pytest_asyncio
 from pypdf import PdfReader
 from tests.crm import EMPLOYEE, Crm, crm, customer
 from tests.crm_statements import Answer, World, recorded, world
 from tests.incident_samples import entry, site_failure, write_plan
+from tests.pair import pair
 
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.errors import Conflict, Invalid
@@ -25,7 +27,10 @@ from threefold.crm.pages.readiness import incident_changes, incident_review
 from threefold.crm.pages.readiness import incidents as incident_pages
 from threefold.crm.readiness.export import Estimates, export
 from threefold.crm.readiness.incidents import timeline
-from threefold.kernel.errors import NotFound
+from threefold.crm.sql.database import Database
+from threefold.crm.sql.migrate import migrate
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import NotFound, Unavailable
 from threefold.printing.document import Document
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -107,6 +112,14 @@ async def test_an_invalid_entry_does_not_hold_up_the_others(env: Crm, pages: Wor
     assert "Another disruption" in await text(pages, f"/incidents/{incident}")
 
 
+async def test_a_site_that_comes_back_by_itself_restores_the_service(env: Crm, pages: World) -> None:
+    incident, began = uuid4(), ago(10)
+    back = entry(incident, began + timedelta(seconds=90), "note", "North answers again.", recovered="north")
+    await file(env, back, *site_failure(incident, began)[:2])
+    found = await review(pages, incident)
+    assert (found["times"]["restored"]["seconds"], found["objectives"]["rto_met"]) == (90, False)
+
+
 @pytest.mark.parametrize("facts", [{"durability": "async"}, {"durability": None}, {"without_quorum": "spool"}])
 async def test_no_loss_is_claimed_only_with_the_facts(env: Crm, pages: World, facts: dict[str, Any]) -> None:
     incident = uuid4()
@@ -129,8 +142,12 @@ async def test_one_disaster_has_one_page(env: Crm, pages: World, hand_first: boo
     assert all(words in page for words in ("Smoke in the hall", "From the second site", "Call the board"))
     assert (await review(pages, automatic))["times"]["restored"]["seconds"] == 14
     await post(pages, f"/incidents/{kept}/resolve", anyway="true")
+    estimates: Estimates = {}
     async with env.database.read() as connection:
-        both = (await export(connection))["incidents"]
+        await export(connection, estimates)
+        await file(env, entry(automatic, datetime.now(UTC), "note", "Late"))
+        both = (await export(connection, estimates))["incidents"]
+    assert both[0]["entries"][-1]["text"] == "Late"
     assert [(each["state"], each["duplicate_of"]) for each in both] == [("resolved", None), ("resolved", kept)]
     assert (await pages.ask("GET", f"/incidents/{both[1]['id']}")).headers["location"] == f"/incidents/{kept}"
 
@@ -270,12 +287,12 @@ async def test_the_export_is_equal_for_equal_data_and_names_no_customer(env: Crm
     estimates: Estimates = {}
     async with env.database.read() as connection:
         first = await export(connection, estimates)
-        quarter_hour = estimates[incident][0]
+        quarter_hour = estimates[incident].key
         await asyncio.sleep(1.1)
         uncached = await export(connection)
         with recorded() as statements:
             second = await export(connection, estimates)
-    if estimates[incident][0] == quarter_hour:
+    if estimates[incident].key == quarter_hour:
         assert first == uncached == second == json.loads(json.dumps(first))
         assert not [each for each in statements if "crm.deals" in each.text]
     assert [UUID(each["id"]) for each in first["incidents"]] == [incident]
@@ -294,3 +311,26 @@ async def test_customers_find_nothing_of_incidents(env: Crm, pages: World) -> No
         for method, path in (*targets, ("GET", "/api/v1/incidents"), ("GET", f"/api/v1/incidents/{incident}/review")):
             with pytest.raises(NotFound):
                 await portal.ask(method, path)
+
+
+@pytest.mark.long
+async def test_the_pages_and_the_export_work_on_a_standby() -> None:
+    incident = uuid4()
+    async with pair() as servers, Database(servers.dsn(), SystemClock(), size=2) as database:
+        with psycopg.connect(servers.primary.dsn()) as connection:
+            migrate(connection)
+        await write_plan(database)
+        async with database.write(SYSTEM) as tx:
+            await timeline.file_entries(tx, site_failure(incident, ago(10)))
+        await servers.caught_up()
+        servers.primary.server.kill()
+        await database.watch.check()
+        async with world(database, EMPLOYEE) as standby:
+            for path in ("", "/scripts", *(f"/{incident}{part}" for part in ("", "/review", "/resolve", "/head"))):
+                assert "North is lost" in await text(standby, f"/incidents{path}")
+            assert (await standby.ask("GET", f"/incidents/{incident}/report.pdf")).body.startswith(b"%PDF")
+            with pytest.raises(Unavailable):
+                await post(standby, f"/incidents/{incident}/entries", kind="note", text="Not now")
+        async with database.read() as reader:
+            assert len((await export(reader))["incidents"]) == 1
+        await database.watch.close()

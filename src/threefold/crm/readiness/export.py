@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
+from dataclasses import dataclass, field
 from typing import Any, Final
 from uuid import UUID
 
@@ -24,18 +25,31 @@ _CURRENT: Final = """
         SELECT i.id FROM crm.incidents i, LATERAL (SELECT max(at) FROM crm.incident_entries WHERE incident_id = i.id) e
         WHERE state <> 'open' AND duplicate_of IS NULL AND e.max > now() - interval '30 days'
         ORDER BY e.max DESC, i.id LIMIT 5)
-    SELECT *, date_bin('15 minutes', now(), '2000-01-01Z') AS quarter_hour FROM crm.incidents
+    SELECT *, date_bin('15 minutes', now(), '2000-01-01Z') AS quarter_hour, (
+        SELECT count(*) FROM crm.incident_entries
+        WHERE incident_id = ANY (ARRAY(SELECT id FROM crm.incidents WHERE i.id IN (id, duplicate_of)))) AS entries
+    FROM crm.incidents i
     WHERE duplicate_of IS NULL AND (state = 'open' OR id IN (TABLE recent)) ORDER BY began_at DESC, id"""
 
-# The section about the damage of each incident, with the state of the incident that it was computed for.
-Estimates = dict[UUID, tuple[tuple[object, ...], Section]]
+
+@dataclass(slots=True)
+class _Kept:
+    """``key``: the facts that ``estimate`` is for. ``entries``: the length of the timeline in ``exported``."""
+
+    key: tuple[object, ...]
+    estimate: Section
+    entries: int = -1
+    exported: list[dict[str, Any]] = field(default_factory=list)
+
+
+Estimates = dict[UUID, _Kept]
 
 
 async def export(connection: Connection, estimates: Estimates | None = None) -> dict[str, Any]:
-    """``estimates``: a dict that a caller keeps between calls, and that is empty at first.
+    """``estimates``: a dict that the caller keeps between calls, and that is empty at first.
 
     Estimating the damage scans deals and issues. With ``estimates`` that happens once in a quarter of an hour, and when
-    the incident's times or state change.
+    the incident's times or state change. A resolved incident is read again only then, and after a new entry.
     """
     plan = await export_plan(connection)
     estimates = {} if estimates is None else estimates
@@ -44,17 +58,20 @@ async def export(connection: Connection, estimates: Estimates | None = None) -> 
         del estimates[gone]
     exported = []
     for incident in current:
-        estimate = await _estimate(connection, incident, estimates)
-        exported += await _with_duplicates(connection, incident, plan["objectives"], estimate)
+        kept = await _estimated(connection, incident, estimates)
+        if incident["state"] == "open" or kept.entries != incident["entries"]:
+            kept.exported = await _with_duplicates(connection, incident, plan["objectives"], kept.estimate)
+            kept.entries = incident["entries"]
+        exported += kept.exported
     return {"plan": plan, "incidents": exported}
 
 
-async def _estimate(connection: Connection, incident: Row, estimates: Estimates) -> Section:
+async def _estimated(connection: Connection, incident: Row, estimates: Estimates) -> _Kept:
     key = tuple(incident[name] for name in ("quarter_hour", "state", "began_at", "restored_at", "resolved_at"))
-    if incident["id"] not in estimates or estimates[incident["id"]][0] != key:
+    if incident["id"] not in estimates or estimates[incident["id"]].key != key:
         now = max(incident["quarter_hour"], incident["began_at"], incident["restored_at"] or incident["began_at"])
-        estimates[incident["id"]] = key, await damage.section(connection, incident["id"], now=now)
-    return estimates[incident["id"]][1]
+        estimates[incident["id"]] = _Kept(key, await damage.section(connection, incident["id"], now=now))
+    return estimates[incident["id"]]
 
 
 async def _with_duplicates(

@@ -60,7 +60,8 @@ async def filled_scripts(
     async with ctx.read() as connection:
         of_case = id_or_none(case_id) if kind in CASES else None
         customer = await scripts.customer_of(connection, id_or_none(contact), kind, of_case)
-        found = await scripts.for_customer(connection, customer, "call" if channel == "call" else "", _zone(zone))
+        now = (await database_now(connection)).astimezone(_zone(zone))
+        found = await scripts.for_customer(connection, customer, "call" if channel == "call" else "", now)
     return render(request, "readiness/incident_scripts.html", {"found": found, "in_call": channel == "call"})
 
 

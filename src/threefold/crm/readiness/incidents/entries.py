@@ -1,4 +1,4 @@
-"""Entries of a timeline as JSON objects, and what they say about calls. Pure.
+"""Entries of a timeline as JSON objects, and what they say about the service and the calls. Pure.
 
 The stores keep entries in this form, so its field names are part of a format.
 """
@@ -66,6 +66,11 @@ def storable(value: Any) -> Any:
     if value is None or isinstance(value, int):
         return value
     return value.isoformat() if isinstance(value, datetime) else _NOT_STORABLE.sub("\ufffd", str(value))
+
+
+def restores_service(entry: Row) -> bool:
+    """Whether the entry says that another site serves, or that the failed one is back."""
+    return (entry["kind"] == "switch" and entry["data"].get("step") == "serving") or "recovered" in entry["data"]
 
 
 @dataclass(frozen=True, slots=True)

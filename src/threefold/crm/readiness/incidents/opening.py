@@ -13,6 +13,7 @@ from uuid import UUID
 
 from threefold.crm.model.errors import Conflict
 from threefold.crm.readiness.incidents import tables
+from threefold.crm.readiness.incidents.entries import restores_service
 from threefold.crm.readiness.plan.scenarios import SCENARIOS
 from threefold.crm.readiness.plan.steps import planned_steps
 from threefold.crm.request_context import Row, Tx
@@ -119,13 +120,10 @@ async def separate(tx: Tx, duplicate_id: UUID) -> None:
     duplicate = await tables.get(tx.connection, duplicate_id)
     if duplicate["duplicate_of"] is None:
         return
-    await tx.connection.execute(
-        """UPDATE crm.incidents i SET duplicate_of = NULL, restored_at = coalesce(restored_at, (
-               SELECT min(at) FROM crm.incident_entries
-               WHERE incident_id = i.id AND kind = 'switch' AND data ->> 'step' = 'serving' AND at >= i.began_at))
-           WHERE id = %s""",
-        (duplicate_id,),
-    )
+    await tx.connection.execute("UPDATE crm.incidents SET duplicate_of = NULL WHERE id = %s", (duplicate_id,))
+    own = await tx.connection.execute("SELECT * FROM crm.incident_entries WHERE incident_id = %s", (duplicate_id,))
+    for entry in filter(restores_service, await own.fetchall()):
+        await tables.note_restored(tx, duplicate_id, entry["at"])
     await add_planned_steps(tx, duplicate_id, duplicate["scenario"])
     text = f"“{duplicate['title']}” is a separate incident again. Check the times of this one."
     await tables.add_entry(tx, duplicate["duplicate_of"], "changed", text)

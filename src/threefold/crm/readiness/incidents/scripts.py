@@ -4,13 +4,14 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from datetime import datetime, tzinfo
+from datetime import UTC, datetime
 from typing import Final
 from uuid import UUID
 
 from psycopg import sql
 
 from threefold.crm.readiness.incidents import incidents
+from threefold.crm.readiness.outreach.texts import first_name, time_text
 from threefold.crm.readiness.plan.placeholders import PLACEHOLDERS, fill
 from threefold.crm.readiness.plan.scripts import approved_scripts
 from threefold.crm.request_context import Connection, Row
@@ -44,12 +45,12 @@ async def customer_of(connection: Connection, contact: UUID | None, kind: str, c
     return found
 
 
-async def for_customer(connection: Connection, customer: Row, channel: str, zone: tzinfo) -> list[IncidentScripts]:
-    """``channel``: empty for all. ``zone``: of the time of the next update."""
+async def for_customer(connection: Connection, customer: Row, channel: str, now: datetime) -> list[IncidentScripts]:
+    """``channel``: empty for all. ``now``: in the time zone in which the next update is written."""
     found = []
     language = customer.get("language", "")
     for incident in await incidents.listed(connection, _MAX_INCIDENTS, only_open=True):
-        values = _values(incident, customer, zone)
+        values = _values(incident, customer, now)
         scripts = in_language(await approved_scripts(connection, incident["scenario"], channel), language)
         filled = [script | {"text": fill(script["body"], values)} for script in scripts]
         found.append(IncidentScripts(incident, language, filled))
@@ -69,15 +70,15 @@ def in_language(scripts: Sequence[Row], language: str) -> list[Row]:
     return [script for script in scripts if not language or rank(script) == best[script["channel"]]]
 
 
-def _values(incident: Row, customer: Row, zone: tzinfo) -> dict[str, str]:
+def _values(incident: Row, customer: Row, now: datetime) -> dict[str, str]:
     name = customer.get("full_name", "")
     if name in (customer.get("phone"), customer.get("email")):  # a caller who gave no name
         name = ""
     promised: datetime | None = incident["next_update_at"]
     known = customer | {
         "name": name,
-        "first_name": name.partition(" ")[0],
+        "first_name": first_name(name),
         "incident": incident["title"],
-        "next_update": promised and f"{promised.astimezone(zone):%Y-%m-%d %H:%M %Z}",
+        "next_update": time_text(promised, now.tzinfo or UTC) if promised and promised > now else "",
     }
     return {key: known.get(key) or f"[{key.replace('_', ' ')}]" for key in PLACEHOLDERS}

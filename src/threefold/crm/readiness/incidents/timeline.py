@@ -13,7 +13,7 @@ from uuid import UUID
 
 from threefold.crm.readiness.damage import estimates
 from threefold.crm.readiness.incidents import opening, tables
-from threefold.crm.readiness.incidents.entries import CallState, call_state, row_of, time_of
+from threefold.crm.readiness.incidents.entries import CallState, call_state, restores_service, row_of, time_of
 from threefold.crm.readiness.incidents.tables import add_entry
 from threefold.crm.readiness.plan.seats import lock_seats
 from threefold.crm.request_context import Connection, Row, Tx
@@ -64,7 +64,7 @@ async def _apply(tx: Tx, incident_id: UUID, filed: list[Row]) -> None:
         filed = await entries_of(tx.connection, incident_id)
     incident = await tables.leading(tx.connection, incident_id)
     for entry in filed:
-        if entry["kind"] == "switch" and entry["data"].get("step") == "serving":
+        if restores_service(entry):
             await tables.note_restored(tx, incident["id"], entry["at"])
     if any(each["kind"] in {"resolved", "reopened"} for each in filed):
         await _apply_state(tx, incident)
