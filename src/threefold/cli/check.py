@@ -12,6 +12,7 @@ from rich.markup import escape
 from rich.table import Table
 
 from threefold.bootstrap.alerts import check_secrets
+from threefold.bootstrap.calls import call_switch_of
 from threefold.bootstrap.components import Components, active_site_reader, open_parts, primary_of
 from threefold.bootstrap.failover import failover_readiness
 from threefold.cli.common import execute, settings
@@ -55,16 +56,18 @@ async def _check(found: Settings, output: Output) -> None:
     async with open_parts(found, verb="check") as parts:
         progress.step("check", "checking the primary and the three stores", unit="objects")
         try:
-            primary, stores, locks, readiness = await asyncio.gather(
+            primary, stores, locks, readiness, calls = await asyncio.gather(
                 _active_site(parts),
                 asyncio.gather(*(probe(store, parts.clock) for store in parts.stores.values())),
                 _locks(parts),
                 failover_readiness(parts),
+                _calls(parts),
             )
         finally:
             output.finish(progress)
         tried = [finding for report in stores for finding in _store(report)]
         findings = [*primary, *tried, *locks, *await _keys(parts), *_alerts(found), *check_readiness(readiness)]
+        findings += calls
     failed = [finding for finding in findings if finding.level is Level.FAILED]
     facts = {
         "findings": [
@@ -198,6 +201,19 @@ def _alerts(found: Settings) -> list[PreflightFinding]:
     except ThreefoldError as error:
         return [PreflightFinding("alerts", Level.WARNING, f"cannot send messages: {error.message}", error.hint)]
     return []
+
+
+async def _calls(parts: Components) -> list[PreflightFinding]:
+    """Only a warning, as for alerts. A webhook is not called, because that would move the calls."""
+    calls = call_switch_of(parts)
+    if calls is None:
+        return []
+    try:
+        await asyncio.gather(calls.preview("second"), calls.preview("main"))
+    except ThreefoldError as error:
+        return [PreflightFinding("calls", Level.WARNING, f"cannot switch calls: {error.message}", error.hint)]
+    detail = "Kamailio has both centres" if parts.settings.calls.kamailio else "a webhook is set; it was not called"
+    return [PreflightFinding("calls", Level.FINE, detail)]
 
 
 async def _some_are_wrapped(parts: Components) -> bool:

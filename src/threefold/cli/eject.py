@@ -71,5 +71,7 @@ def _human(result: EjectResult) -> list[Table | str]:
         "base backups", f"{len(result.snapshots)} ({size(result.bytes_fetched)} fetched in {span(result.seconds)})"
     )
     rows.add_row("WAL", f"{result.wal_start} to {result.wal_end}, timeline {result.timeline}")
+    if result.documents:
+        rows.add_row("documents", f"{result.documents} (drill reports, the plan, incidents, call switches)")
     skipped = [f"[yellow]skipped:[/] {name}: {why}" for name, why in result.skipped.items()]
     return [rows, *skipped, f"To recover from it with PostgreSQL alone, see {result.to}/README.md"]

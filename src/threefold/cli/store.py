@@ -129,6 +129,11 @@ def _facts(report: ScrubReport) -> dict[str, Any]:
 def _loss(report: ScrubReport) -> Damaged:
     named = ", ".join(report.lost[:3]) + (f" and {len(report.lost) - 3} more" if len(report.lost) > 3 else "")
     point = report.newest_point
+    if all(key.startswith("documents/") for key in report.lost):
+        return Damaged(
+            f"no store has an intact copy of {named}",
+            hint="recovery is not affected; if this key file is up to date, delete the damaged documents by hand",
+        )
     if point is None:
         return Damaged(
             f"no store has an intact copy of {named}",

@@ -10,14 +10,16 @@ The notice of an upgrade is the one exception: it is a beacon, and a newer one r
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass
 
 from threefold.kernel import sealed_document
 from threefold.kernel.errors import Damaged
 from threefold.kernel.keys import Keyring
+from threefold.protect.fill_documents import DocumentRule
 from threefold.quorum import object_keys
 from threefold.quorum.check import EntryFilter, check_log_object, fits_slot
+from threefold.quorum.documents import open_document
 from threefold.quorum.objects import Codec, LogObject, ObjectKind
 from threefold.quorum.obsolete_keys import obsolete_keys_on
 from threefold.quorum.upgrade_notice import copy_notice
@@ -34,10 +36,11 @@ _PARALLEL_LARGE = 2  # segments and packs: this many are in memory
 _SEALED = {"switches": "switch", "degraded": "degraded", "intake": "intake"}
 _PRUNED = ("snapshots", "packs", object_keys.WAL)
 _LOG = (object_keys.LOG, object_keys.TIMELINES, object_keys.WAL, "snapshots", "packs")
-_PREFIXES = ("keys", object_keys.EPOCHS, object_keys.MEMBERS, "switches", "degraded", *_LOG)
+_PREFIXES = ("keys", object_keys.EPOCHS, object_keys.MEMBERS, "switches", "degraded", *_LOG, object_keys.DOCUMENTS)
 # For a store that joins (store_replacement.py): what may be copied at any time, and what the last pass copies.
-AHEAD = ("keys", object_keys.EPOCHS, "degraded", *_LOG)
+AHEAD = ("keys", object_keys.EPOCHS, "degraded", *_LOG, object_keys.DOCUMENTS)
 LAST = (*_PREFIXES, "intake")
+_ALL_DOCUMENTS = DocumentRule()
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,10 +65,11 @@ async def fill(
     progress: Callable[[int], None] = lambda _: None,
     *,
     prefixes: Sequence[str] = _PREFIXES,
+    documents: DocumentRule = _ALL_DOCUMENTS,
 ) -> FillResult:
     """Copy what the sources have and ``target`` lacks. ``counts(epoch, slot)`` says whether an entry counts."""
     answering = list(sources)
-    pass_ = _Pass(target, keyring, codec, counts, progress)
+    pass_ = _Pass(target, keyring, codec, counts, progress, lambda key: documents.copy_of(key, answering, keyring))
     # First, because its readers count the answer of a store that is still being filled.
     pass_.complete = await copy_notice({each.name: each for each in (target, *sources)}, [target.name], keyring)
     # Objects that were replaced or are being pruned must not be copied back from a store that still has them.
@@ -100,7 +104,9 @@ class _Pass:
         codec: Codec,
         counts: EntryFilter,
         progress: Callable[[int], None],
+        document: Callable[[str], Awaitable[bytes | Unknown | None]],
     ) -> None:
+        self._document = document
         self._target = target
         self._keyring = keyring
         self._codec = codec
@@ -124,12 +130,12 @@ class _Pass:
                 if await self._copy(source, key):
                     there.add(key)
 
-        small = prefix in {"keys", object_keys.EPOCHS, object_keys.LOG, object_keys.TIMELINES}
+        small = prefix in {"keys", object_keys.EPOCHS, object_keys.LOG, object_keys.TIMELINES, object_keys.DOCUMENTS}
         await asyncio.gather(*(work() for _ in range(_PARALLEL_SMALL if small else _PARALLEL_LARGE)))
         return there
 
     async def _copy(self, source: ObjectStore, key: str) -> bool:
-        body = await source.read(key)
+        body = await (self._document(key) if key.startswith(f"{object_keys.DOCUMENTS}/") else source.read(key))
         if not isinstance(body, bytes):
             self.complete = self.complete and not isinstance(body, Unknown)
             return False
@@ -164,6 +170,9 @@ def open_object(key: str, body: bytes, keyring: Keyring, codec: Codec) -> LogObj
     """Decrypt an object; returns it if it is part of the log. Raises Damaged, also if it does not match its key."""
     if key.startswith(_VAULT):
         check_object(key, body, keyring)
+        return None
+    if key.startswith(f"{object_keys.DOCUMENTS}/"):
+        open_document(key, keyring, body)
         return None
     purpose = _SEALED.get(key.partition("/")[0])
     if purpose is not None:

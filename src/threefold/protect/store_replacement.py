@@ -12,7 +12,7 @@ The order of the steps is the safety argument (docs/adr/0009-replace-a-store.md)
 If the process is killed at any step, the next DRaaS server with the same settings continues from what the stores hold.
 
 Data that two stores decide without the log (the journal of switches, intakes) is copied in the last pass only: an early
-copy of an undecided object could decide it.
+copy of an undecided object could decide it. Documents are copied early if two stores hold them.
 """
 
 from __future__ import annotations
@@ -27,6 +27,7 @@ from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.report import Report
 from threefold.protect.fill import AHEAD, LAST, fill, open_object
+from threefold.protect.fill_documents import DocumentRule
 from threefold.protect.log_init import admit
 from threefold.quorum import object_keys
 from threefold.quorum.announcements import put_announcement
@@ -185,9 +186,9 @@ class JoiningStore:
         def passed(size: int) -> None:
             self.copied += size
 
-        done = await fill(
-            self.target, sources, self.keyring, self.codec.fork(), counts, progress=passed, prefixes=prefixes
-        )
+        rule = DocumentRule(settled_only=True) if prefixes == AHEAD else DocumentRule(leaving=self.leaving)
+        codec = self.codec.fork()
+        done = await fill(self.target, sources, self.keyring, codec, counts, passed, prefixes=prefixes, documents=rule)
         if done.damaged:
             keys_damaged = ", ".join(done.damaged[:3])
             self._set_reason(f"damaged on both stores that stay: {keys_damaged}; run `threefold store scrub`")

@@ -6,7 +6,7 @@ stores. A writer reports a body only when two stores hold it.
 **Two writers.** If each put its body on another store, the name would be undecided while the third is away. To make
 that rare, a writer adopts a copy that it finds. Otherwise it creates the object on one store, the first by name that
 answers, and passes on what that store holds. Copies can differ only if the writers reach different stores. If all
-stores answer and no body is on two, readers and writers choose the smallest, and the next writer copies it.
+stores answer and no body is on two, readers and writers choose the smallest hash, and the next writer copies it.
 
 **A lost store.** One intact copy is enough for a reader: the other may have been on a store that was lost. So a
 document whose writer reported "unknown" can appear. It is absent only if two stores say so and none shows a copy.
@@ -16,14 +16,13 @@ document whose writer reported "unknown" can appear. It is absent only if two st
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Final
 
 from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
-from threefold.kernel.keys import REPLACE_HINT, Keyring
+from threefold.kernel.keys import REPLACE_HINT, Keyring, digest
 from threefold.quorum.announcements import newest_announcement
 from threefold.quorum.list_procedure import listed
 from threefold.quorum.majority import QUORUM
@@ -65,9 +64,9 @@ class Copies:
                 self.damaged[store] = damage
 
     def best(self) -> bytes | None:
-        """The body with the most copies; of several, the smallest."""
-        counts = Counter(self.bodies.values())
-        return min(counts, key=lambda body: (-counts[body], body), default=None)
+        """The body that counts; None without an intact copy."""
+        by_digest = {digest(body): body for body in self.sealed}
+        return by_digest.get(winning_digest([digest(body) for body in self.bodies.values()]))
 
     def holders(self) -> list[str]:
         """The stores that hold the best body."""
@@ -77,6 +76,11 @@ class Copies:
     @property
     def answered(self) -> set[str]:
         return {*self.bodies, *self.absent, *self.damaged}
+
+
+def winning_digest(digests: Sequence[bytes]) -> bytes:
+    """Of the SHA-256 of each intact copy's body: the most frequent, then the smallest. Empty without a copy."""
+    return min(digests, key=lambda each: (-digests.count(each), each), default=b"")
 
 
 def create_document(

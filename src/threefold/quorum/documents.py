@@ -94,6 +94,12 @@ class StoredDocuments:
         return f"{self._prefix}/{name}"
 
 
+def is_document_key(key: str) -> bool:
+    """Whether `StoredDocuments` can have written this key. Such a key is also safe as a relative path."""
+    prefix, _, rest = key.partition("/")
+    return prefix == DOCUMENTS and _is_name(rest.partition("/")[0]) and _is_name(rest.partition("/")[2])
+
+
 def _is_name(name: str) -> bool:
     return len(name) <= _MAX_NAME_LENGTH and _NAME.fullmatch(name) is not None
 

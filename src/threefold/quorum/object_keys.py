@@ -27,7 +27,7 @@ MEMBERS: Final = "members"
 WRAPPED: Final = "keys"
 DOCUMENTS: Final = "documents"
 # With [locks] in the settings, these objects are created with a retention lock. Manifests are locked later.
-LOCKED_PREFIXES: Final = (WRAPPED, TIMELINES, WAL, "packs", "switches", MEMBERS)
+LOCKED_PREFIXES: Final = (WRAPPED, TIMELINES, WAL, "packs", "switches", MEMBERS, DOCUMENTS)
 
 SEGMENT_BYTES: Final = 16 * 1024 * 1024
 BUNDLE_SLOTS: Final = 256

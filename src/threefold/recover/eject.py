@@ -9,6 +9,7 @@ others are lost. Every byte is verified as in a recovery.
     base/{snapshot}-settings/   its settings files, without references to the old machine
     wal/                    the log as segment files and .history files, for restore_command
     earlier/{part}/         the same for each earlier part of the log (quorum/parts.py) that has a snapshot
+    documents/{kind}/{name} drill reports, the plan, incidents and call switches, decrypted
     threefold-eject.json    the progress: another run continues from here and adds new data of the store
 """
 
@@ -31,6 +32,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
 from threefold.recover.configure import write_files
 from threefold.recover.destination import MARKER, Destination, disk_errors, write_durably
+from threefold.recover.eject_documents import export_documents
 from threefold.recover.eject_readme import SETTINGS, EjectedData, readme, sibling_folder
 from threefold.recover.log import LogOpener, OpenLog, open_quorum_log
 from threefold.recover.plan import choose, segment_begin
@@ -68,13 +70,14 @@ class EjectResult:
     store: str
     to: Path
     snapshots: Sequence[str]
-    skipped: Mapping[str, str]  # snapshot → why it was not exported
+    skipped: Mapping[str, str]  # snapshot or document → why it was not exported
     resumed: bool
     wal_start: Lsn | None
     wal_end: Lsn | None
     timeline: int
     bytes_fetched: int
     seconds: float
+    documents: int = 0
 
 
 async def eject(
@@ -109,7 +112,8 @@ async def eject(
             bytes_fetched=done.bytes_fetched + earlier.bytes_fetched,
             seconds=round(done.seconds + earlier.seconds, 3),
         )
-    return done
+    documents, skipped = await export_documents(store, keyring, done.to, progress)
+    return replace(done, documents=documents, skipped={**done.skipped, **skipped})
 
 
 @dataclass(frozen=True, slots=True)

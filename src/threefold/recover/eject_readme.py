@@ -121,6 +121,10 @@ Before you run the commands, you can change:
 `base/ID-{SETTINGS}` has the settings files, without references to the old machine. To check the newest base backup:
 `pg_verifybackup --no-parse-wal --ignore tablespace_map {base}`.
 
+## Documents
+`documents/` has the drill reports, the disaster plan, the timelines of incidents and the log of call switches, if
+{written.store} held any. They are not encrypted.
+
 ## Limits of a single store
 Every byte here was verified. But the log may continue after {written.wal_end}: changes that were confirmed while
 {written.store} was behind are only on the other two stores.

@@ -9,6 +9,9 @@ prune deletes the objects.
 If the needed objects cannot be determined, for example because the log is unreadable or its entries were deleted, all
 objects count as needed. Manifests first seen less than `_SETTLED` ago are skipped: their snapshot may still be
 withdrawn (vault/delete_intents.py), and `threefold snapshot` locks its own objects once the snapshot is final.
+
+Documents stay locked, except those that their writer removes: earlier working copies and links of the plan, and the
+timeline entries of incidents, which are filed in the CRM. These keep the lock of their creation until it ends.
 """
 
 from __future__ import annotations
@@ -24,7 +27,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.keys import Keyring
 from threefold.kernel.progress import NoProgress, Progress
 from threefold.kernel.report import Report
-from threefold.quorum.object_keys import LOCKED_PREFIXES
+from threefold.quorum.object_keys import DOCUMENTS, LOCKED_PREFIXES
 from threefold.stores.store import ObjectStore, Unknown
 from threefold.upkeep.listing import union
 from threefold.upkeep.survey import Surveyor
@@ -34,6 +37,8 @@ from threefold.vault.manifest import snapshot_key
 from threefold.vault.retention import RetentionPolicy
 
 MANIFESTS: Final = "snapshots"
+_REPLACED_DOCUMENTS: Final = (f"{DOCUMENTS}/plans/current-", f"{DOCUMENTS}/plans/link-")  # the last of each is needed
+_TEMPORARY_DOCUMENTS: Final = f"{DOCUMENTS}/incidents/entry-"
 _MAX_CONCURRENT_PACKS: Final = 8
 _SETTLED: Final = timedelta(hours=1)
 _OLD: Final = timedelta(days=1)  # a snapshot this old is no longer withdrawn: a new process locks it in its first pass
@@ -88,7 +93,7 @@ class Renewal:
         now = self._clock.now()
         done = RenewalResult(now + self._period)
         free, settled = await self._find_unneeded(done)
-        free |= await self._replaced_wrapped_keys()
+        free |= await self._replaced_wrapped_keys() | await self._unneeded_documents()
         self._progress.step("lock", "making locks longer", unit="objects")
         for prefix in (*LOCKED_PREFIXES, MANIFESTS):
             silent: dict[str, str] = {}
@@ -108,6 +113,11 @@ class Renewal:
             return {copy.key for copy in await copies(self._stores, self._keyring) if copy.replaced}
         except ThreefoldError:
             return set()
+
+    async def _unneeded_documents(self) -> set[str]:
+        keys = [seen.key async for seen in union(self._locking, DOCUMENTS, self._clock, {})]
+        replaced = {key for prefix in _REPLACED_DOCUMENTS for key in [k for k in keys if k.startswith(prefix)][:-1]}
+        return replaced | {key for key in keys if key.startswith(_TEMPORARY_DOCUMENTS)}
 
     async def snapshot(self, vault: Vault, snapshot: str) -> RenewalResult:
         """Extend the locks of a new snapshot: all its packs, including shared ones, and then its manifest."""

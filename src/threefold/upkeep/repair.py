@@ -24,12 +24,22 @@ from threefold.kernel.keys import Keyring
 from threefold.kernel.majority import QUORUM
 from threefold.quorum import object_keys
 from threefold.quorum.check import check_log_object
+from threefold.quorum.documents import open_document
 from threefold.quorum.objects import Codec
 from threefold.stores.confirm import KeyTaken, Stored, create_confirmed
 from threefold.stores.store import ABSENT, Gone, Locked, ObjectStore, Unknown, Unreadable
 from threefold.upkeep.listing import ListedCopies
 from threefold.upkeep.rate_limit import RateLimit
-from threefold.upkeep.repair_plan import SWITCHES, CopyState, LogFacts, ObjectCopy, RepairPlan, plan_repair, prefix_of
+from threefold.upkeep.repair_plan import (
+    SWITCHES,
+    CopyState,
+    LogFacts,
+    ObjectCopy,
+    RepairPlan,
+    document_sources,
+    plan_repair,
+    prefix_of,
+)
 from threefold.vault.check import check_object
 
 _TRIES: Final = 3
@@ -98,6 +108,8 @@ class Repairer:
         good = [name for name, copy in copies.items() if copy.state is CopyState.WHOLE]
         if prefix_of(key) == object_keys.LOG and log is not None and log.counts(*_position(key)):
             good = [name for name in good if copies[name].entry]
+        elif prefix_of(key) == object_keys.DOCUMENTS:
+            good = document_sources(copies)
         if decision.lost:
             states = ", ".join(f"{copy.state.value} on {name}" for name, copy in copies.items())
             findings.append(Defect("", key, "lost", states))
@@ -147,19 +159,26 @@ class Repairer:
         return await asyncio.to_thread(self._verified, seen.key, body, known)
 
     def _verified(self, key: str, body: bytes, known: dict[bytes, bool]) -> ObjectCopy:
-        digest = sha256(body).digest()
-        if digest not in known:
-            try:
+        try:
+            digest = self._digest(key, body)
+            if digest not in known:
                 known[digest] = self._check(key, body)
-            except Damaged as damage:
-                return ObjectCopy(CopyState.DAMAGED, len(body), why=damage.message)
+        except Damaged as damage:
+            return ObjectCopy(CopyState.DAMAGED, len(body), why=damage.message)
         return ObjectCopy(CopyState.WHOLE, len(body), digest, known[digest])
+
+    def _digest(self, key: str, body: bytes) -> bytes:
+        """Equal for equivalent copies: two writers may have encrypted one document with two nonces. Raises Damaged."""
+        is_document = prefix_of(key) == object_keys.DOCUMENTS
+        return sha256(open_document(key, self._keyring, body) if is_document else body).digest()
 
     def _check(self, key: str, body: bytes) -> bool:
         """Verify the object. Returns whether it is a log entry. Raises Damaged."""
         prefix = prefix_of(key)
         if prefix in _VAULT:
             check_object(key, body, self._keyring)
+        elif prefix == object_keys.DOCUMENTS:
+            open_document(key, self._keyring, body)
         elif prefix != SWITCHES:  # steps of a switch are not decrypted here: repair_plan.py compares the copies
             codec = self._codec.fork()  # a codec is not thread-safe
             found = check_log_object(key, body, self._keyring, codec, segment_bytes=self._segment_bytes)
@@ -243,7 +262,9 @@ class Repairer:
     async def _replace(self, key: str, name: str, sources: list[str]) -> str:
         """Replace a damaged copy. Returns why it failed, or "" if the good copy is there."""
         bodies = await self._read_intact(key, sources, QUORUM)
-        if len(bodies) < QUORUM or (prefix_of(key) != object_keys.WAL and bodies[0] != bodies[1]):
+        if len(bodies) < QUORUM or (
+            prefix_of(key) != object_keys.WAL and len({self._digest(key, each) for each in bodies}) > 1
+        ):
             return "fewer than two other stores return an intact copy at the moment"
         second_read = await self._read(name, ListedCopies(key, {name: len(bodies[0])}))
         if second_read is ABSENT:

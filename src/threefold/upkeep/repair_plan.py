@@ -22,6 +22,9 @@ the delete, the key looks absent on that store until the good copy is written. T
   something on two stores then queries them for an announcement (quorum/announcements.py). It treats a damaged one as
   "no answer", but an absent one as "nothing has changed". During the gap, the store queried could be one of the two
   that remain members.
+- Documents (documents/) are compared by their decrypted bodies. The body that two stores hold is copied. One that only
+  one store holds is copied if all stores have answered: readers and writers then choose it too
+  (quorum/document_procedures.py). An intact copy with another body is left alone.
 - Invariant 5: only a damaged copy is deleted, and only if two other stores hold the object.
 - Invariant 6: only verified objects are copied. Damage is confirmed by a second read before it is acted on (repair.py).
 - Invariant 7: the copy on a store that did not answer is unknown, neither present nor absent. It is not changed.
@@ -34,14 +37,17 @@ from dataclasses import dataclass, field
 from enum import Enum
 from typing import Final
 
-from threefold.kernel.majority import QUORUM
+from threefold.kernel.majority import QUORUM, STORES
 from threefold.quorum import object_keys
 from threefold.quorum.check import EntryFilter
+from threefold.quorum.document_procedures import winning_digest
 from threefold.quorum.objects import SEAL_BYTES
 
 SWITCHES: Final = "switches"
-# In scrub order: first the small objects that decide something.
+# In scrub order: first the small objects that decide something. Documents are before them for the cursor's sake
+# (`cursor_prefix`).
 PREFIXES: Final = (
+    object_keys.DOCUMENTS,
     "keys",
     object_keys.EPOCHS,
     object_keys.MEMBERS,
@@ -128,6 +134,11 @@ def prefix_of(key: str) -> str:
     return key.partition("/")[0]
 
 
+def cursor_prefix(prefix: str) -> str:
+    """How a scrub's record names the prefix. Earlier versions fail on "documents", and take "" as the start."""
+    return "" if prefix == object_keys.DOCUMENTS else prefix
+
+
 def position_of(key: str) -> tuple[int, int] | None:
     """(epoch, slot) of a key in log/."""
     parts = key.split("/")
@@ -153,6 +164,8 @@ def plan_repair(
         return _copy_if_two_agree(copies, _NEVER_DELETED[prefix])
     if prefix == object_keys.MEMBERS:
         return _announcement(copies)
+    if prefix == object_keys.DOCUMENTS:
+        return _document(copies)
     if prefix == "keys":
         copies = _mark_minority_damaged(copies)
     return _content(copies)
@@ -170,6 +183,25 @@ def _content(copies: Mapping[str, ObjectCopy]) -> RepairPlan:
     found.copy_to = found.missing
     _replace(found, len(whole) + len(found.copy_to), found.damaged)
     return found
+
+
+def document_sources(copies: Mapping[str, ObjectCopy]) -> list[str]:
+    """The stores that hold the body of a document that counts."""
+    whole = {name: copy.digest for name, copy in copies.items() if copy.state is CopyState.WHOLE}
+    winner = winning_digest(list(whole.values()))
+    return [name for name, digest in whole.items() if digest == winner]
+
+
+def _document(copies: Mapping[str, ObjectCopy]) -> RepairPlan:
+    sources, found = document_sources(copies), _new_decision(copies)
+    if not sources and not found.damaged:
+        return found  # it was removed after the listing
+    if len(sources) == 1 and len(copies) - len(found.unknown) < STORES:
+        found.missing = _stores_in_state(copies, CopyState.ABSENT)
+        why = "only one store that answers has it intact: it is copied when all stores answer"
+        found.why = dict.fromkeys((*found.missing, *found.damaged), why)
+        return found
+    return _content({name: copy for name, copy in copies.items() if name in sources or not copy.digest})
 
 
 def _announcement(copies: Mapping[str, ObjectCopy]) -> RepairPlan:

@@ -38,7 +38,7 @@ from threefold.upkeep.listing import ListedCopies, holdings, union
 from threefold.upkeep.lost_objects import RecoveryPoint, newest_point
 from threefold.upkeep.rate_limit import RateLimit
 from threefold.upkeep.repair import Defect, Repairer
-from threefold.upkeep.repair_plan import PREFIXES, LogFacts
+from threefold.upkeep.repair_plan import PREFIXES, LogFacts, cursor_prefix
 from threefold.upkeep.scrub_record import ScrubRecord, read_record, write_record
 from threefold.upkeep.wal_needs import WalNeeds, first_needed_lsns
 from threefold.vault.chunk_store import Vault
@@ -154,8 +154,8 @@ class Scrub:
         read_before = dict(self._record.objects), dict(self._record.bytes)
         try:
             for prefix in PREFIXES[PREFIXES.index(self._record.prefix) if resumed and self._record.prefix else 0 :]:
-                after = self._record.after if prefix == self._record.prefix else ""
-                self._record.prefix, self._record.after = prefix, after
+                after = self._record.after if cursor_prefix(prefix) == self._record.prefix else ""
+                self._record.prefix, self._record.after = cursor_prefix(prefix), after
                 await self._scrub_prefix(repairer, prefix, after, only, known)
             self._record.finished = True
         finally:
