@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shlex
+from contextlib import ExitStack
 from dataclasses import asdict
 from pathlib import Path
 from typing import Annotated, Any
@@ -11,6 +12,7 @@ import typer
 from rich.table import Table
 
 from threefold.bootstrap.components import open_parts
+from threefold.bootstrap.drill_identity import system_id
 from threefold.cli import words
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.options import KeyOptions, opens_the_stores
@@ -21,6 +23,7 @@ from threefold.kernel.errors import BadInput
 from threefold.kernel.malloc import keep_large_blocks
 from threefold.kernel.wrapped_keys import Opener
 from threefold.recover.connections import Connections
+from threefold.recover.presence import present
 from threefold.recover.recover import RecoveryResult, ServerOptions
 from threefold.recover.recover import recover as recover_now
 from threefold.recover.targets import Target, parse_target
@@ -132,6 +135,8 @@ async def _recover(
 ) -> None:
     progress = output.progress()
     async with open_parts(settings, opener=opener, ask=ask_opener, verb="recover") as parts:
+        sign = ExitStack()
+        sign.enter_context(present("recover", system_id(parts)))  # a drill on this machine gives way
         try:
             recovery = await recover_now(
                 stores=parts.stores,
@@ -150,6 +155,7 @@ async def _recover(
             if recovery.promoted:
                 parts.recorder.recovered(sum(recovery.seconds.values()), recovery.bytes_fetched)
         finally:
+            sign.close()
             output.finish(progress)
     promote = f"The managed database's copy is read-only until: threefold source promote --port {port or 'PORT'}"
     output.result(facts(recovery), table(recovery), sentence(recovery, port), *([promote] if settings.source else []))

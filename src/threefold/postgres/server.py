@@ -56,10 +56,12 @@ class Server:
         log_file: Path | None = None,
         clock: Clock | None = None,
         from_files: bool = False,
+        before_exec: Callable[[], None] | None = None,
     ) -> None:
         """``from_files``: port, address and socket folders come from the data folder's files, not the command line.
 
-        With different values in both places, every reload would log an error.
+        With different values in both places, every reload would log an error. ``before_exec``: runs in each new server
+        process before PostgreSQL does, to restrict it.
         """
         self.binaries = binaries
         self.data_dir = data_dir
@@ -72,6 +74,7 @@ class Server:
         self._clock = clock or SystemClock()
         self._process: subprocess.Popen[bytes] | None = None
         self._from_files = from_files
+        self.before_exec = before_exec
 
     # --- creating ---
 
@@ -207,6 +210,7 @@ class Server:
                 cwd="/",
                 env=self._environment(),
                 start_new_session=True,
+                preexec_fn=self.before_exec,  # noqa: PLW1509 - it makes only system calls
                 umask=0o077,
                 **self.account.popen(),
             )
@@ -230,6 +234,7 @@ class Server:
                 errors="replace",
                 check=False,
                 cwd="/",
+                preexec_fn=self.before_exec,
                 **self.account.popen(),
             )
 

@@ -11,7 +11,7 @@ import json
 import os
 import re
 import subprocess
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
@@ -28,12 +28,13 @@ _SESSION: Final = ("SET default_transaction_read_only = off", "SET statement_tim
 
 @dataclass(frozen=True, slots=True)
 class SingleUser:
-    """``settings`` go onto the command line, which overrides the configuration files."""
+    """``settings`` go onto the command line, which overrides the configuration files. ``before_exec``: see Server."""
 
     binaries: Binaries
     data_dir: Path
     account: Account
     settings: Mapping[str, str] = field(default_factory=dict)
+    before_exec: Callable[[], None] | None = None
 
     async def run(self, database: str, statements: Sequence[str] = (), query: str = "") -> list[dict[str, Any]]:
         """Execute ``statements``, then ``query``; returns its rows as JSON values.
@@ -62,5 +63,6 @@ class SingleUser:
             capture_output=True,
             check=False,
             cwd="/",
+            preexec_fn=self.before_exec,
             **self.account.popen(),
         )

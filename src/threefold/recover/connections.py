@@ -49,9 +49,17 @@ class Connections:
 
     @classmethod
     def of(
-        cls, protected: ProtectedServer | None, clock: Clock, progress: Progress, *, production: bool
+        cls,
+        protected: ProtectedServer | None,
+        clock: Clock,
+        progress: Progress,
+        *,
+        production: bool,
+        drill: bool = False,
     ) -> Connections:
         """Start to check the original server, which takes seconds. `decided` waits for the result."""
+        if drill:
+            return cls(progress, Decision(isolated=True, reason="it is a drill"))
         if production:
             return cls(progress, Decision(isolated=False, reason="--production was given"))
         deciding = asyncio.create_task(decide(protected, clock)) if protected else None
@@ -102,7 +110,7 @@ class Connections:
             return
         self.progress.step("separate", "disabling the copy's subscriptions", unit="databases")
         await server.stop("fast")
-        single = SingleUser(server.binaries, server.data_dir, server.account, server.settings)
+        single = SingleUser(server.binaries, server.data_dir, server.account, server.settings, server.before_exec)
         try:
             disabled, named = await separate(single, server.port)
         except Unavailable as error:  # the copy is complete, and safe while its workers are disabled

@@ -55,6 +55,7 @@ class ServerOptions:
     socket_dir: Path | None = None  # None: the old server's socket folders, or a default one
     run_as: str | None = None
     settings: Mapping[str, str] = field(default_factory=dict)
+    before_exec: Callable[[], None] | None = None  # see Server
 
     @property
     def listening(self) -> Mapping[str, str]:
@@ -92,6 +93,7 @@ class RecoveryResult:
     last_commit: str = ""  # in PostgreSQL's time format; "": none was replayed
     slots: Sequence[LogicalSlot] = ()  # of the old server, which PostgreSQL does not recover
     server: Server | None = None
+    plan: Plan | None = None
 
 
 async def recover(
@@ -108,20 +110,21 @@ async def recover(
     start: ServerOptions | None = None,
     protected: ProtectedServer | None = None,
     production: bool = False,
+    drill: bool = False,
     open_log: LogOpener = open_quorum_log,
 ) -> RecoveryResult:
     """Recover to ``target`` in a new folder. With ``start``, also start the server and promote it.
 
     ``only``: read only this store; a note says what that cannot prove. To continue an interrupted recovery, call this
     again with the same ``into``. ``protected``: how to reach the original server. While that works, the result is an
-    isolated copy (connections.py), unless ``production`` is set.
+    isolated copy (connections.py), unless ``production`` is set. That of a ``drill`` always is.
 
     Raises BadInput, Refused, NotFound, Damaged, Unavailable.
     """
     selected = _only(stores, only)
     progress_log = _RecordingProgress(progress, clock)
     check_first(into, start.listening if start else None, start.run_as if start else None)
-    connections = Connections.of(protected, clock, progress_log, production=production)
+    connections = Connections.of(protected, clock, progress_log, production=production, drill=drill)
     vault = Vault(selected, keyring, clock, note=progress_log.note)
     work = _Work(vault, stores, progress_log, open_log, into, target, connections, protected)
     try:
@@ -163,6 +166,7 @@ async def recover(
         connections=connections,
         slots=work.record.slots if work.record else (),
         server=server,
+        plan=plan,
     )
 
 
@@ -356,7 +360,16 @@ class _Work:
 
 
 def _server(start: ServerOptions, binaries: Binaries, destination: Destination, clock: Clock) -> Server:
-    return Server(binaries, destination.into, start.port, start.host, run_as=start.run_as, clock=clock, from_files=True)
+    return Server(
+        binaries,
+        destination.into,
+        start.port,
+        start.host,
+        run_as=start.run_as,
+        clock=clock,
+        from_files=True,
+        before_exec=start.before_exec,
+    )
 
 
 def _only(stores: Mapping[str, ObjectStore], only: str | None) -> Mapping[str, ObjectStore]:

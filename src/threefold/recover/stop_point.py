@@ -93,6 +93,11 @@ def cut(pg_wal: Path, plan: Plan, stop: StopPoint) -> None:
                 path.rename(pg_wal / segment_name(stop.timeline, number, size))
 
 
+def restored_commits(pg_wal: Path, plan: Plan, start: int, end: int) -> list[TimedRecord]:
+    """The commits in the restored WAL that begin in [start, end)."""
+    return _RestoredWal(pg_wal, plan).commits(start, end)
+
+
 def shown(moment: datetime | None) -> str:
     """The time in PostgreSQL's format; "" for None."""
     return f"{moment:%Y-%m-%d %H:%M:%S.%f}+00" if moment else ""
@@ -148,6 +153,13 @@ class _RestoredWal:
     def last_commit(self, end: Lsn) -> datetime | None:
         """The time of the last commit whose record ends at or before ``end``."""
         return next((each.at for each in self._backwards(end) if each.kind is TimedKind.COMMIT), None)
+
+    def commits(self, start: int, end: int) -> list[TimedRecord]:
+        begin = Lsn(start - start % PAGE_BYTES)
+        found = timed_records(
+            self._read(begin, end + _TAIL_BYTES), start=begin, segment_size=self._size, until=Lsn(end)
+        )
+        return [each for each in found if each.kind is TimedKind.COMMIT and each.start >= start]
 
     def _backwards(self, end: Lsn) -> Iterator[TimedRecord]:
         for window in range(-(-end // _WINDOW_BYTES) - 1, self._start // _WINDOW_BYTES - 1, -1):

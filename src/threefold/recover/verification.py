@@ -29,7 +29,7 @@ _CHECK_LINES_KEPT: Final = 20
 _DATABASES: Final = "SELECT datname FROM pg_database WHERE datallowconn ORDER BY 1"
 _TABLES: Final = """\
 SELECT n.nspname, c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
-WHERE c.relkind IN ('r', 'm') AND c.relpersistence = 'p' AND n.nspname !~ '^pg_temp'
+WHERE c.relkind IN ('r', 'm') AND c.relispopulated AND c.relpersistence = 'p' AND n.nspname !~ '^pg_temp'
   AND (n.nspname <> 'information_schema') ORDER BY 1, 2"""
 
 
@@ -48,12 +48,15 @@ async def verify_recovered(
     rows: dict[str, dict[str, int]] = {}
     for database in await _databases(dsn):
         rows[database] = await _count(make_conninfo(dsn, dbname=database), database)
-    amcheck = "pg_amcheck is not installed"
+    return VerificationResult(rows, await run_amcheck(dsn, binaries, install=install_amcheck))
+
+
+async def run_amcheck(dsn: str, binaries: Binaries | None, *, install: bool) -> str:
+    """Returns ``passed``, or the reason why pg_amcheck did not run. Raises Damaged."""
     if binaries is not None:
         with contextlib.suppress(NotFound):
-            program = binaries.program("pg_amcheck")
-            amcheck = await asyncio.to_thread(_amcheck, program, dsn, install=install_amcheck)
-    return VerificationResult(rows, amcheck)
+            return await asyncio.to_thread(_amcheck, binaries.program("pg_amcheck"), dsn, install=install)
+    return "pg_amcheck is not installed"
 
 
 async def _databases(dsn: str) -> list[str]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import timedelta
+from datetime import date, timedelta
 from pathlib import Path
 from typing import Final
 
@@ -92,7 +92,14 @@ class Drill(Section):
         gt=timedelta(0),
         description="The time from a passed drill until the next one is due. A duration.",
     )
-    reports: Path = Field(default=Path("drills"), description="The folder for the reports.")
+    next_due: date | None = Field(
+        default=None,
+        description="The day on which the next drill is due, such as 2027-03-01. It applies until a drill passes on or "
+        "after that day. Absent: `every` after the last passed drill.",
+    )
+    reports: Path = Field(
+        default=Path("drills"), description="The folder for the reports. Each system has a subfolder with its name."
+    )
     work_dir: Path | None = Field(
         default=None,
         description="The folder for the copy, which is as large as the server's data. Absent: TMPDIR, else /var/tmp.",

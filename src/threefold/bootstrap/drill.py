@@ -1,0 +1,130 @@
+"""Builds a drill from the settings."""
+
+from __future__ import annotations
+
+import getpass
+import os
+import socket
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+
+from psycopg.conninfo import make_conninfo
+
+from threefold import __version__
+from threefold.bootstrap.components import Components, journal_of
+from threefold.bootstrap.drill_identity import system_id
+from threefold.bootstrap.source import source_config
+from threefold.cost.prices import Prices
+from threefold.drill.application import ApplicationCheck
+from threefold.drill.copy import Copy
+from threefold.drill.costs import Tariff
+from threefold.drill.criteria import Terms
+from threefold.drill.disaster import DisasterWatch
+from threefold.drill.result import Participant, Scope
+from threefold.drill.sandbox import Sandbox
+from threefold.drill.setup import CrmPart, DrillSetup
+from threefold.drill.workspace import Workspace
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import BadInput
+from threefold.postgres.conninfo import database_name
+from threefold.settings.drill import DEFAULT_PLAN, DrillPlan
+from threefold.settings.sections import Settings
+from threefold.source.config import SourceConfig
+from threefold.source.promotion import Promotion, promote
+
+
+def plan_named(settings: Settings, name: str) -> DrillPlan:
+    """Raises BadInput."""
+    plan = settings.drill.named(name)
+    if plan is None:
+        names = dict.fromkeys([DEFAULT_PLAN, *(each.name for each in settings.drill.plan)])
+        raise BadInput(
+            f"drill plan {name} not found", hint=f"the plans are {', '.join(names)}; [[drill.plan]] adds one"
+        )
+    return plan
+
+
+def drill_setup(parts: Components, plan: DrillPlan, prices: Prices) -> DrillSetup:
+    settings, system, sandbox = parts.settings, system_id(parts), Sandbox.of_this_machine()
+    configured = settings.drill.work_dir
+    work_dir = settings.path(configured) if configured else Path(os.environ.get("TMPDIR") or "/var/tmp")  # noqa: S108
+    providers = {
+        store.name: prices.provider_of(store.provider, store.url, store.endpoint)
+        for store in settings.store
+        if store.name in parts.stores
+    }
+    sites = [site.name for site in settings.sites()]
+    crm = _crm_part(parts, plan, sandbox)
+    source = _source(settings)
+    database = crm.database if crm else source.database if source else database_name(settings.system.dsn)
+    return DrillSetup(
+        stores=parts.stores,
+        keyring=parts.keyring,
+        clock=parts.clock,
+        find_binaries=parts.binaries,
+        workspace=Workspace(work_dir, system),
+        sandbox=sandbox,
+        watch=DisasterWatch(parts.stores, parts.keyring, parts.clock, journal_of(parts), sites=sites, system=system),
+        tariff=Tariff(prices, providers),
+        scope=Scope(settings.system.name, plan.name, socket.gethostname(), tuple(parts.stores), threefold=__version__),
+        terms=_terms(plan),
+        application=ApplicationCheck(
+            database=plan.database or database or "postgres",
+            user=plan.user,
+            command=plan.command,
+            url=plan.url,
+            port=plan.port or 0,
+            timeout_s=plan.timeout.total_seconds(),
+            folder=settings.folder,
+        ),
+        crm=crm,
+        promote_source=partial(_promote, source, parts.clock) if source else None,
+    )
+
+
+def _terms(plan: DrillPlan) -> Terms:
+    return Terms(
+        name=plan.name,
+        scenario=plan.scenario,
+        operator=f"{_user()} on {socket.gethostname()}",
+        rto_seconds=None if plan.rto is None else plan.rto.total_seconds(),
+        rpo_seconds=None if plan.rpo is None else plan.rpo.total_seconds(),
+        version=plan.version,
+        approved_by=plan.approved_by,
+        participants=tuple(Participant(role, name) for role, name in plan.participants.items()),
+        owner=plan.owner,
+        resolve_days=plan.resolve_days,
+        source="" if plan.rto is None and plan.rpo is None else f"the drill plan {plan.name} in the settings",
+    )
+
+
+def _user() -> str:
+    try:
+        return os.environ.get("SUDO_USER") or getpass.getuser()
+    except (KeyError, OSError):
+        return f"user {os.geteuid()}"
+
+
+def _crm_part(parts: Components, plan: DrillPlan, sandbox: Sandbox) -> CrmPart | None:
+    if parts.settings.crm is None:
+        return None
+    from threefold.bootstrap.drill_crm import CrmChecks  # noqa: PLC0415 - the CRM is slow to import
+
+    return CrmChecks(parts, parts.settings.crm.dsn, sandbox, plan.timeout.total_seconds())
+
+
+def _source(settings: Settings) -> SourceConfig | None:
+    """The settings of a managed database's copy, without the source's address and without any password."""
+    if settings.source is None:
+        return None
+    source = settings.source.model_copy(update={"password": None, "copy_password": None, "passwords": None})
+    system = settings.system.model_copy(update={"password": None})
+    config = source_config(settings.model_copy(update={"source": source, "system": system}), purpose="promote")
+    return replace(config, source_dsn="host=/nonexistent")
+
+
+async def _promote(config: SourceConfig, clock: Clock, copy: Copy) -> Promotion:
+    login = copy.superuser
+    on_copy = replace(config, copy_dsn=make_conninfo("", **copy.address(login)), copy_password=login.password)
+    return await promote(on_copy, clock, planned=False, force=True)

@@ -1,0 +1,169 @@
+"""Lets the user's application log in to the copy, read and write: by a command, or by the URL of a test instance.
+
+A check that succeeds without a login to the copy proves nothing, and may have used production. So the drill counts the
+logins at its port and the transactions that wrote in the copy, where nothing else writes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+from urllib.parse import quote, urlsplit
+
+import psycopg
+
+from threefold.drill.commands import running
+from threefold.drill.copy import Connection, Copy, Login, first_line, rows_of
+from threefold.drill.relay import HOST, Relay
+from threefold.drill.result import Check
+from threefold.kernel.clock import Clock
+
+_COMMAND: Final = "The application's command logs in, reads and writes"
+_URL: Final = "The test instance logs in, reads and writes"
+_WITHOUT_COPY_S: Final = 5.0
+_RECONNECT_S: Final = 30.0  # for a pool that has just failed to connect
+_RETRY_S: Final = 1.0
+_READABLE: Final = """\
+SELECT c.oid::regclass::text FROM pg_class c WHERE relkind = 'r' AND has_table_privilege(c.oid, 'SELECT')
+AND has_schema_privilege(relnamespace, 'USAGE') ORDER BY c.oid < 16384, relpages DESC LIMIT 1"""
+
+COMMAND_LIMIT: Final = (
+    "The application's command or test instance runs outside the copy, with its own access to the network and to "
+    "files. The drill gives it no secret of production, and checks that it used the copy."
+)
+
+
+@dataclass(frozen=True, slots=True)
+class ApplicationCheck:
+    """The settings of the check. ``folder``: the command's working directory."""
+
+    database: str
+    user: str | None = None
+    command: str | None = None
+    url: str | None = None
+    port: int = 0
+    timeout_s: float = 300.0
+    folder: Path = Path()
+
+
+async def check_command(copy: Copy, wanted: ApplicationCheck, clock: Clock, say: Callable[[str], None]) -> Check:
+    login = await copy.login(wanted.database, wanted.user)
+    before, began = await _next_transaction(copy), clock.monotonic()
+    async with Relay(copy.socket) as relay:
+        await relay.open()
+        arguments = ["/bin/sh", "-c", wanted.command or ""]
+        with running(arguments, copy.workspace, _variables(login, relay.port), cwd=wanted.folder) as command:
+            code = await command.wait(clock, wanted.timeout_s)
+            output = command.output.replace(login.password, "[password]").strip()
+    seconds = clock.monotonic() - began
+    if output:
+        say(output)
+    if code != 0:
+        ended = f"did not end within {wanted.timeout_s:g} s" if code is None else f"ended with exit code {code}"
+        last_line = f": {output.splitlines()[-1].strip()[:300]}" if output else ""
+        return Check(_COMMAND, passed=False, detail=f"the command {ended}{last_line}", seconds=seconds)
+    if not relay.logins:
+        detail = "the command succeeded, but never logged in to the copy; it has to use PGHOST and PGPORT"
+        return Check(_COMMAND, passed=False, detail=detail, seconds=seconds)
+    writes = await _next_transaction(copy) - before
+    if not writes:
+        return Check(_COMMAND, None, "the command logged in to the copy and succeeded, but wrote nothing", seconds)
+    return Check(_COMMAND, passed=True, detail=f"exit code 0; {_use(relay.logins, writes)}", seconds=seconds)
+
+
+def _variables(login: Login, port: int) -> dict[str, str]:
+    url = f"postgresql://{quote(login.user, safe='')}:{login.password}@{HOST}:{port}/{quote(login.database, safe='')}"
+    return {
+        "PGHOST": HOST,
+        "PGPORT": str(port),
+        "PGUSER": login.user,
+        "PGPASSWORD": login.password,
+        "PGDATABASE": login.database,
+        "PGSSLMODE": "disable",
+        "DATABASE_URL": f"{url}?sslmode=disable",
+    }
+
+
+async def check_url(copy: Copy, wanted: ApplicationCheck, clock: Clock, say: Callable[[str], None]) -> Check:
+    """The page has to fail while the port is closed, and then to succeed with a login and a write in the copy."""
+    url = wanted.url or ""
+    async with Relay(copy.socket, wanted.port) as relay:
+        worked, answer = await _request(url, min(_WITHOUT_COPY_S, wanted.timeout_s))
+        say(f"without the copy: {answer}")
+        if worked:
+            detail = f"the page works without the copy ({answer}): the instance uses no database, or another one"
+            return Check(_URL, passed=False, detail=detail)
+        before, began = await _next_transaction(copy), clock.monotonic()
+        await relay.open()
+        while True:
+            worked, answer = await _request(url, max(began + wanted.timeout_s - clock.monotonic(), _RETRY_S))
+            if worked or clock.monotonic() + _RETRY_S - began > min(_RECONNECT_S, wanted.timeout_s):
+                break
+            await clock.sleep(_RETRY_S)
+        seconds = clock.monotonic() - began
+    say(f"with the copy: {answer}")
+    if not worked:
+        return Check(_URL, passed=False, detail=f"the page failed: {answer}", seconds=seconds)
+    writes = await _next_transaction(copy) - before
+    if not (relay.logins and writes):
+        detail = f"the page succeeded, but did not write in the copy ({_use(relay.logins, writes)})"
+        return Check(_URL, passed=False, detail=detail, seconds=seconds)
+    detail = f"the page failed without the copy, and gave {answer} with it; {_use(relay.logins, writes)}"
+    return Check(_URL, passed=True, detail=detail, seconds=seconds)
+
+
+async def _request(url: str, timeout_s: float) -> tuple[bool, str]:
+    """Whether a GET succeeds, and its answer. It follows no redirect and uses no proxy: they may lead to production."""
+    parts = urlsplit(url)
+    secure = parts.scheme == "https"
+    target = quote((parts.path or "/") + (f"?{parts.query}" if parts.query else ""), safe="%/?&=:@!$'()*+,;")
+    try:
+        host = parts.netloc.rpartition("@")[2].encode("idna").decode()
+        async with asyncio.timeout(timeout_s):
+            reader, writer = await asyncio.open_connection(
+                parts.hostname, parts.port or (443 if secure else 80), ssl=secure or None
+            )
+            try:
+                writer.write(f"GET {target} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n".encode())
+                status = int((await reader.readline()).split()[1])
+                while await reader.read(65536):
+                    pass
+            finally:
+                writer.close()
+    except TimeoutError:
+        return False, f"no answer within {timeout_s:.0f} s"
+    except OSError as error:
+        return False, f"no answer ({error})"
+    except (ValueError, IndexError):
+        return False, "an answer that is not HTTP"
+    return 200 <= status < 300, f"status {status}"
+
+
+async def check_owner(copy: Copy, wanted: ApplicationCheck, clock: Clock) -> Check:
+    """Without an application's check: a role logs in, reads a table, and commits a transaction."""
+    database = wanted.database if wanted.database in copy.databases else copy.superuser.database
+    login, began = await copy.login(database, wanted.user), clock.monotonic()
+    name = "A role logs in, reads and writes"
+    try:
+        async with await Connection.connect(copy.conninfo(login), autocommit=True) as connection:
+            ((table,),) = await rows_of(connection, _READABLE)
+            await rows_of(connection, f"SELECT FROM ONLY {table} LIMIT 1")
+            # A large object needs no privilege in a schema, and starts no trigger.
+            ((written,),) = await rows_of(connection, "SELECT lo_from_bytea(0, 'drill')")
+            same = await rows_of(connection, "SELECT lo_get(%s::oid)", written) == [(b"drill",)]
+    except psycopg.Error as error:
+        return Check(name, passed=False, detail=f"{login.user} in {database}: {first_line(error)}")
+    detail = f"{login.user} read {table} in {database}, wrote a value, and read {'it' if same else 'another one'} back"
+    return Check(name, same, detail, clock.monotonic() - began)
+
+
+async def _next_transaction(copy: Copy) -> int:
+    """It grows with every transaction that has written."""
+    return int((await copy.rows("SELECT pg_snapshot_xmax(pg_current_snapshot())::text"))[0][0])
+
+
+def _use(logins: int, writes: int) -> str:
+    return f"logins to the copy: {logins}; transactions that wrote: {writes}"

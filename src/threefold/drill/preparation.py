@@ -1,0 +1,79 @@
+"""Reads from the stores what a drill will recover, and estimates what that needs."""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+
+from threefold.cost.measurements import bandwidth, last_recovery
+from threefold.cost.traffic_recorder import read_record
+from threefold.drill.costs import Tariff, Workload, estimate
+from threefold.drill.recovery_point import LogAtStart, doubt_about
+from threefold.drill.result import Estimate
+from threefold.drill.workspace import WORK_DIR_HINT
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Refused
+from threefold.kernel.keys import Keyring
+from threefold.kernel.size_text import size
+from threefold.postgres.binaries import Binaries
+from threefold.protect.beacon import read_leader
+from threefold.recover.destination import existing_parent
+from threefold.recover.log import open_quorum_log
+from threefold.recover.plan import choose
+from threefold.recover.targets import Latest
+from threefold.stores.store import ObjectStore
+from threefold.vault.chunk_store import Vault
+
+
+class NoRoom(Refused, kind="Refused"):
+    """The copy does not fit on the disk."""
+
+
+@dataclass(frozen=True, slots=True)
+class Preparation:
+    start: LogAtStart
+    binaries: Binaries
+    estimate: Estimate
+
+    def check_room(self, folder: Path) -> None:
+        if self.estimate.disk_bytes > self.estimate.free_bytes:
+            raise NoRoom(
+                f"the drill needs {size(self.estimate.disk_bytes)} of disk, and {existing_parent(folder)} has "
+                f"{size(self.estimate.free_bytes)} free",
+                hint=f"free disk space, or {WORK_DIR_HINT}",
+            )
+
+
+async def prepare(
+    stores: Mapping[str, ObjectStore],
+    keyring: Keyring,
+    clock: Clock,
+    *,
+    folder: Path,
+    tariff: Tariff,
+    find_binaries: Callable[[int], Binaries],
+    note: Callable[[str], None],
+) -> Preparation:
+    """Raises what the plan of a recovery raises."""
+    vault = Vault(stores, keyring, clock, note=note)
+    doubt = doubt_about(await read_leader(stores, keyring), clock.now())
+    catalogue = await vault.catalogue()  # before the log, which then reaches every snapshot's end
+    log = await open_quorum_log(stores, keyring, clock, note)
+    plan = choose(catalogue.summaries, log.extent, Latest())
+    binaries = await asyncio.to_thread(find_binaries, plan.snapshot.major)
+    manifest = await vault.restorable(plan.snapshot.id)
+    records = await asyncio.gather(*(read_record(stores, verb, keyring) for verb in ("drill", "recover", "snapshot")))
+    work = Workload(
+        database_bytes=plan.snapshot.size,
+        stored_bytes=sum(place.stored for place in manifest.places),
+        wal_bytes=plan.wal_bytes,
+        segment_bytes=plan.snapshot.segment_size,
+        last_drill=last_recovery(records[:1]),
+        last_recovery=last_recovery(records[1:]),
+        read_bytes_s=bandwidth(records[1:]),
+    )
+    free = shutil.disk_usage(existing_parent(folder)).free
+    return Preparation(LogAtStart(log, doubt), binaries, estimate(work, tariff, free))

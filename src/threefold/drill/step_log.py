@@ -1,0 +1,78 @@
+"""The timed log of a drill. It forwards the progress to the user, and keeps what each step printed."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from hashlib import sha256
+from typing import Final
+
+from threefold.drill.result import Check, Step, StepOutcome
+from threefold.kernel.clock import Clock
+from threefold.kernel.progress import Progress
+
+TITLES: Final = {
+    "estimate": "Estimate time, disk and money",
+    "recover": "Recover the newest state",
+    "isolation": "Isolate the copy, and prove it",
+    "recovery-point": "Determine the recovery point",
+    "integrity": "Check the data",
+    "application": "Let the application log in, read and write",
+    "contact-centre": "Check the contact centre's plan",
+    "objectives": "Compare the results with the objectives",
+    "clean-up": "Clean up",
+}
+_MARKS: Final = {True: "passed", False: "not passed", None: "open"}
+
+
+@dataclass
+class _Current:
+    name: str
+    began_at: str
+    began: float
+    lines: list[str] = field(default_factory=list)
+
+
+class StepLog:
+    """A `Progress`. Its `step` is a part of the drill's step that `begin` has started."""
+
+    def __init__(self, shown: Progress, clock: Clock) -> None:
+        self.steps: list[Step] = []
+        self.advance = shown.advance
+        self._shown = shown
+        self._clock = clock
+        self._current: _Current | None = None
+
+    def begin(self, name: str) -> None:
+        self._current = _Current(name, self._clock.now().isoformat(timespec="milliseconds"), self._clock.monotonic())
+        title = TITLES[name]
+        self.step(name, title[0].lower() + title[1:])
+
+    def end(self, outcome: StepOutcome) -> None:
+        self.steps += self.unfinished(outcome)
+        self._current = None
+
+    def unfinished(self, outcome: StepOutcome) -> list[Step]:
+        """The current step, as if it ended now."""
+        if (step := self._current) is None:
+            return []
+        printed = "".join(f"{line}\n" for line in step.lines).encode(errors="backslashreplace")
+        seconds = round(self._clock.monotonic() - step.began, 3)
+        digest = sha256(printed).hexdigest()
+        return [Step(step.name, TITLES[step.name], step.began_at, seconds, outcome, printed.decode(), digest)]
+
+    def step(self, name: str, text: str, *, total: int | None = None, unit: str = "bytes") -> None:
+        self.record(text)
+        self._shown.step(name, text, total=total, unit=unit)
+
+    def note(self, text: str) -> None:
+        self.record(text)
+        self._shown.note(text)
+
+    def checked(self, *checks: Check) -> None:
+        for each in checks:
+            self.note(f"{_MARKS[each.passed]}: {each.name}: {each.detail}")
+
+    def record(self, text: str) -> None:
+        """Add a line to the step's output, without showing it."""
+        if self._current is not None:
+            self._current.lines.append(text)

@@ -1,0 +1,222 @@
+"""The steps of a drill, in their order. Each adds its facts to `Steps.result`, so a failure keeps the earlier ones."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
+from dataclasses import replace
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from threefold.drill import application, isolation
+from threefold.drill.copy import Copy, server_options
+from threefold.drill.criteria import missed, objectives_of
+from threefold.drill.integrity import check_integrity
+from threefold.drill.preparation import Preparation, prepare
+from threefold.drill.recovery_point import recovery_point
+from threefold.drill.result import Check, DrillResult, Estimate, Phase
+from threefold.drill.setup import CrmPart, DrillSetup, PlanExport
+from threefold.drill.step_log import StepLog
+from threefold.drill.workspace import WORK_DIR_HINT
+from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
+from threefold.postgres.server import Server
+from threefold.recover.recover import RecoveryResult, recover
+from threefold.recover.targets import Latest
+
+_PHASES: Final = {
+    "plan": "Find the recovery point",
+    "restore": "Fetch the snapshot",
+    "wal": "Fetch the log",
+    "replay": "Replay, start and promote",
+    "promote": "Promote the managed database's copy",
+    "application": "The application logs in, reads and writes",
+}
+_MANAGED: Final = "the database is a copy of a managed one, and the stores do not show how far behind it was"
+_NO_CHECK: Final = Check("The application itself", None, "no check is set up; add `command` or `url` to [[drill.plan]]")
+
+
+class Steps:
+    """``on_begin``: is called when a step has begun. ``announce``: shows the estimate."""
+
+    def __init__(
+        self,
+        setup: DrillSetup,
+        log: StepLog,
+        result: DrillResult,
+        *,
+        on_begin: Callable[[], None],
+        announce: Callable[[Estimate], None],
+    ) -> None:
+        self.result = setup.terms.applied_to(result)
+        self.current = "estimate"
+        self.recovered: RecoveryResult | None = None
+        self._setup = setup
+        self._log = log
+        self._on_begin = on_begin
+        self._announce = announce
+        self._stored_plan: PlanExport | None = None
+
+    async def run(self) -> None:
+        """Raises the error of the step that fails, which stays `current`."""
+        prepared = await self.estimate()
+        with self._step("recover"):
+            recovered = self.recovered = await self._recover(prepared)
+        if recovered.server is None or recovered.promoted is None or recovered.plan is None:
+            raise Unavailable("the recovery has not started the copy")
+        with self._step("isolation"):
+            copy = await self._isolate(recovered, recovered.server)
+        with self._step("recovery-point"):
+            start = replace(prepared.start, doubt=_MANAGED) if self._setup.promote_source else prepared.start
+            pg_wal = recovered.into / "pg_wal"
+            point = await recovery_point(start, recovered.plan, recovered.promoted.at, pg_wal, self._setup.clock)
+            self._add(recovery_point=point)
+            self._log.note(f"the log ended at {point.confirmed_end}; the copy has replayed it to {point.replayed_to}")
+            for note in point.notes:
+                self._log.note(note)
+        with self._step("integrity"):
+            self._add(integrity=await check_integrity(copy, self._log))
+            for table in self.result.integrity.tables:
+                self._log.record(f"{table.database} {table.table} {table.rows} {table.checksum}")
+            self._require(
+                self.result.integrity.checks,
+                "check the same in production; `threefold verify --deep` checks the stores",
+            )
+        crm = self._setup.crm if self._setup.crm and self._setup.crm.database in copy.databases else None
+        with self._step("application"):
+            await self._use(copy, crm)
+        if crm is not None:
+            with self._step("contact-centre"):
+                await self._check_contact_centre(copy, crm)
+        with self._step("objectives"):
+            for each in objectives_of(self.result):
+                self._log.note(f"{each.name}: {each.result}; objective: {each.target}")
+            if reasons := missed(self.result):
+                raise ThreefoldError(reasons[0], hint="the report has the time of each phase, and the lost commits")
+
+    async def estimate(self) -> Preparation:
+        """The first step. Raises NoRoom."""
+        setup = self._setup
+        with self._step("estimate"):
+            self._stored_plan = await setup.crm.stored_plan() if setup.crm else None
+            if self._stored_plan is not None:
+                self.result = setup.terms.completed_by(self._stored_plan, "as the stores had it").applied_to(
+                    self.result
+                )
+            prepared = await prepare(
+                setup.stores,
+                setup.keyring,
+                setup.clock,
+                folder=setup.workspace.path,
+                tariff=setup.tariff,
+                find_binaries=setup.find_binaries,
+                note=self._log.note,
+            )
+            self._add(estimate=prepared.estimate, scope=replace(self.result.scope, postgresql=prepared.binaries.major))
+            self._announce(prepared.estimate)
+            for sentence in prepared.estimate.basis:
+                self._log.note(sentence)
+            prepared.check_room(setup.workspace.path)
+        return prepared
+
+    async def _recover(self, prepared: Preparation) -> RecoveryResult:
+        setup = self._setup
+        if closed := Server(prepared.binaries, setup.workspace.data, 0).why_unreachable():
+            raise BadInput(f"PostgreSQL's user cannot reach the copy: {closed}", hint=WORK_DIR_HINT)
+        recovered = await recover(
+            stores=setup.stores,
+            keyring=setup.keyring,
+            clock=setup.clock,
+            progress=_WithoutAdvice(self._log),
+            target=Latest(),
+            into=setup.workspace.data,
+            start=server_options(setup.workspace, setup.sandbox, prepared.binaries),
+            drill=True,
+        )
+        for name, seconds in recovered.seconds.items():
+            self._add_phase(name, seconds)
+        return recovered
+
+    async def _isolate(self, recovered: RecoveryResult, server: Server) -> Copy:
+        sandbox, connections = self._setup.sandbox, recovered.connections
+        copy = await Copy.take_over(server, self._setup.workspace)
+        await isolation.disable_connections(copy, sandbox)
+        found = isolation.described(sandbox, [*connections.disabled, *connections.named])
+        if self._setup.application.command or self._setup.application.url:
+            found = replace(found, not_covered=(*found.not_covered, application.COMMAND_LIMIT))
+        for name in found.disabled:
+            self._log.note(f"disabled: {name}")
+        proofs = await isolation.prove(copy, sandbox)
+        self._add(isolation=replace(found, proofs=proofs), scope=replace(self.result.scope, databases=copy.databases))
+        self._require(proofs, "no application was started; please report this")
+        return copy
+
+    async def _use(self, copy: Copy, crm: CrmPart | None) -> None:
+        setup, wanted, clock = self._setup, self._setup.application, self._setup.clock
+        if setup.promote_source is not None:
+            await self._promote_source(copy)
+        if crm is not None:
+            self._used(*await crm.check_application(copy, self._log.record))
+        elif setup.crm is not None:
+            self._used(Check("The CRM", None, f"its database {setup.crm.database} is not on the protected server"))
+        if wanted.command:
+            self._used(await application.check_command(copy, wanted, clock, self._log.record))
+        if wanted.url:
+            self._used(await application.check_url(copy, wanted, clock, self._log.note))
+        if not (crm or wanted.command or wanted.url):
+            self._used(await application.check_owner(copy, wanted, clock), _NO_CHECK)
+        self._add_phase("application", sum(each.seconds or 0.0 for each in self.result.application))
+        self._add(recovery_seconds=round(sum(each.seconds for each in self.result.phases), 3))
+
+    def _used(self, *checks: Check) -> None:
+        timed = (replace(each, seconds=each.seconds and round(each.seconds, 3)) for each in checks)
+        self._add(application=(*self.result.application, *timed))
+        self._require(checks, "the report has the output of the check")
+
+    async def _promote_source(self, copy: Copy) -> None:
+        setup, point = self._setup, self.result.recovery_point
+        if setup.promote_source is None or point is None:
+            return
+        began = setup.clock.monotonic()
+        promotion = await setup.promote_source(copy)
+        self._add_phase("promote", setup.clock.monotonic() - began)
+        if promotion.complete_at:
+            at = datetime.fromtimestamp(promotion.complete_at, UTC).isoformat(timespec="seconds")
+            self._add(recovery_point=replace(point, notes=(*point.notes, f"The copy has all changes up to {at}.")))
+        self._used(*(Check("The managed database's copy", None, warning) for warning in promotion.warnings))
+
+    async def _check_contact_centre(self, copy: Copy, crm: CrmPart) -> None:
+        plan, checks = await crm.check_contact_centre(copy, self._stored_plan)
+        if self._stored_plan is None:
+            self.result = self._setup.terms.completed_by(plan, "as it was saved before the drill").applied_to(
+                self.result
+            )
+        self._add(contact_centre=checks)
+        self._log.checked(*checks)
+
+    @contextmanager
+    def _step(self, name: str) -> Iterator[None]:
+        self.current = name
+        self._log.begin(name)
+        self._on_begin()
+        yield
+        self._log.end("passed")
+
+    def _require(self, checks: Sequence[Check], hint: str) -> None:
+        self._log.checked(*checks)
+        if failed := next((each for each in checks if each.passed is False), None):
+            raise ThreefoldError(f"{failed.name}: {failed.detail}", hint=hint)
+
+    def _add(self, **facts: Any) -> None:
+        self.result = replace(self.result, **facts)
+
+    def _add_phase(self, name: str, seconds: float) -> None:
+        self._add(phases=(*self.result.phases, Phase(name, _PHASES.get(name, name), round(seconds, 3))))
+
+
+class _WithoutAdvice:
+    """The progress of the recovery. Its notes advise the operator of a lasting server, so they go only to the log."""
+
+    def __init__(self, log: StepLog) -> None:
+        self.step = log.step
+        self.advance = log.advance
+        self.note = log.record
