@@ -20,6 +20,7 @@ from threefold.crm.api import (
     imports,
     intake,
     merges,
+    plan,
     preconditions,
     records,
     settings,
@@ -60,6 +61,7 @@ def _describe() -> None:
     exports.describe()
     intake.describe()
     settings.describe()
+    plan.describe()
     add(
         Operation(
             "GET",

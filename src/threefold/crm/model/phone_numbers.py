@@ -18,6 +18,7 @@ _COUNTRY_CODE: Final = re.compile(
     r"(?:\+|00)([17]|2[07]|3[0-469]|4[013-9]|5[1-8]|6[0-6]|8[1246]|9[0-58]"
     r"|(?:2[1-689]|3[578]|42|5[09]|6[7-9]|8[035789]|9[679])[0-9])"
 )
+_DIALLED: Final = re.compile(r"\+?[0-9][0-9 ()./-]*")
 _MIN_DIGITS: Final = 3
 _MAX_DIGITS: Final = 20
 _MIN_WHOLE: Final = 6  # digits of the shortest number that can stand alone
@@ -36,6 +37,13 @@ def national(phone: str) -> str:
     digits = _digits(phone)
     code = _COUNTRY_CODE.match(digits)
     return digits[code.end() if code else 0 :].replace("+", "").lstrip("0")
+
+
+def dialled(phone: str) -> str:
+    """The first number of a text as a telephone dials it: without ``(0)`` after a country code, and an extension."""
+    found = _DIALLED.search(clean(phone))
+    number = found[0] if found else ""
+    return _digits(number.replace("(0)", "") if number.startswith(("+", "00")) else number)
 
 
 def is_number(text: str) -> bool:

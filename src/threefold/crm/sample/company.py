@@ -1,7 +1,7 @@
 """A small sample company for a first look at the CRM, with dates up to the current time.
 
-It consists of the data of generator.py, plus users, teams, service levels, running clocks, deals, tasks and tags. It
-can be loaded only into an empty CRM, in one transaction.
+It consists of the data of generator.py, plus users, teams, service levels, running clocks, deals, tasks and tags,
+and the plan of plan.py. It can be loaded only into an empty CRM, in one transaction.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from threefold.crm.clocks.policies import DEFAULTS
 from threefold.crm.model.record_types import STAGES
 from threefold.crm.model.uuid7 import uuid7
 from threefold.crm.sample.generator import SampleTable, Sizes, load
+from threefold.crm.sample.plan import load_plan
 from threefold.kernel.errors import Refused
 
 SMALL: Final = Sizes(accounts=120, contacts=400, products=40, queries=420, requests=280, interactions=1_500)
@@ -63,6 +64,7 @@ def load_company(connection: psycopg.Connection[Any], seed: int, now: datetime) 
         rows = load(connection, seed, SMALL, now, made.adjust)
         rows |= {"teams": made.teams(), "users": made.users(), "policies": made.policies()}
         rows |= {"deals": made.deals(), "tasks": made.tasks(), "taggings": made.tags()}
+        rows["users"] += load_plan(cursor, seed, now, ADMINISTRATOR)
         return Company(rows, *ADMINISTRATOR, made.customer())
 
 

@@ -40,10 +40,14 @@ class Plan:
     @property
     def digest(self) -> str:
         """Identifies what an approval covers: all entries in their order, and of scripts the approved versions."""
-        lists = (self.board, self.priorities, self.steps, self.agreements, self.scripts)
-        parts = (BOARD, PRIORITIES, STEPS, AGREEMENTS, SCRIPTS)
-        contents = [[values_of(part, row) for row in rows] for part, rows in zip(parts, lists, strict=True)]
-        return hashlib.sha256(json.dumps(contents, default=str, sort_keys=True).encode()).hexdigest()
+        contents = [
+            _texts(BOARD, self.board),
+            _texts(PRIORITIES, self.priorities),
+            _texts(STEPS, sorted(self.steps, key=lambda row: row["scenario"])),
+            sorted(_texts(AGREEMENTS, self.agreements)),  # their order depends on the database's collation
+            sorted(_texts(SCRIPTS, self.scripts)),
+        ]
+        return hashlib.sha256(json.dumps(contents).encode()).hexdigest()
 
     @property
     def changed_since_approval(self) -> bool:
@@ -72,6 +76,10 @@ def objectives_of(priorities: Sequence[Entry]) -> dict[str, int | None]:
 
 def values_of(part: Part, row: Entry) -> dict[str, Any]:
     return {field.name: row[field.name] for field in part.fields}
+
+
+def _texts(part: Part, rows: Sequence[Entry]) -> list[str]:
+    return [json.dumps(values_of(part, row), default=str, sort_keys=True) for row in rows]
 
 
 def is_draft(script: Entry, approved: Entry | None) -> bool:

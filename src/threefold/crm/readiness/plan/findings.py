@@ -29,7 +29,7 @@ def _board(plan: Plan) -> Iterator[Finding]:
     if not plan.board:
         yield Finding("The board has no members.", "/plan/board")
     for member in plan.board:
-        name, path = member["name"], f"/plan/board/{member['id']}"
+        name, path = member["name"], f"/plan/board/{member['id']}/edit"
         if not (member["phone"] or member["other_phone"]):
             yield Finding(f"{name} has no telephone number.", path)
         if not member["substitute"]:
@@ -47,14 +47,14 @@ def _priorities(plan: Plan) -> Iterator[Finding]:
         yield Finding("The plan has no priorities.", "/plan/priorities")
     for row in plan.priorities:
         if row["rto_seconds"] is None:
-            yield Finding(f"{row['name']} has no recovery time objective (RTO).", f"/plan/priorities/{row['id']}")
+            yield Finding(f"{row['name']} has no recovery time objective (RTO).", f"/plan/priorities/{row['id']}/edit")
     if plan.priorities and plan.objectives["rpo_seconds"] is None:
         yield Finding("The plan has no recovery point objective (RPO) for drills.", "/plan/priorities")
 
 
 def _agreements(plan: Plan) -> Iterator[Finding]:
     for row in plan.agreements:
-        name, path = f"The agreement with {row['partner']}", f"/plan/agreements/{row['id']}"
+        name, path = f"The agreement with {row['partner']}", f"/plan/agreements/{row['id']}/edit"
         state = agreement_state(row, plan.today)
         if state != "valid":
             yield Finding(f"{name} {'ended' if state == 'ended' else 'ends'} on {day_text(row['ends_on'])}.", path)

@@ -18,7 +18,7 @@ from threefold.crm.request_context import Row, Tx
 TABLE: Final = "plan_seats"
 _USERS: Final = RECORD_TYPES["users"]
 # The address of a login has no mailbox, so its notifications appear on the page only.
-_NO_MAIL: Final = """
+NO_MAIL: Final = """
     INSERT INTO crm.notification_choices (event, user_id, on_page, by_mail) SELECT unnest(%s::text[]), %s, true, false
 """
 MAILED_EVENTS: Final = [name for name, event in EVENT_TYPES.items() if event.default.by_mail]
@@ -64,7 +64,7 @@ async def _create(tx: Tx, number: int) -> UUID:
     await records.create(
         tx, _USERS, {"id": user, "full_name": name, "email": email, "role": "employee", "active": False}
     )
-    await tx.connection.execute(_NO_MAIL, [MAILED_EVENTS, user])
+    await tx.connection.execute(NO_MAIL, [MAILED_EVENTS, user])
     return user
 
 

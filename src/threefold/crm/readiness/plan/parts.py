@@ -19,6 +19,7 @@ from threefold.crm.readiness.plan.scenarios import SCENARIOS
 
 MAX_ENTRIES: Final = 300  # of one part
 MAX_SEATS: Final = 100  # of one agreement
+MAX_SCRIPT_LENGTH: Final = 10_000
 CHANNELS: Final = {"call": "Call", "mail": "E-mail", "chat": "Chat"}
 LABELS: Final = {"scenario": SCENARIOS, "channel": CHANNELS}  # of the values of choice fields
 _LANGUAGE: Final = re.compile(r"[a-z]{2,3}(-[a-z0-9]{2,6})?")
@@ -129,7 +130,7 @@ SCRIPTS: Final = Part(
         Field("channel", FieldType.CHOICE, choices=tuple(CHANNELS), required=True),
         Field("language", default="en", maximum=10),
         Field("subject", default=""),
-        Field("body", FieldType.LONG, label="Text", required=True, maximum=10_000),
+        Field("body", FieldType.LONG, label="Text", required=True, maximum=MAX_SCRIPT_LENGTH),
     ),
     {"language": "A code as in the contacts, for example en or de", "subject": "Required for an e-mail"},
 )

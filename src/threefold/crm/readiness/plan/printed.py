@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from datetime import UTC
 
-from threefold.crm.readiness.plan.contents import Entry, Plan, agreement_state, day_text, substitute_of
+from threefold.crm.readiness.plan.contents import Entry, Plan, agreement_state, day_text
 from threefold.crm.readiness.plan.findings import findings_of
 from threefold.crm.readiness.plan.objectives import span
 from threefold.crm.readiness.plan.parts import CHANNELS
@@ -45,10 +45,20 @@ def _lines(*texts: str) -> str:
 
 def _board(plan: Plan) -> Table:
     rows = tuple(
-        (row["name"], row["role"], _lines(row["phone"], row["other_phone"]), row["email"], substitute_of(row))
+        (
+            _lines(row["name"], row["role"]),
+            _lines(row["phone"], row["other_phone"]),
+            row["email"],
+            row["substitute"],
+            row["substitute_phone"],
+        )
         for row in plan.board
     )
-    return Table(("Name", "Role", "Telephone", "E-mail", "Substitute"), rows, "The board has no members.")
+    return Table(
+        ("Name and role", "Telephone", "E-mail", "Substitute", "Substitute's telephone"),
+        rows,
+        "The board has no members.",
+    )
 
 
 def _priorities(plan: Plan) -> Table:
@@ -80,7 +90,9 @@ def _agreements(plan: Plan) -> Iterator[Block]:
         pairs = (
             ("What was agreed", row["terms"]),
             ("Valid until", _end(plan, row)),
-            ("Whom to call", ", ".join(filter(None, (row["contact"], row["phone"], row["email"])))),
+            ("Whom to call", row["contact"]),
+            ("Telephone", row["phone"]),
+            ("E-mail", row["email"]),
             (
                 "Extra seats",
                 f"{row['seats']}; an administrator unlocks them on the incident's page" if row["seats"] else "",

@@ -37,7 +37,7 @@ async def _read(connection: Connection) -> Plan:
         await today(connection),
         board=await tables.listed(connection, BOARD),
         priorities=await tables.listed(connection, PRIORITIES),
-        steps=sorted(await tables.listed(connection, STEPS), key=lambda row: row["scenario"]),
+        steps=await tables.listed(connection, STEPS),
         agreements=await tables.listed(connection, AGREEMENTS),
         drafts=await tables.listed(connection, SCRIPTS),
         scripts=await approved_scripts(connection, ""),

@@ -60,9 +60,7 @@ async def lock_seats(tx: Tx, incident_id: UUID, only: UUID | None = None) -> int
 
     Their open cases become unassigned. ``only``: the id of one agreement or one seat.
     """
-    await incidents.lock(tx)
-    await tables.lock(tx)
-    seats = await _seats(tx, incident_id, only)
+    seats = await unlocked_seats(tx, incident_id, only)
     if not seats:
         return 0
     cases = await _unassign(tx, [seat["user_id"] for seat in seats])
@@ -72,6 +70,13 @@ async def lock_seats(tx: Tx, incident_id: UUID, only: UUID | None = None) -> int
     text = f"Locked {_described(seats)}." + (f" {plural(cases, 'open case')} went back to the queue." if cases else "")
     await incidents.add_entry(tx, incident_id, "seats", text, {"action": "locked", "seats": len(seats)})
     return len(seats)
+
+
+async def unlocked_seats(tx: Tx, incident_id: UUID, only: UUID | None = None) -> list[Row]:
+    """The seats that are unlocked for the incident. No other transaction can lock them before this one ends."""
+    await incidents.lock(tx)
+    await tables.lock(tx)
+    return await _seats(tx, incident_id, only)
 
 
 async def _seats(tx: Tx, incident: UUID | None, only: UUID | None) -> list[Row]:

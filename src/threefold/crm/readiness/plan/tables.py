@@ -51,12 +51,15 @@ def check_version(part: Part, row: Row, version: int) -> None:
 
 async def insert(tx: Tx, table: str, values: Mapping[str, Any]) -> Row:
     values = {"id": tx.new_id(), **values}
-    statement = sql.SQL("INSERT INTO {} ({}) VALUES ({}) RETURNING *").format(
+    return (await (await tx.connection.execute(insert_statement(table, values), values)).fetchall())[0]
+
+
+def insert_statement(table: str, values: Mapping[str, Any]) -> sql.Composed:
+    return sql.SQL("INSERT INTO {} ({}) VALUES ({}) RETURNING *").format(
         sql.Identifier("crm", table),
         sql.SQL(", ").join(map(sql.Identifier, values)),
         sql.SQL(", ").join(map(sql.Placeholder, values)),
     )
-    return (await (await tx.connection.execute(statement, values)).fetchall())[0]
 
 
 async def update(tx: Tx, table: str, row: Row, values: Mapping[str, Any]) -> Row:
