@@ -6,11 +6,13 @@ that it changes only when a person asks for a new one. The earlier ones are kept
 
 from __future__ import annotations
 
+from contextlib import suppress
 from dataclasses import asdict, dataclass, replace
 from datetime import UTC, datetime, time, timedelta
 from typing import Final
 from uuid import UUID
 
+from psycopg.errors import QueryCanceled
 from psycopg.types.json import Jsonb
 
 from threefold.crm.clocks import sla
@@ -61,7 +63,17 @@ async def for_incident(connection: Connection, incident_id: UUID, now: datetime 
     return Damage(found, await _with_merges(connection, estimate), tuple(fixed))
 
 
-async def fix(tx: Tx, incident_id: UUID) -> Estimate | None:
+async def fix(tx: Tx, incident_id: UUID) -> None:
+    """Store the estimate of an incident that is being resolved.
+
+    If that takes too long, the incident is still resolved. Its page then offers to fix the estimate.
+    """
+    with suppress(QueryCanceled):
+        async with tx.connection.transaction():
+            await store(tx, incident_id)
+
+
+async def store(tx: Tx, incident_id: UUID) -> Estimate | None:
     """Compute and store the estimate of a resolved incident. Returns None if the CRM has no data for one.
 
     Raises Conflict if the incident is open.
