@@ -59,7 +59,7 @@ class Desk:
         with psycopg.connect(self.dsn) as connection:
             connection.execute(statement.encode(), params or None)
 
-    async def post(self, path: str, status: int = 200, **fields: Any) -> Answer:
+    async def post(self, path: str, status: int = 200, /, **fields: Any) -> Answer:
         answer = await self.pages.ask("POST", path, urlencode(fields).encode(), headers=FORM)
         assert answer.status == status, answer.body
         return answer

@@ -35,7 +35,7 @@ def allocate(cents: int, weights: Mapping[str, int]) -> dict[str, int]:
 
 
 def about(cents: int, currency: str) -> str:
-    """``about € 2,300``: two significant digits, because an estimate has no more."""
+    """``about € 2,300``: two significant digits, because the assumptions are rough."""
     if cents < 100:
         return f"less than {_whole(100, currency)}" if cents else _whole(0, currency)
     step = 10 ** max(len(str(cents)) - 2, 2)

@@ -35,8 +35,6 @@ WON_ON: Final = "least(close_on, updated_at::date)"
 _ISSUE_COLUMNS: Final = """account_id, contact_id, product_id, created_at, first_response_due_at, first_responded_at,
     resolution_due_at, resolved_at, paused_at"""
 # A clock stops when the issue ends or waits for the customer (clocks/case_states.py).
-# A full join is never planned as a nested loop, which would be quadratic with the statistics from before an import. Its
-# rows without a source are not used.
 _POOLS: Final = f"""
     WITH issues AS NOT MATERIALIZED (
         SELECT {_ISSUE_COLUMNS} FROM crm.queries WHERE deleted_at IS NULL AND merged_into_id IS NULL
@@ -77,7 +75,7 @@ _POOLS: Final = f"""
     UNION ALL
     SELECT source, currency, 'products', coalesce(coalesce(m.product_id, product)::text, %(none)s), 0,
         round(sum(coalesce(weight * m.issues / m.total, weight)) * 1000000)
-    FROM sources FULL JOIN mentions m ON m.account_id = CASE WHEN source = 'won' THEN customer END GROUP BY 1, 2, 4
+    FROM sources LEFT JOIN mentions m ON m.account_id = CASE WHEN source = 'won' THEN customer END GROUP BY 1, 2, 4
 """  # noqa: S608 - constants
 
 
@@ -87,12 +85,14 @@ async def read(connection: Connection, window: Window, scope: Scope) -> dict[str
     The won deals of a customer are split among products by the number of its issues about each.
     """
     params = asdict(window) | {"max_named": MAX_NAMED, "rest": REST, "none": NONE} | scope.parameters
-    cursor = await connection.execute(_POOLS.format(**_conditions(scope)).encode(), params, prepare=False)
+    async with connection.transaction(force_rollback=True):
+        # With the statistics from before a large import, the planner chooses nested loops that take minutes.
+        await connection.execute("SET LOCAL enable_nestloop = off")
+        cursor = await connection.execute(_POOLS.format(**_conditions(scope)).encode(), params, prepare=False)
+        rows = await cursor.fetchall()
     counts: dict[tuple[str, str], int] = {}
     weights: dict[tuple[str, str], dict[str, dict[str, int]]] = {}
-    for row in await cursor.fetchall():
-        if row["source"] is None:
-            continue
+    for row in rows:
         pool = (row["source"], row["currency"])
         counts[pool] = counts.get(pool, 0) + int(row["count"])
         weights.setdefault(pool, {"customers": {}, "products": {}})[row["axis"]][row["key"]] = int(row["weight"])
