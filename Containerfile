@@ -11,7 +11,9 @@ RUN /opt/threefold/bin/pip install --no-cache-dir --no-index --find-links /wheel
 
 FROM debian:bookworm-slim
 # ca-certificates: the store client needs them, even for plain HTTP. curl: health checks. tini: signals and orphans.
-RUN apt-get update && apt-get install -y --no-install-recommends ca-certificates curl python3 tini tzdata \
+# The font and libfribidi0: letters of other scripts in the PDFs of the plan and of drills.
+RUN apt-get update && apt-get install -y --no-install-recommends \
+        ca-certificates curl fonts-dejavu-core libfribidi0 python3 tini tzdata \
     && rm -rf /var/lib/apt/lists/* \
     && groupadd --gid 10001 threefold \
     && useradd --uid 10001 --gid 10001 --home-dir /var/lib/threefold --shell /usr/sbin/nologin threefold \
