@@ -56,7 +56,7 @@ def drill_setup(parts: Components, plan: DrillPlan, prices: Prices) -> DrillSetu
     }
     sites = [site.name for site in settings.sites()]
     crm = _crm_part(parts, plan, sandbox)
-    source = _source(settings)
+    source = _source(settings, with_roles=plan.url is not None)
     database = crm.database if crm else source.database if source else database_name(settings.system.dsn)
     return DrillSetup(
         stores=parts.stores,
@@ -114,11 +114,15 @@ def _crm_part(parts: Components, plan: DrillPlan, sandbox: Sandbox) -> CrmPart |
     return CrmChecks(parts, parts.settings.crm.dsn, sandbox, plan.timeout.total_seconds())
 
 
-def _source(settings: Settings) -> SourceConfig | None:
-    """The settings of a managed database's copy, without the source's address and without any password."""
+def _source(settings: Settings, *, with_roles: bool) -> SourceConfig | None:
+    """The settings of a managed database's copy, without the source's address and the servers' passwords.
+
+    ``with_roles``: with the passwords of the application's roles, which a test instance needs.
+    """
     if settings.source is None:
         return None
-    source = settings.source.model_copy(update={"password": None, "copy_password": None, "passwords": None})
+    passwords = settings.source.passwords if with_roles else None
+    source = settings.source.model_copy(update={"password": None, "copy_password": None, "passwords": passwords})
     system = settings.system.model_copy(update={"password": None})
     config = source_config(settings.model_copy(update={"source": source, "system": system}), purpose="promote")
     return replace(config, source_dsn="host=/nonexistent")

@@ -78,16 +78,15 @@ def _recovery_time(work: Workload, download: int) -> tuple[float, str]:
             return (
                 earlier.seconds * growth,
                 (
-                    f"The time is scaled from the {what} of {earlier.at[:10]}, which recovered {size(earlier.bytes)} in "
-                    f"{earlier.seconds:.1f} s."
+                    f"The time is scaled from the {what} of {earlier.at[:10]}, which recovered "
+                    f"{size(earlier.bytes)} in {earlier.seconds:.1f} s."
                 ),
             )
     speed = work.read_bytes_s * _READS_AT_ONCE or _ASSUMED_BYTES_S
     how = "measured" if work.read_bytes_s else "assumed"
-    return (
-        _START_S + download / speed + work.wal_bytes / _ASSUMED_BYTES_S,
+    return _START_S + download / speed + work.wal_bytes / _ASSUMED_BYTES_S, (
         f"No drill or recovery was measured yet: the time rests on the stores' {how} {size(speed)}/s, and on "
-        f"{_START_S:.0f} s for starting the copy and the application.",
+        f"{_START_S:.0f} s for starting the copy and the application."
     )
 
 

@@ -38,12 +38,12 @@ DELETE FROM pg_auth_members WHERE roleid IN ('pg_execute_server_program'::regrol
 _IN_DATABASE: Final = (
     "Subscriptions are disabled and detached from their slots. Archiving is off.",
     (
-        "Libraries for scheduled jobs and replication, such as pg_cron, are not loaded. After the recovery, no background "
-        "worker can start."
+        "Libraries for scheduled jobs and replication, such as pg_cron, are not loaded. After the recovery, no "
+        "background worker can start."
     ),
     (
-        "Foreign tables and the functions of dblink, http and pg_net raise an error. Only superusers may run programs or "
-        "write files."
+        "Foreign tables and the functions of dblink, http and pg_net raise an error. Only superusers may run "
+        "programs or write files."
     ),
     (
         "The copy listens only on a socket in a private folder. A port on 127.0.0.1 leads to it only during an "

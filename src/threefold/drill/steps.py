@@ -154,14 +154,14 @@ class Steps:
         setup, wanted, clock = self._setup, self._setup.application, self._setup.clock
         if setup.promote_source is not None:
             await self._promote_source(copy)
+        if wanted.url:  # first, because the other checks change passwords
+            self._used(await application.check_url(copy, wanted, clock, self._log.note))
         if crm is not None:
             self._used(*await crm.check_application(copy, self._log.record))
         elif setup.crm is not None:
             self._used(Check("The CRM", None, f"its database {setup.crm.database} is not on the protected server"))
         if wanted.command:
             self._used(await application.check_command(copy, wanted, clock, self._log.record))
-        if wanted.url:
-            self._used(await application.check_url(copy, wanted, clock, self._log.note))
         if not (crm or wanted.command or wanted.url):
             self._used(await application.check_owner(copy, wanted, clock), _NO_CHECK)
         self._add_phase("application", sum(each.seconds or 0.0 for each in self.result.application))

@@ -100,6 +100,8 @@ class Workspace:
         """End the copy and the commands. An immediate shutdown frees the shared memory, which SIGKILL would not."""
         for number, limit in ((signal.SIGQUIT, _SHUTDOWN_POLLS), (signal.SIGKILL, _KILL_POLLS)):
             found, polls = self._processes(), limit
+            if not found:
+                return
             for process, is_command in found.items():
                 with suppress(psutil.Error):
                     process.send_signal(signal.SIGKILL if is_command else number)

@@ -28,6 +28,7 @@ from threefold.recover.original_server import Decision, decide, decide_again
 from threefold.recover.protected_server import ProtectedServer
 
 _ARCHIVING: Final = frozenset({"archive_mode", "archive_command", "archive_library"})
+_DRILL: Final = Decision(isolated=True, reason="it is a drill")
 _WORKERS: Final = "max_logical_replication_workers"
 _ENABLE: Final = (
     "run ALTER SUBSCRIPTION ... DISABLE and ALTER SUBSCRIPTION ... SET (slot_name = NONE) for those that the copy must "
@@ -59,7 +60,7 @@ class Connections:
     ) -> Connections:
         """Start to check the original server, which takes seconds. `decided` waits for the result."""
         if drill:
-            return cls(progress, Decision(isolated=True, reason="it is a drill"))
+            return cls(progress, _DRILL)
         if production:
             return cls(progress, Decision(isolated=False, reason="--production was given"))
         deciding = asyncio.create_task(decide(protected, clock)) if protected else None
@@ -94,10 +95,11 @@ class Connections:
                 f"{self.decision.reason}. If the old server still works, stop one of the two"
             )
             return {name: value for name, value in severed.items() if name not in _ARCHIVING}
-        self.progress.note(
-            f"this is a copy, because {self.decision.reason}: it does not connect to other servers by itself. With "
-            "--production it takes the old server's place"
-        )
+        if self.decision is not _DRILL:
+            self.progress.note(
+                f"this is a copy, because {self.decision.reason}: it does not connect to other servers by itself. With "
+                "--production it takes the old server's place"
+            )
         self._disabled(*switched_off(before))
         if not started:
             self._workers_stay_off()
