@@ -28,7 +28,7 @@ from threefold.connectivity.passkeys import Passkeys
 from threefold.connectivity.problems import Problem
 from threefold.connectivity.running_requests import RunningRequests
 from threefold.connectivity.sessions import Lifetimes
-from threefold.connectivity.site_status import SiteInfo, SiteStatus
+from threefold.connectivity.site_status import SELECT_STATE, SiteInfo, SiteStatus
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.request_context import Connection
 from threefold.crm.sql.database import Database
@@ -76,7 +76,7 @@ class Edge:
     problem_page: Callable[[Request, Mapping[str, Any]], Response | None] = lambda _request, _problem: None
 
     def __post_init__(self) -> None:
-        self.database.watch.extra_query = read_only_state.SELECT_MODE
+        self.database.watch.extra_query = SELECT_STATE
         self.admission = Authenticator(self._connect, self.clock, self.lifetimes.idle)
         self.database.watch.turned.append(lambda _: self.admission.reconnect())
         self.audit = AuditBuffer(self.database, self.clock)

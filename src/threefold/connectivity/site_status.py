@@ -14,11 +14,16 @@ from typing import Any, Final, Protocol
 from threefold.connectivity import read_only_state
 from threefold.connectivity.intake import DeferredRequests
 from threefold.connectivity.read_only_state import ReadOnlyState
-from threefold.crm.pages.site import ServingSite
+from threefold.crm.pages.site import OPEN_INCIDENTS, ServingSite, open_incidents
 from threefold.crm.request_context import Tx
 from threefold.crm.sql.database import Database
 from threefold.crm.sql.server_monitor import ServerMonitor
 
+# Sent with each check of the database's servers, so that a page needs no query for its banners.
+SELECT_STATE: Final = b"SELECT coalesce((%b), '{}') AS value, (%b) AS incidents" % (
+    read_only_state.SELECT_MODE,
+    OPEN_INCIDENTS,
+)
 _UNKNOWN_AGE_S: Final = 7 * 24 * 3600  # shown if the age of the data is unknown
 
 
@@ -60,6 +65,7 @@ class SiteStatus:
             read_only=told.sentence if told.on else "",
             reachable=found is None or reader is not None,
             lacking=self._about.lacking(),
+            incidents=open_incidents(self._watch.also),
         )
 
     def headers(self) -> list[tuple[bytes, bytes]]:

@@ -18,6 +18,7 @@ from threefold.crm.api import (
     erasures,
     exports,
     imports,
+    incidents,
     intake,
     merges,
     plan,
@@ -62,6 +63,7 @@ def _describe() -> None:
     intake.describe()
     settings.describe()
     plan.describe()
+    incidents.describe()
     add(
         Operation(
             "GET",
