@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.drill_reports.samples import drill_result
 from tests.managed import ManagedSite, managed_site
 from tests.monitoring.receivers import Hook, webhook
 from tests.monitoring.scraping import HOW_TO, WAIT_S, Prometheus, answers, get, printed, prometheus, run, start
@@ -20,6 +21,7 @@ from tests.pg import SUPERUSER, small_disk
 from tests.ports import free_port
 from tests.protect_process import Process, until
 from tests.two_sites import AWAY, THIRD, TwoSites, two_sites
+from threefold.bootstrap.reports import archive_of
 from threefold.storage_server.credentials import ENV_KEY, ENV_SECRET
 
 pytestmark = pytest.mark.skipif(not shutil.which("promtool"), reason="needs Prometheus")
@@ -131,6 +133,11 @@ password = "env:PRIMARY_PASSWORD"
         drill = ("--into", self.sites.folders[THIRD], "--start", "--port", str(self.sites.ports[THIRD]))
         await run(self.here, "recover", *drill)
         await self.server.resolves("DrillOverdue")
+        async with self.here.parts() as parts:
+            await archive_of(parts).keep(drill_result("failed", days_ago=1))
+            await self.server.fires("DrillFailed")
+            await archive_of(parts).keep(drill_result())
+        await self.server.resolves("DrillFailed")
         await self.server.has("0 < time() - threefold_oldest_recoverable_timestamp_seconds < 600")
 
     async def forgotten_upgrade(self) -> None:

@@ -54,14 +54,14 @@ def systems(tmp_path: Path) -> Systems:
 
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="needs systemd-analyze")
 def test_systemd_accepts_every_unit_and_reads_its_paths(systems: Systems) -> None:
-    systems.add(more=WARM + CRM + SOURCE)
+    systems.add(more=WARM + CRM + SOURCE + "[plan]\n")
     for arguments in (["crm"], ["crm", "--role", "watch,sentinel"], ["--all", "--role", "protect,sentinel"]):
         assert systems.changes(*arguments)
     keys = write_secret(systems.folder / "keys", f"id hunter2{'s' * 32}")
     storage = ["s1", "--data", systems.folder / "s1", "--credentials", keys, "--listen", "127.0.0.1:443"]
     assert threefold("service", "install-storage", *storage, "--unit-dir", systems.units).code == 0
     files = sorted(systems.units.iterdir())
-    assert len(files) == 16
+    assert len(files) == 19
     assert not any("hunter2" in file.read_text() for file in files)
 
     done = subprocess.run(["systemd-analyze", "verify", *files], capture_output=True, text=True, check=False)
@@ -80,12 +80,23 @@ def test_a_dry_run_writes_nothing_and_a_second_run_changes_only_what_differs(sys
     systems.add()
     assert "[Service]\nExecStart=" in systems.install("crm", "--dry-run").stdout
     assert not systems.units.exists()
-    assert list(systems.changes("crm").values()) == ["new"] * 7
+    assert list(systems.changes("crm").values()) == ["new"] * 9
     systems.add(more='[failover]\nwithout_quorum = "spool"\n')
     changed = [unit for unit, change in systems.changes("crm").items() if change != "unchanged"]
     assert changed == ["threefold-protect@crm.service"]
     writable = {f"-{systems.folder}/spool", f"-{systems.state}", f"-{systems.state}-metrics"}
     assert set(systems.values("protect@crm", "ReadWritePaths")) == writable
+
+
+def test_a_daily_timer_starts_due_drills_and_the_plan_is_served(systems: Systems) -> None:
+    systems.add(more='[drill]\nwork_dir = "copy"\n[plan]\n')
+    systems.changes("crm")
+    assert "drill run --if-due --config" in " ".join(systems.values("drill@crm", "ExecStart"))
+    assert "OnCalendar=*-*-* 01:00" in (systems.units / "threefold-drill@crm.timer").read_text()
+    assert systems.values("drill@crm", "Restart") == []  # the command decides when to repeat a failed drill
+    writable = set(systems.values("drill@crm", "ReadWritePaths"))
+    assert {f"-{systems.folder}/drills/crm", f"-{systems.folder}/copy"} <= writable
+    assert "plan serve --config" in " ".join(systems.values("plan@crm", "ExecStart"))
 
 
 @pytest.mark.parametrize("user", ["threefold", "postgres"])

@@ -65,7 +65,7 @@ def list_reports(
 
 
 async def _read(given: KeyOptions, into: Path | None, *, fetch: bool) -> tuple[ReportArchive, Inventory, Due]:
-    async with open_parts(given.settings(), opener=given.opener(), ask=ask_opener) as parts:
+    async with open_parts(given.settings(), opener=given.opener(), ask=ask_opener, verb="look") as parts:
         archive = archive_of(parts)
         inventory = await archive.inventory()
         if fetch:

@@ -126,7 +126,7 @@ def _change_settings(config: Path, changes: dict[str, str | date | None]) -> Set
 
 
 async def _history(given: KeyOptions, settings: Settings) -> History:
-    async with open_parts(settings, opener=given.opener(), ask=ask_opener) as parts:
+    async with open_parts(settings, opener=given.opener(), ask=ask_opener, verb="look") as parts:
         inventory = await archive_of(parts).inventory()
     if inventory.trouble:
         given.output.warn(f"{inventory.trouble}, so only the reports on this machine count")

@@ -118,7 +118,7 @@ async def _signer(given: KeyOptions, settings: Settings) -> Signer:
 async def _verify_with_stores(
     given: KeyOptions, settings: Settings, selection: Selection, *, alone: bool
 ) -> Verification:
-    async with open_parts(settings, opener=given.opener(), ask=ask_opener) as parts:
+    async with open_parts(settings, opener=given.opener(), ask=ask_opener, verb="look") as parts:
         archive = archive_of(parts)
         found = verify_files(selection, archive.keys, follow_endorsements=False, links=not alone)
         await compare_with_stores(found, archive, single=selection.single or alone)

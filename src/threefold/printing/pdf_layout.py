@@ -17,7 +17,7 @@ _HEADING, _SUBHEADING = Style(12.5, _ACCENT, bold=True), Style(10, _TEXT, bold=T
 _BODY, _LABEL, _WARNING = Style(9, _TEXT), Style(9, _MUTED), Style(8.5, "#8a3b00")
 _CELL, _COLUMN, _FOOTER = Style(8, _TEXT), Style(8, _TEXT, bold=True), Style(7, _MUTED)
 _PADDING = 3.5
-_LABEL_WIDTH = 140.0
+_LABEL_WIDTH = 118.0  # leaves one line for a SHA-256 hash
 _PAGE_NUMBER_WIDTH = 80.0
 _MAX_UNBROKEN_ROW = 180.0  # a higher row may continue on the next page
 _MAX_REPEATED_HEADER = 120.0

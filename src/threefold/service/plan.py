@@ -184,10 +184,9 @@ def _plan(service: Service, system: SystemSettings, settings: Settings) -> Servi
 
 
 def _drill(service: Service, system: SystemSettings, settings: Settings) -> Service:
-    """The copy is isolated in namespaces of its own."""
     work_dir = (system.path(settings.drill.work_dir),) if settings.drill.work_dir else ()
     reports = system.path(settings.drill.reports) / settings.system.name
-    return replace(service, folders=(reports, *work_dir), namespaces=("user", "net", "mnt", "pid"))
+    return replace(service, folders=(reports, *work_dir))
 
 
 def _merge(role: Role, services: Sequence[Service], systems_dir: Path) -> Service:

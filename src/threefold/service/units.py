@@ -28,6 +28,7 @@ _SANDBOX: Final = (
     "ProtectKernelModules=yes",
     "ProtectKernelTunables=yes",
     "RestrictAddressFamilies=AF_UNIX AF_INET AF_INET6 AF_NETLINK",
+    "RestrictNamespaces=yes",
     "RestrictRealtime=yes",
     "RestrictSUIDSGID=yes",
     "LockPersonality=yes",
@@ -87,7 +88,6 @@ class Service:
     starts_postgres: bool = False
     reloads: bool = False
     port: int | None = None
-    namespaces: tuple[str, ...] = ()  # the kinds that it may create
     final_exit_code: int | None = None  # no restart follows it
 
     @property
@@ -131,7 +131,6 @@ def _service(service: Service, runtime: Runtime) -> Iterator[str]:
         yield "EnvironmentFile=-" + _literal(glob.escape(str(path)).replace("\\", "\\\\"))
     yield from (f"ReadWritePaths={_word(f'-{path}')}" for path in writable)
     yield from _SANDBOX
-    yield f"RestrictNamespaces={' '.join(service.namespaces) or 'yes'}"
     if service.port and service.port < 1024:
         yield from ("CapabilityBoundingSet=CAP_NET_BIND_SERVICE", "AmbientCapabilities=CAP_NET_BIND_SERVICE")
     elif runtime.user != "root":  # root starts PostgreSQL as another user, which needs capabilities

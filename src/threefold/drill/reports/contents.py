@@ -95,9 +95,9 @@ def _criteria(result: DrillResult) -> Iterator[Block]:
     yield _facts(
         ("Scenario", criteria.scenario),
         ("Criteria set at", moment(criteria.set_at)),
-        ("Recovery time objective", "not set" if criteria.rto_seconds is None else seconds(criteria.rto_seconds)),
-        ("Recovery point objective", "not set" if criteria.rpo_seconds is None else seconds(criteria.rpo_seconds)),
-        ("Source of the objectives", criteria.source),
+        ("Recovery time (RTO)", "not set" if criteria.rto_seconds is None else seconds(criteria.rto_seconds)),
+        ("Recovery point (RPO)", "not set" if criteria.rpo_seconds is None else seconds(criteria.rpo_seconds)),
+        ("Objectives from", criteria.source),
         ("Criteria", _bullets(criteria.checks)),
     )
 
@@ -125,7 +125,7 @@ def _recovery(result: DrillResult) -> Iterator[Block]:
         return
     yield _facts(
         ("Snapshot", f"{point.snapshot}, {moment(point.snapshot_at)}"),
-        ("Confirmed end of the log", point.confirmed_end),
+        ("Confirmed up to", point.confirmed_end),
         ("Replayed to", f"{point.replayed_to} ({size(point.replayed_bytes)} of WAL)"),
         ("Last replayed commit", moment(point.last_commit_at) or "none after the snapshot"),
         ("Replayed writes", number(point.replayed_count)),
@@ -140,8 +140,8 @@ def _recovery(result: DrillResult) -> Iterator[Block]:
 def _writes(title: str, writes: Sequence[Write], count: int | None) -> Iterator[Block]:
     if writes:
         yield Subheading(f"{title}: the newest {len(writes)} of {count:,}" if count and count > len(writes) else title)
-        rows = [(moment(each.at), each.position, str(each.transaction or "")) for each in writes]
-        yield from _table(("Committed", "Position in the log", "Transaction"), rows)
+        rows = [(moment(each.at), each.position) for each in writes]
+        yield from _table(("Committed", "Position in the log"), rows)
 
 
 def _integrity(result: DrillResult) -> Iterator[Block]:
@@ -232,11 +232,11 @@ def _conclusion(result: DrillResult, position: Position) -> Iterator[Block]:
 
 
 def _signature(position: Position) -> Iterator[Block]:
-    previous = [("Previous report", f"{link.name}\nSHA-256 {link.sha256}") for link in position.previous]
+    previous = [("Previous report", f"{link.name}, with the SHA-256 hash\n{link.sha256}") for link in position.previous]
     yield _facts(
         ("This report", position.name),
         *(previous or [("Previous report", "none")]),
-        ("Ed25519 key (SHA-256)", position.keys[-1]),
+        ("Ed25519 key", position.keys[-1]),
         ("Earlier keys", "\n".join(position.keys[:-1])),
     )
     if len(position.previous) > 1:
