@@ -13,7 +13,7 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from hashlib import sha256
 from typing import Any
-from urllib.parse import urlsplit
+from urllib.parse import urlencode, urlsplit
 
 from joserfc import jws
 from joserfc.jwk import ECKey
@@ -31,6 +31,10 @@ class DeviceResponse:
 
     def json(self) -> Any:
         return json.loads(self.body)
+
+
+class Form(dict[str, str]):
+    """Fields that are sent as a page's form sends them. Any other content is sent as JSON."""
 
 
 class DeviceClient:
@@ -65,15 +69,20 @@ class DeviceClient:
     ) -> DeviceResponse:
         """Send a request and return any answer. ``key``: the Idempotency-Key. Raises Unavailable without an answer."""
         headers = {"Accept": accept, "DPoP": self._proof(method, target.partition("?")[0])}
-        if sent is not None:
-            headers |= {"Content-Type": "application/json", "Origin": self._url}
+        body = None
+        if isinstance(sent, Form):
+            body, headers["Content-Type"] = urlencode(sent), "application/x-www-form-urlencoded"
+        elif sent is not None:
+            body, headers["Content-Type"] = json.dumps(sent), "application/json"
+        if body is not None:
+            headers["Origin"] = self._url
         if key:
             headers["Idempotency-Key"] = key
         if self._token:
             headers["Authorization"] = f"DPoP {self._token}"
         connection = http.client.HTTPConnection(urlsplit(self._url).netloc, timeout=20)
         try:
-            connection.request(method, target, None if sent is None else json.dumps(sent), headers)
+            connection.request(method, target, body, headers)
             response = connection.getresponse()
             headers = {name.lower(): value for name, value in response.getheaders()}
             return DeviceResponse(response.status, response.read(), headers)

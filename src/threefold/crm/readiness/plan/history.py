@@ -7,23 +7,23 @@ from typing import Any, Final
 from psycopg import sql
 
 from threefold.crm.model.record_types import Field, FieldType
-from threefold.crm.readiness.plan.parts import LABELS, PARTS, Part, text_of
+from threefold.crm.readiness.plan.parts import LABELS, PARTS, SCRIPTS, STEPS, Part, text_of
 from threefold.crm.request_context import Connection, Row
 
 _PARTS: Final = {part.table: part for part in PARTS.values()}
 # crm.log has no index on `kind`, so the entries are found by the ids of their rows.
 _HISTORY: Final = """
-    SELECT l.kind, l.record_id, l.op, l.at, l.changes, e.title, e.number, coalesce(e.approved_by, u.full_name) AS who,
-           e.removed AND l.version = e.version AS restorable
+    SELECT l.kind, l.record_id, l.op, l.at, l.changes, e.title, e.scenario, e.number,
+           coalesce(e.approved_by, u.full_name) AS who, e.removed AND l.version = e.version AS restorable
     FROM ({}
-          UNION ALL SELECT id, version, title, false, number, approved_by FROM crm.plan_script_versions
-          UNION ALL SELECT id, version, note, false, number, approved_by FROM crm.plan_versions
-    ) e (id, version, title, removed, number, approved_by)
+          UNION ALL SELECT id, version, title, scenario, false, number, approved_by FROM crm.plan_script_versions
+          UNION ALL SELECT id, version, note, NULL, false, number, approved_by FROM crm.plan_versions
+    ) e (id, version, title, scenario, removed, number, approved_by)
     CROSS JOIN LATERAL (SELECT * FROM crm.log WHERE record_id = e.id OFFSET 0) l
     LEFT JOIN crm.users u ON u.id = l.actor
     ORDER BY l.at DESC, l.position DESC OFFSET %s LIMIT %s
 """
-_ENTRIES: Final = "SELECT id, version, {}, deleted_at IS NOT NULL, NULL::integer, NULL::text FROM {}"
+_ENTRIES: Final = "SELECT id, version, {}, {}, deleted_at IS NOT NULL, NULL::integer, NULL::text FROM {}"
 
 
 async def changes(connection: Connection, *, offset: int, limit: int) -> list[Row]:
@@ -32,7 +32,11 @@ async def changes(connection: Connection, *, offset: int, limit: int) -> list[Ro
     ``restore``: for a removed entry, its part and its id as a path; else empty.
     """
     entries = sql.SQL(" UNION ALL ").join(
-        sql.SQL(_ENTRIES).format(sql.Identifier(part.title), sql.Identifier("crm", part.table))
+        sql.SQL(_ENTRIES).format(
+            sql.Identifier(part.title),
+            sql.SQL("scenario" if part in (STEPS, SCRIPTS) else "NULL::text"),
+            sql.Identifier("crm", part.table),
+        )
         for part in PARTS.values()
     )
     cursor = await connection.execute(sql.SQL(_HISTORY).format(entries), [offset, limit])
@@ -40,7 +44,8 @@ async def changes(connection: Connection, *, offset: int, limit: int) -> list[Ro
 
 
 def _described(row: Row) -> Row:
-    entry = {"at": row["at"], "who": row["who"] or "The system", "title": row["title"], "changes": [], "restore": ""}
+    title = f"{LABELS['scenario'].get(row['scenario'], '')}: {row['title']}" if row["scenario"] else row["title"]
+    entry = {"at": row["at"], "who": row["who"] or "The system", "title": title, "changes": [], "restore": ""}
     part = _PARTS.get(row["kind"])
     if part is None:
         of = "the plan" if row["kind"] == "plan_versions" else "a script"

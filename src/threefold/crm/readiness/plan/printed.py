@@ -18,10 +18,10 @@ TITLE = "Disaster recovery plan"
 def document_of(plan: Plan) -> Document:
     """Whom to call comes first. Drafts of scripts are left out."""
     sections = [Section("Board", (_board(plan),)), Section("Priorities", (_priorities(plan),))]
+    sections.append(Section("Agreements", tuple(_agreements(plan))))
     for key, label in SCENARIOS.items():
         if blocks := tuple(_scenario(plan, key)):
             sections.append(Section(f"Scenario: {label}", blocks))
-    sections.append(Section("Agreements", tuple(_agreements(plan))))
     findings = Table(("Finding",), tuple((each.text,) for each in findings_of(plan)), "The plan has no findings.")
     sections.append(Section("Findings", (findings,)))
     version = f"version {plan.approval['number']}" if plan.approval else "not approved"
