@@ -57,17 +57,29 @@ class DeviceClient:
         answer = self.ask("POST", "/connect/enrol", asked)
         self._token = str(answer.json()["token"])
 
-    def ask(self, method: str, target: str, sent: Any = None, *, accept: str = "application/json") -> DeviceResponse:
+    def ask(
+        self, method: str, target: str, sent: Any = None, *, accept: str = "application/json", etag: str = ""
+    ) -> DeviceResponse:
         """Send a request. Raises Unavailable unless it succeeds."""
-        answer = self.send(method, target, sent, accept=accept)
+        answer = self.send(method, target, sent, accept=accept, etag=etag)
         if not 200 <= answer.status < 300:
             raise Unavailable(f"the CRM answered {method} {target} with {answer.status}: {answer.body[:300]!r}")
         return answer
 
     def send(
-        self, method: str, target: str, sent: Any = None, *, accept: str = "application/json", key: str = ""
+        self,
+        method: str,
+        target: str,
+        sent: Any = None,
+        *,
+        accept: str = "application/json",
+        key: str = "",
+        etag: str = "",
     ) -> DeviceResponse:
-        """Send a request and return any answer. ``key``: the Idempotency-Key. Raises Unavailable without an answer."""
+        """Send a request and return any answer. Raises Unavailable without an answer.
+
+        ``key``: the Idempotency-Key. ``etag``: for If-Match.
+        """
         headers = {"Accept": accept, "DPoP": self._proof(method, target.partition("?")[0])}
         body = None
         if isinstance(sent, Form):
@@ -78,6 +90,8 @@ class DeviceClient:
             headers["Origin"] = self._url
         if key:
             headers["Idempotency-Key"] = key
+        if etag:
+            headers["If-Match"] = etag
         if self._token:
             headers["Authorization"] = f"DPoP {self._token}"
         connection = http.client.HTTPConnection(urlsplit(self._url).netloc, timeout=20)

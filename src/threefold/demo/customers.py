@@ -14,7 +14,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
-from threefold.demo.visitor import DeviceClient, DeviceResponse
+from threefold.connectivity.device_client import DeviceClient, DeviceResponse
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 
@@ -84,14 +84,14 @@ class Customers:
 
     def __init__(self, url: str, clock: Clock) -> None:
         self.record = CustomerRecord()
-        self._url = url
+        self.url = url
         self._clock = clock
         self._stop = asyncio.Event()
         self._working: list[asyncio.Task[None]] = []
 
     async def enrol(self, name: str, link: str) -> None:
         """Enrol a customer with the invitation in ``link``, and let them ask questions from then on."""
-        visitor = DeviceClient(self._url, self._clock)
+        visitor = DeviceClient(self.url, self._clock)
         await asyncio.to_thread(visitor.enrol, link, f"{name}'s telephone")
         self._working.append(asyncio.create_task(self._work(name, visitor)))
 

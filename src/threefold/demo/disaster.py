@@ -10,11 +10,11 @@ from functools import partial
 
 from psycopg.conninfo import make_conninfo
 
+from threefold.connectivity.device_client import DeviceClient
 from threefold.demo.judge import LedgerVerdict, judge, read_base
 from threefold.demo.ledger import read_ledger
 from threefold.demo.protected import Mistake
 from threefold.demo.team import PictureUpdater
-from threefold.demo.visitor import DeviceClient
 from threefold.demo.world import PRIMARY, World
 from threefold.kernel.errors import Unavailable
 from threefold.postgres.server import Server

@@ -10,6 +10,7 @@ import psycopg
 
 from threefold.demo.customers import FILED, TAKEN
 from threefold.demo.questions import judge_questions
+from threefold.demo.together import together
 from threefold.demo.two_sites import POLL_S, READY_TIMEOUT_S, SwitchMeasurements, TwoSites
 from threefold.failover.switching.steps import StepKind, Switch
 from threefold.kernel.errors import Unavailable
@@ -131,16 +132,7 @@ async def fail_back(demo: TwoSites) -> None:
     began = demo.clock.monotonic()
     measured = demo.outcome.failback
     demo.narrator.doing("threefold failback")
-    both = [
-        asyncio.ensure_future(demo.stack.run("failback")),
-        asyncio.ensure_future(follow_switch(demo, began, measured, number=2)),
-    ]
-    try:
-        await asyncio.gather(*both)
-    finally:
-        for task in both:
-            task.cancel()
-        await asyncio.gather(*both, return_exceptions=True)
+    await together(demo.stack.run("failback"), follow_switch(demo, began, measured, number=2))
     await until_all_filed(demo, began, measured)
     demo.gone.discard(PRIMARY)
     demo.narrator.say(

@@ -17,10 +17,10 @@ from typing import Any, Final
 import psycopg
 
 from threefold.bootstrap.components import Components, journal_of, open_parts
+from threefold.connectivity.device_client import DeviceClient
 from threefold.demo.customers import FILED, Customers
 from threefold.demo.narrator import Narrator, Picture
 from threefold.demo.questions import QuestionsVerdict
-from threefold.demo.visitor import DeviceClient
 from threefold.failover.agent_beacon import AgentStatus, read_agent
 from threefold.failover.switching.journal import SwitchJournal
 from threefold.kernel.clock import Clock
