@@ -25,7 +25,7 @@ def init(
         int | None,
         typer.Option(
             help="The CRM's port; the other servers get the next free ones. Without it: 8080, 5440, "
-            "9101, 9201, 9301 and 8090, or the next free ones.",
+            "9101, 9201, 9301, 8090 and 8095, or the next free ones.",
             metavar="PORT",
         ),
     ] = None,
@@ -49,6 +49,7 @@ def init(
         "stores": home.ports.stores,
         "crm_port": home.ports.crm,
         "records_port": home.ports.records,
+        "plan_port": home.ports.plan,
     }
     name = escape(str(home.folder))
     human = [

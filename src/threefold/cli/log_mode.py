@@ -13,6 +13,7 @@ LOG_MODE: Final = ContextVar("log_mode", default=False)
 
 SERVERS: Final = frozenset(
     {"protect", "standby", "sentinel", "storage serve", "crm serve", "records serve", "records watch", "source run"}
+    | {"plan serve"}
 )
 JOBS: Final = frozenset({"snapshot", "prune", "store scrub"})
 

@@ -38,7 +38,8 @@ def up(
 
     Ports, folders and files are checked before anything is started. An empty CRM gets a sample company. Each start
     prints new links to enrol a device of an administrator and of a customer. If the settings ask for them, as those of
-    `threefold init` do, `threefold records serve` and `threefold records watch` run too, and are restarted if they end.
+    `threefold init` do, `threefold records serve`, `records watch` and `plan serve` run too, and are restarted if they
+    end.
 
     Each server is a separate process, with its process id in DIR/run. To simulate a failure, end a storage server with
     kill -9, or suspend it with kill -STOP. A storage server that ends is restarted, and the others keep running. If

@@ -94,6 +94,7 @@ async def _run_servers(stack: Stack, output: Output, *, recover: bool, new_store
         await stack.run("snapshot")
     people = await _start_crm(stack, output)
     await stack.start_records(reports)
+    await stack.start_plan(reports)
     home = stack.home
     port = home.primary_port
     facts = {
@@ -101,12 +102,14 @@ async def _run_servers(stack: Stack, output: Output, *, recover: bool, new_store
         "stores": {store.name: store.endpoint for store in home.settings.store},
         "processes": {name: child.pid for name, child in stack.children.items()},
         "crm": {"url": home.settings.crm.public_url, **people} if home.settings.crm else None,
+        "plan": {"url": home.settings.plan.url()} if home.serves_plan else None,
     }
     output.result(
         facts,
         "",
         "[bold green]Everything is running.[/]",
         *_crm_lines(home, people),
+        *_plan_lines(home),
         f"To connect to PostgreSQL, on port {port}:",
         f"  PGPASSWORD=$(cat {_quoted(home.folder / 'secrets/postgres.password')}) psql -h 127.0.0.1 -p {port} "
         "-U postgres",
@@ -160,3 +163,13 @@ def _crm_lines(home: Home, people: dict[str, Any]) -> list[str]:
     for role, link in links.items():
         lines += [f"  {people['people'][role]}, {role}:", f"    {link}"]
     return lines
+
+
+def _plan_lines(home: Home) -> list[str]:
+    """The link itself is not shown: it never expires, and this output may go to a log."""
+    if not home.serves_plan:
+        return []
+    return [
+        f"The disaster plan is at [bold]{escape(home.settings.plan.url())}[/]. To get its secret link:",
+        f"  threefold plan link --config {_quoted(home.config)}",
+    ]

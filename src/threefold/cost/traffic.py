@@ -35,11 +35,12 @@ WARM: Final = "warm standby"
 LOOKS: Final = "looks"
 PROBE: Final = "probe"
 # The commands that run permanently.
-PERMANENT_VERBS: Final = frozenset({"protect", "standby", "sentinel", "crm", "watch"})
+PERMANENT_VERBS: Final = frozenset({"protect", "standby", "sentinel", "crm", "watch", "plan"})
 # Commands whose requests all have one purpose, independent of the object key.
 _BY_VERB: Final = {
     "recover": RECOVERY,
     "eject": RECOVERY,
+    "drill": RECOVERY,
     "verify": "verification",
     "store": SCRUB,
     "prune": "retention",
@@ -50,6 +51,7 @@ _BY_VERB: Final = {
     "upgrade": LOOKS,
     "records": "records",
     "watch": "alerts",
+    "plan": "disaster plan",
     "standby": WARM,  # including its beacon, because all these requests are caused by the standby
 }
 _BY_PREFIX: Final = {

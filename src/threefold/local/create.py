@@ -70,6 +70,9 @@ password = "file:secrets/crm.password"
 site = "this-machine"
 records_url = "http://127.0.0.1:{records_port}"   # `threefold records serve`, which takes back a wrong change
 records_token = "file:secrets/records.token"
+
+[plan]                            # the disaster plan and the incidents, also while the database is gone
+listen = "127.0.0.1:{plan_port}"         # `threefold plan link` prints the link; telephones need an address with TLS
 """
 _STORE_TOML = """
 [[store]]
@@ -92,6 +95,7 @@ class Ports:
     crm: int
     recovery: int
     records: int
+    plan: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -171,6 +175,7 @@ def _fill(folder: Path, passphrase: str, ports: Ports, standby: str, policy: str
             crm_port=ports.crm,
             recovery_port=ports.recovery,
             records_port=ports.records,
+            plan_port=ports.plan,
             standby=standby,
             policy=policy,
             stores=stores.lstrip(),
@@ -201,12 +206,14 @@ def new_passphrase() -> str:
 def default_ports() -> Ports:
     """The usual ports, or the next free ones."""
     crm = _free_from(_CRM_PORT)
+    records = _free_from(max(8090, crm + 1))
     return Ports(
         _free_from(5440),
         (_free_from(9101), _free_from(9201), _free_from(9301)),
         crm,
         _free_from(5540),
-        _free_from(max(8090, crm + 1)),
+        records,
+        _free_from(max(8095, records + 1)),
     )
 
 
@@ -221,13 +228,13 @@ def ports_with(crm: int) -> Ports:
     if crm < _FIRST_USER_PORT:  # PostgreSQL never runs as root, so it could not listen on the ports that follow
         return replace(default_ports(), crm=crm)
     found: list[int] = []
-    for _ in range(6):
+    for _ in range(7):
         port = _free_from(max([crm, *found]) + 1)
         if port > _LAST_PORT:
-            raise BadInput(f"there are no six free ports above {crm}", hint=f"choose a lower one: --port {_CRM_PORT}")
+            raise BadInput(f"there are no seven free ports above {crm}", hint=f"choose a lower one: --port {_CRM_PORT}")
         found.append(port)
-    primary, first, second, third, recovery, records = found
-    return Ports(primary, (first, second, third), crm, recovery, records)
+    primary, first, second, third, recovery, records, plan = found
+    return Ports(primary, (first, second, third), crm, recovery, records, plan)
 
 
 def _suggested(port: int) -> int:
@@ -237,8 +244,8 @@ def _suggested(port: int) -> int:
 
 def random_ports() -> Ports:
     """Random free ports, for a temporary folder."""
-    primary, first, second, third, crm, recovery, records = free_ports(7)
-    return Ports(primary, (first, second, third), crm, recovery, records)
+    primary, first, second, third, crm, recovery, records, plan = free_ports(8)
+    return Ports(primary, (first, second, third), crm, recovery, records, plan)
 
 
 def free_ports(count: int) -> list[int]:

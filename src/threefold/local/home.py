@@ -73,6 +73,11 @@ class Home:
     def primary_port(self) -> int:
         return int(conninfo_to_dict(self.settings.system.dsn).get("port") or 5432)
 
+    @property
+    def serves_plan(self) -> bool:
+        """Whether `threefold up` runs `threefold plan serve`. A folder without [plan] has no port for it."""
+        return "plan" in self.settings.model_fields_set
+
     def storage(self, name: str) -> Path:
         return self.folder / "storage" / name
 

@@ -20,7 +20,8 @@ from urllib.parse import urlsplit
 
 import psutil
 
-from threefold.bootstrap.components import agent_lock
+from threefold.bootstrap.components import agent_lock, open_parts
+from threefold.bootstrap.plan import link_of
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, Fenced, NotFound, Refused, Unavailable
 from threefold.local.home import Home
@@ -48,6 +49,7 @@ from threefold.storage_server.serve import create_bucket
 PROTECT = "protect"
 STANDBY = "standby"
 CRM = "crm"
+PLAN = "plan"
 PRIMARY = "primary"
 _CRM_TIMEOUT_S = 90  # the first start creates its tables
 # An error of a command that runs as a child is raised here with the same class, and so with the same exit code.
@@ -238,10 +240,35 @@ class Stack:
             again = partial(self._start, name, [*arguments, "--config", str(self.home.config)])
             self._restarts[name] = asyncio.create_task(keep_running(await again(), again, reports, self._clock))
 
-    async def _stop_records(self, name: str) -> None:
+    async def start_plan(self, reports: RestartCallbacks | None = None) -> None:
+        """Start `threefold plan serve`, and return when it listens. Does nothing without a [plan] section.
+
+        With ``reports`` it returns immediately, and the process is restarted whenever it ends.
+        """
+        if not self.home.serves_plan:
+            return
+        again, address = (
+            partial(self._start, PLAN, [PLAN, "serve", "--config", str(self.home.config)]),
+            self.home.settings.plan.listen,
+        )
+        if reports is not None:
+            self._restarts[PLAN] = asyncio.create_task(keep_running(await again(), again, reports, self._clock))
+            return
+        refuse_if_in_use(address, "the plan's server")
+        await wait_until_ready(
+            accepts_connections(address), await again(), f"it served {address}", within=_CRM_TIMEOUT_S
+        )
+
+    async def plan_link(self) -> str:
+        """The secret link to the plan's pages. Raises Unavailable."""
+        async with open_parts(self.home.settings) as parts:
+            return await link_of(parts)
+
+    async def _stop_optional(self, name: str) -> None:
         if task := self._restarts.get(name):
             task.cancel()
             await asyncio.wait({task})
+        if name in self.children:
             await self.children[name].stop()
 
     async def run(
@@ -307,12 +334,13 @@ class Stack:
         return [*(["PostgreSQL"] if self.primary.pid is not None else []), *self.children]
 
     async def stop(self) -> None:
-        """Stop the `records` processes, the CRM, PostgreSQL, the DRaaS server and the stores, in this order.
+        """Stop the `records` and `plan` processes, the CRM, PostgreSQL, the DRaaS server and the stores, in order.
 
         PostgreSQL stops while the DRaaS server can still receive its last changes. Only processes that were started
         here are stopped; those of another `threefold up` on the same folder keep running.
         """
-        await asyncio.gather(self._stop_records(RECORDS), self._stop_records(ALERTS))
+        # The plan's server stops first, so that it does not record the shutdown as a failure of the site.
+        await asyncio.gather(*map(self._stop_optional, (RECORDS, ALERTS, PLAN)))
         if CRM in self.children:
             await self.children[CRM].stop()
         await self.primary.stop()

@@ -21,6 +21,8 @@ from threefold.local.shutdown import servers
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server import Server
 
+_CALLED = {"primary": "PostgreSQL", "crm": "the CRM", RECORDS: "the records service", "plan": "the plan's server"}
+
 
 def standby_folder(home: Home) -> Path | None:
     """Data folder of the warm standby; None if the settings do not ask for one."""
@@ -53,14 +55,15 @@ def _listeners(home: Home, running: list[Running]) -> Iterator[Listener]:
         addresses.append(("crm", settings.crm.listen, "listen and public_url in [crm]"))
     if RECORDS in records_commands(settings):
         addresses.append((RECORDS, settings.records_listen, "records_url in [crm]"))
+    if home.serves_plan:
+        addresses.append(("plan", settings.plan.listen, "listen in [plan]"))
     for name, address, setting in addresses:
         host, _, port = address.rpartition(":")
         problem = "" if name in names else port_problem(host, int(port) if port.isdecimal() else 0)
         if name == "crm" and settings.crm is not None and not problem and name not in names:
             shown = urlsplit(settings.crm.public_url)
             problem = localhost_problem(int(port)) if shown.hostname == "localhost" and host == "127.0.0.1" else ""
-        called = {"primary": "PostgreSQL", "crm": "the CRM", RECORDS: "the records service"}.get(name, name)
-        yield Listener(called, address, setting, problem)
+        yield Listener(_CALLED.get(name, name), address, setting, problem)
 
 
 def _folders(home: Home, new_store: str | None) -> Iterator[Obstacle]:

@@ -52,35 +52,43 @@ def is_loopback(address: str) -> bool:
         return False
 
 
+def with_security_headers(send: Send) -> Send:
+    async def send_with_headers(message: Message) -> None:
+        if message["type"] == "http.response.start":
+            message["headers"] = [*message.get("headers", ()), *_HEADERS]
+        await send(message)
+
+    return send_with_headers
+
+
+def is_too_large(request: Request) -> bool:
+    return "transfer-encoding" in request.headers or int(request.headers.get("content-length", 0)) > _MAX_BODY_BYTES
+
+
 class AccessMiddleware:
     def __init__(self, app: ASGIApp, secrets: AccessSecrets) -> None:
         self._app = app
         self._secrets = secrets
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        async def send_with_headers(message: Message) -> None:
-            if message["type"] == "http.response.start":
-                message["headers"] = [*message.get("headers", ()), *_HEADERS]
-            await send(message)
-
-        await (self._denial(Request(scope)) or self._app)(scope, receive, send_with_headers)
+        await (self._denial(Request(scope)) or self._app)(scope, receive, with_security_headers(send))
 
     def _denial(self, request: Request) -> Response | None:
         headers, path = request.headers, request.scope["path"]
         is_api = path.startswith(f"{API_PREFIX}/")
-        deny = _json_denial if is_api else _text_denial
+        deny = _json_denial if is_api else text_denial
         host = headers.get("host", "")
         if not is_loopback(host):  # any port, so that an SSH tunnel works
             return deny(421, "unknown Host header", "use 127.0.0.1 or localhost")
         if headers.get("origin") not in {None, f"http://{host}"}:
             return deny(403, "the request was made by another site", "use the pages of `threefold records serve`")
-        if is_api and not _matches(_bearer_token(request), self._secrets.api_token):
+        if is_api and not matches(_bearer_token(request), self._secrets.api_token):
             hint = "give [crm] records_token the secret of [records] token, and start the service with --database"
             return deny(401, "the records service rejected the token", hint)
-        if not is_api and not _matches(path[1:].partition("/")[0], self._secrets.page_path):
+        if not is_api and not matches(path[1:].partition("/")[0], self._secrets.page_path):
             hint = "open the link that `threefold records serve` printed; each start prints a new one"
             return deny(403, "the access link is required", hint if self._secrets.page_path else "use the CRM")
-        if "transfer-encoding" in headers or int(headers.get("content-length", 0)) > _MAX_BODY_BYTES:
+        if is_too_large(request):
             return deny(413, "the request is too large", "send at most 1 MiB, with Content-Length")
         return None
 
@@ -90,7 +98,7 @@ def _bearer_token(request: Request) -> str:
     return token if scheme.lower() == "bearer" else ""
 
 
-def _matches(given: str, secret: str | None) -> bool:
+def matches(given: str, secret: str | None) -> bool:
     return secret is not None and hmac.compare_digest(given.encode(), secret.encode())
 
 
@@ -99,5 +107,5 @@ def _json_denial(status: int, message: str, hint: str) -> Response:
     return JSONResponse({"kind": "Refused", "error": message, "hint": hint}, status, headers)
 
 
-def _text_denial(status: int, message: str, hint: str) -> Response:
+def text_denial(status: int, message: str, hint: str) -> Response:
     return PlainTextResponse(f"{sentence(message)}\n{sentence(hint)}\n", status)
