@@ -29,7 +29,7 @@ async def run(home: Home, output: Output, *, recover: bool, new_store: str | Non
         if output.as_json:
             output.line("log", {"process": process, "line": line})
         elif not output.quiet:
-            console.print(f"[{_COLOURS.get(process, 'white')}]{process:>8}[/] {escape(line)}", soft_wrap=True)
+            console.print(f"[{_COLOURS.get(process, 'bold')}]{process:>8}[/] {escape(line)}", soft_wrap=True)
 
     stop = asyncio.Event()
     _handle_signals(stop)
