@@ -115,7 +115,7 @@ class World:
         took = RequestBody(receive, 2**26, "")
         scope: Scope = {
             "type": "http",
-            "asgi": {"version": "3.0"},
+            "asgi": {"version": "3.0", "spec_version": "2.4"},  # a streamed response then does not poll `receive`
             "http_version": "1.1",
             "scheme": "http",
             "method": method,

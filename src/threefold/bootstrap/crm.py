@@ -16,7 +16,7 @@ import psycopg
 from fastapi import FastAPI
 from psycopg.conninfo import make_conninfo
 
-from threefold.bootstrap.crm_mail import mail_tasks
+from threefold.bootstrap.crm_mail import accepts_changes, mail_tasks
 from threefold.bootstrap.deferral import DeferralStores
 from threefold.connectivity import edge_erasure, read_only_state
 from threefold.connectivity.app import AppDeps, Pages, create_app, edge_migrations
@@ -31,9 +31,11 @@ from threefold.crm.erasing.erasure_ledger import ErasureLedger
 from threefold.crm.exchange import import_files, imports
 from threefold.crm.exchange.webhook_delivery import DeliveryWorker
 from threefold.crm.exchange.webhook_sending import WebhookClient
+from threefold.crm.mail_out import opt_out
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.pages.admin.records_client import RecordsClient
 from threefold.crm.pages.rendering import STATIC
+from threefold.crm.readiness.plan.reminders import reminding
 from threefold.crm.sample.company import Company, load_company
 from threefold.crm.sql.database import Database
 from threefold.crm.sql.database import conninfo_of as database_conninfo
@@ -179,6 +181,7 @@ def application(
         about = replace(about, epoch=protection.epoch, lacking=protection.lacking)
     writer_loops: tuple[BackgroundTask, ...] = (
         partial(escalation, database, clock),
+        partial(reminding, database, clock),
         DeliveryWorker(database, clock, WebhookClient(private=crm.webhooks_to_private)).run,
         partial(prepare_new_primaries, settings, database, clock, done=prepared),
         partial(import_files.expire_regularly, database, clock),
@@ -201,6 +204,7 @@ def application(
                 "live": live,
                 "erase": partial(erasure.erase, ledger=ledger_of(settings), hooks=(edge_erasure.erase_from_edge,)),
                 "run_import": partial(imports.run_in_own_transaction, database, clock),
+                "opt_out": partial(opt_out.by_link, database, lambda: not read_only and accepts_changes(database)),
                 "webhooks_private": crm.webhooks_to_private,
                 "records": _records_client(settings),
             },

@@ -14,6 +14,7 @@ from threefold.crm.mail_out.compose import Identity
 from threefold.crm.mail_out.journal import SentJournal
 from threefold.crm.mail_out.sender import MailSender, keep_unsent
 from threefold.crm.mail_out.smtp import SmtpServer
+from threefold.crm.readiness.outreach import waves
 from threefold.crm.sql.database import Database
 from threefold.kernel.clock import Clock
 from threefold.settings.crm_mail import host_and_port
@@ -26,15 +27,17 @@ _IMAP_PORT = 143
 def mail_tasks(
     settings: CrmSettings, database: Database, clock: Clock, ledger: ErasureLedger
 ) -> tuple[BackgroundTask, ...]:
-    sending, mailbox = _sending(settings, database, clock), _mailbox(settings)
+    allowed = partial(accepts_changes, database)
+    sending, mailbox = _sending(settings, database, clock, allowed), _mailbox(settings)
     if mailbox is None:
-        return (sending,)
-
-    def accepts_changes() -> bool:
-        return not read_only_state.of_row(database.watch.also).on
-
+        return sending
     own = [settings.crm.mail.address or ""]
-    return sending, MailboxReader(database, clock, mailbox, own, allowed=accepts_changes, erased=ledger.messages).run
+    return *sending, MailboxReader(database, clock, mailbox, own, allowed=allowed, erased=ledger.messages).run
+
+
+def accepts_changes(database: Database) -> bool:
+    """False in the read-only mode that is stored in the database."""
+    return not read_only_state.of_row(database.watch.also).on
 
 
 def _mailbox(settings: CrmSettings) -> Mailbox | None:
@@ -54,15 +57,18 @@ def _mailbox(settings: CrmSettings) -> Mailbox | None:
     )
 
 
-def _sending(settings: CrmSettings, database: Database, clock: Clock) -> BackgroundTask:
+def _sending(
+    settings: CrmSettings, database: Database, clock: Clock, allowed: Callable[[], bool]
+) -> tuple[BackgroundTask, ...]:
     mail = settings.crm.mail
     if mail.smtp_server is None or mail.address is None:
-        return partial(keep_unsent, database, clock)
+        return (partial(keep_unsent, database, clock),)
     host, port = host_and_port(mail.smtp_server)
     tls = mail.smtp_tls or ("tls" if port == _SMTPS_PORT else "starttls")
     server = SmtpServer(host, port, tls, _ca_file(settings), mail.smtp_user, _password(settings, mail.smtp_password))
     identity = Identity(mail.address, mail.name, settings.crm.public_url, mail.subaddress)
-    return MailSender(database, clock, server, identity, SentJournal(settings.path(mail.journal))).run
+    sender = partial(MailSender, database, clock, server, identity, SentJournal(settings.path(mail.journal)))
+    return sender().run, sender(outreach=True, allowed=allowed).run, partial(waves.run, database, clock, allowed)
 
 
 def _ca_file(settings: CrmSettings) -> Path | None:

@@ -31,6 +31,8 @@ _INTERNAL: Final = {
     *("imports", "import_chunks", "import_records", "import_account_keys"),
     *("outgoing_mail", "mail_server", "mail_tokens", "mail_references", "incoming_mail", "mailboxes"),
     *("case_activity", "case_reads", "notifications", "notification_choices"),
+    *("incidents", "incident_entries", "incident_steps", "incident_scopes", "damage_costs"),
+    *("outreach_messages", "outreach_recipients", "outreach_attempts", "plan_reminders"),
 }
 INTERNAL_TABLES: Final = f"""
     SELECT c.oid FROM pg_class c JOIN pg_namespace n ON n.oid = relnamespace WHERE EXISTS ({_IS_CRM})

@@ -14,6 +14,7 @@ from typing import Any, Final
 from uuid import UUID
 
 from threefold.crm.erasing.erasure_ledger import ErasureLedger
+from threefold.crm.mail_out import rules
 from threefold.crm.model import permissions
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.errors import Conflict
@@ -107,6 +108,7 @@ async def _erase(tx: Tx, contact_id: UUID, hooks: Sequence[Hook]) -> tuple[Erasu
     others += [each for text in (_FILES, _UPLOADS, _VIEWS) for each in await _ids(tx, text, about)]
     await tx.connection.execute(_BLOBS)
     await tx.connection.execute(_IMPORT_FILES)
+    await tx.connection.execute(_DAMAGE_COSTS, about)
     messages = await _erase_mail(tx, about)
     everything = [*about["records"], *users, *others]
     for text in (_LOG, _MERGES, _BATCHES):
@@ -120,6 +122,7 @@ async def _erase(tx: Tx, contact_id: UUID, hooks: Sequence[Hook]) -> tuple[Erasu
 
 async def _erase_mail(tx: Tx, about: Mapping[str, Any]) -> tuple[bytes, ...]:
     """Erase sent, waiting and received e-mail. Returns the fingerprints of the received messages."""
+    await tx.connection.execute(_OUTREACH, {**about, "erased": rules.ERASED})
     await tx.connection.execute(_OUTGOING_MAIL, about)
     await tx.connection.execute(_MAIL_THREADS, about)
     cursor = await tx.connection.execute(_INCOMING_MAIL, about)
@@ -211,6 +214,15 @@ _OUTGOING_MAIL: Final = """
            SELECT coalesce(query_id, request_id) FROM crm.interactions WHERE id = ANY(%(interactions)s))
        OR purpose = 'notification' AND EXISTS (
            SELECT FROM unnest(%(words)s::text[]) word WHERE position(word IN lower(m.subject || ' ' || m.body)) > 0)
+"""
+# The row stays, so that the number of affected customers stays the same.
+_OUTREACH: Final = """
+    UPDATE crm.outreach_recipients SET left_out = %(erased)s, mail_id = NULL, answered_at = NULL, case_kind = NULL,
+        case_id = NULL WHERE contact_id = ANY(%(persons)s)
+"""
+_DAMAGE_COSTS: Final = """
+    UPDATE crm.damage_costs SET label = %(text)s
+    WHERE EXISTS (SELECT FROM unnest(%(words)s::text[]) word WHERE position(word IN lower(label)) > 0)
 """
 # Without its token and Message-IDs, a later reply opens a new case.
 _MAIL_THREADS: Final = """

@@ -67,13 +67,21 @@ async def export(
         direction,
         direction,
     )
-    yield (BOM if bom else b"") + _lines([selected])
+    yield (BOM if bom else b"") + header_of(selected)
     async with connection.transaction(), connection.cursor(name="export") as cursor:
         await connection.execute("SET LOCAL statement_timeout = 0")
         cursor.itersize = _BATCH_SIZE
         await cursor.execute(statement, which.params)
         while rows := await cursor.fetchmany(_BATCH_SIZE):
-            yield _lines([[_cell(row, name) for name in selected] for row in rows])
+            yield lines_of(rows, selected)
+
+
+def header_of(columns: Sequence[str]) -> bytes:
+    return _lines([columns])
+
+
+def lines_of(rows: Sequence[Row], columns: Sequence[str]) -> bytes:
+    return _lines([[_cell(row, name) for name in columns] for row in rows])
 
 
 def _lines(rows: Sequence[Sequence[str]]) -> bytes:

@@ -21,7 +21,7 @@ import psycopg
 import structlog
 
 from threefold.crm.clocks import case_clocks, case_states
-from threefold.crm.mail_in import screening, senders
+from threefold.crm.mail_in import outreach_replies, screening, senders
 from threefold.crm.mail_in.parser import Mail
 from threefold.crm.mail_in.screening import Category, Finding
 from threefold.crm.mail_out import queue, threads
@@ -140,8 +140,12 @@ async def enter(tx: Tx, mail: Mail, key: CaseKey | None, *, receipt: bool) -> Fi
     contacts = await senders.contacts_of(tx, mail.sender)
     case = await _lock_case(tx, key)
     if key is None or case is None:
-        return await _open_query(tx, mail, contacts, receipt=receipt)
-    return await _add_message(tx, mail, contacts, key[0], case)
+        filed = await _open_query(tx, mail, contacts, receipt=receipt)
+    else:
+        filed = await _add_message(tx, mail, contacts, key[0], case)
+    if filed.record_kind and filed.record_id:
+        await outreach_replies.count_answer(tx, mail, (filed.record_kind, filed.record_id))
+    return filed
 
 
 def _is_temporary(error: Exception) -> bool:
@@ -162,7 +166,8 @@ async def _is_from_form(tx: Tx, mail: Mail, own_addresses: Collection[str]) -> b
 
 async def _decide(tx: Tx, mail: Mail, arrived_at: datetime, own_addresses: Collection[str]) -> Filed:
     key = await case_of(tx, mail)
-    finding = await _loop(tx, mail, own_addresses) or mail.finding or await _flood(tx, mail, arrived_at)
+    finding = await _loop(tx, mail, own_addresses) or await outreach_replies.take_opt_out(tx, mail)
+    finding = finding or mail.finding or await _flood(tx, mail, arrived_at)
     if finding is None and await senders.employee_name(tx.connection, mail.sender):
         finding = None if await _lock_case(tx, key) else _FROM_EMPLOYEE
     if finding is not None:

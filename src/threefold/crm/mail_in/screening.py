@@ -44,6 +44,7 @@ class Category(StrEnum):
     NO_SENDER = "no sender"
     TOO_LARGE = "too large"
     UNREADABLE = "unreadable"
+    OPT_OUT = "opt-out"
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,10 +15,11 @@ from email.message import EmailMessage
 from email.utils import format_datetime
 from html import escape
 from typing import Any, Final
+from urllib.parse import quote
 
 import idna
 
-from threefold.crm.mail_out import identifiers
+from threefold.crm.mail_out import identifiers, rules
 from threefold.kernel.errors import BadInput
 
 _POLICY: Final = policy.SMTP.clone(cte_type="7bit", refold_source="none")
@@ -30,6 +31,11 @@ _CUSTOMER_FOOTER: Final = (
     "You can reply to this e-mail. If you have access to our customer portal, ",
     "view the issue",
 )
+OPT_OUT_FOOTER: Final = (
+    'You can reply to this e-mail. To get no more notices like this one, reply "unsubscribe" or ',
+    "opt out here",
+)
+_FOOTERS: Final = {"notification": ("", "Open it in the CRM"), rules.OUTREACH: OPT_OUT_FOOTER}
 _HTML: Final = """<!doctype html>
 <html><body style="font-family: sans-serif; line-height: 1.5">
 <div style="white-space: pre-wrap">{text}</div>{link}
@@ -110,7 +116,15 @@ def _headers(mail: Mapping[str, Any], identity: Identity, recipient: str, messag
     if mail["purpose"] != "answer":  # RFC 3834, and its equivalent for Exchange
         automatic = "auto-replied" if mail["purpose"] == "receipt" else "auto-generated"
         headers |= {"Auto-Submitted": automatic, "X-Auto-Response-Suppress": "All"}
-    return headers
+    return headers | _opt_out_headers(mail["link"], identity) if mail["purpose"] == rules.OUTREACH else headers
+
+
+def _opt_out_headers(link: str, identity: Identity) -> dict[str, str]:
+    """RFC 2369. RFC 8058, the opt-out with one click, requires HTTPS."""
+    url = identity.public_url.rstrip("/") + link
+    mailto = f"mailto:{quote(identity.address, safe='@')}?subject=unsubscribe%20{link.rpartition('/')[2]}"
+    one_click = {"List-Unsubscribe-Post": "List-Unsubscribe=One-Click"} if url.startswith("https:") else {}
+    return {"List-Unsubscribe": f"<{url}>,\n <{mailto}>", **one_click}
 
 
 def _sender_name(author: str, company: str) -> str:
@@ -151,7 +165,7 @@ def _bodies(mail: Mapping[str, Any], identity: Identity) -> tuple[str, str]:
     if not mail["link"]:
         return text + "\n", _HTML.format(text=html, link="")
     url = identity.public_url.rstrip("/") + mail["link"]
-    lead, label = ("", "Open it in the CRM") if mail["purpose"] == "notification" else _CUSTOMER_FOOTER
+    lead, label = _FOOTERS.get(mail["purpose"], _CUSTOMER_FOOTER)
     link = f'\n<p style="font-size: small">{lead}<a href="{escape(url)}">{label}</a></p>'
     return f"{text}\n\n-- \n{lead}{label}:\n{url}\n", _HTML.format(text=html, link=link)
 

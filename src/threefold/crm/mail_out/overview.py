@@ -68,9 +68,11 @@ async def send_again(tx: Tx, mail: UUID) -> str:
         raise NotFound("message not found")
     if row["state"] not in {"failed", "cancelled"}:
         raise Conflict("this message is already sent or in the queue", hint="reload the page to see its state")
-    recipient = await recipients.current(tx.connection, mail)
+    recipient = await recipients.current(tx.connection, row)
     if recipient is None:
         raise Conflict(rules.NO_RECIPIENT, hint="restore or activate it, then send the message again")
+    if recipient["refusal"] not in {"", rules.NO_ADDRESS}:
+        raise Conflict(f"this message is not sent again: {recipient['refusal']}", hint="see the incident's outreach")
     if not recipient["address"]:
         raise Conflict("the recipient has no e-mail address", hint="add one to the contact, then send it again")
     await tx.connection.execute(_REQUEUE, recipient | {"lifetime": rules.lifetime(row["purpose"]), "id": mail})
@@ -99,7 +101,7 @@ _PAGE: Final = """
            created_at, due_at, settled_at
     FROM crm.outgoing_mail WHERE {where} ORDER BY created_at {direction}, id {direction} LIMIT %(limit)s
 """
-_LOCK: Final = "SELECT state, purpose FROM crm.outgoing_mail WHERE id = %s FOR UPDATE"
+_LOCK: Final = "SELECT id, state, purpose, contact_id, outreach_id FROM crm.outgoing_mail WHERE id = %s FOR UPDATE"
 _REQUEUE: Final = """
     UPDATE crm.outgoing_mail SET to_address = %(address)s, to_name = %(name)s, contact_id = %(contact_id)s,
         expires_at = now() + %(lifetime)s, state = 'waiting', due_at = now(),

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Final
 from uuid import UUID
 
-from threefold.crm.mail_out import identifiers, rules, threads
+from threefold.crm.mail_out import identifiers, opt_out, rules, threads
 from threefold.crm.mail_out.threads import CaseKey
 from threefold.crm.request_context import Change, Connection, Row, Tx
 
@@ -19,8 +19,9 @@ _RECEIPT: Final = "Thank you for your message. We have received it and will answ
 class Letter:
     """One message to one recipient.
 
-    ``purpose``: "answer", "receipt" or "notification". ``link``: a path in the CRM. ``contact_id``: the customer that
-    the message is for or about; an erasure finds it by that. ``user_id``: the employee that it is for.
+    ``purpose``: "answer", "receipt", "notification" or "outreach". ``link``: a path in the CRM; outreach gets the one
+    that opts out. ``contact_id``: the customer that the message is for or about; an erasure finds it by that.
+    ``user_id``: the employee that it is for.
     """
 
     purpose: str
@@ -34,6 +35,7 @@ class Letter:
     user_id: UUID | None = None
     interaction_id: UUID | None = None
     author: str = ""
+    outreach_id: UUID | None = None
 
 
 async def enqueue(tx: Tx, letter: Letter) -> UUID:
@@ -47,6 +49,8 @@ async def enqueue(tx: Tx, letter: Letter) -> UUID:
     values = {name: getattr(letter, name) for name in Letter.__slots__ if name != "case"}
     values |= {"id": id_, "case_kind": kind, "case_id": case_id, "thread": thread}
     values |= {"lifetime": rules.lifetime(letter.purpose), "error": "" if letter.to_address else rules.NO_ADDRESS}
+    if letter.outreach_id is not None:
+        values["link"] = opt_out.new_link(id_)
     await tx.connection.execute(_INSERT, values)
     tx.changed.add(Change(LIVE_KIND, id_))
     return id_
@@ -125,8 +129,8 @@ async def _customer(connection: Connection, contact: UUID) -> Row:
 
 _INSERT: Final = """
     INSERT INTO crm.outgoing_mail (id, purpose, to_address, to_name, author, subject, body, link, case_kind, case_id,
-                                   interaction_id, contact_id, user_id, thread, error, state, expires_at)
+                                   interaction_id, contact_id, user_id, outreach_id, thread, error, state, expires_at)
     VALUES (%(id)s, %(purpose)s, %(to_address)s, %(to_name)s, %(author)s, %(subject)s, %(text)s, %(link)s,
-            %(case_kind)s, %(case_id)s, %(interaction_id)s, %(contact_id)s, %(user_id)s, %(thread)s, %(error)s,
-            CASE WHEN %(error)s = '' THEN 'waiting' ELSE 'failed' END, now() + %(lifetime)s)
+            %(case_kind)s, %(case_id)s, %(interaction_id)s, %(contact_id)s, %(user_id)s, %(outreach_id)s, %(thread)s,
+            %(error)s, CASE WHEN %(error)s = '' THEN 'waiting' ELSE 'failed' END, now() + %(lifetime)s)
 """

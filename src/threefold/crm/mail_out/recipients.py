@@ -3,17 +3,24 @@
 from __future__ import annotations
 
 from typing import Final
-from uuid import UUID
 
+from threefold.crm.mail_out import outreach_mail
 from threefold.crm.request_context import Connection, Row
 
 
-async def current(connection: Connection, mail: UUID) -> Row | None:
+async def current(connection: Connection, mail: Row) -> Row | None:
     """The ``address``, ``name`` and ``contact_id`` for the message. None if its recipient or its case is deleted.
 
     ``is_same``: it is the person for whom the message was queued, or the contact that they were merged into.
+    ``refusal``: why this outreach must not be sent, or empty.
     """
-    return await (await connection.execute(_CURRENT, {"id": mail})).fetchone()
+    if mail["outreach_id"] is None:
+        row = await (await connection.execute(_CURRENT, {"id": mail["id"]})).fetchone()
+        return row and row | {"refusal": ""}
+    person = await outreach_mail.person_of(connection, mail["contact_id"])
+    refusal = await outreach_mail.refusal(connection, mail["outreach_id"], person, mail["id"])
+    found = {"address": person["email"], "name": person["full_name"], "contact_id": mail["contact_id"]}
+    return found | {"is_same": True, "refusal": refusal}
 
 
 # An answer moves with a merge of its case, so its interaction names the case.

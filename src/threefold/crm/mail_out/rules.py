@@ -12,6 +12,15 @@ NO_ADDRESS: Final = "the customer has no e-mail address"
 NO_RECIPIENT: Final = "the issue or the recipient was deleted or deactivated"
 OTHER_CUSTOMER: Final = "the issue has another customer now"
 NOT_CONFIGURED: Final = "no mail server configured"
+OUTREACH: Final = "outreach"  # the purpose of e-mail about an incident
+# Why a customer gets no outreach. These texts are stored, and they are part of statements.
+OPTED_OUT: Final = "the customer opted out"
+SAME_ADDRESS: Final = "another contact with this address gets the message"
+MERGED: Final = "the customer got the message before a merge"
+DELETED: Final = "the contact was deleted"
+ERASED: Final = "the contact was erased"
+STOPPED: Final = "the message was stopped"
+REPLACED: Final = "a newer message replaced it"
 _LIFETIMES: Final = {"answer": timedelta(days=5)}  # RFC 5321, 4.5.4.1
 _AUTOMATIC_LIFETIME: Final = timedelta(days=1)  # a later receipt or notification would only confuse
 _FIRST_RETRY_S: Final = 30.0

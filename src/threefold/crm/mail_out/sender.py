@@ -12,6 +12,8 @@ A failure before step 3 cannot cause a duplicate. If a sender stops during step 
 sender takes the claim over and repeats the message under the same Message-ID. It does so only after it has seen no
 heartbeat for `Timing.takeover_s`, while the database took writes all the time. So after a fail-over, every running
 sender first has the time to record its answer.
+
+Outreach has a sender and a connection of its own, so that an answer to a customer never waits behind it.
 """
 
 from __future__ import annotations
@@ -80,7 +82,13 @@ class MailSender:
         identity: Identity,
         journal: SentJournal,
         timing: Timing | None = None,
+        *,
+        outreach: bool = False,
+        allowed: Callable[[], bool] = lambda: True,
     ) -> None:
+        """``outreach``: it sends only outreach, else all other messages. ``allowed``: whether it may send now."""
+        self._outreach = outreach
+        self._allowed = allowed
         self._database = database
         self._clock = clock
         self._server = server
@@ -110,7 +118,7 @@ class MailSender:
         """Record open outcomes, then send due messages over one connection. Returns whether more may be due."""
         await self._record_outcomes()
         async with self._database.read() as connection:
-            work = await transitions.pending_work(connection)
+            work = await transitions.pending_work(connection, outreach=self._outreach)
         if not self._database.watch.writable:
             raise Unavailable("the database takes no writes")
         if not work["configured"]:
@@ -118,7 +126,8 @@ class MailSender:
         await self._take_over(work["claims"])
         if work["outdated"]:
             await self._write(transitions.expire)
-        if not (work["due"] or work["error"]) or self._clock.monotonic() < self._connect_at:
+        needs_server = work["due"] or (work["error"] and not self._outreach)
+        if not needs_server or not self._allowed() or self._clock.monotonic() < self._connect_at:
             return False
         return await self._use_server(work["error"])
 
@@ -161,9 +170,9 @@ class MailSender:
         return more
 
     async def _send_due(self, session: SmtpSession) -> bool:
-        lease = timedelta(seconds=self._timing.takeover_s)
+        lease = partial(transitions.lease, duration=timedelta(seconds=self._timing.takeover_s), outreach=self._outreach)
         for _ in range(_MAX_PER_CONNECTION):
-            mail = await self._write(partial(transitions.lease, duration=lease))
+            mail = await self._write(lease) if self._allowed() else None
             if mail is None:
                 await session.quit()
                 return False

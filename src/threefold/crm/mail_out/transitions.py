@@ -8,7 +8,7 @@ from operator import itemgetter
 from typing import Any, Final
 from uuid import UUID
 
-from threefold.crm.mail_out import recipients, rules
+from threefold.crm.mail_out import outreach_mail, recipients, rules
 from threefold.crm.mail_out.compose import File
 from threefold.crm.mail_out.journal import Accepted
 from threefold.crm.mail_out.queue import LIVE_KIND, MAX_ERROR
@@ -18,12 +18,13 @@ _PIECE_BYTES: Final = 256 * 1024  # libpq keeps a buffer of the largest row for 
 _NOTIFICATION_RETENTION: Final = timedelta(days=30)
 
 
-async def pending_work(connection: Connection) -> Row:
+async def pending_work(connection: Connection, *, outreach: bool = False) -> Row:
     """The row of crm.mail_server, whether messages are ``due`` or ``outdated``, and the ``claims`` in progress.
 
-    Each claim is given with its last heartbeat.
+    Each claim is given with its last heartbeat. ``outreach``: ``due`` is about outreach, else about all other messages.
     """
-    return (await (await connection.execute(_PENDING, {"retention": _NOTIFICATION_RETENTION})).fetchall())[0]
+    statement = _PENDING.format(which=_WHICH[outreach]).encode()
+    return (await (await connection.execute(statement, {"retention": _NOTIFICATION_RETENTION})).fetchall())[0]
 
 
 async def set_server_state(tx: Tx, *, configured: bool, error: str) -> None:
@@ -39,13 +40,14 @@ async def expire(tx: Tx) -> None:
     await tx.connection.execute(_DELETE_NOTIFICATIONS, {"retention": _NOTIFICATION_RETENTION})
 
 
-async def lease(tx: Tx, duration: timedelta) -> Row | None:
+async def lease(tx: Tx, duration: timedelta, *, outreach: bool = False) -> Row | None:
     """The next due message, with its token. Other senders pass over it for ``duration``.
 
     The lease only avoids double work. `claim` decides, so this commit does not wait for the stores.
     """
     await tx.connection.execute("SET LOCAL synchronous_commit = off")
-    while (mail := await (await tx.connection.execute(_LEASE, [duration])).fetchone()) is not None:
+    statement = _LEASE.format(which=_WHICH[outreach]).encode()
+    while (mail := await (await tx.connection.execute(statement, [duration])).fetchone()) is not None:
         if not await _revise(tx, mail):
             return mail
     return None
@@ -61,10 +63,16 @@ async def files_of(connection: Connection, mail: Row) -> list[File]:
 
 async def claim(tx: Tx, mail: Row, claim_id: UUID, message_id: str) -> bool:
     """Take the right to send the last byte. False: the message has changed since its lease, or was withdrawn."""
-    if await _revise(tx, mail):
+    is_outreach = mail["outreach_id"] is not None
+    if is_outreach:
+        await outreach_mail.lock(tx)
+    if await _revise(tx, mail) or (is_outreach and not await outreach_mail.may_go(tx, mail["id"])):
         return False
     values = {name: mail[name] for name in ("id", "attempts", "resends")}
-    return await _change(tx, _CLAIM, values | {"claim": claim_id, "message_id": message_id})
+    claimed = await _change(tx, _CLAIM, values | {"claim": claim_id, "message_id": message_id})
+    if claimed and is_outreach:
+        await outreach_mail.count_attempt(tx, mail["id"])
+    return claimed
 
 
 async def heartbeat(tx: Tx, claim_id: UUID) -> None:
@@ -76,6 +84,7 @@ async def heartbeat(tx: Tx, claim_id: UUID) -> None:
 
 async def record_sent(tx: Tx, accepted: Accepted) -> None:
     """Also applies if the claim has been taken over: the mail server has the message."""
+    await outreach_mail.record_sent(tx, accepted[0])  # first: an erasure also locks the contact before the message
     await _change(tx, _SENT, {"id": accepted[0], "resends": accepted[1]})
 
 
@@ -84,6 +93,8 @@ async def record_failure(tx: Tx, mail: Row, claim_id: UUID, outcome: rules.Outco
     values = {name: mail[name] for name in ("id", "attempts", "resends")}
     values |= {"claim": claim_id, "pause": pause, "error": outcome.reason.replace("\0", "")[:MAX_ERROR]}
     values |= {"final": outcome.result is rules.Result.REJECTED, "unknown": outcome.result is rules.Result.UNKNOWN}
+    if mail["outreach_id"] is not None:
+        await outreach_mail.end_attempt(tx, mail["id"])
     await _change(tx, _FAILURE, values)
 
 
@@ -97,9 +108,10 @@ async def _revise(tx: Tx, mail: Row) -> bool:
     values = {name: mail[name] for name in ("id", "resends")}
     if await _change(tx, _WITHDRAW, values):
         return True
-    recipient = await recipients.current(tx.connection, mail["id"])
-    if recipient is None:
-        await _change(tx, _STOP, values | {"state": "cancelled", "error": rules.NO_RECIPIENT})
+    recipient = await recipients.current(tx.connection, mail)
+    if recipient is None or recipient["refusal"]:
+        error = recipient["refusal"] if recipient else rules.NO_RECIPIENT
+        await _change(tx, _STOP, values | {"state": "cancelled", "error": error})
     elif recipient["address"] == mail["to_address"]:
         return False
     elif recipient["is_same"] and recipient["address"]:
@@ -117,10 +129,11 @@ async def _change(tx: Tx, statement: str, values: dict[str, Any]) -> bool:
     return bool(rows)
 
 
+_WHICH: Final = {False: "m.outreach_id IS NULL", True: outreach_mail.MAY_GO}
 _PENDING: Final = """
     SELECT configured, error,
-        EXISTS (SELECT FROM crm.outgoing_mail
-                WHERE state = 'waiting' AND due_at <= now() AND expires_at > now()) AS due,
+        EXISTS (SELECT FROM crm.outgoing_mail m
+                WHERE state = 'waiting' AND due_at <= now() AND expires_at > now() AND {which}) AS due,
         EXISTS (SELECT FROM crm.outgoing_mail WHERE state = 'waiting' AND expires_at <= now())
             OR EXISTS (SELECT FROM crm.outgoing_mail
                        WHERE purpose = 'notification' AND created_at < now() - %(retention)s - interval '1 day'
@@ -141,7 +154,8 @@ _DELETE_NOTIFICATIONS: Final = """
 """
 _LEASE: Final = """
     UPDATE crm.outgoing_mail m SET due_at = now() + %s WHERE id = (
-        SELECT id FROM crm.outgoing_mail WHERE state = 'waiting' AND due_at <= now() AND expires_at > now()
+        SELECT id FROM crm.outgoing_mail m
+        WHERE state = 'waiting' AND due_at <= now() AND expires_at > now() AND {which}
         ORDER BY due_at, id LIMIT 1 FOR UPDATE SKIP LOCKED)
     RETURNING m.*, (SELECT token FROM crm.mail_tokens t WHERE t.case_id = m.case_id)
 """

@@ -74,7 +74,7 @@ async def describe(connection: Connection, scope: Scope) -> str:
 
 
 def contacts_sql(scope: Scope) -> str:
-    """A SELECT of ``id`` and ``account_id`` of the affected contacts, each once. Deleted and erased ones are omitted."""
+    """A SELECT of ``id`` and ``account_id`` of the affected contacts, each once, without deleted and erased ones."""
     return f"SELECT c.id, c.account_id FROM crm.contacts c WHERE {EXISTING} AND {contact_condition(scope)}"
 
 

@@ -16,6 +16,7 @@ CREATE TABLE crm.outreach_messages (
     incident_id uuid NOT NULL,
     number      integer NOT NULL,
     texts       jsonb NOT NULL,     -- [{"language", "subject", "body", "source"}]; the first is for all other languages
+    shared      jsonb NOT NULL,     -- the values of the placeholders that are the same for all customers
     scope       jsonb NOT NULL,     -- as it was confirmed
     per_minute  integer NOT NULL CHECK (per_minute > 0),
     automatic   boolean NOT NULL,   -- the next wave starts without a release

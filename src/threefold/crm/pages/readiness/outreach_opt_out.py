@@ -1,0 +1,37 @@
+"""The page behind the opt-out link of an e-mail. It needs no session, and it shows no data of the customer.
+
+GET changes nothing, because mail filters open links. POST is also the opt-out with one click of RFC 8058.
+"""
+
+from __future__ import annotations
+
+from fastapi import APIRouter, Request, Response
+from fastapi.responses import HTMLResponse
+
+from threefold.crm.mail_out import opt_out
+from threefold.crm.pages.rendering import ENVIRONMENT
+from threefold.crm.pages.site import ServingSite
+from threefold.kernel.errors import Unavailable
+
+router = APIRouter(include_in_schema=False)
+
+
+@router.get(opt_out.PATH + "{token}")
+async def question(token: str) -> Response:
+    return _page(token, "question", 200) if opt_out.TOKEN.fullmatch(token) else _page(token, "unknown", 404)
+
+
+@router.post(opt_out.PATH + "{token}")
+async def confirm(request: Request, token: str) -> Response:
+    try:
+        step, status = ("done", 200) if await request.app.state.opt_out(token) else ("unknown", 404)
+    except Unavailable:
+        step, status = "later", 503
+    return _page(token, step, 200 if request.headers.get("hx-request") else status)  # htmx shows no page of an error
+
+
+def _page(token: str, step: str, status: int) -> Response:
+    body = ENVIRONMENT.get_template("readiness/outreach_opt_out.html").render(
+        site=ServingSite(), step=step, address=opt_out.PATH + token
+    )
+    return HTMLResponse(body, status, {"Cache-Control": "no-store"})
