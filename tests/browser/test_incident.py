@@ -80,7 +80,7 @@ async def open_and_lead(crm: CrmServer, ada: Person) -> UUID:
     await page.keyboard.press("Enter")
     await page.get_by_role("button", name=re.compile("Done ?: Call the board")).click()
     await page.get_by_label("New entry").fill("We work from south today.")
-    await page.get_by_text("Decision", exact=True).click()
+    await page.get_by_role("radio", name="Decision").check()
     await ada.press("Add to the timeline")
     await expect(page.locator("#incident-facts")).to_contain_text("We work from south today.")
 

@@ -58,7 +58,10 @@ async def for_customer(connection: Connection, customer: Row, channel: str, now:
 
 
 def in_language(scripts: Sequence[Row], language: str) -> list[Row]:
-    """For each channel the scripts in the language, else those in English, else all. All for an unknown customer."""
+    """For each channel the scripts in the language, else those in English, else all.
+
+    An unknown customer gets all scripts, the English ones first.
+    """
 
     def rank(script: Row) -> int:
         own, wanted = (each.lower().replace("_", "-") for each in (script["language"], language))
@@ -67,7 +70,7 @@ def in_language(scripts: Sequence[Row], language: str) -> list[Row]:
     best: dict[str, int] = {}
     for script in scripts:
         best[script["channel"]] = min(rank(script), best.get(script["channel"], rank(script)))
-    return [script for script in scripts if not language or rank(script) == best[script["channel"]]]
+    return sorted((each for each in scripts if not language or rank(each) == best[each["channel"]]), key=rank)
 
 
 def _values(incident: Row, customer: Row, now: datetime) -> dict[str, str]:
