@@ -74,12 +74,13 @@ def test_html_and_pdf_have_the_ten_contents(auditor: Auditor) -> None:
         "3. Participants": ["Lead of the board", "Ada Admin"],
         "4. Log": ["Recover the newest state", record["drill"]["steps"][0]["sha256"][:16]],
         "5. Recovery": ["Restore the snapshot", "0/50000F0", "Lost writes"],
-        "6. Integrity": ["14 constraints hold", "12,345", "Log in, read and write", "orders_customer"],
+        "6. Integrity": ["14 constraints hold", "Log in, read and write", "orders_customer"],
         "7. Contact": ["311 by e-mail"],
         "8. Isolation": ["No network route", "The copy is removed", "0.02 USD"],
         "9. Deviations": ["Emil Employee", "2031-01-25"],
         "10. Objectives": ["15 min", "25 % longer than in drill 1", "Handwritten signature"],
         "Signature and chain": [record["previous"][0]["sha256"]],
+        "Appendix": ["restored 12 files", "crm.contacts", "12,345"],
     }
     for text in (pdf, files["report.html"].decode().partition("<main>")[2]):
         starts = [text.index(title) for title in contents]

@@ -47,6 +47,7 @@ def report_document(result: DrillResult, position: Position) -> Document:
         ),
         "10. Objectives, trend and sign-off": _conclusion(result, position),
         "Signature and chain": _signature(position),
+        "Appendix": _appendix(result),
     }
     return Document(
         f"Drill report {position.number}: {result.outcome}",
@@ -108,9 +109,6 @@ def _steps(result: DrillResult) -> Iterator[Block]:
         for step in result.steps
     ]
     yield from _table(("Began (UTC)", "Step", "Duration", "Outcome", "SHA-256 of its output"), rows)
-    if outputs := [(step.title, _shortened(step.output.strip())) for step in result.steps if step.output.strip()]:
-        yield Subheading("Output of the steps")
-        yield _facts(*outputs)
 
 
 def _recovery(result: DrillResult) -> Iterator[Block]:
@@ -150,10 +148,6 @@ def _integrity(result: DrillResult) -> Iterator[Block]:
     yield from _checks(integrity.checks)
     yield Subheading("Application")
     yield from _checks(result.application, "No application check was run.")
-    if integrity.tables:
-        yield Subheading("Tables")
-        tables = [(each.database, each.table, number(each.rows), each.checksum) for each in integrity.tables]
-        yield from _table(("Database", "Table", "Rows", "Checksum"), tables)
     if violated := [each for each in integrity.foreign_keys if each.orphans]:
         yield Subheading("Foreign keys with rows that lack their parent")
         mark = {True: "", False: " (NOT VALID)"}
@@ -247,6 +241,14 @@ def _signature(position: Position) -> Iterator[Block]:
         "The signature is in SHA256SUMS.sig, and covers report.json, report.html and report.pdf. Check it with a "
         "public key that you received from the operator separately:\nthreefold drill verify FOLDER --public-key FILE"
     )
+
+
+def _appendix(result: DrillResult) -> Iterator[Block]:
+    yield Subheading("Output of the steps")
+    yield _facts(*((step.title, _shortened(step.output.strip())) for step in result.steps))
+    if tables := [(each.database, each.table, number(each.rows), each.checksum) for each in result.integrity.tables]:
+        yield Subheading("Tables")
+        yield from _table(("Database", "Table", "Rows", "Checksum"), tables)
 
 
 def _checks(checks: Iterable[Check], empty: str = _NOT_REACHED) -> Iterator[Block]:
