@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import signal
 from contextlib import closing
 from pathlib import Path
@@ -14,6 +15,8 @@ from tests.processes import until
 from tests.stored_data import CLOCK
 from threefold.bootstrap.calls import connector_of
 from threefold.calls.kamailio import Kamailio
+from threefold.calls.log import CallLog
+from threefold.calls.records import CallRecord
 from threefold.demo.sip import Call
 from threefold.demo.telephone import KamailioSystem
 
@@ -126,6 +129,29 @@ async def test_neither_a_failed_switch_back_nor_a_change_by_hand_is_undone(tmp_p
         await rpc(system, "dispatcher.set_state", "a", 1, system.second.address)
         assert await host.process().reapply() is None
         assert (await host.process().status()).text == "calls go to both centres, but should go to the main centre"
+
+
+async def test_a_check_that_waits_for_the_stores_does_not_delay_or_undo_a_switch_back(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with kamailio(tmp_path) as system:
+        service = Host(tmp_path, system.settings).process()
+        await service.switch("second", by="Ada", reason="", request_id="1")
+        await rpc(system, "dispatcher.reload")
+        reading, answered, read = asyncio.Event(), asyncio.Event(), CallLog.read
+
+        async def slowly(self: CallLog, names: list[str]) -> list[CallRecord]:
+            reading.set()
+            await answered.wait()
+            return await read(self, names)
+
+        monkeypatch.setattr(CallLog, "read", slowly)
+        check = asyncio.create_task(service.reapply())
+        await reading.wait()
+        assert (await service.switch("main", by="Ada", reason="", request_id="2")).ok
+        assert not check.done()
+        answered.set()
+        assert (await check, await system.place_call(RING_S)) == (None, "main")
 
 
 async def test_wrong_settings_change_nothing_and_are_logged(tmp_path: Path) -> None:

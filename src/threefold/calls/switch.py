@@ -35,6 +35,7 @@ class CallSwitch:
         self._log = log
         self._clock = clock
         self._one_at_a_time = asyncio.Lock()
+        self._switches = 0  # by this process
         self._checked: tuple[Routing, float] | None = None  # the state that `reapply` last compared with the log
 
     async def switch(self, to: Centre, *, by: str, reason: str, request_id: str) -> CallRecord:
@@ -60,7 +61,8 @@ class CallSwitch:
         with suppress(TimeoutError, ThreefoldError):
             async with asyncio.timeout(_LOG_BEFORE_S - (self._clock.monotonic() - began)):
                 await self._log.put(stem + BEGUN, request)
-        record, self._checked = await self._carry_out(request), None
+        record = await self._carry_out(request)
+        self._switches, self._checked = self._switches + 1, None
         return await self._keep(stem + ENDED, replace(record, seconds=round(self._clock.monotonic() - began, 3)))
 
     async def _earlier(self, name: str, request: CallRecord) -> CallRecord:
@@ -84,7 +86,7 @@ class CallSwitch:
             why = error.message if isinstance(error, ThreefoldError) else "the stores do not answer"
             where = f"the record is kept in {folder}" if folder else "no folder for the record can be written"
             return replace(record, logged=False, not_logged=f"{why}; {where}")
-        await self._log.flush()
+        await self._flush()
         return stored
 
     async def preview(self, to: Centre) -> list[str]:
@@ -126,24 +128,30 @@ class CallSwitch:
         record of the switch, if one was needed. Calls are never moved to the main centre: Kamailio starts there, and an
         administrator may have moved them by hand.
         """
-        async with self._one_at_a_time:
-            await self._log.flush()
-            try:
-                # In this order: a switch back is logged as begun before Kamailio changes, so it is not undone here.
-                routing = await self.routing()
-                if routing is None or not self._needs_check(routing):
-                    return None
-                holds = records.holds_at_second(await self._since_last_success(await self._log.names()))
-            except ThreefoldError:
+        switches = self._switches
+        await self._flush()
+        try:
+            # In this order: a switch back is logged as begun before Kamailio changes, so it is not undone here.
+            routing = await self.routing()
+            if routing is None or not self._needs_check(routing):
                 return None
-            record = None
-            if holds:
-                reason = f"{self.name} had lost the switch to the second centre"
-                record = await self._switch(
-                    CallRecord(self._clock.new_id(), self._clock.now(), "second", "threefold", reason)
-                )
+            async with asyncio.timeout(_LOG_AFTER_S):
+                holds = records.holds_at_second(await self._since_last_success(await self._log.names()))
+        except (TimeoutError, ThreefoldError):
+            return None
+        async with self._one_at_a_time:
+            if switches != self._switches:  # what was read is outdated
+                return None
+            reason = f"{self.name} had lost the switch to the second centre"
+            request = CallRecord(self._clock.new_id(), self._clock.now(), "second", "threefold", reason)
+            record = await self._switch(request) if holds else None
             self._checked = None if record and record.ok else (routing, self._clock.monotonic())
             return record
+
+    async def _flush(self) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_LOG_BEFORE_S):
+                await self._log.flush()
 
     def _needs_check(self, routing: Routing) -> bool:
         if routing.is_set_to("second"):

@@ -116,7 +116,9 @@ def status(given: KeyOptions) -> None:
         raise Unavailable(found.system_error or f"cannot read the log: {found.log_error}", hint=found.hint)
     if found.differs and found.wanted is not None:
         hint = f"run `{_COMMANDS[found.wanted]}`"
-        if found.routing is not None and found.routing.is_set_to(found.wanted):
+        if found.last is not None and found.last.to == found.position:
+            hint = f"the last switch was not confirmed: repeat `{_COMMANDS[found.last.to]}`, or {hint}"
+        elif found.routing is not None and found.routing.is_set_to(found.wanted):
             other = _COMMANDS["main" if found.wanted == "second" else "second"]
             hint = f"the {found.wanted} centre does not answer Kamailio's probes: repair it, or run `{other}`"
         raise Unavailable(found.text, hint=hint)
@@ -163,7 +165,7 @@ def log(
 
 
 def _print_log(output: Output, records: list[CallRecord]) -> None:
-    empty = "No calls were switched yet. To see what a switch would do: threefold calls switch --dry-run"
+    empty = "No calls were switched yet. Try: threefold calls switch --dry-run"
     entries = Text("\n\n").join(map(_entry, records)) if records else empty
     output.result({"switches": [record.as_record() for record in records]}, entries)
 
