@@ -129,7 +129,7 @@ def _needs(estimate: Estimate) -> str:
     return (
         f"The drill needs about {words.span(estimate.seconds or 0)}, {words.size(estimate.disk_bytes)} of disk "
         f"({words.size(estimate.free_bytes)} are free), and {_money(estimate.money, estimate.currency)} for reading "
-        f"{words.size(estimate.download_bytes)} from the stores."
+        f"at most {words.size(estimate.download_bytes)} from the stores."
     )
 
 

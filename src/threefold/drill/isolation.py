@@ -26,6 +26,7 @@ from threefold.kernel.sql_text import literal
 from threefold.recover.isolation import OutboundConnection
 
 _ATTEMPT_S: Final = 2
+_NO_RESPONSE: Final = "exit code 2"  # of pg_isready
 _WRAPPERS: Final = "UPDATE pg_foreign_data_wrapper SET fdwhandler = 0"
 _FUNCTIONS: Final = """\
 UPDATE pg_proc p SET prolang = plpgsql.oid, probin = NULL,
@@ -137,8 +138,7 @@ async def _attempt(connection: Connection, name: str, listener: socket.socket, s
         await rows_of(connection, statement)
     except psycopg.Error as error:
         answer = first_line(error).partition("\n")[0]
-        no_response = "exit code 2" in str(error)  # of pg_isready
-        denied = no_response or "Operation not permitted" in str(error)
+        denied = isinstance(error, psycopg.errors.ConnectionFailure) or _NO_RESPONSE in str(error)
     finally:
         loop.remove_reader(listener)
     accept()
@@ -146,5 +146,4 @@ async def _attempt(connection: Connection, name: str, listener: socket.socket, s
         return Check(name, passed=False, detail="the drill's listener received a connection from the copy")
     if not denied:
         return Check(name, None, f"the attempt could not be made: {answer}")
-    reason = "pg_isready got no response" if no_response else "Operation not permitted"
-    return Check(name, passed=True, detail=f"{reason}; the drill's listener received no connection")
+    return Check(name, passed=True, detail="the attempt failed, and the drill's listener received no connection")

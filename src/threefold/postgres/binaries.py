@@ -172,7 +172,7 @@ def _fits(found: Binaries, major: int | None) -> bool:
 
 def _candidates() -> Iterator[Path]:
     for folder in os.get_exec_path():
-        if (Path(folder) / "postgres").is_file():
+        if os.access(folder, os.X_OK) and (Path(folder) / "postgres").is_file():  # `su` can keep root's PATH
             yield Path(folder)
     versions = (path for path in _DEBIAN.glob("*/bin") if path.parent.name.isdigit())
     yield from sorted(versions, key=lambda path: int(path.parent.name), reverse=True)

@@ -1,0 +1,67 @@
+"""A drill's criteria, and what it says about losses that it cannot know."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from threefold.drill.criteria import Terms, concluded, missed
+from threefold.drill.recovery_point import doubt_about
+from threefold.drill.result import Criteria, DrillResult, Participant, RecoveryPoint, Scope
+from threefold.kernel.lsn import Lsn
+from threefold.protect.beacon import LeaderStatus
+from threefold.protect.commit_wait import CommitReport, CommitWaitProblem, Effect
+
+NOW = datetime(2027, 1, 1, tzinfo=UTC)
+BEGUN = DrillResult("id", "passed", "", "", Scope("crm"), Criteria("", ""))
+TERMS = Terms("default", "The site is lost.", "root on db1")
+PLAN = {
+    "version": 3,
+    "approved_by": "Ada",
+    "approved_at": "2026-12-01T00:00:00Z",
+    "changed_since_approval": False,
+    "objectives": {"rto_seconds": 900, "rpo_seconds": 60},
+    "board": [{"role": "Lead", "name": "Bilal"}],
+}
+LEADER = LeaderStatus(1, "", "", "", 1, 1, NOW.isoformat(), "streaming", "", 1, 1, Lsn(0), Lsn(0), "sync", 0.0)
+LEADER = replace(LEADER, commits=CommitReport(answered_s=0.0))
+
+
+def test_the_crms_plan_fills_only_what_the_settings_leave_open():
+    result = replace(TERMS, rpo_seconds=0.0).completed_by(PLAN, "stored").applied_to(BEGUN)
+    assert (result.criteria.rto_seconds, result.criteria.rpo_seconds) == (900, 0)
+    assert (result.scope.plan_version, result.scope.approved_by) == ("3", "Ada")
+    assert result.participants == (Participant("Lead", "Bilal"), Participant("Operator", "root on db1"))
+
+
+@pytest.mark.parametrize(
+    ("rpo", "count", "seconds", "met"),
+    [(0, 0, 0.0, True), (0, 1, 0.0, False), (60, 2, 59.0, True), (60, 2, 61.0, False), (60, None, None, None)],
+)
+def test_an_unknown_loss_is_a_deviation_and_a_loss_beyond_the_objective_fails(rpo, count, seconds, met):
+    terms, point = (
+        replace(TERMS, rpo_seconds=rpo),
+        RecoveryPoint("", "", "", "", lost_count=count, lost_seconds=seconds),
+    )
+    result = concluded(terms.applied_to(replace(BEGUN, recovery_point=point)), terms, NOW)
+    assert result.objectives[1].met is met
+    assert bool(missed(result)) == (met is False)
+    assert [(each.owner, each.due) for each in result.deviations] == ([] if met else [("root on db1", "2027-01-31")])
+
+
+@pytest.mark.parametrize(
+    "change",
+    [
+        {"state": "stopped"},
+        {"state": "spooling"},
+        {"at": (NOW - timedelta(hours=1)).isoformat()},
+        {"durability": "async"},
+        {"commits": None},
+        {"commits": CommitReport((CommitWaitProblem(Effect.UNCONFIRMED, "commits do not wait"),), 0.0)},
+    ],
+)
+def test_the_log_has_every_confirmed_commit_only_while_commits_wait_for_the_stores(change):
+    assert not doubt_about(LEADER, NOW)
+    assert doubt_about(replace(LEADER, **change), NOW)
