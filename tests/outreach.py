@@ -91,7 +91,7 @@ class Desk:
     async def crowd(self, count: int) -> None:
         await self.sql(
             "INSERT INTO crm.contacts (id, full_name, email) SELECT gen_random_uuid(), 'Customer ' || n,"
-            " 'c' || n || '@example.com' FROM generate_series(1, %s) n",
+            " gen_random_uuid() || '@example.com' FROM generate_series(1, %s) n",
             count,
         )
 

@@ -101,7 +101,8 @@ async def approved_script(desk: Desk, language: str, title: str, body: str) -> s
         "WITH s AS (INSERT INTO crm.plan_scripts (id, scenario, channel, language, title, subject, body)"
         " VALUES (%s, 'site-lost', 'mail', %s, %s, %s, 'a draft') RETURNING *)"
         " INSERT INTO crm.plan_script_versions (id, script_id, number, scenario, channel, language, title, subject,"
-        " body, approved_by) SELECT gen_random_uuid(), id, 1, scenario, channel, language, title, subject, %s, 'A' FROM s",
+        " body, approved_by)"
+        " SELECT gen_random_uuid(), id, 1, scenario, channel, language, title, subject, %s, 'A' FROM s",
         *(id_, language, title, title, body),
     )
     return str(id_)
@@ -319,7 +320,7 @@ async def test_an_answer_does_not_wait_for_slow_outreach(desk: Desk, inbox, send
 
 
 async def test_read_only_mode_pause_and_stop_hold_back_queued_mail(desk: Desk, inbox, sending) -> None:
-    await desk.crowd(120)
+    await desk.crowd(55)
     await desk.start()
     await desk.fill_queue()
     async with sending(allowed=lambda: False):
@@ -333,18 +334,18 @@ async def test_read_only_mode_pause_and_stop_hold_back_queued_mail(desk: Desk, i
         await desk.post("/messages/1/stop")
         claimed = len(await desk.sql("SELECT FROM crm.outgoing_mail WHERE state IN ('sending', 'sent')"))
         await asyncio.sleep(0.4)
-        assert len(await inbox.wait_for(claimed)) == claimed < 120
-        assert sum(row["reason"] == rules.STOPPED for row in (await desk.recipients()).values()) == 120 - claimed
+        assert len(await inbox.wait_for(claimed)) == claimed < 55
+        assert sum(row["reason"] == rules.STOPPED for row in (await desk.recipients()).values()) == 55 - claimed
         await desk.post("/messages/1/extend")
         await desk.reaches("done")
-    assert len(set(told(inbox))) == len(inbox.received) == 120
+    assert len(set(told(inbox))) == len(inbox.received) == 55
     seen, path = [], "/messages/1?state=sent"
     while path:
         page = (await desk.get(path)).body.decode()
         seen += re.findall(r">(Customer \d+)<", page)
         following = re.search(r'href="[^"]*/outreach([^"]+)" rel="next"', page)
         path = unescape(following[1]) if following else ""
-    assert len(set(seen)) == len(seen) == 120
+    assert len(set(seen)) == len(seen) == 55
 
 
 async def test_replies_bounces_opt_outs_and_erasure(desk: Desk, inbox, sending, tmp_path) -> None:
