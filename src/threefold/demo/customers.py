@@ -74,8 +74,8 @@ class CustomerRecord:
         return max((each.confirmed_at - each.asked for each in self.questions if each.status), default=0.0)
 
     def first(self, status: int, after: float) -> float | None:
-        """When the first answer of this kind came to a question that was asked after ``after``."""
-        found = [each.confirmed_at for each in self.questions if each.status == status and each.asked >= after]
+        """When the first answer of this kind came after ``after``."""
+        found = [each.confirmed_at for each in self.questions if each.status == status and each.confirmed_at >= after]
         return min(found, default=None)
 
 

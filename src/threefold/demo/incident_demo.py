@@ -5,6 +5,8 @@ from __future__ import annotations
 import asyncio
 from pathlib import Path
 
+import tomlkit
+
 from threefold.demo.incident_day import IncidentDay
 from threefold.demo.incident_staff import PlanPages, Staff
 from threefold.demo.mail_server import MailServer, mail_server
@@ -22,8 +24,7 @@ async def play_incident(folder: Path, narrator: Narrator, clock: Clock, *, keep:
     narrator.doing("creating keys, passwords and three disks")
     await asyncio.to_thread(create_home, folder, ports=random_ports(), standby="warm", policy="automatic")
     async with mail_server(clock) as mail, telephone_system(folder / "telephone") as telephone:
-        with (folder / "threefold.toml").open("a") as settings:
-            settings.write(f"\n{mail.settings}\n{telephone.settings}")
+        _complete_settings(folder / "threefold.toml", mail.settings, telephone.settings)
         async with running_sites(folder, narrator, clock, keep=keep) as demo:
             day = await _morning(demo, telephone, mail)
             await _disaster(day)
@@ -31,6 +32,13 @@ async def play_incident(folder: Path, narrator: Narrator, clock: Clock, *, keep:
             await _return(day)
             await _review(day)
             return day
+
+
+def _complete_settings(file: Path, *sections: str) -> None:
+    settings = tomlkit.parse(file.read_text())
+    for section, site in (("system", "head-office"), ("crm", "head-office"), ("recovery", "second-site")):
+        settings[section]["site"] = site  # type: ignore[index]
+    file.write_text("\n".join([settings.as_string(), *sections]))
 
 
 async def _morning(demo: TwoSites, telephone: TelephoneSystem, mail: MailServer) -> IncidentDay:

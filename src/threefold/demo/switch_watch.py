@@ -104,7 +104,7 @@ async def until_all_filed(demo: TwoSites, began: float, measured: SwitchMeasurem
         await clock.sleep(POLL_S)
     measured.all_filed = clock.monotonic() - began
     since = record.since(began)
-    first = record.first(FILED, began)
+    first = record.first(FILED, began + measured.steps.get(StepKind.FENCED.value, 0.0))
     measured.first_filed = first - began if first is not None else None
     measured.filed, measured.taken = since.count(FILED), since.count(TAKEN)
     measured.longest_wait = since.longest_wait()

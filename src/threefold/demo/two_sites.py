@@ -45,7 +45,7 @@ class SwitchMeasurements:
     """The measurements of one switch. Times are seconds since its beginning: the disaster, or the order."""
 
     steps: dict[str, float] = field(default_factory=dict)
-    first_filed: float | None = None  # the first question that was asked and filed after the beginning
+    first_filed: float | None = None  # the first question that the new site filed
     all_filed: float | None = None  # no question is waiting in the stores
     longest_wait: float = 0.0  # from a question to its confirmation
     filed: int = 0
