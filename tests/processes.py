@@ -46,7 +46,11 @@ from threefold.kernel.errors import ThreefoldError
 verb = sys.argv.pop(1)
 app = typer.Typer(pretty_exceptions_enable=False)
 name = {"list": "list_points"}.get(verb, verb)
-app.command()(getattr(importlib.import_module(f"threefold.cli.{name}"), name))
+module = importlib.import_module(f"threefold.cli.{name}")
+if hasattr(module, name):
+    app.command()(getattr(module, name))
+else:
+    app.add_typer(module.app)
 try:
     app(standalone_mode=False)
 except ThreefoldError as error:

@@ -34,6 +34,18 @@ def test_the_settings_decide_which_records_processes_run(tmp_path: Path) -> None
         assert _records_obstacles(old) == []
 
 
+def test_a_folder_without_a_plan_section_needs_no_port_for_it(tmp_path: Path) -> None:
+    created = create_home(tmp_path / "crm", ports=random_ports())
+    home = Home.at(created.folder)
+    with socket.create_server(("127.0.0.1", created.ports.plan)):
+        assert home.serves_plan
+        assert [each for each in obstacles(home) if "listen in [plan]" in each.hint]
+        _remove(home, r"^\[plan\].*\nlisten.*\n")
+        old = Home.at(home.folder)
+        assert not old.serves_plan
+        assert not [each for each in obstacles(old) if "[plan]" in each.hint]
+
+
 def _remove(home: Home, pattern: str) -> None:
     home.config.write_text(re.sub(pattern, "", home.config.read_text(), flags=re.MULTILINE))
 

@@ -12,10 +12,19 @@ from typing import Final
 LOG_MODE: Final = ContextVar("log_mode", default=False)
 
 SERVERS: Final = frozenset(
-    {"protect", "standby", "sentinel", "storage serve", "crm serve", "records serve", "records watch", "source run"}
-    | {"plan serve"}
+    {
+        "protect",
+        "standby",
+        "sentinel",
+        "storage serve",
+        "crm serve",
+        "records serve",
+        "records watch",
+        "source run",
+        "plan serve",
+    }
 )
-JOBS: Final = frozenset({"snapshot", "prune", "store scrub"})
+JOBS: Final = frozenset({"snapshot", "prune", "store scrub", "drill run"})
 
 
 def log_mode(arguments: Sequence[str]) -> AbstractContextManager[None]:

@@ -7,7 +7,9 @@ a reading only rarely, because each costs money.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable
+from contextlib import suppress
 from dataclasses import dataclass
 from typing import Final
 from urllib.parse import urlsplit
@@ -16,6 +18,8 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.majority import QUORUM
 from threefold.plan.site import PlanSite
 from threefold.records.web.access import is_loopback, is_too_large, matches, text_denial, with_security_headers
 
@@ -65,6 +69,10 @@ class LinkMiddleware:
 async def _link_denial(site: PlanSite, secret: str) -> Response | None:
     max_age_s = _MAX_AGE_S if matches(secret, site.link.secret) else _MAX_AGE_FOR_WRONG_LINK_S
     await site.refresh(max_age_s=max_age_s, wait_s=_WAIT_FOR_STORES_S if site.loaded else _WAIT_AT_START_S)
+    if site.link.secret is None and len(site.answering) >= QUORUM:  # at the very first start
+        with suppress(ThreefoldError, TimeoutError):
+            async with asyncio.timeout(_WAIT_AT_START_S):
+                await site.link.ensure(site.plan.names)
     if site.link.secret is None:
         return text_denial(503, "the stores have not answered yet", "reload the page in a moment")
     if not matches(secret, site.link.secret):
