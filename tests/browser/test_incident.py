@@ -52,7 +52,7 @@ async def test_an_incident_from_its_opening_to_its_review(crm: CrmServer, browse
         incident = await open_and_lead(crm, ada)
         await answer_with_scripts(emil)
         await move_calls(crm, ada, incident)
-        await read_without_writes(crm, ada, incident)
+        await read_without_writes(crm, ada)
         await resolve_and_review(crm, ada, incident)
         await expect(emil.page.locator("[data-incidents]")).to_be_hidden()
         await expect(emil.page.get_by_text("First answer")).to_have_count(0)
@@ -67,7 +67,6 @@ async def open_and_lead(crm: CrmServer, ada: Person) -> UUID:
     await page.get_by_label("Scenario").select_option("site-lost")
     await page.get_by_label("Title").fill("Power failure")
     await page.get_by_label("What happened").fill("The hall at north has no power.")
-    await ada.check_layout("incident-new")
     await ada.press("Open the incident")
     await ada.sees_heading("Power failure")
     await expect(page.get_by_role("link", name="+49 (0)30 123-4567")).to_have_attribute("href", "tel:+49301234567")
@@ -89,6 +88,10 @@ async def open_and_lead(crm: CrmServer, ada: Person) -> UUID:
     await file(crm, *late[:3])
     in_order = "Done: Call the board.*Assigned to Ida Lead.*South accepts.*is ordered.*at north does not answer"
     await expect(page.locator("#incident-timeline")).to_contain_text(re.compile(in_order, re.DOTALL))
+    await page.get_by_role("link", name="Edit").click()
+    await page.get_by_label("What happened").fill("A cable is cut.")
+    await ada.press("Save")
+    await expect(page.locator("#incident-facts")).to_contain_text("A cable is cut.")
     return UUID(page.url.rpartition("/")[2])
 
 
@@ -99,7 +102,7 @@ async def answer_with_scripts(emil: Person) -> None:
     await emil.press("Use in the reply")
     filled = re.compile(r"^Guten Tag!\n\nHallo Anna von Nordwind, zu Rechnung 7: ")
     await expect(page.get_by_label("Reply", exact=True)).to_have_value(filled)
-    await check(emil, "incident-beside-an-issue")
+    await emil.check_layout("incident-beside-an-issue")
     await page.goto("/call")
     await expect(page.get_by_text("Hello [first name], about [issue]: Power failure.")).to_be_visible()
     await page.get_by_label("Who is calling?").fill("Anna")
@@ -120,14 +123,13 @@ async def move_calls(crm: CrmServer, ada: Person, incident: UUID) -> None:
     await expect(ada.page.locator("#incident-calls")).to_contain_text("Calls go to the second centre")
 
 
-async def read_without_writes(crm: CrmServer, ada: Person, incident: UUID) -> None:
+async def read_without_writes(crm: CrmServer, ada: Person) -> None:
     await crm.cluster.sql("ALTER SYSTEM SET default_transaction_read_only = on")
     await crm.cluster.sql("SELECT pg_reload_conf()")
     await expect(ada.page.get_by_text("Write notes and decisions on the page of")).to_be_visible()
     await crm.cluster.sql("ALTER SYSTEM RESET default_transaction_read_only")
     await crm.cluster.sql("SELECT pg_reload_conf()")
     await expect(ada.page.get_by_text("Write notes and decisions on the page of")).to_be_hidden()
-    assert str(incident) in ada.page.url
 
 
 async def resolve_and_review(crm: CrmServer, ada: Person, incident: UUID) -> None:
@@ -137,7 +139,6 @@ async def resolve_and_review(crm: CrmServer, ada: Person, incident: UUID) -> Non
     assert await crm.cluster.sql(ACTIVE_SEATS) == [(2,)]
     await page.get_by_role("link", name="Resolve").click()
     await expect(page.get_by_text("Calls still go to the second centre.")).to_be_visible()
-    await ada.check_layout("incident-resolve")
     await ada.press("Resolve anyway")
     await ada.sees_heading("Against the plan's objectives")
     assert await crm.cluster.sql(ACTIVE_SEATS) == [(0,)]

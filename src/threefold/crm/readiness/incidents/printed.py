@@ -31,7 +31,7 @@ def document(incident: Row, sections: Sequence[Section]) -> Document:
 
 def summary(incident: Row) -> Section:
     facts = [
-        ("Scenario", SCENARIOS.get(incident["scenario"], incident["scenario"])),
+        ("Scenario", SCENARIOS.get(incident["scenario"]) or SCENARIOS["other"]),
         ("Began", time_text(incident["began_at"])),
         ("Service restored", time_text(incident["restored_at"])),
     ]
