@@ -60,7 +60,7 @@ def in_days(days: int) -> date:
 
 
 def value_of(page: str, name: str) -> str:
-    return re.findall(rf'"{name}" value="(\w+)"', page)[0]
+    return str(re.findall(rf'"{name}" value="(\w+)"', page)[0])
 
 
 async def test_staff_read_administrators_change_and_customers_find_nothing(office: Office) -> None:
