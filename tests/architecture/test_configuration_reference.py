@@ -10,6 +10,7 @@ import pytest
 from pydantic_core import PydanticUndefined
 
 from threefold.settings.crm_mail import CrmMail
+from threefold.settings.drill import DrillPlan
 from threefold.settings.sections import Settings, section_of
 
 PAGE = (Path(__file__).parents[2] / "docs/reference/configuration.md").read_text()
@@ -19,7 +20,9 @@ SETTINGS = [
     if not outer.exclude
     for name, field in section_of(outer).model_fields.items()
     if (section, name) != ("crm", "mail")
-] + [("crm.mail", name, field) for name, field in CrmMail.model_fields.items()]
+]
+for inner, model in (("crm.mail", CrmMail), ("drill.plan", DrillPlan)):
+    SETTINGS += [(inner, name, field) for name, field in model.model_fields.items()]
 
 
 @pytest.mark.parametrize(("section", "name", "field"), SETTINGS, ids=lambda value: str(value)[:20])
@@ -28,7 +31,8 @@ def test_each_setting_is_described(section: str, name: str, field: object) -> No
     chapter = re.split(rf"\n## \[+{section}\]+\n", PAGE)[1].split("\n## ")[0]
     line = next((line for line in chapter.splitlines() if line.startswith(f"| `{name}` |")), None)
     assert line is not None, f"{section}.{name} is not in the table"
-    default = field.default  # type: ignore[attr-defined]
+    default = None if field.default == {} else field.default  # type: ignore[attr-defined]
     shown = {PydanticUndefined: "required", None: "", "": "", (): "", False: "false", True: "true"}
     value = f"{default.total_seconds():.10g}s" if isinstance(default, timedelta) else shown.get(default, default)
+    value = default if type(default) is int else value  # 1 equals True
     assert f"| {value} |".replace("|  |", "| |") in line, line
