@@ -2,9 +2,12 @@
 
 from __future__ import annotations
 
+import shutil
+
 import pytest
 
 from tests.drill_reports.samples import drill_result
+from tests.monitoring.promtool import check_query
 from tests.monitoring.receivers import PASSWORD, mail_server, webhook
 from tests.monitoring.scraping import WAIT_S, answers, start
 from tests.protect_process import Site, site, until
@@ -67,3 +70,10 @@ async def test_overdue_and_failed_drills_raise_alerts_until_one_passes(tmp_path)
     assert "the newest is 190 days old" in text
     assert "application: the login was refused" in text
     assert "Hint: threefold drill run" in text
+
+
+@pytest.mark.skipif(not shutil.which("promtool"), reason="needs Prometheus")
+@pytest.mark.parametrize(("values", "firing"), [("1x20", True), ("0x20", False), ("1x15 0x5", False)])
+def test_the_rule_fires_until_a_drill_passes(tmp_path, values: str, firing: bool) -> None:
+    series, query = {'threefold_drill_failed{system="crm"}': values}, 'count(ALERTS{alertname="ThreefoldDrillFailed"})'
+    check_query(tmp_path, series, 60, query, 20, {"{}": 1} if firing else {})

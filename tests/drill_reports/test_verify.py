@@ -192,7 +192,8 @@ async def test_an_auditor_follows_a_change_of_the_master_key(stores, tmp_path: P
     if shutil.which("openssl") and shutil.which("jq"):
         assert _documented("endorsement", auditor.reports[1]).returncode == 0
 
-    auditor.key = machine.public_key("new.pem")
+    auditor.key = tmp_path / "new.pem"
+    assert machine.drill("public-key", "--output", auditor.key).code == 0
     assert (auditor.verify().code, auditor.verify().stderr) == (0, "")
     earlier = [examine(read_report(auditor.reports[2]), public_keys_in(auditor.key.read_text())).summary]
     summary, files = write_files(drill_result(), 4, earlier, Signer(Keyring(MASTER), "crm"), stores_reached=True)

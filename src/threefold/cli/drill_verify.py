@@ -20,6 +20,7 @@ from threefold.drill.reports.chain import expectation_problems
 from threefold.drill.reports.schedule import day_of
 from threefold.drill.reports.signing import PublicKey, Signer, public_keys_in
 from threefold.drill.reports.verification import Selection, Verification, compare_with_stores, select, verify_files
+from threefold.kernel import secret_file
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.text_file import plain_blanks, read_text
@@ -91,22 +92,29 @@ def verify(
 
 
 @opens_the_stores
-def public_key(given: KeyOptions) -> None:
+def public_key(
+    given: KeyOptions,
+    output: Annotated[Path | None, typer.Option(help="Write it to this new file.", metavar="FILE")] = None,
+) -> None:
     """Print the public key with which an auditor verifies the reports, as PEM.
 
     It is no secret. After a change of the master key there are several keys, and the newest is first.
 
-    [bold]Example:[/] threefold drill public-key > drills.pem
+    [bold]Example:[/] threefold drill public-key --output drills.pem
     """
     settings = given.settings()
     keys = execute(_signer(given, settings), given.output).public_keys[::-1]
-    facts = [{"fingerprint": key.fingerprint, "public_key": key.pem} for key in keys]
-    if given.output.as_json:
-        given.output.result({"system": settings.system.name, "keys": facts})
-        return
-    for index, key in enumerate(keys):
-        typer.echo(f"# {'Earlier key' if index else 'Key'} for the drill reports of {settings.system.name}")
-        typer.echo(f"# SHA-256 {key.fingerprint}\n{key.pem}", nl=False)
+    text = "".join(
+        f"# {'Earlier key' if index else 'Key'} for the drill reports of {settings.system.name}\n"
+        f"# SHA-256 {key.fingerprint}\n{key.pem}"
+        for index, key in enumerate(keys)
+    )
+    if output is not None:
+        secret_file.write_new(output, text)
+        output.chmod(0o644)
+    records = [{"fingerprint": key.fingerprint, "public_key": key.pem} for key in keys]
+    facts = {"system": settings.system.name, "keys": records, "file": output}
+    given.output.result(facts, f"Wrote {output}." if output else text.rstrip())
 
 
 async def _signer(given: KeyOptions, settings: Settings) -> Signer:
