@@ -143,7 +143,9 @@ def _show(result: DrillResult, kept: Kept, output: Output) -> None:
         output.warn(warning)
     report = {"folder": kept.folder, "name": kept.name, "sha256": kept.sha256, "stored": kept.stored}
     facts = {**asdict(result), "report": report, "next_due": kept.next_due}
-    verdict = f"[bold {_COLOURS[result.outcome]}]The drill {result.outcome}.[/] The next one is due on {kept.next_due}."
+    verdict = f"[bold {_COLOURS[result.outcome]}]The drill {result.outcome}.[/]"
+    if result.outcome == "passed":
+        verdict += f" The next one is due on {kept.next_due}."
     output.result(facts, _steps(result), _summary(result), "", verdict, f"Report: {kept.folder / 'report.html'}")
     if (failure := result.failure) is not None:
         error = Refused if result.outcome == "stopped" else ThreefoldError

@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import replace
+from typing import Any
 
 import psycopg
 
@@ -92,11 +93,12 @@ class Drill:
         work = asyncio.create_task(self._steps.run())
         disaster = asyncio.create_task(self._setup.watch.wait())
         try:
-            await asyncio.wait({work, disaster, self._interrupted}, return_when=asyncio.FIRST_COMPLETED)
+            ends: set[asyncio.Future[Any]] = {work, disaster, self._interrupted}
+            await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
             step = self._steps.current
             if disaster.done():
                 return "stopped", Failure(step, disaster.result(), _AFTERWARDS)
-            if not work.done():
+            if self._interrupted.done():  # also if the signal has made a step fail
                 return "failed", Failure(step, self._interrupted.result(), "run the drill again")
             error = work.exception()
             if isinstance(error, NoRoom):
