@@ -25,6 +25,8 @@ from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.errors import Conflict, Invalid
 from threefold.crm.pages.readiness import incident_changes, incident_review
 from threefold.crm.pages.readiness import incidents as incident_pages
+from threefold.crm.pages.rendering import ENVIRONMENT
+from threefold.crm.pages.site import OPEN_INCIDENTS, ServingSite, open_incidents
 from threefold.crm.readiness.export import Estimates, export
 from threefold.crm.readiness.incidents import timeline
 from threefold.crm.sql.database import Database
@@ -334,3 +336,14 @@ async def test_the_pages_and_the_export_work_on_a_standby() -> None:
         async with database.read() as reader:
             assert len((await export(reader))["incidents"]) == 1
         await database.watch.close()
+
+
+async def test_the_banner_is_for_employees_only(env: Crm, pages: World) -> None:
+    await post(pages, "/incidents", scenario="attack", title="Ransomware")
+    async with env.database.read() as connection:
+        row = await (await connection.execute(b"SELECT (%b) AS incidents" % OPEN_INCIDENTS)).fetchone()
+    site = ServingSite(incidents=open_incidents(row))
+    banner = ENVIRONMENT.get_template("banner.html")
+    for actor, shown in ((EMPLOYEE, True), (customer(uuid4()), False)):
+        assert ("Ransomware" in banner.render(site=site, actor=actor, icon=str)) is shown
+        assert ("Ransomware" in json.dumps(site.as_event(customer=actor.is_customer))) is shown
