@@ -101,6 +101,7 @@ class Desk:
 
     async def fill_queue(self) -> None:
         """Queue the first e-mails without sending them."""
+        await self.sql("UPDATE crm.outreach_messages SET next_at = now() - interval '2 s'")
         for _ in range(2):
             await waves.step(self.crm.database)
 

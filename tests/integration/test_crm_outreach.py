@@ -286,6 +286,7 @@ async def test_double_clicks_a_wider_scope_and_an_all_clear(desk: Desk, inbox, s
 async def test_the_limit_holds_after_an_outage_and_answers_pass(desk: Desk, inbox, sending) -> None:
     await desk.crowd(12)
     await desk.start()
+    await desk.fill_queue()
     async with sending(port=free_port()):
         await until(partial(desk.sql, "SELECT FROM crm.mail_server WHERE error <> ''"), "no outage is noticed")
         assert "connection refused" in text_of(await desk.get("/progress"))
@@ -393,6 +394,20 @@ async def test_replies_bounces_opt_outs_and_erasure(desk: Desk, inbox, sending, 
     for table in await desk.sql("SELECT tablename FROM pg_tables WHERE schemaname = 'crm'"):
         assert not await desk.sql(f"SELECT FROM crm.{table['tablename']} t WHERE t::text ILIKE %s", "%replier%"), table
     assert (await desk.recipients())[erasure.NAME]["reason"] == rules.ERASED
+
+
+async def test_the_loops_end_when_cancelled_during_a_commit(desk: Desk, tmp_path) -> None:
+    await desk.crowd(3)
+    await desk.start()
+    for loop in loops(desk.crm.database, free_port(), tmp_path)[::-1][:2]:
+        task = asyncio.ensure_future(loop())
+        # Two turns of the event loop after the commit, its waiter has the result and has not run yet.
+        later = asyncio.get_running_loop().call_soon
+        desk.crm.database.after_commit[:] = [lambda _, task=task, later=later: later(later, task.cancel)]
+        await asyncio.wait([task], timeout=10)
+        assert task.cancelled()
+        desk.crm.database.after_commit.clear()
+        await desk.fill_queue()
 
 
 async def test_refusals(desk: Desk) -> None:

@@ -56,6 +56,12 @@ class Timing:
     reconnect_s: float = 5.0  # the first pause after the mail server failed; it doubles
 
 
+def raise_if_cancelled() -> None:
+    """In Python 3.11, `asyncio.wait_for` drops a cancellation that coincides with its result."""
+    if (task := asyncio.current_task()) is not None and task.cancelling():
+        raise asyncio.CancelledError
+
+
 async def keep_unsent(database: Database, clock: Clock) -> None:
     """The loop of a process without a mail server: it records that once, and expires old messages."""
     recorded = False
@@ -111,6 +117,7 @@ class MailSender:
             except Unavailable as error:
                 self._first_seen.clear()
                 _log.debug("outgoing mail is waiting for the database: %s", error)
+            raise_if_cancelled()
             if not more:
                 await self._clock.sleep(self._timing.poll_s)
 

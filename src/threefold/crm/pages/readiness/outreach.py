@@ -140,8 +140,8 @@ async def recipients(request: Request, ctx: CurrentContext, incident: str, numbe
         message = await _shown(connection, await messages.get(connection, row["id"], number_of(number)))
         rows, preceding, following = await results.page(connection, message, state, after, before)
     context = {"incident": row, "tab": "outreach", "message": message, "state": state, "states": results.STATES}
-    context |= {"rows": rows, "preceding": preceding, "following": following}
-    return render(request, "readiness/outreach_recipients.html", context)
+    paged = {"rows": rows, "preceding": preceding, "following": following}
+    return render(request, "readiness/outreach_recipients.html", {**context, **paged})
 
 
 @router.get(_TAB + "/messages/{number}/recipients.csv")

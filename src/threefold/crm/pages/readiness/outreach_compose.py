@@ -128,7 +128,8 @@ async def send_test(request: Request, ctx: CurrentContext, incident: str) -> Res
         for sample in shown["samples"]:
             address = await messages.send_test(tx, sample["subject"], sample["body"], sample["person"]["id"])
         if not address:
-            address = await messages.send_test(tx, *shown["draft"].texts[0].filled(placeholders.EXAMPLES), None)
+            subject, body = shown["draft"].texts[0].filled(placeholders.EXAMPLES)
+            address = await messages.send_test(tx, subject, body, None)
         return Reply(200, address.encode(), "text/plain")
 
     try:

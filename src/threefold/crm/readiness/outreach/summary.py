@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import datetime
 from typing import Any, Final
 from uuid import UUID
 
@@ -28,7 +29,8 @@ _COUNTS: Final = {
 
 async def figures(connection: Connection, incident_id: UUID) -> dict[str, Any]:
     """The sums over all messages, and each of the ``messages``, oldest first. ``sent`` includes ``answered``."""
-    listed, times = [], []
+    listed: list[dict[str, Any]] = []
+    times: list[datetime] = []
     for message in reversed(await messages.of_incident(connection, incident_id)):
         found = await results.of_message(connection, message)
         subject, _ = (await messages.wording_of(connection, message)).texts[0].filled(message["shared"])
