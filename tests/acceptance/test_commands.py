@@ -196,7 +196,7 @@ def test_up_starts_and_stops_all_processes(place: Path) -> None:
         pids = [int(file.read_text()) for file in (home / "run").iterdir()]
         assert len(pids) == 8
         down = last_line(threefold("down", "--json", cwd=place))  # finds the only folder
-        assert sorted(down["stopped"]) == ["S1", "S2", "S3", "alerts", "crm", "primary", "protect", "records"]
+        assert sorted(down["stopped"]) == ["S1", "S2", "S3", "alerts", "crm", "plan", "primary", "protect", "records"]
         assert last_line(threefold("down", str(home), "--json"))["stopped"] == []
     finally:
         up.send_signal(signal.SIGINT)

@@ -8,8 +8,8 @@ import pytest
 
 from tests.docs.guide import Guide
 from tests.docs.pages import blocks
-from tests.docs.test_howto_own import own
-from tests.plan_world import crm_section, write_plan
+from tests.docs.terminal import terminal
+from tests.plan_world import plan_site
 from tests.ports import free_port
 from threefold.settings.plan import Plan
 
@@ -23,10 +23,10 @@ def test_the_settings_of_the_page_are_valid() -> None:
 
 @pytest.mark.long
 async def test_keep_the_plan_at_hand() -> None:
-    async with own() as (here, shell):
-        here.configure(more=f'{crm_section(here.primary.server.port)}[plan]\nlisten = "127.0.0.1:{free_port()}"\n')
-        await here.primary.set(synchronous_standby_names="")
-        await write_plan(here.primary)
+    async with (
+        plan_site(f'[plan]\nlisten = "127.0.0.1:{free_port()}"\n') as here,
+        terminal(**here.environment(), THREEFOLD_CONFIG=str(here.config)) as shell,
+    ):
         guide = Guide(PAGE, shell)
         await guide.start("plan saved")
         await guide.to("threefold plan show")

@@ -161,7 +161,7 @@ async def test_only_changes_are_written_and_an_emptied_database_keeps_the_approv
         assert "Show version 1 as it was approved" in (await pages.get()).words
         assert "Quintero" in (await pages.get("?approved=1")).words
 
-        await here.primary.sql(f"TRUNCATE {', '.join(f'crm.plan_{name}' for name in TABLES)} CASCADE")
+        await here.primary.sql("; ".join(f"DELETE FROM crm.plan_{name}" for name in TABLES))
         await pages.status(lambda status: status["notices"])
         page = await pages.get()
         assert "This is the approved version 1" in page.words
@@ -227,3 +227,7 @@ async def test_access_needs_the_current_link_and_tls_and_incidents_need_no_crm(t
 
         await until(old_link_is_refused, "refusal of the old link", 10)
         assert (await new.get()).status == 200
+
+        here.config.write_text(here.config.read_text() + calls_section(f"http://127.0.0.1:{free_port()}"))
+        await new.status(lambda status: status["calls"])  # the settings are reloaded
+        assert "could not be moved" in (await new.post(f"/incidents/{incident}/calls", to="second")).words

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import AbstractAsyncContextManager
 from pathlib import Path
 from typing import Annotated
 
@@ -10,7 +11,7 @@ import typer
 from rich.markup import escape
 
 from threefold import telemetry
-from threefold.bootstrap.components import open_parts
+from threefold.bootstrap.components import Components, open_parts
 from threefold.bootstrap.plan import link_of, open_crm, site_of
 from threefold.cli import plan_view
 from threefold.cli.common import ask_opener, execute
@@ -161,10 +162,15 @@ def link(
     given.output.result({"url": url}, "Give this link to the board, and keep it secret:", f"  {escape(url)}", last)
 
 
+def _parts(given: KeyOptions) -> AbstractAsyncContextManager[Components]:
+    """The requests count as those of `threefold list`: the verb "plan" is that of the permanent server."""
+    return open_parts(given.settings(), opener=given.opener(), ask=ask_opener, verb="list")
+
+
 async def _read(given: KeyOptions, *, approved: bool, name: str | None) -> tuple[Overview, PlanCopy | None]:
     if approved and name is not None:
         raise BadInput("--approved and --copy exclude each other", hint="give only one of them")
-    async with open_parts(given.settings(), opener=given.opener(), ask=ask_opener, verb="list") as parts:
+    async with _parts(given) as parts:
         site = site_of(parts, telemetry.report)
         await site.refresh()
         if site.store_problem is not None and site.plan.shown is None:
@@ -177,7 +183,7 @@ async def _read(given: KeyOptions, *, approved: bool, name: str | None) -> tuple
 
 
 async def _copies(given: KeyOptions) -> list[PlanCopy]:
-    async with open_parts(given.settings(), opener=given.opener(), ask=ask_opener, verb="list") as parts:
+    async with _parts(given) as parts:
         stored = StoredPlan(parts.stores, parts.keyring, parts.clock)
         await stored.load()
         names = [*copies.series(stored.names, copies.APPROVED), *copies.series(stored.names, copies.CURRENT)]
@@ -185,7 +191,7 @@ async def _copies(given: KeyOptions) -> list[PlanCopy]:
 
 
 async def _save(given: KeyOptions, *, force: bool) -> tuple[Saved, StoredPlan]:
-    async with open_parts(given.settings(), opener=given.opener(), ask=ask_opener) as parts, open_crm(parts) as crm:
+    async with _parts(given) as parts, open_crm(parts) as crm:
         if crm is None:
             raise BadInput("the settings name no CRM", hint=NEEDS_CRM)
         stored = StoredPlan(parts.stores, parts.keyring, parts.clock)
@@ -202,7 +208,7 @@ async def _save(given: KeyOptions, *, force: bool) -> tuple[Saved, StoredPlan]:
 
 
 async def _link(given: KeyOptions, *, replace: bool) -> str:
-    async with open_parts(given.settings(), opener=given.opener(), ask=ask_opener) as parts:
+    async with _parts(given) as parts:
         return await link_of(parts, replace=replace)
 
 

@@ -85,7 +85,7 @@ class _Running:
 
     def __init__(self, given: KeyOptions, settings: Settings) -> None:
         self._settings = settings
-        self._open_parts = partial(open_parts, opener=given.opener(), ask=cache(ask_opener), verb="plan")
+        self._opener, self._ask = given.opener(), cache(ask_opener)
         self._clock = SystemClock()
         self._reload = SettingsReload(given.config, self._check, self._clock, telemetry.report)
         self._resources = AsyncExitStack()
@@ -93,7 +93,8 @@ class _Running:
     async def open(self, settings: Settings) -> None:
         """The previous service stays if this fails."""
         async with AsyncExitStack() as stack:
-            parts = await stack.enter_async_context(self._open_parts(settings))
+            opening = open_parts(settings, opener=self._opener, ask=self._ask, verb="plan")
+            parts = await stack.enter_async_context(opening)
             self.service = await stack.enter_async_context(open_service(parts, telemetry.report))
             self._settings, previous, self._resources = settings, self._resources, stack.pop_all()
         await previous.aclose()

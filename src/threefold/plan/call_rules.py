@@ -105,7 +105,7 @@ def describe(record: CallRecord) -> str:
 
 
 def _entry(record: CallRecord, incident: Incident, ids: Ids) -> Entry:
-    data = {"to": record.to, "ok": record.ok, "outcome": record.outcome, "seconds": record.seconds}
+    data: dict[str, object] = {"to": record.to, "ok": record.ok, "outcome": record.outcome, "seconds": record.seconds}
     data |= {"request": record.id, "automatic": not _by_person(record)}
     text = describe(record) + (f"\nReason: {record.reason}" if record.reason else "")
     id_, at = ids.of("calls", incident.id, record.id, record.outcome), record.at + timedelta(seconds=record.seconds)
