@@ -328,7 +328,8 @@ class Database:
 
     async def _await_commit(self, commit: asyncio.Task[None]) -> None:
         try:
-            await asyncio.wait_for(asyncio.shield(commit), self._commit_timeout_s)
+            async with asyncio.timeout(self._commit_timeout_s):  # Python 3.11's wait_for can drop a cancellation
+                await asyncio.shield(commit)
         except TimeoutError:
             raise NotSaved(
                 f"the change was not confirmed within {self._commit_timeout_s:.0f} s",
