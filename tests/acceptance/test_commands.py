@@ -194,7 +194,7 @@ def test_up_starts_and_stops_all_processes(place: Path) -> None:
         assert wrong.returncode == 2
         assert "does not open the master key" in wrong.stderr
         pids = [int(file.read_text()) for file in (home / "run").iterdir()]
-        assert len(pids) == 8
+        assert len(pids) == 9
         down = last_line(threefold("down", "--json", cwd=place))  # finds the only folder
         assert sorted(down["stopped"]) == ["S1", "S2", "S3", "alerts", "crm", "plan", "primary", "protect", "records"]
         assert last_line(threefold("down", str(home), "--json"))["stopped"] == []
