@@ -30,6 +30,8 @@ def figures_of(day: dict[str, Any]) -> dict[str, float]:
         **{f"seconds: {name}": value for name, value in day["seconds"].items()},
         "drill: recovery seconds": day["drill"]["recovery_seconds"],
         "drill: seconds": day["drill"]["seconds"],
+        "drill: requests": sum(each["requests"] for each in day["drill"]["cost"]["stores"]),
+        "drill: MB read": sum(each["bytes_read"] for each in day["drill"]["cost"]["stores"]) / 1e6,
         "messages": sum(day["outreach"]["waves"].values()),
         "views": day["views"],
         "failed views": day["failed_views"],

@@ -75,7 +75,10 @@ async def _disaster(day: IncidentDay) -> None:
     day.destroyed_at = await destroy_site(demo)
     await together(follow_failover(demo, day.destroyed_at), day.open_the_plan(), day.call_until_answered())
     switch = demo.outcome.failover
-    day.outcome.seconds |= switch.steps | {"first_filed": switch.first_filed or switch.steps["serving"]}
+    day.outcome.seconds |= switch.steps | {
+        "detected": switch.detected,
+        "first_filed": switch.first_filed or switch.steps["serving"],
+    }
     day.note_waits("during", day.destroyed_at, day.destroyed_at + day.outcome.seconds["first_filed"])
 
 
@@ -96,6 +99,7 @@ async def _return(day: IncidentDay) -> None:
         5, "The return", f"S2 and {demo.sites[0]} are rebuilt from the stores. The database and the calls move back."
     )
     await rebuild_old_site(demo)
+    day.outcome.seconds["rebuild"] = demo.outcome.rebuilt_seconds
     day.telephone.bring_main_up()
     await fail_back(demo)
     await day.calls_return()

@@ -1,6 +1,6 @@
 """What the demo of an incident measures, and which of its promises were broken. Pure.
 
-Times are seconds since the disaster.
+Times are seconds since the disaster, except the durations of the outreach and of the rebuild.
 """
 
 from __future__ import annotations

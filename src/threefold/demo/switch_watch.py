@@ -30,6 +30,7 @@ _STEP_TEXTS: Final = {
 async def follow_failover(demo: TwoSites, destroyed_at: float) -> None:
     one, other = demo.sites
     demo.outcome.sentence = await until_detected(demo, other, destroyed_at)
+    demo.outcome.failover.detected = demo.clock.monotonic() - destroyed_at
     switch = await follow_switch(demo, destroyed_at, demo.outcome.failover)
     measured = demo.outcome.failover
     await until_all_filed(demo, destroyed_at, measured)

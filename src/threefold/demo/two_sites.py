@@ -45,6 +45,7 @@ class SwitchMeasurements:
     """The measurements of one switch. Times are seconds since its beginning: the disaster, or the order."""
 
     steps: dict[str, float] = field(default_factory=dict)
+    detected: float = 0.0  # the agent reported the failure; 0 for a planned switch
     first_filed: float | None = None  # the first question that the new site filed
     all_filed: float | None = None  # no question is waiting in the stores
     longest_wait: float = 0.0  # from a question to its confirmation
