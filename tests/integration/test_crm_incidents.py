@@ -29,6 +29,9 @@ from threefold.crm.pages.rendering import ENVIRONMENT
 from threefold.crm.pages.site import OPEN_INCIDENTS, ServingSite, open_incidents
 from threefold.crm.readiness.export import Estimates, export
 from threefold.crm.readiness.incidents import timeline
+from threefold.crm.readiness.outreach import messages, waves
+from threefold.crm.readiness.outreach.scope import Scope
+from threefold.crm.readiness.outreach.texts import Text
 from threefold.crm.sql.database import Database
 from threefold.crm.sql.migrate import migrate
 from threefold.kernel.clock import SystemClock
@@ -37,6 +40,10 @@ from threefold.printing.document import Document
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 FORM = {"content-type": "application/x-www-form-urlencoded"}
+STANDBY_PLAN = """/plan /plan/board /plan/priorities /plan/steps /plan/agreements /plan/scripts /plan/history
+    /plan/print /plan/damage /plan/damage/export.csv /api/v1/plan"""
+STANDBY_TABS = """seats damage damage/export.csv?by=customer damage/assumptions damage/costs outreach outreach/counts
+    outreach/progress outreach/messages/1 outreach/messages/1/recipients.csv"""
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -324,12 +331,21 @@ async def test_the_pages_and_the_export_work_on_a_standby() -> None:
         await write_plan(database)
         async with database.write(SYSTEM) as tx:
             await timeline.file_entries(tx, site_failure(incident, ago(10)))
+            await tx.connection.execute("UPDATE crm.mail_server SET configured = true")
+            await messages.start(tx, incident, messages.Draft((Text("en", "Notice", "Sorry"),)), Scope(), 1)
+        office = Crm(servers.primary, database)
+        await office.create("queries", contact_id=(await office.contact())["id"], subject="Open")
+        await waves.step(database)
         await servers.caught_up()
         servers.primary.server.kill()
         await database.watch.check()
         async with world(database, EMPLOYEE) as standby:
             for path in ("", "/scripts", *(f"/{incident}{part}" for part in ("", "/review", "/resolve", "/head"))):
                 assert "North is lost" in await text(standby, f"/incidents{path}")
+            for path in STANDBY_PLAN.split():
+                assert (await standby.ask("GET", path)).status == 200, path
+            for tab in STANDBY_TABS.split():
+                assert await text(standby, f"/incidents/{incident}/{tab}")
             assert (await standby.ask("GET", f"/incidents/{incident}/report.pdf")).body.startswith(b"%PDF")
             with pytest.raises(Unavailable):
                 await post(standby, f"/incidents/{incident}/entries", kind="note", text="Not now")

@@ -19,6 +19,7 @@ import pytest_asyncio
 from psycopg.conninfo import make_conninfo
 from tests.crm import Crm, customer
 from tests.crm_statements import world
+from tests.incident_samples import site_failure
 from tests.mail_samples import OWN, delivery_report, message
 from tests.mail_sender import answer, new_case
 from tests.outreach import TEXT, Desk, loops, outreach_desk, text_of, until
@@ -34,8 +35,10 @@ from threefold.crm.mail_out import opt_out, rules
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.errors import Conflict
 from threefold.crm.model.record_types import RECORD_TYPES
+from threefold.crm.readiness.incidents import closing, timeline
 from threefold.crm.readiness.outreach import audience, summary
 from threefold.crm.readiness.outreach import scope as scopes
+from threefold.crm.readiness.plan import starter
 from threefold.crm.records import merge
 from threefold.crm.sql.database import Database
 from threefold.crm.sql.migrate import migrate
@@ -261,6 +264,9 @@ async def test_double_clicks_a_wider_scope_and_an_all_clear(desk: Desk, inbox, s
     await asyncio.gather(desk.start(number=1), desk.start(number=1))
     with pytest.raises(Conflict, match="message 1 is not finished"):
         await desk.start(subject="Too early")
+    async with desk.crm.database.write(SYSTEM) as tx:
+        with pytest.raises(Conflict, match="still being sent"):
+            await closing.resolve(tx, desk.incident)
     async with sending():
         await desk.reaches("done")
         await desk.start(number=1)
@@ -277,6 +283,7 @@ async def test_double_clicks_a_wider_scope_and_an_all_clear(desk: Desk, inbox, s
     assert sorted(told(inbox)[2:]) == ["ann", "bob"]
     async with desk.crm.database.read() as connection:
         figures, section = [await read(connection, desk.incident) for read in (summary.figures, summary.section)]
+        assert await closing.warnings(connection, desk.incident) == []
     assert (figures["sent"], figures["sending"]) == (4, False)
     assert figures["first_sent_at"] < figures["last_sent_at"]
     assert "1. Notice: Power failure" in repr(section)
@@ -388,12 +395,39 @@ async def test_replies_bounces_opt_outs_and_erasure(desk: Desk, inbox, sending, 
 
     await desk.start(subject="All clear")
     assert (await desk.recipients())["Later"]["reason"] == rules.REPLACED
+    for mail in await desk.sql("SELECT id FROM crm.outgoing_mail WHERE to_name IN ('Later', 'Refused')"):
+        with pytest.raises(Conflict, match=rules.REPLACED):
+            await desk.pages.ask("POST", f"/mail/outgoing/{mail['id']}/again")
     await desk.fill_queue()
     async with desk.crm.database.write(SYSTEM) as tx:
         await erasure.erase(tx, people["Replier"]["id"], "", ErasureLedger(tmp_path / "ledger"))
     for table in await desk.sql("SELECT tablename FROM pg_tables WHERE schemaname = 'crm'"):
         assert not await desk.sql(f"SELECT FROM crm.{table['tablename']} t WHERE t::text ILIKE %s", "%replier%"), table
     assert (await desk.recipients())[erasure.NAME]["reason"] == rules.ERASED
+
+
+async def test_an_opt_out_survives_a_merge_and_its_undo(desk: Desk, inbox, sending) -> None:
+    ann, out = await desk.person("Ann"), await desk.person("Out", do_not_contact=True)
+    kept = [await desk.person(name) for name in ("Work", "Home")]
+    await desk.person("Shared", email="out@example.com")
+
+    async def merged(keep, drop):
+        async with desk.crm.database.write(SYSTEM) as tx:
+            return await merge.merge(tx, RECORD_TYPES["contacts"], keep["id"], drop["id"])
+
+    await merged(kept[1], out)
+    await desk.start()
+    async with sending():
+        await desk.reaches("done")
+        assert sorted(told(inbox)) == ["ann", "work"]
+        merge_id = await merged(kept[0], ann)
+        token = re.search(r"/unsubscribe/(\w+)", body_of(inbox.received[told(inbox).index("ann")].message))[1]
+        assert await opt_out.by_link(desk.crm.database, lambda: True, token)
+        async with desk.crm.database.write(SYSTEM) as tx:
+            await merge.undo(tx, merge_id)
+        await desk.start(subject="All clear")
+        await desk.reaches("done", 2)
+    assert told(inbox)[2:] == []
 
 
 async def test_the_loops_end_when_cancelled_during_a_commit(desk: Desk, tmp_path) -> None:
@@ -408,6 +442,20 @@ async def test_the_loops_end_when_cancelled_during_a_commit(desk: Desk, tmp_path
         assert task.cancelled()
         desk.crm.database.after_commit.clear()
         await desk.fill_queue()
+
+
+async def test_the_automatic_title_of_an_incident_reaches_no_customer(desk: Desk) -> None:
+    await desk.person("Ann")
+    desk = replace(desk, incident=uuid4())
+    async with desk.crm.database.write(SYSTEM) as tx:
+        await timeline.file_entries(tx, site_failure(desk.incident, datetime(2020, 1, 1, tzinfo=UTC)))
+    assert "{incident}" not in repr(starter.scripts_of("site-lost"))
+    assert "was written for your staff" in text_of(await desk.post("/messages", **TEXT))
+    await desk.sql("UPDATE crm.incidents SET title = 'Fire'")
+    previewed = re.search(r'"previewed" value="(\w+)"', (await desk.post("/preview", **TEXT)).body.decode())[1]
+    await desk.sql("UPDATE crm.incidents SET title = 'Fire in rack 3'")
+    assert "changed since the preview" in text_of(await desk.post("/messages", **TEXT, previewed=previewed))
+    await desk.start()
 
 
 async def test_refusals(desk: Desk) -> None:

@@ -74,6 +74,12 @@ async def test_seat_works_only_between_unlock_and_resolution(office: Office) -> 
     assert agent.post(f"{case}/answers", {"body": "It is on its way."}).status == 201
     assert [agent.get(path).status for path in ("/queue", "/plan", "/admin")] == [200, 200, 403]
     assert await office.sql(f"SELECT count(*) FROM crm.outgoing_mail WHERE to_address = '{email}'") == [(0,)]
+    assert office.send(f"{incident}/entries", agent, kind="note", text="Many calls about orders").status == 200
+    for action in ("outreach/messages", "outreach/scope", "calls", "resolve", "edit", "damage/costs"):
+        assert office.send(f"{incident}/{action}", agent).status == 403, action
+    for invited in ({"contact_id": question["contact_id"]}, {"user_id": office.customer.who["user"]["id"]}):
+        assert agent.post("/connect/invitations", invited).status == 403
+        assert office.employee.post("/connect/invitations", invited).status == 201
 
     assert office.send(f"{incident}/resolve", office.employee).status == 200
     assert agent.get(case).status == 401

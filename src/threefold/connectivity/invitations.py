@@ -22,6 +22,7 @@ from threefold.connectivity.edge_errors import NoLongerValid
 from threefold.crm.model.actor import SYSTEM, Actor, Role
 from threefold.crm.model.errors import Conflict, Forbidden, Invalid
 from threefold.crm.model.record_types import RECORD_TYPES
+from threefold.crm.readiness.plan.logins import refuse_seat
 from threefold.crm.records import records
 from threefold.crm.request_context import Connection, Row, Tx
 from threefold.crm.sql.database import Database
@@ -61,6 +62,8 @@ async def invite(tx: Tx, user: UUID, lifetime: timedelta = LIFETIME) -> IssuedIn
     own = user == tx.actor.user
     if not own and not tx.actor.is_administrator and person["role"] != Role.CUSTOMER:
         raise Forbidden("only administrators can invite employees", hint="ask an administrator")
+    if not own:  # with a customer's link, a partner's agent would keep an access after the seat is locked
+        await refuse_seat(tx.connection, tx.actor)
     invited = IssuedInvitation(tx.new_id(), secrets.token_urlsafe(32), tx.now + lifetime, person)
     await tx.connection.execute(
         """INSERT INTO edge.invitations (id, token_hash, user_id, role, made_by, expires_at)

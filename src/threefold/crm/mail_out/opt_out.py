@@ -52,14 +52,22 @@ async def by_link(database: Database, allowed: Callable[[], bool], token: str) -
 
 
 async def record(tx: Tx, mail: Row) -> None:
-    """Set Do not contact for the recipient of an e-mail, and for every contact with the address that it went to."""
+    """Set Do not contact for the recipient of an e-mail, and for every contact with the address that it went to.
+
+    That includes contacts that were merged into the recipient, so the opt-out stays if the merge is undone.
+    """
     person = await outreach_mail.lock_person(tx, mail["contact_id"])
-    cursor = await tx.connection.execute(_OPT_OUT, {"person": person["id"], "address": mail["to_address"]})
+    values = {"person": person["id"], "contact": mail["contact_id"], "address": mail["to_address"]}
+    cursor = await tx.connection.execute(_OPT_OUT, values)
     tx.changed.update(Change("contacts", row["id"], row["id"]) for row in await cursor.fetchall())
 
 
 _OPT_OUT: Final = """
-    UPDATE crm.contacts SET do_not_contact = true WHERE NOT do_not_contact AND (id = %(person)s OR deleted_at IS NULL
-        AND crm.email_key(email) = crm.email_key(%(address)s) AND lower(email) = lower(%(address)s))
+    WITH RECURSIVE merged (id) AS (
+        SELECT %(person)s::uuid
+        UNION SELECT dropped_id FROM merged JOIN crm.merges ON kept_id = merged.id WHERE undone_at IS NULL)
+    UPDATE crm.contacts SET do_not_contact = true
+    WHERE NOT do_not_contact AND (id IN (%(person)s, %(contact)s) OR lower(email) = lower(%(address)s) AND (
+        id = ANY(ARRAY(TABLE merged)) OR deleted_at IS NULL AND crm.email_key(email) = crm.email_key(%(address)s)))
     RETURNING id
 """

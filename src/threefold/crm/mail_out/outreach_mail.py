@@ -74,26 +74,32 @@ async def record_sent(tx: Tx, mail: UUID) -> None:
         await end_attempt(tx, mail)
 
 
+# The contact ``o`` was merged into one that has no opt-out: the merge, or a later change, has ended its opt-out.
+_OPT_OUT_ENDED: Final = """EXISTS (
+    WITH RECURSIVE kept (id) AS (
+        SELECT o.id UNION
+        SELECT (SELECT kept_id FROM crm.merges WHERE dropped_id = kept.id AND undone_at IS NULL LIMIT 1) FROM kept)
+    SELECT FROM kept WHERE NOT (SELECT k.do_not_contact FROM crm.contacts k WHERE k.id = kept.id))"""
 # Why the contact ``c`` must get no outreach; empty if it may. An opt-out belongs to the address, so that of a contact
-# in the recycle bin counts. That of a contact which was merged away does not: the merge has decided about it.
+# in the recycle bin counts.
 LEFT_OUT: Final = f"""
     CASE WHEN EXISTS (SELECT FROM crm.erasures e WHERE e.contact_id = c.id) THEN '{rules.ERASED}'
          WHEN c.deleted_at IS NOT NULL THEN '{rules.DELETED}'
          WHEN c.do_not_contact THEN '{rules.OPTED_OUT}'
          WHEN c.email = '' OR right(c.email, 16) = '@invalid.example' THEN '{rules.NO_ADDRESS}'
          WHEN EXISTS (SELECT FROM crm.contacts o WHERE o.do_not_contact AND lower(o.email) = lower(c.email)
-                      AND NOT EXISTS (SELECT FROM crm.merges WHERE dropped_id = o.id AND undone_at IS NULL))
-             THEN '{rules.OPTED_OUT}'
+                      AND (o.deleted_at IS NULL OR NOT {_OPT_OUT_ENDED})) THEN '{rules.OPTED_OUT}'
          ELSE '' END
 """
 # The e-mail ``m`` has reached the mail server, or may have.
 TOLD: Final = "(m.state IN ('sending', 'sent') OR m.in_doubt)"
 _RECENT: Final = """(a.at > now() - interval '1 minute'
     OR a.mail_id IN (SELECT id FROM crm.outgoing_mail WHERE state = 'sending'))"""
-# The condition that the queued outreach ``m`` may be sent now.
-MAY_GO: Final = f"""m.outreach_id IN (
+# The condition that the queued outreach ``m`` may be sent now. IS TRUE keeps the planner from making it a join, which
+# with old statistics reads all e-mails that the message has sent.
+MAY_GO: Final = f"""(m.outreach_id IN (
     SELECT id FROM crm.outreach_messages
-    WHERE state <> 'paused' AND per_minute > (SELECT count(*) FROM crm.outreach_attempts a WHERE {_RECENT}))
+    WHERE state <> 'paused' AND per_minute > (SELECT count(*) FROM crm.outreach_attempts a WHERE {_RECENT}))) IS TRUE
 """
 _COUNT_ATTEMPT: Final = f"""
     WITH old AS (DELETE FROM crm.outreach_attempts a WHERE NOT {_RECENT})
@@ -115,6 +121,8 @@ _REFUSAL: Final = f"""
         SELECT id, outreach_id, state, in_doubt FROM crm.outgoing_mail WHERE contact_id = ANY(ARRAY(TABLE merged)))
     SELECT CASE
         WHEN (SELECT state FROM crm.outreach_messages WHERE id = %(message)s) = 'stopped' THEN '{rules.STOPPED}'
+        WHEN EXISTS (SELECT FROM crm.outreach_messages own JOIN crm.outreach_messages later USING (incident_id)
+                     WHERE own.id = %(message)s AND later.number > own.number) THEN '{rules.REPLACED}'
         WHEN EXISTS (SELECT FROM of_person m
                      WHERE outreach_id = %(message)s AND id IS DISTINCT FROM %(mail)s AND {TOLD}) THEN '{rules.MERGED}'
         WHEN EXISTS (SELECT FROM crm.outgoing_mail m

@@ -2,12 +2,28 @@
 
 from __future__ import annotations
 
-from fastapi import APIRouter
+import re
+from typing import Final
 
-from threefold.crm.pages.readiness import damage, incidents, outreach, plan, seats
+from fastapi import APIRouter, Depends, Request
+
+from threefold.crm.pages.readiness import damage, incidents, outreach, outreach_opt_out, plan, seats
+from threefold.crm.readiness.plan.logins import refuse_seat
+from threefold.crm.request_context import CurrentContext
+
+_OPEN_TO_SEATS: Final = re.compile(r"/incidents/[^/]+/(entries|steps(/[^/]+/\w+)?)")
+
+
+async def _limit_seats(request: Request, ctx: CurrentContext) -> None:
+    """A partner's agent reads these pages, writes in the timeline and works on steps, but does not lead an incident."""
+    if request.method != "GET" and not _OPEN_TO_SEATS.fullmatch(request.scope["path"]):
+        async with ctx.read() as connection:
+            await refuse_seat(connection, ctx.actor)
+
 
 router = APIRouter(include_in_schema=False)
+router.include_router(outreach_opt_out.router)
 for part in (plan, seats, outreach, damage, incidents):
-    router.include_router(part.router)
+    router.include_router(part.router, dependencies=[Depends(_limit_seats)])
 
 __all__ = ["router"]

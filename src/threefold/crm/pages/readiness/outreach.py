@@ -13,7 +13,7 @@ from threefold.crm.mail_out import overview
 from threefold.crm.model import permissions
 from threefold.crm.model.errors import Invalid
 from threefold.crm.pages import forms
-from threefold.crm.pages.readiness import outreach_compose, outreach_forms, outreach_opt_out
+from threefold.crm.pages.readiness import outreach_compose, outreach_forms
 from threefold.crm.pages.readiness.outreach_compose import number_of
 from threefold.crm.pages.rendering import render, to_response
 from threefold.crm.pages.staff import form_of, id_of, require_staff, text_fields, with_message
@@ -28,7 +28,6 @@ from threefold.kernel.errors import NotFound
 
 router = APIRouter(include_in_schema=False)
 router.include_router(outreach_compose.router)
-router.include_router(outreach_opt_out.router)
 
 _TAB: Final = "/incidents/{incident}/outreach"
 _COLUMNS: Final = (

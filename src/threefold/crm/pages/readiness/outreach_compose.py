@@ -62,6 +62,9 @@ async def _read(connection: Connection, context: Mapping[str, Any]) -> tuple[Dra
     if draft.uses("next_update") and "next_update" not in shared:
         hint = "set “Next update to customers” on the Overview tab, or use a text without {next_update}"
         raise Invalid("the text names the next update, but the incident has no future time for it", hint=hint)
+    if draft.uses("incident") and await messages.has_automatic_title(connection, incident_id):
+        hint = "edit the title on the Overview tab, or use a text without {incident}"
+        raise Invalid("the text quotes the incident's automatic title, which was written for your staff", hint=hint)
     return draft, Wording(draft.texts, shared, await scopes.scope_of(connection, incident_id))
 
 
@@ -88,7 +91,7 @@ async def _preview(connection: Connection, context: Mapping[str, Any]) -> dict[s
         "minutes": -(-found.counts["will_be_told"] // draft.per_minute),
         "often_empty": {name: what for name, what in _OFTEN_EMPTY.items() if draft.uses(name)},
         "footer": "".join(OPT_OUT_FOOTER),
-        "digest": outreach_forms.digest_of(draft, wording.scope),
+        "digest": outreach_forms.digest_of(wording),
     }
 
 
@@ -148,7 +151,7 @@ async def start(request: Request, ctx: CurrentContext, incident: str) -> Respons
     async def work(tx: Tx) -> Reply:
         context = await form_context(tx.connection, await incidents.get(tx.connection, id_), sent)
         draft, wording = await _read(tx.connection, context)
-        if sent.get("previewed") not in {None, outreach_forms.digest_of(draft, wording.scope)}:
+        if sent.get("previewed") not in {None, outreach_forms.digest_of(wording)}:
             raise Invalid("the text or the scope has changed since the preview", hint="read this preview, then start")
         number = number_of(sent["number"]) if "number" in sent else context["number"]
         is_new = await messages.start(tx, id_, draft, wording.scope, number)

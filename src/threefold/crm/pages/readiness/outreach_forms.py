@@ -15,7 +15,7 @@ from threefold.crm.model.written_numbers import read_whole
 from threefold.crm.model.written_values import read_country, visible
 from threefold.crm.pages.query_parameters import id_or_none
 from threefold.crm.readiness.outreach import messages, texts
-from threefold.crm.readiness.outreach.messages import Draft
+from threefold.crm.readiness.outreach.messages import Draft, Wording
 from threefold.crm.readiness.outreach.scope import Scope
 from threefold.crm.request_context import Connection, Row
 
@@ -121,9 +121,9 @@ def draft_from(sent: Mapping[str, str], scripts: Sequence[Row]) -> Draft:
     return Draft(chosen, per_minute_from(sent) or messages.DEFAULT_PER_MINUTE, sent.get("waves") != "release")
 
 
-def digest_of(draft: Draft, scope: Scope) -> str:
+def digest_of(wording: Wording) -> str:
     """Identifies what a preview showed."""
-    return hashlib.sha256(repr((draft.texts, scope)).encode()).hexdigest()[:32]
+    return hashlib.sha256(repr((wording.texts, wording.shared["incident"], wording.scope)).encode()).hexdigest()[:32]
 
 
 _PRODUCT_CHOICES: Final = """

@@ -83,7 +83,7 @@ def exact(cents_by_currency: Mapping[str, int]) -> str:
 
 
 def _facts(damage: Damage, estimate: Estimate) -> Facts:
-    state = "Not fixed yet"
+    state = f"Counted up to {damage.situation.times.judged_at:%-d %b %Y, %H:%M} UTC; not fixed yet"
     if damage.fixed:
         state = f"Fixed on {damage.fixed[0]['created_at']:%-d %b %Y, %H:%M} UTC"
         state += "; its inputs have changed since" if damage.outdated else ""

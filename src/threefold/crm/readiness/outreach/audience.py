@@ -152,12 +152,14 @@ _INSERT: Final = f"""
     SELECT %(message)s, wave, id, left_out FROM ({{audience}}) a WHERE left_out <> '{_ALREADY}' ORDER BY id
     ON CONFLICT DO NOTHING
 """
+# Subqueries and no joins, so that each row takes two lookups in indexes, whatever the statistics say.
 _REPLACE_LOST: Final = f"""
-    UPDATE crm.outreach_recipients r SET left_out = '' FROM crm.contacts c
-    WHERE r.message_id = %(message)s AND r.left_out = '{rules.SAME_ADDRESS}' AND c.id = r.contact_id
-      AND c.deleted_at IS NULL AND NOT EXISTS (
-        SELECT FROM crm.outgoing_mail m WHERE outreach_id = %(message)s AND lower(to_address) = lower(c.email)
-          AND ({outreach_mail.TOLD} OR m.error NOT IN ('{rules.DELETED}', '{rules.MERGED}', '{rules.NO_ADDRESS}')))
+    UPDATE crm.outreach_recipients r SET left_out = ''
+    WHERE r.message_id = %(message)s AND r.left_out = '{rules.SAME_ADDRESS}' AND (
+        SELECT c.deleted_at IS NULL AND NOT EXISTS (
+            SELECT FROM crm.outgoing_mail m WHERE outreach_id = %(message)s AND lower(to_address) = lower(c.email)
+              AND ({outreach_mail.TOLD} OR m.error NOT IN ('{rules.DELETED}', '{rules.MERGED}', '{rules.NO_ADDRESS}')))
+        FROM crm.contacts c WHERE c.id = r.contact_id)
 """
 # With products in the scope, the issue and the product are among these.
 _VALUES: Final = f"""

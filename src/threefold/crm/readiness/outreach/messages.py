@@ -65,6 +65,11 @@ async def shared_values(connection: Connection, incident_id: UUID) -> dict[str, 
     return {"incident": row["title"], **promised}
 
 
+async def has_automatic_title(connection: Connection, incident_id: UUID) -> bool:
+    """Whether the incident still has the title from the failure detection, which names internal things."""
+    return await (await connection.execute(_AUTOMATIC_TITLE, [incident_id])).fetchone() is not None
+
+
 async def wording_of(connection: Connection, message: Row) -> Wording:
     """The title stays as it was confirmed. The time of the next update follows the incident."""
     shared = message["shared"] | await shared_values(connection, message["incident_id"])
@@ -232,6 +237,10 @@ async def _cancel_waiting(tx: Tx, message: Row, reason: str) -> None:
 _SHARED: Final = """
     SELECT title, CASE WHEN next_update_at > now() THEN next_update_at END AS at, zone
     FROM crm.incidents i, crm.office WHERE i.id = %s
+"""
+_AUTOMATIC_TITLE: Final = """
+    SELECT i.id FROM crm.incidents i JOIN crm.incident_entries e ON e.incident_id = i.id
+    WHERE i.id = %s AND NOT by_hand AND kind = 'opened' AND title = data ->> 'title' LIMIT 1
 """
 _INSERT: Final = """
     INSERT INTO crm.outreach_messages (id, incident_id, number, texts, shared, scope, per_minute, automatic, state)

@@ -86,6 +86,7 @@ def _parameters(message: Row) -> dict[str, Any]:
 
 
 # The queue cancels an automatic e-mail that has waited too long. For the recipient, that is a failure.
+# LIMIT forces a lookup by the key. With statistics from before the message, a join compares all pairs of rows.
 _RECIPIENTS: Final = f"""
     SELECT r.wave, r.contact_id, r.answered_at, r.case_kind, r.case_id, r.mail_id, m.to_address, m.in_doubt,
         CASE WHEN m.state = 'sent' THEN m.settled_at END AS sent_at,
@@ -95,7 +96,8 @@ _RECIPIENTS: Final = f"""
              WHEN m.state = 'cancelled' THEN CASE WHEN m.settled_at >= m.expires_at THEN 'failed' ELSE 'left_out' END
              ELSE 'waiting' END AS state,
         coalesce(nullif(r.left_out, ''), m.error, CASE WHEN %(stopped)s THEN '{rules.STOPPED}' ELSE '' END) AS reason
-    FROM crm.outreach_recipients r LEFT JOIN crm.outgoing_mail m ON m.id = r.mail_id AND m.outreach_id = %(message)s
+    FROM crm.outreach_recipients r LEFT JOIN LATERAL (
+        SELECT * FROM crm.outgoing_mail WHERE id = r.mail_id AND r.mail_id IS NOT NULL LIMIT 1) m ON true
     WHERE r.message_id = %(message)s
 """
 _COUNTS: Final = f"""

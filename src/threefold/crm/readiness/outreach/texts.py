@@ -36,7 +36,7 @@ class Text:
 
 def of_script(script: Script) -> Text:
     source = f"{script['title']}, version {script['version']}"
-    return Text(language_of(script["language"]), script["subject"] or "{incident}", script["body"], source)
+    return Text(language_of(script["language"]), script["subject"], script["body"], source)
 
 
 def language_of(written: str) -> str:

@@ -8,12 +8,13 @@ from __future__ import annotations
 from typing import Final
 from uuid import UUID
 
-from threefold.crm.model.errors import Conflict
+from threefold.crm.model.actor import Actor, Role
+from threefold.crm.model.errors import Conflict, Forbidden
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.notifications.event_types import EVENT_TYPES
 from threefold.crm.readiness.plan import tables
 from threefold.crm.records import records
-from threefold.crm.request_context import Row, Tx
+from threefold.crm.request_context import Connection, Row, Tx
 
 TABLE: Final = "plan_seats"
 _USERS: Final = RECORD_TYPES["users"]
@@ -27,6 +28,14 @@ MAILED_EVENTS: Final = [name for name, event in EVENT_TYPES.items() if event.def
 def login_of(number: int, user: UUID) -> tuple[str, str]:
     """The name and the address of a seat's login. A name under `.invalid` never exists (RFC 2606)."""
     return f"Extra seat {number}", f"seat-{number}@{user.hex[-6:]}.invalid"
+
+
+async def refuse_seat(connection: Connection, actor: Actor) -> None:
+    """Raises Forbidden for the login of an extra seat, unless it was made an administrator."""
+    if actor.role is Role.EMPLOYEE:
+        cursor = await connection.execute("SELECT FROM crm.plan_seats WHERE user_id = %s", [actor.user])
+        if cursor.rowcount:
+            raise Forbidden("an extra seat cannot do this", hint="ask an employee of the company")
 
 
 async def prepare(tx: Tx, agreement: Row) -> None:

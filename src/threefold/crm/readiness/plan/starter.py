@@ -116,5 +116,5 @@ def scripts_of(scenario: str) -> list[dict[str, str]]:
     """A script for calls and one for e-mail."""
     common, situation = {"scenario": scenario, "language": "en"}, _SITUATIONS[scenario]
     call = {"channel": "call", "title": "Answer to a caller", "subject": ""}
-    mail = {"channel": "mail", "title": "First notice", "subject": "Service notice: {incident}"}
+    mail = {"channel": "mail", "title": "First notice", "subject": "Our service is disrupted"}
     return [common | each | {"body": text.format(situation=situation)} for each, text in ((call, _CALL), (mail, _MAIL))]
