@@ -53,6 +53,7 @@ def test_the_site_fails_on_a_working_day(place: Path) -> None:
     assert review["incident"]["state"] == "reviewed"
     times = {name: each["seconds"] for name, each in review["times"].items()}
     assert times["detected"] <= times["restored"] < times["first_told"] < times["last_told"] < times["resolved"]
+    assert times["detected"] < times["decided"]  # the agent's first report, before its order
     assert 0 < times["restored"] <= day["seconds"]["serving"] + 3
     assert times["calls_moved"] is not None
     assert (review["lost"]["changes"], review["objectives"]["rto_met"]) == (0, True)

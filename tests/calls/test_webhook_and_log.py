@@ -19,6 +19,8 @@ from tests.ports import free_port
 from tests.processes import until
 from tests.stored_data import CLOCK
 from threefold.calls import switch
+from threefold.cli.options import KeyOptions
+from threefold.cli.output import Output
 from threefold.demo.telephone import telephone_system
 from threefold.kernel.errors import BadInput, Unavailable
 
@@ -74,7 +76,7 @@ async def test_the_request_is_signed_and_names_the_centre(tmp_path: Path) -> Non
         ("504 Timeout", "unknown", "gateway timed out"),
         ("hang", "unknown", "no answer within 1 s"),
         ("drip", "unknown", "no answer within 1 s"),
-        ("close", "unknown", "does not answer"),
+        ("close", "unknown", "has not confirmed"),
     ],
 )
 async def test_a_receiver_that_does_not_confirm_is_logged(tmp_path: Path, answer: str, outcome: str, text: str) -> None:
@@ -84,7 +86,8 @@ async def test_a_receiver_that_does_not_confirm_is_logged(tmp_path: Path, answer
         assert (record.outcome, text in record.text, len(receiver.requests)) == (outcome, True, 1), record
         assert "hidden-path" not in json.dumps(record.as_record())
         assert await host.process().log() == [record]
-        assert (await host.process().status()).wanted == "main"
+        status = await host.process().status()
+        assert (status.wanted, "unknown where calls go" in status.text) == ("main", outcome == "unknown")
 
 
 @pytest.mark.parametrize("answer", ["200 OK", "500 Error"])
@@ -166,6 +169,18 @@ async def test_the_demo_has_a_telephone_system_without_kamailio(tmp_path: Path) 
         assert ((await host.switch("second")).ok, await system.place_call()) == (True, "second")
         (tmp_path / "secret").write_text("another key")
         assert "403" in (await host.switch("main")).text
+
+
+def test_an_error_in_a_section_that_calls_do_not_use_is_only_a_warning(
+    tmp_path: Path, capsys: pytest.CaptureFixture[str]
+) -> None:
+    with pytest.raises(BadInput):
+        settings_with(tmp_path, '[calls]\ngroup = 7\n[drill]\nslip = 1\n[plan]\nlisten = ""\n')
+    given = KeyOptions(Output(False, False), tmp_path / "threefold.toml", None, None)
+    assert given.settings_for_disaster("plan").calls.group == 7
+    assert "drill.slip" in capsys.readouterr().err
+    with pytest.raises(BadInput):
+        given.settings_for_disaster()
 
 
 KAMAILIO = 'kamailio = "http://pbx.example/RPC"\n'

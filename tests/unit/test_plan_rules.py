@@ -37,7 +37,8 @@ def at(seconds: float) -> datetime:
 
 
 def reading(version: int, text: str = "", position: Position = PRIMARY) -> Reading:
-    plan = {"version": version, "approved_at": at(version).isoformat() if version else None, "text": text}
+    plan: dict[str, Any] = {"version": version, "approved_at": at(version).isoformat() if version else None}
+    plan["text"] = text
     plan |= {"changed_since_approval": bool(text and version), "board": ["Ada"] if version else []}
     return Reading({"plan": plan, "incidents": []}, position, position)
 

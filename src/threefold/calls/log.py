@@ -15,7 +15,7 @@ from typing import Final
 
 from threefold.calls.records import BEGUN, ENDED, CallRecord, decode, encode, one_for_each_switch
 from threefold.kernel import secret_file
-from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
 from threefold.kernel.majority import QUORUM
 from threefold.quorum.documents import StoredDocuments
 
@@ -28,6 +28,7 @@ class CallLog:
     """``documents``: the stored documents, or the error that occurred when the stores were opened."""
 
     def __init__(self, documents: StoredDocuments | ThreefoldError, spool_folders: Sequence[Path] = ()) -> None:
+        self.damaged: dict[str, Damaged] = {}  # the records that `read` has left out
         self._documents = documents
         self._folders = spool_folders
         self._spool: dict[str, CallRecord] = {}
@@ -42,12 +43,20 @@ class CallLog:
         self._load_spool()
         return one_for_each_switch([*self._spool, *self._stored])
 
-    async def read(self, names: Sequence[str]) -> list[CallRecord]:
+    async def read(self, names: Sequence[str], *, skip_damaged: bool = False) -> list[CallRecord]:
         """Raises Unavailable, Damaged."""
+        read = self._read_if_intact if skip_damaged else self._read
         records: list[CallRecord | None] = []
         for start in range(0, len(names), _PARALLEL_READS):
-            records += await asyncio.gather(*map(self._read, names[start : start + _PARALLEL_READS]))
+            records += await asyncio.gather(*map(read, names[start : start + _PARALLEL_READS]))
         return [record for record in records if record is not None]
+
+    async def _read_if_intact(self, name: str) -> CallRecord | None:
+        try:
+            return await self._read(name)
+        except Damaged as damage:
+            self.damaged[name] = damage
+            return None
 
     async def _read(self, name: str) -> CallRecord | None:
         if name in self._spool:

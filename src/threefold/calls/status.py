@@ -44,10 +44,22 @@ class CallStatus:
         return self.position != self.wanted or (self.wanted == "second" and not self.routing.is_set_to("second"))
 
     @property
+    def unconfirmed(self) -> Centre | None:
+        """The centre of a last switch that may have moved the calls, if the telephone system cannot tell."""
+        last = self.last
+        return (
+            last.to if self.routing is None and last and last.outcome == "unknown" and last.to != self.wanted else None
+        )
+
+    @property
     def text(self) -> str:
         """One sentence for people."""
         if self.position is None:
             logged = f"the log says that {_POSITIONS[self.wanted]}" if self.wanted else "the log cannot be read"
+            if self.unconfirmed:
+                logged = (
+                    f"it is unknown where calls go: the last switch, to the {self.unconfirmed} centre, is not confirmed"
+                )
             return f"{self.system_error}; {logged}" if self.system_error else logged
         if self.wanted is None or not self.differs:
             return _POSITIONS[self.position]

@@ -14,7 +14,7 @@ from threefold.calls.log import CallLog
 from threefold.calls.records import BEGUN, ENDED, CallRecord, Centre, Outcome
 from threefold.calls.status import CallStatus
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.errors import BadInput, Damaged, ThreefoldError
 from threefold.kernel.webhook import NoAnswer
 
 MAX_REASON_LENGTH: Final = 2000
@@ -98,10 +98,18 @@ class CallSwitch:
         return await self._connector().routing()
 
     async def log(self, last: int | None = None) -> list[CallRecord]:
-        """All switches or the ``last`` ones, oldest first. One store is enough. Raises Unavailable, Damaged."""
+        """All switches or the ``last`` ones, oldest first, except `damaged` ones. One store is enough.
+
+        Raises Unavailable.
+        """
         await self._log.flush()
         names = await self._log.names(at_least=1)
-        return await self._log.read(names[-last:] if last else names)
+        return await self._log.read(names[-last:] if last else names, skip_damaged=True)
+
+    @property
+    def damaged(self) -> list[Damaged]:
+        """One error for each record that `log` has left out."""
+        return list(self._log.damaged.values())
 
     async def not_logged(self) -> list[CallRecord]:
         """The switches on this host that the stores have not taken yet."""

@@ -14,6 +14,7 @@ from threefold.kernel.errors import Unavailable
 from threefold.kernel.webhook import NoAnswer, in_own_thread, post, webhook_headers
 
 _HINT: Final = "check the receiver and [calls] webhook, then switch again"
+_TIMEOUT_HINT: Final = "check the receiver, and raise [calls] timeout if it is slow"
 _GATEWAY_TIMEOUT: Final = 504
 
 
@@ -53,12 +54,12 @@ class CallWebhook:
         try:
             response = await in_own_thread(send, self.timeout_s)
         except NoAnswer as error:
-            raise NoAnswer(f"the webhook does not answer: {error.message}", hint=_HINT) from None
+            raise NoAnswer(f"the webhook has not confirmed it: {error.message}", hint=_TIMEOUT_HINT) from None
         except Unavailable as error:
             raise Unavailable(f"cannot connect to the webhook: {error.message}", hint=_HINT) from None
         if response.status == _GATEWAY_TIMEOUT:
-            raise NoAnswer(f"the webhook's gateway timed out (HTTP status {response.status})", hint=_HINT)
-        if not response.accepted:
+            raise NoAnswer(f"the webhook's gateway timed out (HTTP status {response.status})", hint=_TIMEOUT_HINT)
+        if not response.accepted:  # its body is not shown: an error page can repeat the secret URL
             moved = "redirects are not followed: set [calls] webhook to the final URL"
             hint = moved if 300 <= response.status < 400 else _HINT
             raise Unavailable(f"the webhook answers with HTTP status {response.status}", hint=hint)

@@ -86,7 +86,7 @@ def _print_switch(output: Output, record: CallRecord) -> None:
         output.warn(f"the switch was not logged in the stores: {record.not_logged}")
         output.note("when the stores answer, run `threefold calls log` on this host to log it")
     if record.outcome == "unknown":
-        hint = f"see `threefold calls status`, or repeat `{_COMMANDS[record.to]}`"
+        hint = f"repeat `{_COMMANDS[record.to]}`; {record.hint}".removesuffix("; ")
         raise Unavailable(f"it is unknown whether the calls have moved: {record.text}", hint=hint)
     if not record.ok:
         raise Unavailable(f"the switch has failed: {record.text}", hint=record.hint)
@@ -100,7 +100,7 @@ def status(given: KeyOptions) -> None:
     """Show where calls go, and whether that is what the log says.
 
     A restart or a reload makes Kamailio forget a switch. Exit code 1 if the telephone system differs from the log, or
-    one of them cannot be read.
+    its state is unknown.
 
     [bold]Example:[/] threefold calls status --json
     """
@@ -114,6 +114,8 @@ def status(given: KeyOptions) -> None:
     output.result({**found.as_record(), "automatic": settings.calls.automatic}, _status_table(found, settings))
     if found.system_error or found.log_error:
         raise Unavailable(found.system_error or f"cannot read the log: {found.log_error}", hint=found.hint)
+    if found.unconfirmed is not None:
+        raise Unavailable(found.text, hint=f"repeat `{_COMMANDS[found.unconfirmed]}`")
     if found.differs and found.wanted is not None:
         hint = f"run `{_COMMANDS[found.wanted]}`"
         if found.last is not None and found.last.to == found.position:
@@ -126,7 +128,7 @@ def status(given: KeyOptions) -> None:
 
 def _status_table(found: CallStatus, settings: Settings) -> RenderableType:
     rows = facts_table()
-    fine = not (found.differs or found.system_error or found.log_error)
+    fine = not (found.differs or found.unconfirmed or found.system_error or found.log_error)
     rows.add_row("state", Text(found.text, "green" if fine else "yellow"))
     rows.add_row("switched by", found.connector if settings.calls.kamailio else "a webhook, which reports no state")
     for each in found.routing.destinations if found.routing else ():
@@ -150,7 +152,7 @@ def log(
 
     [bold]Example:[/] threefold calls log --last 0 --json
     """
-    output, settings, opener = given.output, given.settings(), given.opener()
+    output, settings, opener = given.output, given.settings_for_disaster("plan"), given.opener()
 
     async def show() -> None:
         async with open_call_switch(settings, opener, ask_opener) as calls:
@@ -160,6 +162,8 @@ def log(
                 if local := await calls.not_logged():
                     _print_log(output, local)
                 raise
+            if calls.damaged:
+                raise calls.damaged[0]
 
     execute(show(), output)
 
@@ -172,7 +176,7 @@ def _print_log(output: Output, records: list[CallRecord]) -> None:
 
 def _entry(record: CallRecord) -> Text:
     took = f" in {span(record.seconds)}" if record.ok else f" after {span(record.seconds)}" if record.seconds else ""
-    heading = f"{moment(record.at)}  to {record.to}: "
+    heading = f"{moment(record.at.replace(microsecond=0))}  to {record.to}: "
     lines = [
         f"by {record.by}: {record.reason}" if record.reason else f"by {record.by}",
         *([] if record.ok else [record.text]),
@@ -192,7 +196,7 @@ def _sentence(text: str) -> str:
 
 
 def _settings(given: KeyOptions) -> Settings:
-    settings = given.settings()
+    settings = given.settings_for_disaster("plan")
     if not settings.calls.configured:
         raise BadInput(
             "[calls] names no telephone system",

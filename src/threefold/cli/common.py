@@ -15,16 +15,19 @@ from threefold.kernel import shares
 from threefold.kernel.errors import BadInput
 from threefold.kernel.shares import RestoredSecret
 from threefold.kernel.wrapped_keys import Opener, Passphrase
-from threefold.settings.sections import Settings, load
+from threefold.settings.sections import Settings, load_without_invalid
 
 T = TypeVar("T")
 
 
-def settings(config: Path, output: Output) -> Settings:
-    """Read the settings, and print a warning for each valid but risky one."""
+def settings(config: Path, output: Output, unused: tuple[str, ...] = ()) -> Settings:
+    """Read the settings, and print a warning for each valid but risky one, and for errors in ``unused`` sections."""
     refuse_if_system_not_named(config)
-    found = load(config)
-    for warning in found.warnings():
+    found, errors = load_without_invalid(config, unused)
+    for warning in [
+        *(f"{each.message}; this command works without that section" for each in errors),
+        *found.warnings(),
+    ]:
         output.warn(warning)
     return found
 

@@ -80,6 +80,10 @@ class KeyOptions:
         """Raises BadInput."""
         return common.settings(self.config, self.output)
 
+    def settings_for_disaster(self, *unused: str) -> Settings:
+        """For the plan and the calls: an error in a section that they do not use is a warning. Raises BadInput."""
+        return common.settings(self.config, self.output, ("alerts", "cost", "drill", "records", "retention", *unused))
+
     def opener(self) -> Opener | None:
         """The passphrase or shares for the wrapped key, if the options name them. Raises BadInput."""
         return common.opener_from(self.passphrase_file, self.share_files)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from contextlib import AbstractAsyncContextManager
+from contextlib import AbstractAsyncContextManager, suppress
 from pathlib import Path
 from typing import Annotated
 
@@ -18,7 +18,7 @@ from threefold.cli.common import ask_opener, execute
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.plan_serve import serve
 from threefold.cli.words import moment, size, table
-from threefold.kernel.errors import BadInput, Unavailable
+from threefold.kernel.errors import BadInput, Damaged, NotFound, Unavailable
 from threefold.plan import copies, documents
 from threefold.plan.copies import PlanCopy
 from threefold.plan.mirror import outdated_error
@@ -107,7 +107,8 @@ def list_copies(given: KeyOptions) -> None:
     rows, facts = table("copy", "saved", "version"), []
     for each in found:
         version, changed = each.plan["version"], each.plan["changed_since_approval"]
-        rows.add_row(each.name, moment(each.saved_at), f"{version or 'not approved'}{', changed' if changed else ''}")
+        saved = moment(each.saved_at.replace(microsecond=0))
+        rows.add_row(each.name, saved, f"{version or 'not approved'}{', changed' if changed else ''}")
         facts.append(
             {"name": each.name, "saved_at": each.saved_at, "version": version, "changed_since_approval": changed}
         )
@@ -164,7 +165,7 @@ def link(
 
 def _parts(given: KeyOptions) -> AbstractAsyncContextManager[Components]:
     """The requests count as those of `threefold list`: the verb "plan" is that of the permanent server."""
-    return open_parts(given.settings(), opener=given.opener(), ask=ask_opener, verb="list")
+    return open_parts(given.settings_for_disaster("calls"), opener=given.opener(), ask=ask_opener, verb="list")
 
 
 async def _read(given: KeyOptions, *, approved: bool, name: str | None) -> tuple[Overview, PlanCopy | None]:
@@ -185,9 +186,21 @@ async def _read(given: KeyOptions, *, approved: bool, name: str | None) -> tuple
 async def _copies(given: KeyOptions) -> list[PlanCopy]:
     async with _parts(given) as parts:
         stored = StoredPlan(parts.stores, parts.keyring, parts.clock)
-        await stored.load()
+        with suppress(Damaged):
+            await stored.load()
         names = [*copies.series(stored.names, copies.APPROVED), *copies.series(stored.names, copies.CURRENT)]
-        return list(await asyncio.gather(*map(stored.read, names)))
+        found = await asyncio.gather(*(_copy_or_warning(given, stored, name) for name in names))
+        return [each for each in found if each is not None]
+
+
+async def _copy_or_warning(given: KeyOptions, stored: StoredPlan, name: str) -> PlanCopy | None:
+    try:
+        return await stored.read(name)
+    except NotFound:  # removed since the listing
+        return None
+    except Damaged as damage:
+        given.output.warn(damage.message)
+        return None
 
 
 async def _save(given: KeyOptions, *, force: bool) -> tuple[Saved, StoredPlan]:

@@ -57,7 +57,7 @@ async def _serve(given: KeyOptions, listen: str | None, metrics_listen: str | No
     from threefold.plan.web import access, app  # noqa: PLC0415 - the other commands need no web server
     from threefold.records.web import server  # noqa: PLC0415
 
-    settings = given.settings()
+    settings = given.settings_for_disaster()
     own, name = settings.plan, settings.system.name
     certificate = _certificate(settings)
     if settings.crm is None:

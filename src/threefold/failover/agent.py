@@ -14,7 +14,7 @@ import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from datetime import datetime
+from datetime import datetime, timedelta
 from typing import Any, Final
 
 from threefold.failover.agent_beacon import AgentStatus, BeaconWatch, read_agent, write_agent
@@ -53,6 +53,7 @@ _BEACON_INTERVAL_S: Final = 1.0
 _JOURNAL_MAX_AGE_S: Final = 3.0
 _SHUTDOWN_LOGGED_TIMEOUT_S: Final = 10.0
 _VOTING: Final = frozenset({"voting", "behind"})
+_FAILURES: Final = frozenset({VerdictKind.SERVICE_DISRUPTION, VerdictKind.NETWORK_FAILURE, VerdictKind.SITE_FAILURE})
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,6 +115,7 @@ class Agent:
         self._counted_at: float | None = None
         self._stopped_at: float | None = None
         self._acted = goes_on
+        self._failure: dict[str, Any] = {}  # for an order: when the present failure began, and was first diagnosed
         self._hold = UpgradeHold(means.stores, means.keyring, means.clock)
 
     async def run(self) -> None:
@@ -209,6 +211,7 @@ class Agent:
     def _advise(self, hold: str = "") -> None:
         sight = self.sight
         verdict = sight.verdict or Diagnosis(VerdictKind.UNKNOWN, "no other site is active", (), 0.0)
+        self._note_failure(verdict)
         before = sight.advice
         sight.advice = advise(
             policy=self._deps.policy,
@@ -222,6 +225,14 @@ class Agent:
         if sight.advice.action is Action.ASK and before.action is not Action.ASK:
             self._deps.report(sight.advice.sentence, level="error")
         self._update_state(verdict)
+
+    def _note_failure(self, verdict: Diagnosis) -> None:
+        if verdict.kind not in _FAILURES:
+            self._failure = {}
+        elif not self._failure:
+            now = self._deps.clock.now()
+            began = now - timedelta(seconds=verdict.lasted_s)
+            self._failure = {"began_at": began.isoformat(), "reported_at": now.isoformat()}
 
     def _update_state(self, verdict: Diagnosis) -> None:
         sight = self.sight
@@ -240,7 +251,7 @@ class Agent:
     async def _order(self, verdict: Diagnosis) -> None:
         try:
             switch = await self._deps.journal.order(
-                to=self._deps.place.site, reason=verdict.sentence, evidence=verdict.evidence
+                to=self._deps.place.site, reason=verdict.sentence, evidence=verdict.evidence, **self._failure
             )
         except ThreefoldError as error:
             self._log_once("order", f"cannot order a switch: {error.message}")

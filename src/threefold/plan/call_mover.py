@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 from typing import Final
 
-from threefold.kernel.errors import Unavailable
+from threefold.kernel.errors import ThreefoldError
 from threefold.plan import call_rules
 from threefold.plan.call_rules import CallOrder
 from threefold.plan.failures import SiteFacts
@@ -53,10 +53,10 @@ class CallMover:
         return due
 
     async def _claim(self, request_id: str) -> bool:
-        """Whether this process carries the request out. Calls also move if the stores do not answer."""
+        """Whether this process carries the request out. Calls also move if the claim cannot be saved."""
         if request_id in self._claimed_by_others:
             return self._clock.monotonic() - self._claimed_by_others[request_id] > _CLAIM_VALID_S
-        with suppress(TimeoutError, Unavailable):
+        with suppress(TimeoutError, ThreefoldError):
             async with asyncio.timeout(_CLAIM_TIMEOUT_S):
                 if not await self._site.entries.claim(self._site.ids.of("claim", request_id), self._process):
                     self._claimed_by_others[request_id] = self._clock.monotonic()

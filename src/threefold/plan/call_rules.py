@@ -47,11 +47,14 @@ def requested(
     requests = [(each, entry) for each in incidents for entry in each.of_kind("calls-requested")]
     answered = {entry.data.get("request") for each in incidents for entry in each.of_kind("calls")}
     newest = max((entry.at for _, entry in requests), default=now)
+    # The switch for an earlier request can be later than this request, and does not replace it.
+    asked = {entry.id for _, entry in requests}
+    others = None if log is None else [each for each in log if each.id not in asked]
     for incident, request in requests:
         to, record = request.data.get("to"), next((each for each in log or () if each.id == request.id), None)
         if to not in CENTRES or (record is None and request.id in answered):
             continue
-        why = _why_stale(request, log, newest, now)
+        why = _why_stale(request, others, newest, now)
         if record is None and why:
             text, data = (
                 f"Calls were not moved to {CENTRES[to]}: {why}.",
@@ -73,7 +76,9 @@ def automatic(
     attempts = [each for each in log if each.id.startswith(order.request_id)]
     if any(each.ok for each in attempts) or (attempts and not _retry_is_due(attempts, now)):
         return None
-    if order.to == "second" and any(_by_person(each) and each.at >= at for each in log):
+    # The order of the log holds also if the clock of the person's host is behind.
+    later = [*(each for each in log if each.at >= at), *(log[log.index(attempts[0]) :] if attempts else ())]
+    if order.to == "second" and any(_by_person(each) and (each.ok or each.to == "main") for each in later):
         return None
     if order.to == "main" and not _moved_automatically(log):
         return None
@@ -96,8 +101,9 @@ def logged(incidents: Sequence[Incident], log: Sequence[CallRecord], ids: Ids, n
 def describe(record: CallRecord) -> str:
     """The outcome as sentences."""
     centre = CENTRES[record.to]
+    if record.ok:  # its text names the centre
+        return sentence(record.text)
     outcomes = {
-        "done": f"Calls go to {centre}.",
         "failed": f"Calls could not be moved to {centre}.",
         "unknown": f"It is unknown whether calls have moved to {centre}.",
     }
@@ -115,7 +121,7 @@ def _entry(record: CallRecord, incident: Incident, ids: Ids) -> Entry:
 def _why_stale(request: Entry, log: Sequence[CallRecord] | None, newest: datetime, now: datetime) -> str:
     if log is None:
         return "the settings of `threefold plan serve` have no [calls] section"
-    if request.at < newest or any(_by_person(each) and each.at > request.at and each.id != request.id for each in log):
+    if request.at < newest or any(_by_person(each) and each.at > request.at for each in log):
         return "a later switch has replaced the request"
     if now - request.at > REQUEST_VALID_FOR:
         return "the request is older than 10 minutes. Ask again if it is still needed"

@@ -20,7 +20,7 @@ from threefold.failover.detection.diagnosis import DiagnosisKind
 from threefold.failover.policy import Action
 from threefold.failover.switching.steps import Step, StepKind, Switch, Switches
 from threefold.plan.copies import Json
-from threefold.plan.timeline import AUTOMATIC, Entry, Ids, Incident
+from threefold.plan.timeline import AUTOMATIC, Entry, Ids, Incident, incident_of
 from threefold.webui.text import sentence
 
 SCENARIO: Final = "site-lost"
@@ -44,7 +44,8 @@ _STEP_TEXTS: Final = {
 class SiteFacts:
     """``history``: the number of the last switch before the first start. ``agent``: a living one at the other site.
 
-    ``suspect_since``: since when an agent has doubted the active site. ``protection``: for the data of a step.
+    ``suspect_since``: since when the active site fails, by an agent's reports. ``reported_at``: the first such report
+    that this process has seen. ``protection``: for the data of a step.
     ``recorded``: the ids of all entries in the stores, also of incidents that the export no longer has.
     """
 
@@ -53,6 +54,7 @@ class SiteFacts:
     history: int
     agent: AgentStatus | None = None
     suspect_since: datetime | None = None
+    reported_at: datetime | None = None
     protection: Json = field(default_factory=dict)
     recorded: frozenset[str] = frozenset()
 
@@ -96,10 +98,8 @@ def _of_switch(switch: Switch, facts: SiteFacts, incidents: Sequence[Incident], 
         at = time_of(switch.order)
         home = _joinable(incidents, at, facts.primary)
         if not switch.planned and (home is None or _lost_site(home) is None):
-            reason = str(switch.order.facts.get("reason") or "an operator ordered a fail-over")
-            since = facts.suspect_since if switch is facts.switches.newest else None
-            failure = _Failure(switch.source, min(since or at, at), at, sentence(reason))
-            return [_detected(failure, home, ids) if home else _opened(failure, incidents, ids)]
+            failure = _failure_of(switch, facts)
+            return [_detected(failure, home, ids)] if home else _opened(failure, facts, incidents, ids)
     if home is None:
         return []
     return [_step(id_, home, switch, step, facts.protection) for id_, step in steps.items() if id_ not in homes]
@@ -110,9 +110,10 @@ def _of_loss(agent: AgentStatus, facts: SiteFacts, incidents: Sequence[Incident]
     began = min(facts.suspect_since or began, began)
     if any(_lost_site(each) == agent.active and each.is_open_after(began) for each in incidents):
         return []
-    failure = _Failure(agent.active, began, at, f"The agent at {agent.site} waits for a decision: {agent.advice}")
+    text = f"The agent at {agent.site} waits for a decision: {agent.advice}"
+    failure = _Failure(agent.active, began, min(facts.reported_at or at, at), at, text)
     home = _joinable(incidents, at, facts.primary)
-    return [_detected(failure, home, ids) if home else _opened(failure, incidents, ids)]
+    return [_detected(failure, home, ids)] if home else _opened(failure, facts, incidents, ids)
 
 
 def _of_recovery(agent: AgentStatus, incidents: Sequence[Incident], ids: Ids) -> list[Entry]:
@@ -130,25 +131,42 @@ def _of_recovery(agent: AgentStatus, incidents: Sequence[Incident], ids: Ids) ->
 
 @dataclass(frozen=True, slots=True)
 class _Failure:
+    """``reported_at``: the agent's first report. ``detected_at``: when the site was given up."""
+
     site: str
     began_at: datetime
+    reported_at: datetime
     detected_at: datetime
     text: str
 
 
-def _opened(failure: _Failure, incidents: Sequence[Incident], ids: Ids) -> Entry:
+def _failure_of(switch: Switch, facts: SiteFacts) -> _Failure:
+    """An agent's order says when the failure began. For an operator's order, the beacons that were seen count."""
+    at, stated = time_of(switch.order), switch.order.facts
+    began, reported = (facts.suspect_since, facts.reported_at) if switch is facts.switches.newest else (None, None)
+    if "reported_at" in stated:
+        began, reported = (datetime.fromisoformat(stated[name]) for name in ("began_at", "reported_at"))
+    reason = sentence(str(stated.get("reason") or "an operator ordered a fail-over"))
+    return _Failure(switch.source, min(began or at, at), min(reported or at, at), at, reason)
+
+
+def _opened(failure: _Failure, facts: SiteFacts, incidents: Sequence[Incident], ids: Ids) -> list[Entry]:
+    """The first two entries of a new incident. With both, the failure belongs to it however long ago it began."""
     known = {id_ for incident in incidents for id_ in incident.ids}
     candidates = (ids.of("failure", f"{failure.detected_at:%Y-%m}", number) for number in count())
-    incident = next(id_ for id_ in candidates if id_ not in known)
+    incident = next(id_ for id_ in candidates if id_ not in known and ids.of("opened", id_) not in facts.recorded)
     title = f"Site {failure.site} has failed"
     data = {"title": title, "scenario": SCENARIO, "began_at": failure.began_at.isoformat()}
     text = f"The database at {failure.site} has stopped answering."
-    return Entry(ids.of("opened", incident), incident, failure.detected_at, "opened", text, AUTOMATIC, data)
+    opened = Entry(ids.of("opened", incident), incident, failure.reported_at, "opened", text, AUTOMATIC, data)
+    return [opened, _detected(failure, incident_of(opened), ids)]
 
 
 def _detected(failure: _Failure, home: Incident, ids: Ids) -> Entry:
+    """It follows the earlier events, also if a clock is behind: otherwise the failure would be detected again."""
     id_ = ids.of("detected", home.id, len(home.of_kind("detected")))
-    return Entry(id_, home.id, failure.detected_at, "detected", failure.text, AUTOMATIC, {"site": failure.site})
+    at = max([failure.detected_at, *(each.at + timedelta(milliseconds=1) for each in _events(home))])
+    return Entry(id_, home.id, at, "detected", failure.text, AUTOMATIC, {"site": failure.site})
 
 
 def _step(id_: str, home: Incident, switch: Switch, step: Step, protection: Json) -> Entry:

@@ -6,7 +6,7 @@ from collections.abc import Hashable
 from datetime import timedelta
 from typing import Final
 
-from threefold.kernel.errors import Refused, ThreefoldError
+from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.plan import copies, timeline
 from threefold.plan.crm_source import CrmSource
 from threefold.plan.site import PlanSite
@@ -106,11 +106,25 @@ class Mirror:
         entries = sorted(
             (each for each in site.entries.known.values() if each.id not in self._filed), key=lambda e: e.at
         )
-        for start in range(0, len(entries), _BATCH):
-            batch = entries[start : start + _BATCH]
-            if count := await self._crm.file([each.as_record() for each in batch]):
-                site.deps.report("entries filed in the CRM", count=count)
-            self._filed.update(each.id for each in batch)
+        batches = [entries[start : start + _BATCH] for start in range(0, len(entries), _BATCH)]
+        refusals = [refusal for batch in batches if (refusal := await self._file(batch))]
+        if refusals:
+            raise refusals[0]
+
+    async def _file(self, batch: list[timeline.Entry]) -> Exception | None:
+        """Returns why the CRM has refused an entry. The others are filed nevertheless. Raises Unavailable."""
+        try:
+            count = await self._crm.file([each.as_record() for each in batch])
+        except Unavailable:
+            raise
+        except Exception as error:  # noqa: BLE001 - the caller raises it
+            if len(batch) == 1:
+                return error
+            return next(filter(None, [await self._file([each]) for each in batch]), None)
+        if count:
+            self._site.deps.report("entries filed in the CRM", count=count)
+        self._filed.update(each.id for each in batch)
+        return None
 
     async def prune(self) -> None:
         """Remove the entries of old incidents, which the CRM has."""

@@ -117,8 +117,8 @@ class PlanSite:
     async def move_calls(self, order: call_rules.CallOrder, calls: CallSwitch) -> CallRecord:
         """The record has the outcome. `record_calls` adds it to the timelines."""
         record = await calls.switch(order.to, by=order.by, reason=order.reason, request_id=order.request_id)
-        self.call_log = [*(each for each in self.call_log if each.id != record.id), record]
-        self.call_log.sort(key=lambda each: each.at)
+        # In the order of the log, not of the times: the clocks of two hosts can differ.
+        self.call_log = list({each.id: each for each in (*self.call_log, record)}.values())
         self.deps.report("calls switch", level="info" if record.ok else "error", to=record.to, outcome=record.outcome)
         return record
 
@@ -127,7 +127,7 @@ class PlanSite:
         await self.add(call_rules.logged(self.incidents(), self.call_log, self.ids, self.deps.clock.now()))
 
     async def load_calls(self) -> None:
-        """Raises Unavailable, Damaged."""
+        """Raises Unavailable."""
         if self.deps.calls is not None:
             log = await self.deps.calls.log()
             ids = {each.id for each in log}  # a switch may have ended since the listing

@@ -6,12 +6,12 @@ from collections.abc import Hashable
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime, timedelta
-from typing import Final
+from typing import Final, NamedTuple
 
 from threefold.failover.agent_beacon import SILENCE_S, AgentStatus, read_agent
 from threefold.failover.switching.journal import SwitchJournal
 from threefold.failover.switching.steps import Switches
-from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.errors import Damaged, ThreefoldError
 from threefold.plan import failures
 from threefold.plan.failures import SiteFacts
 from threefold.plan.site import PlanSite
@@ -20,6 +20,12 @@ from threefold.protect.beacon import read_leader
 
 _FULL_READ_S: Final = 300.0
 _SUSPICION_KEPT_FOR: Final = timedelta(minutes=2)
+
+
+class _Suspicion(NamedTuple):
+    began_at: datetime
+    reported_at: datetime
+    seen_at: datetime  # the last time, by this host's clock
 
 
 class SiteWatch:
@@ -34,7 +40,7 @@ class SiteWatch:
         self._clock = site.deps.clock
         self._read_at = float("-inf")
         self._beat: tuple[str, str, int] | None = None
-        self._suspicion: tuple[datetime, datetime] | None = None  # its beginning, and when it was last seen
+        self._suspicion: _Suspicion | None = None
 
     @property
     def state(self) -> Hashable:
@@ -49,7 +55,8 @@ class SiteWatch:
         primary = self._journal.primary_site
         agent = await self._agent(next(name for name in self._sites if name != switches.active(primary).site))
         self._note_suspicion(agent)
-        self.facts = SiteFacts(primary, switches, history, agent, self._suspicion[0] if self._suspicion else None)
+        began_at, reported_at, _ = self._suspicion or (None, None, None)
+        self.facts = SiteFacts(primary, switches, history, agent, began_at, reported_at)
 
     async def record(self) -> None:
         """Write the entries that the timelines lack. Raises Unavailable."""
@@ -57,7 +64,8 @@ class SiteWatch:
         if self.facts is None or not site.loaded or not self._next(self.facts):
             return
         # Another process or the CRM may have opened the incident since the last listing.
-        await site.plan.load(at_least=2)
+        with suppress(Damaged):
+            await site.plan.load(at_least=2)
         await site.entries.load(at_least=2)
         facts = replace(self.facts, protection=await self._protection())
         while entries := [each for each in self._next(facts) if each.id not in site.entries.known]:
@@ -92,13 +100,14 @@ class SiteWatch:
         return agent if (changed or recent) and agent.role != "stopped" else None
 
     def _note_suspicion(self, agent: AgentStatus | None) -> None:
-        """A switch has no record of when the failure began, so that is kept until shortly after the switch."""
+        """An operator's order does not say when the failure began, so that is kept until shortly after the switch."""
         now = self._clock.now()
         if agent is not None and agent.verdict not in {*failures.HEALTHY, "", "unknown", "slow"}:
             began = failures.verdict_began(agent)
-            self._suspicion = (min(began, self._suspicion[0]) if self._suspicion else began, now)
+            first = self._suspicion or _Suspicion(began, datetime.fromisoformat(agent.at), now)
+            self._suspicion = _Suspicion(min(began, first.began_at), first.reported_at, now)
         elif (agent is not None and agent.verdict in failures.HEALTHY) or (
-            self._suspicion is not None and now - self._suspicion[1] > _SUSPICION_KEPT_FOR
+            self._suspicion is not None and now - self._suspicion.seen_at > _SUSPICION_KEPT_FOR
         ):
             self._suspicion = None
 

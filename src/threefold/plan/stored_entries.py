@@ -16,7 +16,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.report import Report
-from threefold.plan.timeline import Entry
+from threefold.plan.timeline import Entry, incident_of
 from threefold.quorum.documents import StoredDocuments
 from threefold.stores.store import ObjectStore
 
@@ -43,9 +43,16 @@ class StoredEntries:
         await asyncio.gather(*(self._read(id_) for id_ in listed if id_ not in self.known))
 
     async def add(self, entry: Entry) -> Entry:
-        """Save an entry on two stores. Returns the one that its id already has, if any. Raises Unavailable."""
-        body = await self._documents.put(_PREFIX + entry.id, json.dumps(entry.as_record()).encode())
-        self.known[entry.id] = _decode(body)
+        """Save an entry on two stores. Returns the one that its id already has, if any. Raises Unavailable.
+
+        If the id has only damaged copies, the entry replaces them in memory, so that the entries after it are saved.
+        """
+        try:
+            body = await self._documents.put(_PREFIX + entry.id, json.dumps(entry.as_record()).encode())
+            self.known[entry.id] = _decode(body)
+        except Damaged as error:
+            self._report_damage(entry.id, error)
+            self.known[entry.id] = entry
         return self.known[entry.id]
 
     async def remove(self, ids: Iterable[str]) -> None:
@@ -54,7 +61,11 @@ class StoredEntries:
 
     async def history(self, proposed: int) -> int:
         """The number of the last switch before the first start of any process. Raises Unavailable."""
-        body = await self._documents.put(_FIRST_START, json.dumps({"switch": proposed}).encode())
+        try:
+            body = await self._documents.put(_FIRST_START, json.dumps({"switch": proposed}).encode())
+        except Damaged as error:
+            self._report_damage(_FIRST_START, error)
+            return proposed
         return int(json.loads(body)["switch"])
 
     async def claim(self, id_: str, process: str) -> bool:
@@ -72,15 +83,19 @@ class StoredEntries:
         except Unavailable:
             return
         except Damaged as error:
-            if id_ not in self._damaged:
-                self._damaged.add(id_)
-                self._report(
-                    "cannot read an entry of a timeline", level="warning", reason=error.message, hint=error.hint
-                )
+            self._report_damage(id_, error)
+
+    def _report_damage(self, id_: str, error: Damaged) -> None:
+        if id_ not in self._damaged:
+            self._damaged.add(id_)
+            self._report("cannot read an entry of a timeline", level="warning", reason=error.message, hint=error.hint)
 
 
 def _decode(body: bytes) -> Entry:
     try:
-        return Entry.from_record(json.loads(body))
+        entry = Entry.from_record(json.loads(body))
+        if entry.kind == "opened":
+            incident_of(entry)
     except (KeyError, TypeError, ValueError):
         raise Damaged("an entry of a timeline is invalid", hint="a later version may have written it") from None
+    return entry

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from contextlib import suppress
 from dataclasses import dataclass
 from enum import StrEnum
 from typing import Any, Final
@@ -55,10 +56,16 @@ class StoredPlan:
         return list(self.current.export["incidents"]) if self.current else []
 
     async def load(self, *, at_least: int = 1) -> None:
-        """List the copies, and read the newest. Raises Unavailable if fewer than ``at_least`` stores answer."""
-        names = self.names = await self.documents.names(at_least=at_least)
-        self._keep(CURRENT, await self._newest(copies.series(names, CURRENT), self.current))
-        self._keep(APPROVED, await self._newest(copies.series(names, APPROVED), self.approved))
+        """List the copies, and read the newest. Raises Unavailable if fewer than ``at_least`` stores answer.
+
+        Raises Damaged if a series has no intact copy; the other one is read nevertheless.
+        """
+        # One store that has nothing may have been emptied.
+        names = self.names = await self.documents.names(at_least=at_least) or await self.documents.names()
+        try:
+            self._keep(CURRENT, await self._newest(copies.series(names, CURRENT), self.current))
+        finally:
+            self._keep(APPROVED, await self._newest(copies.series(names, APPROVED), self.approved))
 
     async def read(self, name: str) -> PlanCopy:
         """Raises NotFound, Unavailable, Damaged."""
@@ -70,7 +77,8 @@ class StoredPlan:
 
     async def save(self, reading: Reading, *, force: bool = False) -> Saved:
         """Write the export if the stores lack it. ``force``: also if it is older than theirs. Raises Unavailable."""
-        await self.load(at_least=2)
+        with suppress(Damaged):  # a new copy follows the damaged ones
+            await self.load(at_least=2)
         current, plan = self.current, reading.export["plan"]
         changed = current is None or current.export != reading.export
         if changed and current is not None and not force and copies.is_outdated(reading.before, current.position):

@@ -34,10 +34,8 @@ class Entry:
     @classmethod
     def from_record(cls, record: Json) -> Entry:
         """Raises KeyError, TypeError or ValueError for an invalid record."""
-        at = datetime.fromisoformat(record["at"])
-        return cls(
-            record["id"], record["incident"], at, record["kind"], record["text"], record["author"], record["data"]
-        )
+        at, data = datetime.fromisoformat(record["at"]), dict(record["data"])
+        return cls(record["id"], record["incident"], at, record["kind"], record["text"], record["author"], data)
 
 
 @dataclass(frozen=True, slots=True)
@@ -83,22 +81,23 @@ def merged(exported: Sequence[Json], stored: Iterable[Entry]) -> list[Incident]:
         by_incident.setdefault(entry.incident, []).append(entry)
     incidents = [_exported(each, exported) for each in exported if not each.get("duplicate_of")]
     known = {id_ for incident in incidents for id_ in incident.ids}
+    known |= {str(each.data.get("duplicate")) for own in by_incident.values() for each in own if each.kind == "joined"}
     for id_, entries in by_incident.items():
         opened = next((entry for entry in entries if entry.kind == "opened"), None)
         if opened is not None and id_ not in known:
-            incidents.append(_opened(opened))
+            incidents.append(incident_of(opened))
     complete = (_with(each, [entry for id_ in each.ids for entry in by_incident.get(id_, ())]) for each in incidents)
     return sorted(complete, key=lambda each: (each.is_open, each.began_at, each.id), reverse=True)
 
 
 def state_changes(incidents: Iterable[Incident], stored: Iterable[Entry]) -> list[Entry]:
-    """The CRM's entries that resolve or reopen an incident that was opened in the stores.
+    """The CRM's entries that resolve, reopen or join an incident that was opened in the stores.
 
     The stores need them: otherwise the incident would count as open again when the export no longer has it.
     """
     stored = list(stored)
     known, opened = {entry.id for entry in stored}, {entry.incident for entry in stored if entry.kind == "opened"}
-    changes = (entry for each in incidents if each.ids & opened for entry in each.of_kind(*STATE_KINDS))
+    changes = (entry for each in incidents if each.ids & opened for entry in each.of_kind(*STATE_KINDS, "joined"))
     return [entry for entry in changes if entry.id not in known]
 
 
@@ -125,7 +124,8 @@ def _exported(record: Json, exported: Sequence[Json]) -> Incident:
     )
 
 
-def _opened(entry: Entry) -> Incident:
+def incident_of(entry: Entry) -> Incident:
+    """The incident that an entry opens, without entries. Raises KeyError, TypeError or ValueError if it is invalid."""
     data = entry.data
     began_at = datetime.fromisoformat(data["began_at"])
     ids = frozenset({entry.incident})

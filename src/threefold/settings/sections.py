@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import difflib
 import os
+from collections.abc import Collection
 from dataclasses import dataclass
 from datetime import timedelta
 from pathlib import Path
@@ -406,6 +407,21 @@ _SettingsT = TypeVar("_SettingsT", Settings, CrmSettings)
 def load(path: Path) -> Settings:
     """Read and validate the settings. Raises BadInput, with the line or key that is wrong."""
     return _load(Settings, path)
+
+
+def load_without_invalid(path: Path, sections: Collection[str]) -> tuple[Settings, list[BadInput]]:
+    """As `load`, but each of ``sections`` that is invalid has its defaults. Also returns the errors of those."""
+    data = read_tables(path)
+    errors: list[BadInput] = []
+    while True:
+        try:
+            return Settings(**data | {"folder": path.resolve().parent}), errors
+        except ValidationError as error:
+            invalid = {each["loc"][0] if each["loc"] else "" for each in error.errors()}
+            if not invalid <= {*sections}:
+                raise _explain(path, error) from None
+            errors.append(_explain(path, error))
+            data = {name: table for name, table in data.items() if name not in invalid}
 
 
 def load_crm(path: Path) -> CrmSettings:

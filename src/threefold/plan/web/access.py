@@ -18,7 +18,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.errors import Damaged, ThreefoldError
 from threefold.kernel.majority import QUORUM
 from threefold.plan.site import PlanSite
 from threefold.records.web.access import is_loopback, is_too_large, matches, text_denial, with_security_headers
@@ -73,6 +73,8 @@ async def _link_denial(site: PlanSite, secret: str) -> Response | None:
         with suppress(ThreefoldError, TimeoutError):
             async with asyncio.timeout(_WAIT_AT_START_S):
                 await site.link.ensure(site.plan.names)
+    if site.link.secret is None and isinstance(site.store_problem, Damaged):
+        return text_denial(503, "the link cannot be read", "an administrator runs `threefold plan link --replace`")
     if site.link.secret is None:
         return text_denial(503, "the stores have not answered yet", "reload the page in a moment")
     if not matches(secret, site.link.secret):

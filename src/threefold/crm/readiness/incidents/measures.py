@@ -62,7 +62,7 @@ def measure(
 ) -> Measures:
     """``entries``: oldest first. ``objectives``: today's; those at the time of the resolution take precedence."""
     moments = {
-        "detected": _first(entries, "detected") or _first(entries, "opened"),
+        "detected": min(filter(None, (_first(entries, "detected"), _first(entries, "opened"))), default=None),
         "decided": min(filter(None, (_first(entries, "decision"), _first(entries, "switch"))), default=None),
         "calls_moved": _first(entries, "calls", to="second", ok=True),
         "restored": incident["restored_at"],
