@@ -13,7 +13,7 @@ from threefold.printing.document import Block, Document, Facts, Paragraph, Secti
 from threefold.printing.fonts import Fonts, system_fonts
 from threefold.printing.html import sections_html, to_html
 from threefold.printing.pdf import to_pdf
-from threefold.printing.pdf_layout import MARGIN, PAGE_HEIGHT, WIDTH, lay_out
+from threefold.printing.pdf_layout import BOTTOM, MARGIN, PAGE_HEIGHT, WIDTH, lay_out
 from threefold.printing.typesetter import Typesetter
 
 MARKUP = '<b>x</b> <img src="/etc/hostname"> &amp; (a\\b) <font'
@@ -47,6 +47,20 @@ def test_text_longer_than_a_page_is_complete_and_stays_inside_the_margins(text: 
             width = typesetter.width("".join(run for _, run in line.runs), line.style)
             assert MARGIN <= left <= left + width <= MARGIN + WIDTH + 0.01
             assert MARGIN <= top < PAGE_HEIGHT - 20
+
+
+@pytest.mark.parametrize(
+    "block", [Paragraph("text"), Facts((("Label", "high\n" * 12),)), Table(("A",), (("high\n" * 12,),))]
+)
+def test_headings_stay_with_what_follows_them(block: Block) -> None:
+    typesetter = Typesetter(system_fonts())
+    for lines in range(30, 60):
+        appendix = Section("Heading", (Subheading("Heading"), Subheading("Heading"), block))
+        document = Document("Title", "", (Section("First", (Paragraph("x\n" * lines),)), appendix), "")
+        (page,) = (each for each in lay_out(document, typesetter) if each.bookmarks and "H" in each.bookmarks[-1][1])
+        texts = ["".join(run for _, run in line.runs) for _, top, line in page.lines if top < BOTTOM]
+        assert (texts.count("Heading"), texts[-1] != "Heading") == (3, True), lines
+        assert [top for _, top, _ in page.lines if top < MARGIN] == []
 
 
 def test_text_is_never_markup() -> None:

@@ -22,7 +22,7 @@ _PAGE_NUMBER_WIDTH = 80.0
 _MAX_UNBROKEN_ROW = 180.0  # a higher row may continue on the next page
 _MAX_REPEATED_HEADER = 120.0
 _MAX_UNBROKEN_WORD = 95.0
-_ROOM_AFTER_HEADING = 70.0
+_MAX_MOVED_HEADINGS = 200.0
 
 Cells = Sequence[Sequence[Line]]
 
@@ -34,6 +34,19 @@ class Page:
     boxes: list[tuple[float, float, float, float, str]] = field(default_factory=list)
     lines: list[tuple[float, float, Line]] = field(default_factory=list)
     bookmarks: list[tuple[float, str]] = field(default_factory=list)
+
+    def cut(self, start: float) -> Page:
+        """Move everything from ``start`` on to the top of a new page."""
+        up = start - MARGIN
+        rest = Page(
+            [(box[0], box[1] - up, *box[2:]) for box in self.boxes if box[1] >= start],
+            [(left, top - up, line) for left, top, line in self.lines if top >= start],
+            [(top - up, title) for top, title in self.bookmarks if top >= start],
+        )
+        self.boxes = [each for each in self.boxes if each[1] < start]
+        self.lines = [each for each in self.lines if each[1] < start]
+        self.bookmarks = [each for each in self.bookmarks if each[0] < start]
+        return rest
 
 
 def lay_out(document: Document, typesetter: Typesetter, warnings: Sequence[str] = ()) -> list[Page]:
@@ -56,22 +69,26 @@ class _Layout:
         self.pages = [Page()]
         self._top = MARGIN
         self._header: Cells = ()  # of the table that is being placed
+        self._headings_top: float | None = None  # of the headings that nothing follows yet
 
     def section(self, section: Section) -> None:
         self._top += 14
-        self._need(_HEADING.leading + _ROOM_AFTER_HEADING + _SUBHEADING.leading * 2)
+        self._begin_heading(_HEADING)
         self.pages[-1].bookmarks.append((self._top, section.title))
         self.text(section.title, _HEADING)
         self.pages[-1].boxes.append((MARGIN, self._top - 4, WIDTH, 1, _ACCENT))
         self._top += 2
         for block in section.blocks:
             self._block(block)
+        self._headings_top = None
 
     def text(self, text: str, style: Style) -> None:
         for line in self._typesetter.lines(text, style, WIDTH):
             self._need(style.leading)
             self.pages[-1].lines.append((MARGIN, self._top, line))
             self._top += style.leading
+            if style not in (_HEADING, _SUBHEADING):
+                self._headings_top = None
         self._top += 5
 
     def footers(self, footer: str) -> None:
@@ -96,8 +113,13 @@ class _Layout:
             self._table(block)
         else:
             self._top += 5
-            self._need(_SUBHEADING.leading + _ROOM_AFTER_HEADING)
+            self._begin_heading(_SUBHEADING)
             self.text(block.title, _SUBHEADING)
+
+    def _begin_heading(self, style: Style) -> None:
+        self._need(style.leading)
+        if self._headings_top is None:
+            self._headings_top = self._top
 
     def _table(self, table: Table) -> None:
         columns, rows = table.rectangular()
@@ -161,14 +183,20 @@ class _Layout:
             page.lines.extend((left, top + index * line.style.leading, line) for index, line in enumerate(cell))
             left += width
         self._top += height
+        self._headings_top = None
         page.boxes.append((MARGIN, self._top - 0.4, WIDTH, 0.4, _RULE))
 
     def _need(self, height: float) -> bool:
         """Begin a new page unless ``height`` is free on this one. Returns whether it did."""
         if self._top + height <= BOTTOM:
             return False
-        self.pages.append(Page())
-        self._top = MARGIN
+        start = self._headings_top
+        if start is None or self._top - start > _MAX_MOVED_HEADINGS:
+            self.pages.append(Page())
+            self._top, self._headings_top = MARGIN, None
+        else:  # headings stay with what follows them
+            self.pages.append(self.pages[-1].cut(start))
+            self._top, self._headings_top = MARGIN + self._top - start, MARGIN
         return True
 
 
