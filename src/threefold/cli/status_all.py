@@ -61,9 +61,8 @@ def _check(given: KeyOptions) -> int:
         except ThreefoldError as error:
             text, code = status_check.failed(error.message), status_check.UNKNOWN
         else:
-            systems = [(row.system, status_check.with_faults(row.assessment, row.drill_faults)) for row in rows]
-            systems.sort(key=lambda each: list(_COLOURS).index(each[1].protection))
-            text, code = status_check.line_of_all(dict(systems)), status_check.exit_code(systems[0][1])
+            faulty = [row.system for row in rows if row.drill_faults]
+            text, code = status_check.of_all({row.system: row.assessment for row in rows}, faulty)
     if given.output.as_json:
         given.output.result({"check": text, "exit_code": code})
     else:

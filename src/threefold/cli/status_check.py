@@ -6,7 +6,7 @@ monitoring system can plot.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime
 from typing import Final
@@ -48,14 +48,16 @@ def line(
     return f"THREEFOLD {word} - {_one_line(f'{system}: {text}')} | {_performance_data(assessment, leader, stores)}"
 
 
-def line_of_all(systems: Mapping[str, Assessment]) -> str:
-    """The line for many systems, which are given with the worst first."""
+def of_all(systems: Mapping[str, Assessment], with_drill_fault: Sequence[str]) -> tuple[str, int]:
+    """The line and the exit code for many systems, which are given with the worst first."""
     states = [each.protection for each in systems.values()]
     others = [f"{name} {each.protection}" for name, each in systems.items() if each.reasons]
+    others += [f"{name} has an overdue or failed drill" for name in with_drill_fault]
+    code, word = _CODES[Protection.DEGRADED if with_drill_fault and states[0] is Protection.PROTECTED else states[0]]
     named = others[:_NAMED_SYSTEMS] + ([f"{len(others) - _NAMED_SYSTEMS} more"] if others[_NAMED_SYSTEMS:] else [])
     text = ", ".join([*named, f"{states.count(Protection.PROTECTED)} of {len(states)} systems protected"])
     data = " ".join(f"{state}={states.count(state)};;;0;{len(states)}" for state in Protection)
-    return f"THREEFOLD {_CODES[states[0]][1]} - {_one_line(text)} | {data}"
+    return f"THREEFOLD {word} - {_one_line(text)} | {data}", code
 
 
 def _with_start(reason: Reason, now: datetime) -> str:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
+from datetime import datetime
 from typing import Any
 
 from rich.markup import escape
@@ -15,21 +15,13 @@ from threefold.settings.sections import Settings
 
 
 def faults(settings: Settings, observed: Observed, now: datetime) -> list[Finding]:
-    """The faults that the monitoring reports. Before the first drill, the time counts from the database's creation."""
-    if (drills := observed.drills) is None:
+    """The faults that the monitoring reports. A system that has neither run nor scheduled a drill has none here."""
+    drills = observed.drills
+    if drills is None or not (drills.history.passed or drills.history.attempts or settings.drill.next_due):
         return []
-    schedule, passed_at = schedule_of(settings), drills.proven_at
-    limit_s = schedule.max_age_s(passed_at, now)
-    findings = list(of_failed_drill(drills))
-    if passed_at or schedule.overdue_at(None) or _database_age_s(observed, now) > limit_s:
-        findings += of_tasks({"drill": now.timestamp() - drills.proven}, {"drill": limit_s})
-    return [each for each in findings if each.present]
-
-
-def _database_age_s(observed: Observed, now: datetime) -> float:
-    """initdb puts its time into the upper half of the system identifier."""
-    created = observed.leader.system_identifier >> 32 if observed.leader else 0
-    return (now - datetime.fromtimestamp(created, UTC)).total_seconds() if created > 0 else 0.0
+    limit_s = schedule_of(settings).max_age_s(drills.proven_at, now)
+    overdue = of_tasks({"drill": now.timestamp() - drills.proven}, {"drill": limit_s})
+    return [each for each in (*of_failed_drill(drills), *overdue) if each.present]
 
 
 def facts(settings: Settings, observed: Observed, now: datetime) -> dict[str, Any]:
