@@ -12,6 +12,9 @@ import pytest
 
 from tests.drill_reports.samples import Machine, drill_result
 from threefold.bootstrap.components import open_parts
+from threefold.drill.reports.stored import StoredReports
+from threefold.drill.reports.verification import Selection, compare_with_stores, verify_files
+from threefold.kernel.errors import Unavailable
 from threefold.quorum.documents import StoredDocuments
 from threefold.settings.sections import load
 
@@ -70,6 +73,21 @@ async def test_a_report_is_written_without_the_stores_and_joins_the_chain_later(
     assert (main.drill("verify").code, main.drill("verify").stderr) == (0, "")
     shutil.rmtree(alone.folder)
     assert f"missing   {alone.name}" in main.drill("verify", main.reports, "--public-key", main.public_key()).stdout
+
+
+async def test_verify_fails_if_the_stores_cannot_show_the_newest_report(machines, monkeypatch) -> None:
+    async def no_answer(_) -> None:
+        raise Unavailable("too few stores answer")
+
+    main, second = machines
+    await main.keep()
+    monkeypatch.setattr(StoredReports, "listing", no_answer)
+    for machine in (main, second):  # with and without reports in the folder
+        async with machine.archive() as archive:
+            selection = Selection(tuple(machine.reports.glob("*")))
+            found = verify_files(selection, archive.keys, follow_endorsements=False, links=True)
+            await compare_with_stores(found, archive, single=False)
+        assert ([each.kind for each in found.problems], found.compared) == (["unknown"], False)
 
 
 async def test_two_machines_at_the_same_time_do_not_fork_silently(machines) -> None:

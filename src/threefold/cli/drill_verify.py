@@ -32,6 +32,7 @@ _HINTS: Final = {
     "reordered": "give each report's folder the name of the report in it",
     "foreign": "check that the key is this system's: `threefold drill public-key` prints all of its keys",
     "damaged": "run `threefold store repair`; `threefold drill list --fetch` stores a lost report again",
+    "unknown": "see `threefold status`; --public-key FILE checks only the files",
 }
 
 
@@ -42,7 +43,7 @@ def verify(
         Path | None,
         typer.Argument(
             help="A report (its folder, or a file in it), or a folder of reports. Default: all reports of the system.",
-            metavar="[REPORT]",
+            metavar="REPORT",
             show_default=False,
         ),
     ] = None,
@@ -60,8 +61,8 @@ def verify(
 ) -> None:
     """Check the signatures and the chain of the reports. Exit code 1 if one is changed, missing or foreign.
 
-    With the settings, the reports are also compared with those in the stores. An auditor needs only the reports and the
-    output of `threefold drill public-key`.
+    With the settings, the reports are also compared with those in the stores, which have to answer. An auditor needs
+    only the reports and the output of `threefold drill public-key`.
 
     [bold]Examples:[/]
 

@@ -16,7 +16,7 @@ from threefold.drill.reports.summary import Summary, chain_ends, in_order, numbe
 
 @dataclass(frozen=True, slots=True)
 class Problem:
-    """``kind``: changed, missing, reordered, foreign or damaged."""
+    """``kind``: changed, missing, reordered, foreign, damaged, or unknown if the stores did not answer."""
 
     report: str
     kind: str

@@ -99,7 +99,8 @@ async def compare_with_stores(found: Verification, archive: ReportArchive, *, si
             if name in local or not single:
                 found.problems += await _stored_problems(archive, name, local.get(name), name in reported)
     except Unavailable:
-        found.warnings.append("too few stores answer, so the reports were not compared with them")
+        text = "too few of them answer, so the reports were not compared with them"
+        found.problems.append(Problem("the stores", "unknown", text))
         return
     found.compared = True
     for name in sorted(local.keys() - set(listing.names)):
