@@ -215,10 +215,11 @@ async def test_a_second_drill_is_refused_and_the_next_one_reports_a_killed_one(h
 
     third = begin(here)
     await third.wait_for_output("replaying the log")
-    third.signal(signal.SIGTERM)
+    assert Path(f"/proc/{third.pid}/oom_score_adj").read_text() == "1000\n"
+    third.signal(signal.SIGINT)
     result = await finished(third, 1)
     assert_nothing_left(here)
-    assert result["failure"]["reason"] == "it was interrupted by SIGTERM"
+    assert result["failure"]["reason"] == "it was interrupted by Ctrl-C"
     assert [step["outcome"] for step in result["steps"]][-2:] == ["failed", "passed"]
     killed = reports(here)[-2].read_text()
     assert "process was killed" in killed
@@ -232,6 +233,16 @@ async def test_too_little_disk_is_refused_before_anything_is_fetched(here):
         error = await answer(here, code=3)
         assert (error["exit_code"], reports(here), list(place.iterdir())) == (3, before, [])
     assert "work_dir" in error["hint"]
+
+
+async def test_a_drill_ends_before_the_disk_is_full(here):
+    with small_disk(400) as place:
+        writer = 'while head -c 500000 /dev/zero >> "$HOME/grows"; do sleep 0.01; done'
+        leave_30_mb = f'fallocate -l $(($(df --output=avail -B1 {place} | tail -1) - 30000000)) "$HOME/large"'
+        configure(here, command(f"{leave_30_mb}; {writer}"), work=place)
+        result = await finished(begin(here), 1)
+        assert not list(place.iterdir())
+    assert (result["failure"]["step"], "full disk would harm" in result["failure"]["reason"]) == ("application", True)
 
 
 async def test_commits_after_the_replays_end_are_listed_as_lost(here, tmp_path):
@@ -262,6 +273,27 @@ async def test_only_a_living_agents_verdict_of_a_lost_site_is_a_disaster(here):
                 await write_agent({store.name: store}, status, parts.keyring, parts.clock)
             watch = DisasterWatch(parts.stores, parts.keyring, parts.clock, journal_of(parts), sites=["eu"], system="")
             assert ("reports the active site as lost" in await watch.look()) == stops
+
+
+async def test_a_silent_leader_and_two_lost_stores_are_disasters(here, monkeypatch):
+    monkeypatch.setattr("threefold.drill.disaster.SILENCE_S", 1.0)
+    async with here.parts() as parts:
+        leader, stores = (
+            DisasterWatch(parts.stores, parts.keyring, parts.clock, journal_of(parts), sites=[], system="")
+            for _ in range(2)
+        )
+        assert await leader.look() == await stores.look() == ""
+        here.processes[0].signal(signal.SIGSTOP)
+        try:
+            assert await asyncio.wait_for(leader.wait(), 30) == "the DRaaS server has stopped reporting"
+            for name in ("S1", "S2"):
+                here.stores[name].stop()
+            assert "fewer than two stores answer" in await asyncio.wait_for(stores.look(), 60)
+        finally:
+            for name in ("S1", "S2"):
+                here.stores[name].resume()
+            here.processes[0].signal(signal.SIGCONT)
+    await here.whole()
 
 
 async def test_a_real_recovery_stops_the_drill(here):

@@ -3,16 +3,20 @@
 from __future__ import annotations
 
 import shutil
+from dataclasses import replace
 
 import pytest
 import pytest_asyncio
 from tests.pg import QUICK, binaries, folder
 
+from threefold.drill.application import ApplicationCheck, check_command, check_owner
 from threefold.drill.copy import PORT, Copy
 from threefold.drill.integrity import check_integrity
 from threefold.drill.isolation import described, disable_connections, prove
 from threefold.drill.sandbox import Sandbox
 from threefold.drill.workspace import Workspace
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import NotFound
 from threefold.kernel.progress import NoProgress
 from threefold.postgres.server import Server
 
@@ -81,6 +85,40 @@ async def test_orphans_are_found_behind_every_kind_of_foreign_key(copy):
     tables = {each.table: each for each in found.tables}
     assert tables["public.simple"].rows == 4
     assert tables["public.up"].checksum == tables["public.down"].checksum != tables["public.other"].checksum
+
+
+async def test_only_a_committed_write_counts_for_the_command(copy):
+    psql = copy.server.binaries.program("psql")
+    for end, passed in (("ROLLBACK", None), ("COMMIT", True)):
+        wanted = ApplicationCheck("postgres", command=f"{psql} -Xc 'BEGIN; CREATE TABLE written (); {end}'")
+        check = await check_command(copy, wanted, Sandbox.of_this_machine(), SystemClock(), print)
+        assert check.passed is passed, check.detail
+
+
+async def test_a_database_that_the_plan_names_has_to_exist(copy):
+    assert (await check_owner(copy, ApplicationCheck("shop"), SystemClock())).passed
+    with pytest.raises(NotFound, match="no database shop"):
+        await check_owner(copy, ApplicationCheck("shop", database_is_set=True), SystemClock())
+
+
+async def test_other_encodings_and_odd_names_are_checked_and_a_closed_database_is_named(copy):
+    for name, encoding in (("a=b 'ö\\", "LATIN1"), ("bytes", "SQL_ASCII"), ("closed", "UTF8")):
+        await copy.rows(
+            f"""CREATE DATABASE "{name}" OWNER postgres TEMPLATE template0 ENCODING {encoding} LOCALE 'C'
+                LOCALE_PROVIDER libc ALLOW_CONNECTIONS {name != "closed"}"""
+        )
+    odd = replace(copy, databases=("a=b 'ö\\", "bytes"))
+    for name in odd.databases:
+        await copy.rows(
+            """CREATE TABLE public."Größe" AS SELECT E'\\xe4' AS t"""
+            if name == "bytes"
+            else """CREATE TABLE public."Größe" AS SELECT 'ä' AS t""",
+            database=name,
+        )
+    found = await check_integrity(odd, NoProgress())
+    assert [(each.table, each.rows) for each in found.tables] == [('public."Größe"', 1)] * 2
+    assert [(each.passed, each.detail) for each in found.checks if not each.passed] == [(None, "not checked: closed")]
+    assert (await check_owner(odd, ApplicationCheck(odd.databases[0]), SystemClock())).passed
 
 
 async def test_the_proof_fails_for_a_copy_that_can_connect(copy):

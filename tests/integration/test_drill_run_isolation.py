@@ -114,7 +114,8 @@ address = "help@example.com"
 smtp_server = "127.0.0.1:{ports["smtp"]}"
 smtp_tls = "none"
 """
-            check = command(psql(here, *USES, "INSERT INTO notes VALUES ('fine')"))
+            forgotten = f"{psql(here, 'SELECT')} -p {ports['smtp']}; " if sandbox.limits_commands else ""
+            check = command(forgotten + psql(here, *USES, "INSERT INTO notes VALUES ('fine')"))
             configure(here, f'{check}database = "postgres"', more=sections)
             protect = await here.protect()
             await here.primary.sql("CREATE ROLE crm LOGIN PASSWORD 'of the CRM'")

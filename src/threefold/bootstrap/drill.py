@@ -71,8 +71,11 @@ def drill_setup(parts: Components, plan: DrillPlan, prices: Prices) -> DrillSetu
         terms=_terms(plan),
         application=ApplicationCheck(
             database=plan.database or database or "postgres",
+            database_is_set=plan.database is not None,
             user=plan.user,
             command=plan.command,
+            command_ports=plan.command_ports,
+            isolate_command=plan.isolate_command,
             url=plan.url,
             port=plan.port or 0,
             timeout_s=plan.timeout.total_seconds(),

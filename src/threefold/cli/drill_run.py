@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import signal
 from collections.abc import Iterator
-from contextlib import contextmanager
+from contextlib import AsyncExitStack, contextmanager
 from dataclasses import asdict
 from typing import Annotated, Final
 
@@ -21,6 +21,7 @@ from threefold.cli.common import ask_opener, execute
 from threefold.cli.cost import prices_of
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.output import Output
+from threefold.drill import machine
 from threefold.drill.reports.archive import Kept
 from threefold.drill.result import DrillResult, Estimate
 from threefold.drill.runner import Drill
@@ -39,7 +40,10 @@ _COLOURS: Final = {"passed": "green", "failed": "red", "stopped": "yellow", "ski
 @opens_the_stores
 def run(
     given: KeyOptions,
-    plan: Annotated[str, typer.Option(help="The drill plan in the settings.", metavar="NAME")] = DEFAULT_PLAN,
+    plan: Annotated[
+        str | None,
+        typer.Option(help='The drill plan in the settings. Default: the one named "default".', metavar="NAME"),
+    ] = None,
     dry_run: Annotated[
         bool, typer.Option("--dry-run", help="Only show what the drill would need in time, disk and money.")
     ] = False,
@@ -59,16 +63,21 @@ def run(
     threefold drill run --plan shop
     """
     keep_large_blocks()
-    execute(_run(given, plan, dry_run=dry_run, if_due=if_due), given.output)
+    execute(_run(given, plan or DEFAULT_PLAN, dry_run=dry_run, if_due=if_due), given.output)
 
 
 async def _run(given: KeyOptions, name: str, *, dry_run: bool, if_due: bool) -> None:
     settings, output = given.settings(), given.output
     plan = plan_named(settings, name)
     prices = prices_of(settings.path(settings.cost.prices) if settings.cost.prices else None)
-    async with open_parts(settings, opener=given.opener(), ask=ask_opener, verb="drill") as parts:
-        if if_due and not (due := await archive_of(parts).due()).run:
-            output.result({"due": False, "next_due": due.next_due, "text": due.text}, due.text)
+    async with (
+        open_parts(settings, opener=given.opener(), ask=ask_opener, verb="drill") as parts,
+        AsyncExitStack() as turn,
+    ):
+        if if_due and not await _is_due(parts, output):
+            return
+        waited = if_due and not dry_run and await turn.enter_async_context(machine.turn(parts.clock, output.note))
+        if waited and not await _is_due(parts, output):
             return
         setup = drill_setup(parts, plan, prices)
         if dry_run:
@@ -77,11 +86,19 @@ async def _run(given: KeyOptions, name: str, *, dry_run: bool, if_due: bool) -> 
         with present("drill", system_id(parts)) as first:
             if not first:
                 raise already_running()
+            machine.give_way_for_memory()
             setup.workspace.claim()
             try:
                 await _drill(parts, setup, output)
             finally:
                 setup.workspace.release()
+
+
+async def _is_due(parts: Components, output: Output) -> bool:
+    due = await archive_of(parts).due()
+    if not due.run:
+        output.result({"due": False, "next_due": due.next_due, "text": due.text}, due.text)
+    return due.run
 
 
 async def _estimate(setup: DrillSetup, output: Output) -> None:

@@ -1,14 +1,14 @@
 """Lets the user's application log in to the copy, read and write: by a command, or by the URL of a test instance.
 
 A check that succeeds without a login to the copy proves nothing, and may have used production. So the drill counts the
-logins at its port and the transactions that wrote in the copy, where nothing else writes.
+logins at its port and the transactions that committed a write in the copy, where nothing else writes.
 """
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 from urllib.parse import quote, urlsplit
@@ -18,7 +18,8 @@ import psycopg
 from threefold.drill.commands import running
 from threefold.drill.copy import Connection, Copy, Login, first_line, rows_of
 from threefold.drill.relay import HOST, Relay
-from threefold.drill.result import Check
+from threefold.drill.result import Check, Isolation
+from threefold.drill.sandbox import Sandbox
 from threefold.kernel.clock import Clock
 
 _COMMAND: Final = "The application's command logs in, reads and writes"
@@ -30,10 +31,14 @@ _READABLE: Final = """\
 SELECT c.oid::regclass::text FROM pg_class c WHERE relkind = 'r' AND has_table_privilege(c.oid, 'SELECT')
 AND has_schema_privilege(relnamespace, 'USAGE') ORDER BY c.oid < 16384, relpages DESC LIMIT 1"""
 
-COMMAND_LIMIT: Final = (
-    "The application's command or test instance runs outside the copy, with its own access to the network and to "
-    "files. The drill gives it no secret of production, and checks that it used the copy."
+_COMMITTED: Final = """\
+SELECT count(*) FROM generate_series(%s::bigint, pg_snapshot_xmax(pg_current_snapshot())::text::bigint - 1) AS id
+WHERE id %% 4294967296 >= 3 AND pg_xact_status(id::text::xid8) = 'committed'"""
+_ISOLATED_HINT: Final = (
+    "the report has the command's output. It can connect only to the copy; for more, set `command_ports` or "
+    "`isolate_command` in [[drill.plan]]"
 )
+HINT: Final = "the report has the output of the check"
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,21 +46,54 @@ class ApplicationCheck:
     """The settings of the check. ``folder``: the command's working directory."""
 
     database: str
+    database_is_set: bool = False
     user: str | None = None
     command: str | None = None
+    command_ports: tuple[int, ...] = ()
+    isolate_command: bool = True
     url: str | None = None
     port: int = 0
     timeout_s: float = 300.0
     folder: Path = Path()
 
+    def is_isolated(self, sandbox: Sandbox) -> bool:
+        return self.isolate_command and sandbox.limits_commands
 
-async def check_command(copy: Copy, wanted: ApplicationCheck, clock: Clock, say: Callable[[str], None]) -> Check:
+    def command_hint(self, sandbox: Sandbox) -> str:
+        return _ISOLATED_HINT if self.is_isolated(sandbox) else HINT
+
+
+def with_application(found: Isolation, wanted: ApplicationCheck, sandbox: Sandbox) -> Isolation:
+    """Add what restricts the user's checks, and what does not."""
+    measures, limits = [], []
+    if wanted.command and wanted.is_isolated(sandbox):
+        measures.append(
+            "Landlock and a seccomp filter deny the application's command all connections and datagrams, also to Unix "
+            "sockets, except TCP to the number of the copy's port."
+        )
+        if wanted.command_ports:
+            ports = ", ".join(map(str, wanted.command_ports))
+            limits.append(f"The drill plan lets the application's command connect to these ports of any host: {ports}.")
+        limits.append("The application's command can read and write the files of the user who runs the drill.")
+    elif wanted.command:
+        why = "this machine cannot restrict it" if wanted.isolate_command else "the drill plan turns its isolation off"
+        limits.append(f"The application's command can reach other servers and files, because {why}.")
+    if wanted.url:
+        limits.append("The test instance runs outside the drill, with its own access to the network and to files.")
+    return replace(found, measures=(*found.measures, *measures), not_covered=(*found.not_covered, *limits))
+
+
+async def check_command(
+    copy: Copy, wanted: ApplicationCheck, sandbox: Sandbox, clock: Clock, say: Callable[[str], None]
+) -> Check:
     login = await copy.login(wanted.database, wanted.user)
     before, began = await _next_transaction(copy), clock.monotonic()
     async with Relay(copy.socket) as relay:
         await relay.open()
         arguments = ["/bin/sh", "-c", wanted.command or ""]
-        with running(arguments, copy.workspace, _variables(login, relay.port), cwd=wanted.folder) as command:
+        variables, ports = _variables(login, relay.port), (relay.port, *wanted.command_ports)
+        restriction = sandbox.for_command(ports) if wanted.is_isolated(sandbox) else None
+        with running(arguments, copy.workspace, variables, cwd=wanted.folder, before_exec=restriction) as command:
             code = await command.wait(clock, wanted.timeout_s)
             output = command.output.replace(login.password, "[password]").strip()
     seconds = clock.monotonic() - began
@@ -68,9 +106,9 @@ async def check_command(copy: Copy, wanted: ApplicationCheck, clock: Clock, say:
     if not relay.logins:
         detail = "the command succeeded, but never logged in to the copy; it has to use PGHOST and PGPORT"
         return Check(_COMMAND, passed=False, detail=detail, seconds=seconds)
-    writes = await _next_transaction(copy) - before
+    writes = await _commits_since(copy, before)
     if not writes:
-        return Check(_COMMAND, None, "the command logged in to the copy and succeeded, but wrote nothing", seconds)
+        return Check(_COMMAND, None, "the command logged in to the copy and succeeded, but committed no write", seconds)
     return Check(_COMMAND, passed=True, detail=f"exit code 0; {_use(relay.logins, writes)}", seconds=seconds)
 
 
@@ -107,9 +145,9 @@ async def check_url(copy: Copy, wanted: ApplicationCheck, clock: Clock, say: Cal
     say(f"with the copy: {answer}")
     if not worked:
         return Check(_URL, passed=False, detail=f"the page failed: {answer}", seconds=seconds)
-    writes = await _next_transaction(copy) - before
+    writes = await _commits_since(copy, before)
     if not (relay.logins and writes):
-        detail = f"the page succeeded, but did not write in the copy ({_use(relay.logins, writes)})"
+        detail = f"the page succeeded, but committed no write in the copy ({_use(relay.logins, writes)})"
         return Check(_URL, passed=False, detail=detail, seconds=seconds)
     detail = f"the page failed without the copy, and gave {answer} with it; {_use(relay.logins, writes)}"
     return Check(_URL, passed=True, detail=detail, seconds=seconds)
@@ -143,8 +181,10 @@ async def _request(url: str, timeout_s: float) -> tuple[bool, str]:
 
 
 async def check_owner(copy: Copy, wanted: ApplicationCheck, clock: Clock) -> Check:
-    """Without an application's check: a role logs in, reads a table, and commits a transaction."""
-    database = wanted.database if wanted.database in copy.databases else copy.superuser.database
+    """Where no application has written: a role logs in, reads a table, and commits a transaction."""
+    database = wanted.database
+    if database not in copy.databases and not wanted.database_is_set:
+        database = copy.superuser.database
     login, began = await copy.login(database, wanted.user), clock.monotonic()
     name = "A role logs in, reads and writes"
     try:
@@ -165,5 +205,10 @@ async def _next_transaction(copy: Copy) -> int:
     return int((await copy.rows("SELECT pg_snapshot_xmax(pg_current_snapshot())::text"))[0][0])
 
 
+async def _commits_since(copy: Copy, first: int) -> int:
+    """A write that fails or is rolled back takes a number too, and psql can end with 0 after it."""
+    return int((await copy.rows(_COMMITTED, first))[0][0])
+
+
 def _use(logins: int, writes: int) -> str:
-    return f"logins to the copy: {logins}; transactions that wrote: {writes}"
+    return f"logins to the copy: {logins}; committed writes: {writes}"

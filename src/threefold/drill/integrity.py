@@ -46,6 +46,7 @@ LATERAL (
     JOIN pg_type l ON l.oid = o.oprleft JOIN pg_type r ON r.oid = o.oprright
 ) pairs
 WHERE k.contype = 'f' AND k.conparentid = 0 AND child.relpersistence <> 't' ORDER BY 1, 2"""
+_CLOSED: Final = "SELECT datname FROM pg_database WHERE NOT datallowconn AND NOT datistemplate ORDER BY 1"
 _FEATURES: Final = """\
 SELECT EXISTS (SELECT FROM pg_available_extensions WHERE name = 'amcheck'), current_setting('data_checksums') = 'on'"""
 
@@ -71,6 +72,8 @@ async def check_integrity(copy: Copy, progress: Progress) -> Integrity:
     amcheck = await _amcheck(copy) if has_amcheck else Check("amcheck", None, "the extension is not installed")
     pages = _page_checksums(found, amcheck, enabled=has_checksums)
     checks = (_row_counts(found, copy.databases), _table_checksums(found), pages, amcheck, *_foreign_keys(found))
+    if closed := [name for (name,) in await copy.rows(_CLOSED)]:
+        checks += (Check("Databases that accept no connections", None, f"not checked: {_some(closed)}"),)
     return Integrity(checks, tuple(found.tables), tuple(found.keys))
 
 

@@ -7,6 +7,7 @@ import shutil
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
+from typing import Final
 
 from threefold.cost.measurements import bandwidth, last_recovery
 from threefold.cost.traffic_recorder import read_record
@@ -27,6 +28,11 @@ from threefold.recover.targets import Latest
 from threefold.stores.store import ObjectStore
 from threefold.vault.chunk_store import Vault
 
+ROOM_HINT: Final = f"free disk space, or {WORK_DIR_HINT}"
+_RESERVE_SHARE: Final = 20  # a drill leaves 5 % of the disk free
+_MAX_RESERVE_BYTES: Final = 2 * 10**9
+_POLL_S: Final = 0.1
+
 
 class NoRoom(Refused, kind="Refused"):
     """The copy does not fit on the disk."""
@@ -39,12 +45,25 @@ class Preparation:
     estimate: Estimate
 
     def check_room(self, folder: Path) -> None:
-        if self.estimate.disk_bytes > self.estimate.free_bytes:
+        reserve = _reserve(folder)
+        if self.estimate.disk_bytes + reserve > self.estimate.free_bytes:
             raise NoRoom(
                 f"the drill needs {size(self.estimate.disk_bytes)} of disk, and {existing_parent(folder)} has "
-                f"{size(self.estimate.free_bytes)} free",
-                hint=f"free disk space, or {WORK_DIR_HINT}",
+                f"{size(self.estimate.free_bytes)} free, of which {size(reserve)} have to stay free",
+                hint=ROOM_HINT,
             )
+
+
+async def until_disk_is_low(folder: Path, clock: Clock) -> str:
+    """Returns the reason to end the drill. The estimate can be too low, and production may use the same disk."""
+    reserve = _reserve(folder)
+    while shutil.disk_usage(folder).free >= reserve:
+        await clock.sleep(_POLL_S)
+    return f"less than {size(reserve)} were free in {folder.parent}, and a full disk would harm other programs"
+
+
+def _reserve(folder: Path) -> int:
+    return min(shutil.disk_usage(existing_parent(folder)).total // _RESERVE_SHARE, _MAX_RESERVE_BYTES)
 
 
 async def prepare(

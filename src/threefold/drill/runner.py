@@ -13,7 +13,7 @@ import psycopg
 from threefold.drill.copy import first_line
 from threefold.drill.costs import cost_of
 from threefold.drill.criteria import concluded
-from threefold.drill.preparation import NoRoom
+from threefold.drill.preparation import ROOM_HINT, NoRoom, until_disk_is_low
 from threefold.drill.result import Criteria, DrillResult, Estimate, Failure, Outcome
 from threefold.drill.setup import DrillSetup
 from threefold.drill.step_log import StepLog
@@ -92,14 +92,17 @@ class Drill:
     async def _supervised(self) -> tuple[Outcome, Failure | None]:
         work = asyncio.create_task(self._steps.run())
         disaster = asyncio.create_task(self._setup.watch.wait())
+        low_disk = asyncio.create_task(self._low_disk())
         try:
-            ends: set[asyncio.Future[Any]] = {work, disaster, self._interrupted}
+            ends: set[asyncio.Future[Any]] = {work, disaster, low_disk, self._interrupted}
             await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
             step = self._steps.current
             if disaster.done():
                 return "stopped", Failure(step, disaster.result(), _AFTERWARDS)
             if self._interrupted.done():  # also if the signal has made a step fail
                 return "failed", Failure(step, self._interrupted.result(), "run the drill again")
+            if not work.done():
+                return "failed", Failure(step, low_disk.result(), ROOM_HINT)
             error = work.exception()
             if isinstance(error, NoRoom):
                 raise error
@@ -108,9 +111,13 @@ class Drill:
             # This blocks the loop on purpose: a step must not start another process in the meantime. Threads that wait
             # for a process end with it.
             self._setup.workspace.end_processes()
-            work.cancel()
-            disaster.cancel()
-            await asyncio.gather(work, disaster, return_exceptions=True)
+            for task in (work, disaster, low_disk):
+                task.cancel()
+            await asyncio.gather(work, disaster, low_disk, return_exceptions=True)
+
+    async def _low_disk(self) -> str:
+        await self._steps.has_room.wait()  # a disk that is too full from the start refuses the drill
+        return await until_disk_is_low(self._setup.workspace.path, self._setup.clock)
 
     def _record(self) -> None:
         if self._recording:

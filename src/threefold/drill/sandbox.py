@@ -5,7 +5,10 @@ seldom allow it. PostgreSQL only accepts connections, so the seccomp filter can 
 denies the ways to send without connect(): datagram sockets, all sockets but Unix ones, and io_uring. Landlock limits
 writes to the drill's folder, which keeps a trigger away from production's files and from a mail spool.
 
-The functions that `for_server` and `for_client` return run between fork and exec, so they take no locks.
+The application's command has to connect to the copy. Landlock limits its TCP connections to a list of ports, and a
+second filter denies it all other sockets.
+
+The functions that the methods `for_...` return run between fork and exec, so they take no locks.
 """
 
 from __future__ import annotations
@@ -19,22 +22,41 @@ import socket
 import struct
 import subprocess
 import sys
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
-# By machine: the audit architecture, and the numbers of socket, socketpair and connect.
-_MACHINES: Final = {"x86_64": (0xC000003E, 41, 53, 42), "aarch64": (0xC00000B7, 198, 199, 203)}
+
+class _Calls(NamedTuple):
+    """The audit architecture of a machine, and its numbers of system calls."""
+
+    architecture: int
+    socket: int
+    socketpair: int
+    connect: int
+    sendto: int
+    sendmsg: int
+    sendmmsg: int
+
+
+_Line = tuple[int, int, str | None, str | None]  # operation, operand, label if true, label if false; None: next line
+_MACHINES: Final = {
+    "x86_64": _Calls(0xC000003E, 41, 53, 42, 44, 46, 307),
+    "aarch64": _Calls(0xC00000B7, 198, 199, 203, 206, 211, 269),
+}
 _IO_URING_SETUP, _CREATE_RULESET, _ADD_RULE, _RESTRICT_SELF = 425, 444, 445, 446  # the same on all machines
 _X32_CALLS: Final = 0x40000000
 # linux/prctl.h, linux/seccomp.h, linux/filter.h
 _SET_PDEATHSIG, _SET_SECCOMP, _SET_NO_NEW_PRIVS, _MODE_FILTER = 1, 22, 38, 2
-_LOAD, _AND, _IF_EQUAL, _IF_AT_LEAST, _RETURN = 0x20, 0x54, 0x15, 0x35, 0x06
+_LOAD, _AND, _IF_EQUAL, _IF_AT_LEAST, _IF_ANY_BIT, _RETURN = 0x20, 0x54, 0x15, 0x35, 0x45, 0x06
 _ALLOW, _DENY = 0x7FFF0000, 0x00050000 | errno.EPERM
-_NUMBER, _ARCHITECTURE, _DOMAIN, _TYPE = 0, 4, 16, 24  # offsets in seccomp_data
+_NUMBER, _ARCHITECTURE, _ARGUMENTS = 0, 4, (16, 24, 32, 40)  # offsets in seccomp_data
+_LOAD_TYPE: Final = ((_LOAD, _ARGUMENTS[1], None, None), (_AND, 0xF, None, None))  # of a socket, without its flags
+_AF_NETLINK, _MSG_FASTOPEN = 16, 0x20000000
 # linux/landlock.h. `_CHANGES`: write, remove, make, refer.
 _WRITE_FILE, _CHANGES, _TRUNCATE, _CONNECT_TCP = 1 << 1, 0b11_1111_1111_0010, 1 << 14, 1 << 1
+_PATH_RULE, _PORT_RULE = 1, 2
 _WITH_REFER, _WITH_TRUNCATE, _WITH_NETWORK = 2, 3, 4  # versions of its interface
 
 
@@ -60,21 +82,33 @@ class Sandbox:
     def limits_tcp(self) -> bool:
         return self.landlock >= _WITH_NETWORK
 
+    @property
+    def limits_commands(self) -> bool:
+        return self.seccomp and self.limits_tcp
+
     def for_server(self, folder: Path) -> Callable[[], None]:
         """No connections, and writes only in ``folder``. PostgreSQL shuts down when this process ends."""
-        return self._restriction(folder, _filter() if self.seccomp else b"", signal.SIGQUIT)
+        return self._restriction(folder, _server_filter() if self.seccomp else b"", signal.SIGQUIT)
 
     def for_client(self, folder: Path) -> Callable[[], None]:
         """No TCP connections, and writes only in ``folder``."""
         return self._restriction(folder, b"", signal.SIGKILL)
 
-    def _restriction(self, folder: Path, instructions: bytes, at_parents_end: int) -> Callable[[], None]:
+    def for_command(self, ports: Collection[int]) -> Callable[[], None]:
+        """No connections but TCP to ``ports``, of any host. Only if `limits_commands`."""
+        return self._restriction(None, _command_filter(), signal.SIGKILL, ports)
+
+    def _restriction(
+        self, folder: Path | None, instructions: bytes, at_parents_end: int, ports: Collection[int] = ()
+    ) -> Callable[[], None]:
+        """``folder``: None leaves the files open."""
         if sys.platform != "linux":
             return lambda: None
         libc, parent = _libc(), os.getpid()
         prctl, syscall = libc.prctl, libc.syscall
         code = ctypes.create_string_buffer(instructions)
-        changes = _CHANGES | (_TRUNCATE if self.landlock >= _WITH_TRUNCATE else 0)
+        changes = _CHANGES | (_TRUNCATE if self.landlock >= _WITH_TRUNCATE else 0) if folder else 0
+        writable = ((folder, changes), (os.devnull, _WRITE_FILE)) if folder else ()
         handled = struct.pack("QQ", changes, _CONNECT_TCP) if self.limits_tcp else struct.pack("Q", changes)
 
         def restrict() -> None:
@@ -84,8 +118,11 @@ class Sandbox:
             _call(prctl, _SET_NO_NEW_PRIVS, 1, 0, 0, 0)
             if self.limits_writes:
                 rules = _call(syscall, _CREATE_RULESET, handled, len(handled), 0)
-                for path, rights in ((folder, changes), (os.devnull, _WRITE_FILE)):
-                    _call(syscall, _ADD_RULE, rules, 1, struct.pack("=Qi", rights, os.open(path, os.O_PATH)), 0)
+                for path, rights in writable:
+                    rule = struct.pack("=Qi", rights, os.open(path, os.O_PATH))
+                    _call(syscall, _ADD_RULE, rules, _PATH_RULE, rule, 0)
+                for port in ports:
+                    _call(syscall, _ADD_RULE, rules, _PORT_RULE, struct.pack("QQ", _CONNECT_TCP, port), 0)
                 _call(syscall, _RESTRICT_SELF, rules, 0)
             if instructions:
                 program = struct.pack("HP", len(instructions) // 8, ctypes.addressof(code))
@@ -113,30 +150,74 @@ def _works(sandbox: Sandbox) -> bool:
     return True
 
 
-def _filter() -> bytes:
-    """The BPF program. A line is (operation, operand, result if true, result if false); None: the next line."""
-    architecture, new_socket, socket_pair, connect = _MACHINES[platform.machine()]
-    lines: list[tuple[int, int, str | None, str | None]] = [
+def _server_filter() -> bytes:
+    calls = _MACHINES[platform.machine()]
+    return _assembled(
+        (_IF_EQUAL, calls.connect, "deny", None),
+        (_IF_EQUAL, calls.socket, "socket", None),
+        (_IF_EQUAL, calls.socketpair, "socket", "allow"),
+        "socket",
+        (_LOAD, _ARGUMENTS[0], None, None),
+        (_IF_EQUAL, socket.AF_UNIX, None, "deny"),
+        *_LOAD_TYPE,
+        (_IF_EQUAL, socket.SOCK_STREAM, "allow", "deny"),
+    )
+
+
+def _command_filter() -> bytes:
+    """Leaves only the connections that Landlock sees: TCP, opened with connect(). Netlink lists the interfaces."""
+    calls = _MACHINES[platform.machine()]
+    return _assembled(
+        (_IF_EQUAL, calls.sendto, "fourth", None),
+        (_IF_EQUAL, calls.sendmmsg, "fourth", None),
+        (_IF_EQUAL, calls.sendmsg, "third", None),
+        (_IF_EQUAL, calls.socketpair, "pair", None),
+        (_IF_EQUAL, calls.socket, None, "allow"),
+        (_LOAD, _ARGUMENTS[0], None, None),
+        (_IF_EQUAL, _AF_NETLINK, "allow", None),
+        (_IF_EQUAL, socket.AF_INET, "internet", None),
+        (_IF_EQUAL, socket.AF_INET6, "internet", "deny"),
+        "internet",
+        *_LOAD_TYPE,
+        (_IF_EQUAL, socket.SOCK_STREAM, None, "deny"),
+        (_LOAD, _ARGUMENTS[2], None, None),
+        (_IF_EQUAL, 0, "allow", None),
+        (_IF_EQUAL, socket.IPPROTO_TCP, "allow", "deny"),
+        "pair",  # one for datagrams can send to any Unix socket
+        *_LOAD_TYPE,
+        (_IF_EQUAL, socket.SOCK_STREAM, "allow", None),
+        (_IF_EQUAL, socket.SOCK_SEQPACKET, "allow", "deny"),
+        "third",
+        (_LOAD, _ARGUMENTS[2], None, None),
+        (_IF_ANY_BIT, _MSG_FASTOPEN, "deny", "allow"),
+        "fourth",
+        (_LOAD, _ARGUMENTS[3], None, None),
+        (_IF_ANY_BIT, _MSG_FASTOPEN, "deny", "allow"),
+    )
+
+
+def _assembled(*rules: _Line | str) -> bytes:
+    """The BPF program. The rules begin with the number of the call loaded. A text is the label of the next line."""
+    program: list[_Line | str] = [
         (_LOAD, _ARCHITECTURE, None, None),
-        (_IF_EQUAL, architecture, None, "deny"),
+        (_IF_EQUAL, _MACHINES[platform.machine()].architecture, None, "deny"),
         (_LOAD, _NUMBER, None, None),
         (_IF_AT_LEAST, _X32_CALLS, "deny", None),
-        (_IF_EQUAL, connect, "deny", None),
         (_IF_EQUAL, _IO_URING_SETUP, "deny", None),
-        (_IF_EQUAL, new_socket, "socket", None),
-        (_IF_EQUAL, socket_pair, "socket", "allow"),
+        *rules,
+        "allow",
+        (_RETURN, _ALLOW, None, None),
+        "deny",
+        (_RETURN, _DENY, None, None),
     ]
-    targets = {"socket": len(lines)}
-    lines += [
-        (_LOAD, _DOMAIN, None, None),
-        (_IF_EQUAL, socket.AF_UNIX, None, "deny"),
-        (_LOAD, _TYPE, None, None),
-        (_AND, 0xF, None, None),
-        (_IF_EQUAL, socket.SOCK_STREAM, "allow", "deny"),
-    ]
-    targets |= {"allow": len(lines), "deny": len(lines) + 1}
-    lines += [(_RETURN, _ALLOW, None, None), (_RETURN, _DENY, None, None)]
+    lines: list[_Line] = []
+    labels = {}
+    for each in program:
+        if isinstance(each, str):
+            labels[each] = len(lines)
+        else:
+            lines.append(each)
     return b"".join(
-        struct.pack("HBBI", operation, *(targets[to] - number - 1 if to else 0 for to in jumps), operand)
+        struct.pack("HBBI", operation, *(labels[to] - number - 1 if to else 0 for to in jumps), operand)
         for number, (operation, operand, *jumps) in enumerate(lines)
     )

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
@@ -50,6 +51,7 @@ class Steps:
         self.result = setup.terms.applied_to(result)
         self.current = "estimate"
         self.recovered: RecoveryResult | None = None
+        self.has_room = asyncio.Event()
         self._setup = setup
         self._log = log
         self._on_begin = on_begin
@@ -116,6 +118,7 @@ class Steps:
             for sentence in prepared.estimate.basis:
                 self._log.note(sentence)
             prepared.check_room(setup.workspace.path)
+        self.has_room.set()
         return prepared
 
     async def _recover(self, prepared: Preparation) -> RecoveryResult:
@@ -141,8 +144,7 @@ class Steps:
         copy = await Copy.take_over(server, self._setup.workspace)
         await isolation.disable_connections(copy, sandbox)
         found = isolation.described(sandbox, [*connections.disabled, *connections.named])
-        if self._setup.application.command or self._setup.application.url:
-            found = replace(found, not_covered=(*found.not_covered, application.COMMAND_LIMIT))
+        found = application.with_application(found, self._setup.application, sandbox)
         for name in found.disabled:
             self._log.note(f"disabled: {name}")
         proofs = await isolation.prove(copy, sandbox)
@@ -161,16 +163,19 @@ class Steps:
         elif setup.crm is not None:
             self._used(Check("The CRM", None, f"its database {setup.crm.database} is not on the protected server"))
         if wanted.command:
-            self._used(await application.check_command(copy, wanted, clock, self._log.record))
+            check = await application.check_command(copy, wanted, setup.sandbox, clock, self._log.record)
+            self._used(check, hint=wanted.command_hint(setup.sandbox))
+            if check.passed is None:
+                self._used(await application.check_owner(copy, wanted, clock))
         if not (crm or wanted.command or wanted.url):
             self._used(await application.check_owner(copy, wanted, clock), _NO_CHECK)
         self._add_phase("application", sum(each.seconds or 0.0 for each in self.result.application))
         self._add(recovery_seconds=round(sum(each.seconds for each in self.result.phases), 3))
 
-    def _used(self, *checks: Check) -> None:
+    def _used(self, *checks: Check, hint: str = application.HINT) -> None:
         timed = (replace(each, seconds=each.seconds and round(each.seconds, 3)) for each in checks)
         self._add(application=(*self.result.application, *timed))
-        self._require(checks, "the report has the output of the check")
+        self._require(checks, hint)
 
     async def _promote_source(self, copy: Copy) -> None:
         setup, point = self._setup, self.result.recovery_point

@@ -59,6 +59,8 @@ def create_paths(paths: dict[Path, bool], runtime: Runtime, account: Account) ->
                 path.mkdir(mode=0o700)
                 if runtime.targets_dir.is_relative_to(path):
                     path.chmod(0o755)
+                elif account.uid == 0:  # root starts the copy of a drill below it, as PostgreSQL's user
+                    path.chmod(0o711)
             else:
                 path.touch(mode=0o600, exist_ok=False)
             os.lchown(path, account.uid, account.gid)

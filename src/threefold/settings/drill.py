@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from datetime import date, timedelta
 from pathlib import Path
-from typing import Final
+from typing import Annotated, Final
 
 from pydantic import Field, model_validator
 
@@ -47,6 +47,15 @@ class DrillPlan(Section):
         description="The application check: a shell command that logs in to the copy, reads and writes, and exits "
         "with 0. It runs in the folder of the settings, and gets the copy in PGHOST, PGPORT, PGUSER, PGPASSWORD, "
         "PGDATABASE and DATABASE_URL.",
+    )
+    command_ports: tuple[Annotated[int, Field(ge=1, le=65535)], ...] = Field(
+        default=(),
+        description="Further TCP ports to which `command` may connect, such as that of a server that it starts.",
+    )
+    isolate_command: bool = Field(
+        default=True,
+        description="Deny `command` all connections except to the copy and to `command_ports`. Turn it off for a "
+        "command that needs Docker, sudo or DNS; it can then reach production, and the report says so.",
     )
     url: Address | None = Field(
         default=None,
