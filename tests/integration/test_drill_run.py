@@ -245,6 +245,31 @@ async def test_a_drill_ends_before_the_disk_is_full(here):
     assert (result["failure"]["step"], "full disk would harm" in result["failure"]["reason"]) == ("application", True)
 
 
+@pytest.mark.nightly
+async def test_without_a_sandbox_the_drill_says_so_and_leaves_productions_tablespaces_alone(here):
+    account = here.primary.server.account
+    for name in ("in_snapshot", "in_log"):
+        (here.home / name).mkdir()
+        os.chown(here.home / name, account.uid, account.gid)
+        await here.primary.sql(f"CREATE TABLESPACE {name} LOCATION '{here.home / name}'")
+        await here.primary.sql(f"CREATE TABLE {name} TABLESPACE {name} AS SELECT 1 AS n")
+        if name == "in_snapshot":
+            await here.done("snapshot")
+    await here.primary.sql("CHECKPOINT")
+
+    def files() -> dict[Path, bytes]:
+        return {each: each.read_bytes() for each in here.home.glob("in_*/**/*") if each.is_file()}
+
+    before = files()
+    configure(here, command(psql(here, "UPDATE in_snapshot SET n = 2", "UPDATE in_log SET n = 2", "CHECKPOINT")))
+    bare = "from threefold.drill.sandbox import Sandbox; Sandbox.of_this_machine = Sandbox"
+    result = await finished(begin(here, first=bare), 0)
+    assert_nothing_left(here)
+    assert files() == before != {}
+    assert [each["text"].partition(":")[0] for each in result["deviations"]] == ["The copy cannot connect"]
+    assert "this machine cannot restrict it" in result["isolation"]["not_covered"][-1]
+
+
 async def test_commits_after_the_replays_end_are_listed_as_lost(here, tmp_path):
     ((kept,),) = await here.primary.sql("SELECT pg_current_wal_insert_lsn()::text")
     for _ in range(3):

@@ -7,12 +7,14 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from threefold.drill.application import cause_in
 from threefold.drill.criteria import Terms, concluded, missed
 from threefold.drill.recovery_point import doubt_about
 from threefold.drill.result import Criteria, DrillResult, Participant, RecoveryPoint, Scope
 from threefold.kernel.lsn import Lsn
 from threefold.protect.beacon import LeaderStatus
 from threefold.protect.commit_wait import CommitReport, CommitWaitProblem, Effect
+from threefold.settings.drill import DrillPlan
 
 NOW = datetime(2027, 1, 1, tzinfo=UTC)
 BEGUN = DrillResult("id", "passed", "", "", Scope("crm"), Criteria("", ""))
@@ -27,6 +29,18 @@ PLAN = {
 }
 LEADER = LeaderStatus(1, "", "", "", 1, 1, NOW.isoformat(), "streaming", "", 1, 1, Lsn(0), Lsn(0), "sync", 0.0)
 LEADER = replace(LEADER, commits=CommitReport(answered_s=0.0))
+
+
+def test_an_objective_of_zero_needs_no_unit():
+    assert DrillPlan(name="shop", rpo="0").rpo == DrillPlan(name="shop", rpo=0).rpo == timedelta(0)
+
+
+@pytest.mark.parametrize(
+    ("output", "cause"),
+    [("ERROR:  no table\nLINE 1: TABLE t\n   ^", "ERROR:  no table"), ("one\ntwo\n---", "two"), ("", "")],
+)
+def test_the_reason_of_a_failed_command_is_its_error_line(output, cause):
+    assert cause_in(output) == cause
 
 
 def test_the_crms_plan_fills_only_what_the_settings_leave_open():

@@ -7,6 +7,7 @@ import signal
 from collections.abc import Iterator
 from contextlib import AsyncExitStack, contextmanager
 from dataclasses import asdict
+from functools import partial
 from typing import Annotated, Final
 
 import typer
@@ -21,6 +22,7 @@ from threefold.cli.common import ask_opener, execute
 from threefold.cli.cost import prices_of
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.output import Output
+from threefold.cli.progress import BarProgress
 from threefold.drill import machine
 from threefold.drill.reports.archive import Kept
 from threefold.drill.result import DrillResult, Estimate
@@ -110,7 +112,8 @@ async def _estimate(setup: DrillSetup, output: Output) -> None:
 
 async def _drill(parts: Components, setup: DrillSetup, output: Output) -> None:
     archive, progress = archive_of(parts), output.progress()
-    drill = Drill(setup, progress, lambda estimate: progress.note(_needs(estimate)))
+    show_failure = partial(progress.close, failed=True) if isinstance(progress, BarProgress) else lambda: None
+    drill = Drill(setup, progress, lambda estimate: progress.note(_needs(estimate)), show_failure)
     with _interruptible(drill):
         if killed := await drill.left_over():
             report = await archive.keep(killed)

@@ -45,7 +45,7 @@ def schedule(
     given: KeyOptions,
     every: Annotated[
         str | None,
-        typer.Option(help="Set the interval: a duration such as 90d, or monthly, quarterly, yearly.", metavar="TIME"),
+        typer.Option(help='Set the interval: 90d, monthly, quarterly, "6 months" or yearly.', metavar="TIME"),
     ] = None,
     next_due: Annotated[
         str | None,
@@ -83,7 +83,9 @@ def _interval(text: str) -> str:
     except ValueError as error:
         raise BadInput(f"invalid interval: {error}", hint="for example: --every 90d, or --every quarterly") from None
     if interval < timedelta(days=1):
-        raise BadInput(f"the interval {text!r} is shorter than a day", hint="m means minutes; write 6 months as 182d")
+        raise BadInput(
+            f"the interval {text!r} is shorter than a day", hint='m means minutes; write months as "3 months" or 91d'
+        )
     return f"{interval.total_seconds():.0f}s" if interval % timedelta(days=1) else f"{interval.days}d"
 
 
@@ -95,8 +97,9 @@ def _day(text: str) -> date | None:
         return today + timedelta(days=plain == "tomorrow")
     try:
         day = read_moment(text, default_zone=UTC).date()
-    except BadInput as error:
-        raise BadInput(f"invalid day for --next: {error.message}", hint=f"write it like {today}") from None
+    except BadInput:
+        hint = f"write year, month and day, like {today}"
+        raise BadInput(f"invalid or ambiguous day for --next: {text!r}", hint=hint) from None
     if not today <= day <= today + timedelta(days=3660):
         raise BadInput(
             f"{day} is {'in the past' if day < today else 'more than ten years away'}", hint="check the year"
@@ -143,6 +146,7 @@ def _facts(settings: Settings, config: Path, history: History) -> dict[str, Any]
         "last_passed": history.passed and history.passed.began_at,
         "next_due": day_of(due.next_due),
         "due": due.run,
+        "failed": history.failed is not None,
         "text": due.text,
         "alert_from": overdue_at and day_of(overdue_at),
         "timer": next((unit.name for unit in timers if unit.system == settings.system.name), None),
@@ -159,7 +163,7 @@ def _lines(settings: Settings, config: Path, facts: dict[str, Any]) -> Iterator[
         alert = f"{alert if max_age else 'never'}, set by [alerts] max_drill_age"
     yield f"Interval:      {interval}"
     yield f"Last passed:   {(facts['last_passed'] or 'never')[:10]}"
-    yield f"Next due:      {facts['next_due']}"
+    yield f"Next due:      {facts['next_due']}{'; a failed drill is repeated earlier' * facts['failed']}"
     yield f"Overdue alert: {alert}"
     yield ""
     yield facts["text"]

@@ -7,6 +7,7 @@ logins at its port and the transactions that committed a write in the copy, wher
 from __future__ import annotations
 
 import asyncio
+import re
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -27,6 +28,7 @@ _URL: Final = "The test instance logs in, reads and writes"
 _WITHOUT_COPY_S: Final = 5.0
 _RECONNECT_S: Final = 30.0  # for a pool that has just failed to connect
 _RETRY_S: Final = 1.0
+_CAUSE_LINES: Final = 20
 _READABLE: Final = """\
 SELECT c.oid::regclass::text FROM pg_class c WHERE relkind = 'r' AND has_table_privilege(c.oid, 'SELECT')
 AND has_schema_privilege(relnamespace, 'USAGE') ORDER BY c.oid < 16384, relpages DESC LIMIT 1"""
@@ -34,11 +36,11 @@ AND has_schema_privilege(relnamespace, 'USAGE') ORDER BY c.oid < 16384, relpages
 _COMMITTED: Final = """\
 SELECT count(*) FROM generate_series(%s::bigint, pg_snapshot_xmax(pg_current_snapshot())::text::bigint - 1) AS id
 WHERE id %% 4294967296 >= 3 AND pg_xact_status(id::text::xid8) = 'committed'"""
+HINT: Final = "see the check's output in the report's appendix"
 _ISOLATED_HINT: Final = (
-    "the report has the command's output. It can connect only to the copy; for more, set `command_ports` or "
-    "`isolate_command` in [[drill.plan]]"
+    f"{HINT}. The command can connect only to the copy; if it needs more, set `command_ports` or `isolate_command` in "
+    "[[drill.plan]]"
 )
-HINT: Final = "the report has the output of the check"
 
 
 @dataclass(frozen=True, slots=True)
@@ -101,8 +103,8 @@ async def check_command(
         say(output)
     if code != 0:
         ended = f"did not end within {wanted.timeout_s:g} s" if code is None else f"ended with exit code {code}"
-        last_line = f": {output.splitlines()[-1].strip()[:300]}" if output else ""
-        return Check(_COMMAND, passed=False, detail=f"the command {ended}{last_line}", seconds=seconds)
+        detail = ": ".join(filter(None, (f"the command {ended}", cause_in(output))))
+        return Check(_COMMAND, passed=False, detail=detail, seconds=seconds)
     if not relay.logins:
         detail = "the command succeeded, but never logged in to the copy; it has to use PGHOST and PGPORT"
         return Check(_COMMAND, passed=False, detail=detail, seconds=seconds)
@@ -110,6 +112,13 @@ async def check_command(
     if not writes:
         return Check(_COMMAND, None, "the command logged in to the copy and succeeded, but committed no write", seconds)
     return Check(_COMMAND, passed=True, detail=f"exit code 0; {_use(relay.logins, writes)}", seconds=seconds)
+
+
+def cause_in(output: str) -> str:
+    """The last line that names an error, else the last one with a letter. psql ends with a hint or a caret."""
+    lines = [line.strip() for line in output.splitlines()[-_CAUSE_LINES:] if any(map(str.isalpha, line))]
+    errors = [line for line in lines if re.search(r"error|fatal|exception", line, re.IGNORECASE)]
+    return (errors or lines or [""])[-1][:300]
 
 
 def _variables(login: Login, port: int) -> dict[str, str]:

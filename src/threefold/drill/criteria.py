@@ -85,7 +85,7 @@ def objectives_of(result: DrillResult) -> tuple[Objective, Objective]:
         "not reached" if took is None else _seconds(took),
         None if rto is None or took is None else took <= rto,
     )
-    point, target = result.recovery_point, f"at most {_seconds(rpo)}" if rpo else "none"
+    point, target = result.recovery_point, f"at most {_seconds(rpo)}" if rpo else "no loss"
     if point is None or point.lost_seconds is None:
         found = "not reached" if point is None else "unknown"
         return time, Objective(RPO, target, found, False if point and point.lost and not rpo else None)

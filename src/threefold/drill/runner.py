@@ -28,12 +28,18 @@ _AFTERWARDS = "see `threefold status`; run the drill again when the system is pr
 class Drill:
     """One drill. For `left_over` and `run`, the caller has claimed the workspace."""
 
-    def __init__(self, setup: DrillSetup, progress: Progress, announce: Callable[[Estimate], None]) -> None:
+    def __init__(
+        self,
+        setup: DrillSetup,
+        progress: Progress,
+        announce: Callable[[Estimate], None],
+        show_failure: Callable[[], None] = lambda: None,
+    ) -> None:
         now = setup.clock.now()
         at = now.isoformat(timespec="seconds")
         name = f"{now:%Y%m%dT%H%M%SZ}-{setup.clock.new_id()[:4]}"
         self._setup = setup
-        self._log = StepLog(progress, setup.clock)
+        self._log = StepLog(progress, setup.clock, show_failure)
         self._recording = False
         self._interrupted: asyncio.Future[str] = asyncio.get_running_loop().create_future()
         begun = DrillResult(name, "failed", at, at, setup.scope, Criteria("", at))

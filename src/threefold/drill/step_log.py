@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from hashlib import sha256
 from typing import Final
@@ -35,10 +36,11 @@ class _Current:
 class StepLog:
     """A `Progress`. Its `step` is a part of the drill's step that `begin` has started."""
 
-    def __init__(self, shown: Progress, clock: Clock) -> None:
+    def __init__(self, shown: Progress, clock: Clock, show_failure: Callable[[], None]) -> None:
         self.steps: list[Step] = []
         self.advance = shown.advance
         self._shown = shown
+        self._show_failure = show_failure
         self._clock = clock
         self._current: _Current | None = None
 
@@ -50,6 +52,8 @@ class StepLog:
     def end(self, outcome: StepOutcome) -> None:
         self.steps += self.unfinished(outcome)
         self._current = None
+        if outcome != "passed":
+            self._show_failure()
 
     def unfinished(self, outcome: StepOutcome) -> list[Step]:
         """The current step, as if it ended now."""

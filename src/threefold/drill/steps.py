@@ -77,8 +77,6 @@ class Steps:
                 self._log.note(note)
         with self._step("integrity"):
             self._add(integrity=await check_integrity(copy, self._log))
-            for table in self.result.integrity.tables:
-                self._log.record(f"{table.database} {table.table} {table.rows} {table.checksum}")
             self._require(
                 self.result.integrity.checks,
                 "check the same in production; `threefold verify --deep` checks the stores",
@@ -93,7 +91,7 @@ class Steps:
             for each in objectives_of(self.result):
                 self._log.note(f"{each.name}: {each.result}; objective: {each.target}")
             if reasons := missed(self.result):
-                raise ThreefoldError(reasons[0], hint="the report has the time of each phase, and the lost commits")
+                raise ThreefoldError(reasons[0], hint="see the phases and the lost commits in part 5 of the report")
 
     async def estimate(self) -> Preparation:
         """The first step. Raises NoRoom."""

@@ -37,6 +37,8 @@ def duration(text: object) -> timedelta:
     if isinstance(text, timedelta):
         return min(text, LONGEST)
     plain = plain_blanks(str(text)).strip()
+    if plain == "0":
+        return timedelta(0)
     parts = _DURATION_PART.findall(plain)
     if not parts or _DURATION_PART.sub("", plain) or any(unit.lower() not in _UNITS for _, unit in parts):
         raise ValueError(

@@ -16,6 +16,7 @@ _MAX_ROWS: Final = 200
 _MAX_WRITES: Final = 10
 _MAX_OUTPUT_CHARACTERS: Final = 2000
 _NOT_REACHED: Final = "Not checked: the drill ended before this step."
+_REPEATED: Final = ". The schedule repeats a failed drill within a week, until one passes."
 _BLANK: Final = "\n\n\u00a0"  # room for handwriting
 
 
@@ -58,14 +59,14 @@ def report_document(result: DrillResult, position: Position) -> Document:
 
 
 def _result(result: DrillResult) -> Iterator[Block]:
-    failure, point = result.failure, result.recovery_point
+    failure, point, rto = result.failure, result.recovery_point, result.criteria.rto_seconds
     titles = {step.name: step.title for step in result.steps}
     yield _facts(
         ("Outcome", result.outcome),
         ("At step", titles.get(failure.step, failure.step) if failure else ""),
         ("Reason", failure.reason if failure else ""),
         ("What to do", failure.hint if failure else ""),
-        ("Recovery time", seconds(result.recovery_seconds)),
+        ("Recovery time", seconds(result.recovery_seconds) + (f" (objective: at most {seconds(rto)})" if rto else "")),
         ("Lost writes", number(point.lost_count if point else None)),
         ("Deviations", str(len(result.deviations))),
     )
@@ -86,8 +87,8 @@ def _scope(result: DrillResult) -> Iterator[Block]:
         ("Threefold", scope.threefold),
         ("Drill plan", scope.plan),
         ("Recovery plan version", scope.plan_version or "not stated"),
-        ("Approved by", approval or "not stated"),
-        ("Next drill due", scope.next_due),
+        ("Plan approved by", approval or "not stated"),
+        ("Next drill due", scope.next_due + (_REPEATED if result.outcome == "failed" else "")),
     )
 
 
@@ -279,4 +280,5 @@ def _shortened(text: str) -> str:
     if len(text) <= _MAX_OUTPUT_CHARACTERS:
         return text
     half = _MAX_OUTPUT_CHARACTERS // 2
-    return f"{text[:half]}\n[shortened: report.json has the whole text]\n{text[-half:]}"
+    head, tail = text[:half].rsplit("\n", 1)[0], text[-half:].split("\n", 1)[-1]
+    return f"{head}\n[shortened: report.json has the whole text]\n{tail}"
