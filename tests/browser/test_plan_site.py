@@ -40,7 +40,7 @@ async def test_the_board_leads_an_incident_without_the_database(browser: Browser
                 await expect(page.locator("#timeline")).to_contain_text("Decision: We work from the second site.")
                 await page.locator("#caller").press("Enter")
                 await member.press("Switch to the second centre")
-                await expect(page.locator("#timeline")).to_contain_text("Calls go to the second centre.")
+                await expect(page.locator("#timeline")).to_contain_text("calls go to the second centre.")
                 assert [(each["to"], each["by"]) for each in hook.accepted] == [("second", "Zoë (plan pages)")]
                 await check("incident")
 

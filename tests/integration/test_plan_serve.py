@@ -231,3 +231,30 @@ async def test_access_needs_the_current_link_and_tls_and_incidents_need_no_crm(t
         here.config.write_text(here.config.read_text() + calls_section(f"http://127.0.0.1:{free_port()}"))
         await new.status(lambda status: status["calls"])  # the settings are reloaded
         assert "could not be moved" in (await new.post(f"/incidents/{incident}/calls", to="second")).words
+
+
+@pytest.mark.nightly
+async def test_the_server_behind_a_proxy_follows_the_replacement_of_a_store() -> None:
+    async with site() as here:
+        more = '[plan]\nbehind_proxy = true\npublic_url = "https://plan.example.com"\n'
+        here.configure(more=more)
+        protect = await here.protect()
+        await here.done("snapshot")
+        port = (await here.add_store("S4")).port  # its credentials must be in the server's environment
+        pages = await serve(here)
+        assert (await pages.get(Host="plan.example.com", Origin="https://plan.example.com")).status == 200
+        assert (await pages.get(Host="plan.example.com", Origin="https://other.example")).status == 403
+        incident = await pages.open_incident()
+
+        protect.signal(signal.SIGTERM)
+        await protect.ended()
+        here.ports["S4"] = port
+        new = f'url = "s3://crm-dr/threefold"\nendpoint = "http://127.0.0.1:{port}"\nreplaces = "S3"'
+        here.configure(stores={"S4": new}, more=more)
+        await here.protect()
+        await here.done("store", "replace", "S3")
+        for name in ("S1", "S3"):
+            here.stores[name].kill()
+        await pages.status(lambda status: status["stores_answering"] == ["S2", "S4"])
+        saved = await pages.post(f"/incidents/{incident}/entries", kind="note", text="On the new store.")
+        assert "Saved on two stores" in saved.words
