@@ -11,14 +11,14 @@ from threefold.crm.readiness.plan import entries, parts, scripts
 from threefold.crm.sql.database import Database
 
 _SCRIPTS = {
-    "en": "Hello {first_name}, about {issue}: {incident}. We will tell you more at {next_update}.",
+    "en": "Hello {first_name}, about {issue}: {incident}. We will tell {company} more at {next_update}.",
     "de": "Hallo {first_name} von {company}, zu {issue}: Mehr erfahren Sie {next_update}.",
 }
 
 
 async def write_plan(database: Database) -> None:
     """A board, objectives of 60 s and no loss, two seats, and for a lost site a step and scripts for calls."""
-    member = {"name": "Ida Lead", "role": "Incident lead", "phone": "+49 (0)30 123-4567", "substitute": "Sam Second"}
+    member = {"name": "Ida Lead", "role": "Incident lead", "phone": "+49 (0)30 123-4567 x8", "substitute": "Sam Second"}
     async with database.write(SYSTEM) as tx:
         await entries.add(tx, parts.BOARD, member | {"substitute_phone": "+49 170 7654321"})
         await entries.add(tx, parts.PRIORITIES, {"name": "The CRM", "rto_seconds": 60, "rpo_seconds": 0})

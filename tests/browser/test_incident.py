@@ -105,6 +105,17 @@ async def answer_with_scripts(emil: Person) -> None:
     await emil.check_layout("incident-beside-an-issue")
     await page.goto("/call")
     await expect(page.get_by_text("Hello [first name], about [issue]: Power failure.")).to_be_visible()
+    await page.get_by_label("Who is calling?").fill("030 555")
+    await page.get_by_label("Company").fill("Newco")
+    await expect(page.get_by_text("We will tell Newco more")).to_be_visible()
+    await page.get_by_label("Subject").fill("No delivery")
+    await page.get_by_role("button", name="Add to the call's text").first.click()
+    asked = []
+    page.once("dialog", lambda dialog: (asked.append(dialog.message), dialog.dismiss())[1])
+    await emil.press("Save call")
+    assert asked == ["The text still has the gap [first name]. Go on anyway?"]
+    await expect(page.get_by_label("What the caller said")).to_be_focused()
+    await page.get_by_label("What the caller said").clear()
     await page.get_by_label("Who is calling?").fill("Anna")
     await page.get_by_text("Anna Berg").click()
     await page.get_by_text("Rechnung 7").click()

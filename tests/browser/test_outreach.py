@@ -89,6 +89,7 @@ async def test_an_employee_tells_customers_in_waves_and_one_opts_out(browser: Br
             async with crm.person(browser) as maria:
                 await maria.page.goto(links[0])
                 await maria.check_layout("outreach-opt-out")
+                assert await crm.cluster.sql("SELECT count(*) FROM crm.contacts WHERE do_not_contact") == [(1,)]
                 await maria.press("Opt out")
                 await maria.sees_heading("You have opted out")
                 assert maria.console_errors() == []

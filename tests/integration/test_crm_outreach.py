@@ -167,7 +167,7 @@ async def test_waves_go_by_priority_in_the_customers_language(desk: Desk, inbox,
     await desk.crm.create("queries", contact_id=urgent["id"], subject="<b>{name}</b>", priority=1)
     script = await approved_script(desk, "en", "Notice", "Dear {name} of {company}: {issue}. Next: {next_update}")
     await approved_script(desk, "de", "Hinweis", "Hallo {first_name}, {incident}.")
-    assert "Notice (en, approved version 1)" in text_of(await desk.get())
+    assert " selected>Notice (en, approved version 1)" in (await desk.get()).body.decode()
     assert "no future time" in text_of(await desk.post("/messages", script=script))
     await desk.sql("UPDATE crm.incidents SET next_update_at = '2100-01-02 03:04Z'")
 
@@ -267,6 +267,10 @@ async def test_double_clicks_a_wider_scope_and_an_all_clear(desk: Desk, inbox, s
     async with desk.crm.database.write(SYSTEM) as tx:
         with pytest.raises(Conflict, match="still being sent"):
             await closing.resolve(tx, desk.incident)
+        await closing.resolve(tx, desk.incident, anyway=True)
+        await tx.connection.execute("UPDATE crm.incidents SET causes = 'A cable'")
+        with pytest.raises(Conflict, match="still being sent"):
+            await closing.complete_review(tx, desk.incident)
     async with sending():
         await desk.reaches("done")
         await desk.start(number=1)
@@ -284,8 +288,8 @@ async def test_double_clicks_a_wider_scope_and_an_all_clear(desk: Desk, inbox, s
     async with desk.crm.database.read() as connection:
         figures, section = [await read(connection, desk.incident) for read in (summary.figures, summary.section)]
         assert await closing.warnings(connection, desk.incident) == []
-    assert (figures["sent"], figures["sending"]) == (4, False)
-    assert figures["first_sent_at"] < figures["last_sent_at"]
+    assert (figures["sent"], figures["customers"], figures["sending"]) == (4, 2, False)
+    assert figures["first_sent_at"] < figures["last_told_at"] < figures["last_sent_at"]
     assert "1. Notice: Power failure" in repr(section)
     assert not re.search("Ann|example.com", repr(section))
 
@@ -473,9 +477,10 @@ async def test_refusals(desk: Desk) -> None:
     await desk.sql("UPDATE crm.mail_server SET configured = false")
     with pytest.raises(Conflict, match="no mail server"):
         await desk.start()
-    await desk.sql("UPDATE crm.incidents SET exercise = true")
-    with pytest.raises(Conflict, match="exercise"):
-        await desk.start()
+    for change, words in (("state = 'reviewed'", "review is complete"), ("exercise = true", "exercise")):
+        await desk.sql(f"UPDATE crm.incidents SET {change}")
+        with pytest.raises(Conflict, match=words):
+            await desk.start()
     async with world(desk.crm.database, customer(contact["id"])) as pages:
         outside = replace(desk, pages=pages)
         for path in ("", "/progress", "/counts", "/messages/1", "/messages/1/recipients.csv"):

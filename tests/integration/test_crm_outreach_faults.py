@@ -19,13 +19,25 @@ from tests.ports import free_port
 from tests.smtp_server import smtp_server
 
 from threefold.connectivity.background import running_tasks
-from threefold.crm.readiness.outreach import waves
+from threefold.crm.mail_out import rules
+from threefold.crm.model.actor import SYSTEM
+from threefold.crm.readiness.outreach import audience, messages, waves
 from threefold.crm.sql.database import Database
 from threefold.crm.sql.migrate import migrate
 from threefold.kernel.clock import SystemClock
 
 pytestmark = pytest.mark.long
 CUSTOMERS = 24
+ANSWERS_WITH_STATISTICS = """
+    ALTER TABLE crm.outgoing_mail SET (autovacuum_enabled = off);
+    INSERT INTO crm.outgoing_mail (id, purpose, to_address, subject, body, state, expires_at)
+    SELECT gen_random_uuid(), 'answer', n, '', '', 'sent', now() FROM generate_series(1, 30000) n;
+    ANALYZE crm.outgoing_mail"""
+SENT_WITHOUT_STATISTICS = f"""
+    UPDATE crm.outreach_recipients SET left_out = '{rules.SAME_ADDRESS}' WHERE contact_id::text > 'f';
+    WITH r AS (UPDATE crm.outreach_recipients SET mail_id = gen_random_uuid() WHERE contact_id::text < '1' RETURNING *)
+    INSERT INTO crm.outgoing_mail (id, purpose, to_address, subject, body, state, expires_at, outreach_id)
+    SELECT mail_id, 'outreach', contact_id, '', '', 'sent', now(), message_id FROM r"""
 
 
 def kill(process: Forked) -> None:
@@ -103,6 +115,7 @@ async def test_100000_contacts_take_seconds_and_little_memory() -> None:
     async with crm() as env, outreach_desk(env) as desk:
         for _ in range(10):
             await desk.crowd(10_000)
+        await desk.sql(ANSWERS_WITH_STATISTICS)
         await desk.get()
         await desk.post("/preview", **TEXT)
         took = {}
@@ -123,6 +136,11 @@ async def test_100000_contacts_take_seconds_and_little_memory() -> None:
         assert "Waiting 100,000" in text_of(await timed("tab", desk.get()))
         await timed("recipients", desk.get("/messages/1"))
         assert (await timed("export", desk.get("/messages/1/recipients.csv"))).body.count(b"\n") == 100_001
+        await desk.sql(SENT_WITHOUT_STATISTICS)
+        await timed("failed", desk.get("/messages/1?state=failed"))
+        async with env.database.write(SYSTEM) as tx:
+            (message,) = await messages.of_incident(tx.connection, desk.incident)
+            await timed("replacing", audience.replace_lost_recipients(tx, message["id"]))
     print(took, peak)
     assert peak < 5 * 2**20
-    assert max(took[name] for name in ("preview", "start", "tab", "recipients")) < 10, took
+    assert max(took[name] for name in ("preview", "start", "tab", "recipients", "failed", "replacing")) < 10, took

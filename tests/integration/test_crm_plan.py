@@ -83,7 +83,7 @@ async def test_staff_read_administrators_change_and_customers_find_nothing(offic
 
 
 async def test_values_are_read_as_people_write_them(office: Office) -> None:
-    office.add("board", name=" Grace ", phone="tel: +49 (0)30 1234-5 ext. 7", email="Grace <GRACE@Example.com>")
+    office.add("board", name=" Grace ", phone="tel: +49 (0)30 1234-\u0665 ext. 7", email="Grace <GRACE@Example.com>")
     office.add("priorities", name="Telephone", rto_seconds="5 min")
     office.add("priorities", name="CRM", rto_seconds="1,5 hours", rpo_seconds="none", drilled="true")
     office.add("agreements", **AGREEMENT, ends_on="31 December 2099")

@@ -72,6 +72,7 @@ async def test_seat_works_only_between_unlock_and_resolution(office: Office) -> 
     case = f"/api/v1/queries/{question['id']}"
     assert change(office.ada, case, assignee_id=user).status == 200
     assert agent.post(f"{case}/answers", {"body": "It is on its way."}).status == 201
+    assert await office.sql("SELECT author FROM crm.outgoing_mail WHERE purpose = 'answer'") == [("",)]
     assert [agent.get(path).status for path in ("/queue", "/plan", "/admin")] == [200, 200, 403]
     assert await office.sql(f"SELECT count(*) FROM crm.outgoing_mail WHERE to_address = '{email}'") == [(0,)]
     assert office.send(f"{incident}/entries", agent, kind="note", text="Many calls about orders").status == 200

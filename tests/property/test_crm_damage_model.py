@@ -108,6 +108,7 @@ def test_values_are_read_as_people_type_them(name: str, texts: tuple[str, ...], 
     [
         {"lost_share": "€ 20"},
         {"lost_share": "-1"},
+        {"lost_share": "0.1"},
         {"working_day": "25"},
         {"hourly_cost": "1,250"},
         {"hourly_cost": "9" * 50},

@@ -205,6 +205,7 @@ def application(
                 "erase": partial(erasure.erase, ledger=ledger_of(settings), hooks=(edge_erasure.erase_from_edge,)),
                 "run_import": partial(imports.run_in_own_transaction, database, clock),
                 "opt_out": partial(opt_out.by_link, database, lambda: not read_only and accepts_changes(database)),
+                "mail_sender": crm.mail.name or crm.mail.address,
                 "webhooks_private": crm.webhooks_to_private,
                 "records": _records_client(settings),
             },

@@ -69,7 +69,7 @@ async def send_answer(tx: Tx, kind: str, case: Row, interaction: Row) -> None:
         (kind, case["id"]),
         case["contact_id"],
         interaction_id=interaction["id"],
-        author=tx.actor.name if tx.actor.user else "",
+        author=tx.actor.public_name,
     )
     await enqueue(tx, letter)
 

@@ -4,7 +4,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 from enum import StrEnum
+from typing import Final
 from uuid import UUID
+
+SEAT_NAME: Final = "Extra seat"  # followed by its number: the name of a login for a partner's agent
 
 
 class Role(StrEnum):
@@ -31,6 +34,11 @@ class Actor:
     @property
     def is_customer(self) -> bool:
         return self.role is Role.CUSTOMER
+
+    @property
+    def public_name(self) -> str:
+        """The name for an e-mail to a customer. Empty for the system, and for an extra seat that was not renamed."""
+        return "" if self.user is None or self.name.rstrip("0123456789 ") == SEAT_NAME else self.name
 
     @property
     def is_administrator(self) -> bool:

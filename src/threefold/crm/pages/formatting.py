@@ -10,6 +10,7 @@ from datetime import UTC, date, datetime
 from typing import Any, Final
 
 from threefold.crm.model.money import money
+from threefold.crm.model.phone_numbers import dialled
 from threefold.crm.model.record_types import PRIORITIES
 from threefold.webui.text import plural, sentence
 
@@ -97,6 +98,7 @@ FILTERS: Final[dict[str, Any]] = {
     "plain_time": plain_time,
     "tone": tone,
     "priority": priority,
+    "dialled": dialled,
     "initials": initials,
     "colour_of": colour_of,
     "plural": plural,

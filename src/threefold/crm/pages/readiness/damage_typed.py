@@ -96,7 +96,8 @@ def _value(assumption: Assumption, text: str, currency: str) -> Value:
 def _percent(text: str) -> int:
     with suppress(InvalidValue):
         written = read_amount(re.sub(r"(?i)^%|(%|per ?cent)$", "", text).strip())
-        if not written.currencies:
+        is_unclear = 0 < written.cents < 100 and not re.search(r"(?i)%|cent", text)  # 0.1 may mean 10%
+        if not written.currencies and not is_unclear:
             return written.cents
     raise InvalidValue("must be a percentage like 20% or 12.5%")
 

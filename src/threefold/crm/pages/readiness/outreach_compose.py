@@ -35,6 +35,7 @@ async def form_context(connection: Connection, incident: Row, sent: Mapping[str,
     """The context of the form without a preview. ``sent``: its fields."""
     earlier = await messages.of_incident(connection, incident["id"])
     scripts = await approved_scripts(connection, incident["scenario"], "mail")
+    scripts.sort(key=lambda each: texts.language_of(each["language"]) != "en")  # the first one is preselected
     return {
         "incident": incident,
         "sent": sent,

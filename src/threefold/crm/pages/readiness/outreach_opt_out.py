@@ -17,8 +17,8 @@ router = APIRouter(include_in_schema=False)
 
 
 @router.get(opt_out.PATH + "{token}")
-async def question(token: str) -> Response:
-    return _page(token, "question", 200) if opt_out.TOKEN.fullmatch(token) else _page(token, "unknown", 404)
+async def question(request: Request, token: str) -> Response:
+    return _page(request, token, *(("question", 200) if opt_out.TOKEN.fullmatch(token) else ("unknown", 404)))
 
 
 @router.post(opt_out.PATH + "{token}")
@@ -27,11 +27,12 @@ async def confirm(request: Request, token: str) -> Response:
         step, status = ("done", 200) if await request.app.state.opt_out(token) else ("unknown", 404)
     except Unavailable:
         step, status = "later", 503
-    return _page(token, step, 200 if request.headers.get("hx-request") else status)  # htmx shows no page of an error
+    is_htmx = request.headers.get("hx-request")  # htmx shows no page of an error
+    return _page(request, token, step, 200 if is_htmx else status)
 
 
-def _page(token: str, step: str, status: int) -> Response:
+def _page(request: Request, token: str, step: str, status: int) -> Response:
     body = ENVIRONMENT.get_template("readiness/outreach_opt_out.html").render(
-        site=ServingSite(), step=step, address=opt_out.PATH + token
+        site=ServingSite(), step=step, address=opt_out.PATH + token, sender=request.app.state.mail_sender
     )
     return HTMLResponse(body, status, {"Cache-Control": "no-store"})

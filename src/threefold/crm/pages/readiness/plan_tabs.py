@@ -7,7 +7,6 @@ from typing import Any, Final
 
 from fastapi import Request, Response
 
-from threefold.crm.model import phone_numbers
 from threefold.crm.pages.rendering import render
 from threefold.crm.readiness.plan import contents, history, objectives, parts, placeholders
 from threefold.crm.readiness.plan.scenarios import SCENARIOS
@@ -18,7 +17,6 @@ _COMMON: Final = {
     "SCENARIOS": SCENARIOS,
     "CHANNELS": parts.CHANNELS,
     "PLACEHOLDERS": placeholders.PLACEHOLDERS,
-    "dialled": phone_numbers.dialled,
     "span": objectives.span,
     "agreement_state": contents.agreement_state,
     "example": lambda text: placeholders.fill(text, placeholders.EXAMPLES),

@@ -4,6 +4,8 @@
   "use strict";
   const region = document.querySelector("[data-scripts]");
   if (!region) return;
+  const field = () => document.getElementById(region.dataset.into);
+  const GAP = /\[(name|first name|company|product|issue|incident|next update)\]/;
   const query = new URLSearchParams(region.dataset.scripts);
   let open = Boolean(document.querySelector("[data-incidents] a"));
   let incidents = null; // as the live stream last sent them
@@ -22,7 +24,19 @@
     failed = html === null;
     html = html?.trim() ?? ""; // after a failure the old text goes too: it may have the data of another caller
     if (html !== shown) region.innerHTML = shown = html; // rendered and escaped by this server
+    fillNewCaller();
   };
+
+  // The server does not know a new caller, so the name and the company come from the form.
+  const fillNewCaller = () => {
+    const typed = (name) => field()?.form.querySelector(`#call-new-fields:enabled [name=${name}]`)?.value.trim();
+    const values = { "[name]": typed("full_name"), "[company]": typed("company") };
+    for (const script of region.querySelectorAll("[data-text]")) {
+      script.dataset.text ||= script.textContent;
+      script.textContent = script.dataset.text.replace(/\[(name|company)\]/g, (gap) => values[gap] || gap);
+    }
+  };
+  document.addEventListener("input", ({ target }) => target.closest("#call-new-fields") && fillNewCaller());
 
   document.addEventListener("threefold:incidents", ({ detail }) => {
     const now = JSON.stringify(detail);
@@ -34,19 +48,32 @@
     const before = String(query);
     for (const [name, value] of Object.entries(detail)) query.set(name, value);
     if (String(query) !== before) load();
+    else fillNewCaller();
   });
 
   // The script is added to what the user has typed. A gap such as [name] is selected, so that typing fills it.
   region.addEventListener("click", ({ target }) => {
     const text = target.closest("[data-use]")?.closest(".incident-script").querySelector("[data-text]").textContent;
-    const field = document.getElementById(region.dataset.into);
-    if (!text || !field) return;
-    const before = field.value.trim() ? `${field.value.trimEnd()}\n\n` : "";
-    field.value = before + text;
-    field.dispatchEvent(new Event("input", { bubbles: true }));
-    field.focus();
-    const gap = /\[[a-z ]+\]/.exec(text);
-    if (gap) field.setSelectionRange(before.length + gap.index, before.length + gap.index + gap[0].length);
+    const input = field();
+    if (!text || !input) return;
+    input.value = (input.value.trim() ? `${input.value.trimEnd()}\n\n` : "") + text;
+    input.dispatchEvent(new Event("input", { bubbles: true }));
+    selectGap(input);
+  });
+
+  const selectGap = (input) => {
+    const gap = GAP.exec(input.value);
+    input.focus();
+    if (gap) input.setSelectionRange(gap.index, gap.index + gap[0].length);
+  };
+
+  // On the body: after the checks that capture the event, and before outbox-forms.js sends the form.
+  document.body.addEventListener("submit", (event) => {
+    const gap = shown && event.target === field()?.form && GAP.exec(field().value);
+    if (!gap || confirm(`The text still has the gap ${gap[0]}. Go on anyway?`)) return;
+    event.preventDefault();
+    event.stopPropagation();
+    selectGap(field());
   });
 
   query.set("zone", Intl.DateTimeFormat().resolvedOptions().timeZone || "");

@@ -56,5 +56,7 @@ async def complete_review(tx: Tx, incident_id: UUID) -> None:
         raise Conflict("the incident is still open", hint="resolve it first")
     if not incident["causes"].strip():
         raise Conflict("the review names no cause", hint="write the causes and save them")
+    if (await outreach.figures(tx.connection, incident["id"]))["sending"]:
+        raise Conflict("messages to customers are still being sent", hint="wait for their end, or stop them")
     await tables.set_state(tx, incident["id"], "reviewed", incident["resolved_at"])
     await tables.add_entry(tx, incident["id"], "reviewed", "The review is complete.")

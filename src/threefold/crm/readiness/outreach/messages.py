@@ -94,6 +94,8 @@ async def obstacle(connection: Connection, incident: Row, newest: Row | None) ->
     """Why no message can start now. ``newest``: the message before it."""
     if incident["exercise"]:
         return Conflict("this incident is an exercise, so customers get no e-mail", hint="send a test to yourself")
+    if incident["state"] == "reviewed":
+        return Conflict("the review is complete, so its figures must stay", hint="reopen the incident first")
     if incident["duplicate_of"]:
         return Conflict("this incident is a duplicate", hint="open the incident that it belongs to")
     if not (await overview.server_state(connection))["configured"]:

@@ -6,7 +6,6 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import AsyncIterator
 from dataclasses import dataclass, field
-from datetime import datetime
 from typing import Any, Final
 
 from threefold.crm.mail_out import rules
@@ -32,8 +31,6 @@ class Results:
     total: Counter[str] = field(default_factory=Counter)
     waves: dict[int, Counter[str]] = field(default_factory=dict)
     reasons: Counter[str] = field(default_factory=Counter)
-    first_sent_at: datetime | None = None
-    last_sent_at: datetime | None = None
 
     def add(self, row: Row) -> None:
         reached = row["state"] in {"sent", "answered"}
@@ -41,9 +38,6 @@ class Results:
             counter.update(dict.fromkeys([row["state"], "all", *["reached"] * reached], row["count"]))
         if row["state"] == "left_out":
             self.reasons[row["reason"]] += row["count"]
-        if reached and row["first"]:
-            self.first_sent_at = min(row["first"], self.first_sent_at or row["first"])
-            self.last_sent_at = max(row["last"], self.last_sent_at or row["last"])
 
 
 async def of_message(connection: Connection, message: Row, wave: int | None = None) -> Results:
@@ -101,8 +95,7 @@ _RECIPIENTS: Final = f"""
     WHERE r.message_id = %(message)s
 """
 _COUNTS: Final = f"""
-    SELECT wave, state, CASE WHEN state = 'left_out' THEN reason END AS reason, count(*),
-           min(sent_at) AS first, max(sent_at) AS last
+    SELECT wave, state, CASE WHEN state = 'left_out' THEN reason END AS reason, count(*)
     FROM ({_RECIPIENTS}) r WHERE %(wave)s::integer IS NULL OR wave = %(wave)s GROUP BY 1, 2, 3 ORDER BY 1, 2, 3
 """
 _LIST: Final = f"""

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from datetime import datetime
 from typing import Any, Final
 from uuid import UUID
 
 from threefold.crm.readiness.outreach import messages, results
+from threefold.crm.readiness.outreach.texts import Text
 from threefold.crm.request_context import Connection
 from threefold.printing.document import Section, Table
 
@@ -25,23 +25,28 @@ _COUNTS: Final = {
     "failed": "failed",
     "left_out": "left_out",
 }
+# A customer is told by the first message that reaches them, so an update or the all-clear does not move `last_told_at`.
+_TOLD: Final = """
+    SELECT count(*) AS customers, min(first) AS first_sent_at, max(first) AS last_told_at, max(last) AS last_sent_at
+    FROM (SELECT min(settled_at) AS first, max(settled_at) AS last FROM crm.outgoing_mail
+          WHERE outreach_id = ANY(%s::uuid[]) AND state = 'sent' GROUP BY contact_id) told
+"""
 
 
 async def figures(connection: Connection, incident_id: UUID) -> dict[str, Any]:
     """The sums over all messages, and each of the ``messages``, oldest first. ``sent`` includes ``answered``."""
     listed: list[dict[str, Any]] = []
-    times: list[datetime] = []
-    for message in reversed(await messages.of_incident(connection, incident_id)):
+    stored = await messages.of_incident(connection, incident_id)
+    for message in reversed(stored):
         found = await results.of_message(connection, message)
-        subject, _ = (await messages.wording_of(connection, message)).texts[0].filled(message["shared"])
+        subject, _ = Text(**message["texts"][0]).filled(message["shared"])
         counts = {name: found.total[key] for name, key in _COUNTS.items()}
         listed.append({"number": message["number"], "subject": subject, "state": message["state"], **counts})
-        times += filter(None, (found.first_sent_at, found.last_sent_at))
+    cursor = await connection.execute(_TOLD, [[each["id"] for each in stored]], prepare=False)
     return {
         "messages": listed,
         **{name: sum(each[name] for each in listed) for name in _COUNTS if name != "affected"},
-        "first_sent_at": min(times, default=None),
-        "last_sent_at": max(times, default=None),
+        **(await cursor.fetchall())[0],
         "sending": any(each["state"] in messages.UNFINISHED or each["waiting"] for each in listed),
     }
 

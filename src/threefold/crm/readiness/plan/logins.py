@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Final
 from uuid import UUID
 
-from threefold.crm.model.actor import Actor, Role
+from threefold.crm.model.actor import SEAT_NAME, Actor, Role
 from threefold.crm.model.errors import Conflict, Forbidden
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.notifications.event_types import EVENT_TYPES
@@ -27,7 +27,7 @@ MAILED_EVENTS: Final = [name for name, event in EVENT_TYPES.items() if event.def
 
 def login_of(number: int, user: UUID) -> tuple[str, str]:
     """The name and the address of a seat's login. A name under `.invalid` never exists (RFC 2606)."""
-    return f"Extra seat {number}", f"seat-{number}@{user.hex[-6:]}.invalid"
+    return f"{SEAT_NAME} {number}", f"seat-{number}@{user.hex[-6:]}.invalid"
 
 
 async def refuse_seat(connection: Connection, actor: Actor) -> None:

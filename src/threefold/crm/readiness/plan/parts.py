@@ -173,7 +173,8 @@ def _read(of: Field, text: str, writing: Writing) -> Any:
 
 
 def _read_phone(of: Field, text: str) -> str:
-    number: str = parse_text(replace(of, name="number"), written_values.read_phone(text))
+    plain = re.sub(r"\d", lambda digit: str(int(digit[0])), text)  # a telephone dials only ASCII digits
+    number: str = parse_text(replace(of, name="number"), written_values.read_phone(plain))
     if number and sum(map(str.isdigit, number)) < _MIN_PHONE_DIGITS:
         raise InvalidValue("must be a telephone number like +49 30 1234567")
     return number

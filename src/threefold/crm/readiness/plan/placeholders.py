@@ -23,7 +23,7 @@ EXAMPLES: Final = {
     "product": "Label printer",
     "issue": "Delivery is late",
     "incident": "Power failure at our main site",
-    "next_update": "14:30",
+    "next_update": "2026-12-24 14:30 CET",
 }
 _MAX_NAMED: Final = 5
 # Doubled braces are matched too, so that `{{name}}` is refused and does not reach a customer as `{Maria Keller}`.

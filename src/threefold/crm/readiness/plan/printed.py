@@ -49,25 +49,24 @@ def _board(plan: Plan) -> Table:
             _lines(row["name"], row["role"]),
             _lines(row["phone"], row["other_phone"]),
             row["email"],
-            row["substitute"],
-            row["substitute_phone"],
+            _lines(row["substitute"], row["substitute_phone"]),
         )
         for row in plan.board
     )
-    return Table(
-        ("Name and role", "Telephone", "E-mail", "Substitute", "Substitute's telephone"),
-        rows,
-        "The board has no members.",
-    )
+    return Table(("Name and role", "Telephone", "E-mail", "Substitute"), rows, "The board has no members.")
 
 
 def _priorities(plan: Plan) -> Table:
     rows = tuple(
-        (str(n), _lines(row["name"], row["notes"]), span(row["rto_seconds"]), span(row["rpo_seconds"]), row["owner"])
+        (str(n), _lines(row["name"], row["notes"]), span(row["rto_seconds"]), _loss(row["rpo_seconds"]), row["owner"])
         for n, row in enumerate(plan.priorities, 1)
     )
     columns = ("No.", "What comes back", "Back within (RTO)", "Data loss at most (RPO)", "Owner")
     return Table(columns, rows, "The plan has no priorities.")
+
+
+def _loss(seconds: int | None) -> str:
+    return "No loss" if seconds == 0 else span(seconds)
 
 
 def _scenario(plan: Plan, key: str) -> Iterator[Block]:

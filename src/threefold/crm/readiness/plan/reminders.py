@@ -21,6 +21,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 
 EVERY_S: Final = 300.0
+_RETRY_S: Final = 5.0
 _ENDED: Final = -1  # the threshold of the day after the last day
 _DUE: Final = """
     SELECT id, ends_on, days FROM (
@@ -45,8 +46,10 @@ async def reminding(database: Database, clock: Clock, every: float = EVERY_S) ->
                 async with database.write(SYSTEM, "reminder") as tx:
                     await send_due(tx)
         except Unavailable as error:
-            _log.info("the reminders of agreements are waiting for the database: %s", error)
-        await clock.sleep(every)
+            _log.debug("the reminders of agreements are waiting for the database: %s", error)
+            await clock.sleep(min(every, _RETRY_S))
+        else:
+            await clock.sleep(every)
 
 
 async def send_due(tx: Tx) -> int:
