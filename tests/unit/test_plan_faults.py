@@ -18,6 +18,7 @@ from threefold.calls.switch import CallSwitch
 from threefold.crm.readiness.incidents.measures import measure
 from threefold.failover.switching.steps import Switch, Switches
 from threefold.kernel.errors import Damaged, Unavailable
+from threefold.kernel.wrapped_keys import Passphrase
 from threefold.plan import call_rules, failures, timeline
 from threefold.plan.call_mover import CallMover
 from threefold.plan.copies import Json
@@ -26,6 +27,7 @@ from threefold.plan.site import PlanSite, SiteDeps
 from threefold.plan.stored_plan import Saved, StoredPlan
 from threefold.plan.timeline import Entry
 from threefold.quorum.documents import StoredDocuments
+from threefold.upkeep.unwrap import unwrap_from_stores
 
 
 class Telephone:
@@ -87,6 +89,14 @@ async def test_an_emptied_store_alone_does_not_mean_that_there_is_no_plan() -> N
     world.stores["S2"].down = world.stores["S3"].down = True
     with pytest.raises(Unavailable):
         await StoredPlan(world.stores, KEYRING, CLOCK).load()
+
+
+async def test_without_any_store_the_wrapped_key_is_not_reported_as_missing() -> None:
+    stores = World().stores
+    for store in stores.values():
+        store.down = True
+    with pytest.raises(Unavailable, match="no store answers"):
+        await unwrap_from_stores(stores, CLOCK, Passphrase("a passphrase"))
 
 
 async def test_damaged_records_stop_no_switch_of_calls_and_no_timeline() -> None:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import logging
 from collections.abc import AsyncIterator, Hashable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
 from typing import Final
@@ -79,6 +80,7 @@ class CrmDatabase:
 
 @asynccontextmanager
 async def open_crm_database(dsn: str, password: str | None, clock: Clock) -> AsyncIterator[CrmDatabase]:
+    logging.getLogger("psycopg.pool").setLevel(logging.ERROR)  # a database that is away is expected, and reported once
     conninfo = make_conninfo(dsn, password=password, application_name="threefold plan")
     async with Database(conninfo, clock, size=_CONNECTIONS, wait=_CONNECT_TIMEOUT_S) as database:
         monitor = asyncio.create_task(database.watch.run())

@@ -15,6 +15,7 @@ from threefold.plan.timeline import Incident
 from threefold.webui.text import plural, sentence
 
 NEEDS_CRM = "add the section [crm] with dsn and password to the settings: the plan is written in the CRM, under Plan"
+_INCIDENTS_IN_HINT = 5
 _NEEDS_SAVING = "run `threefold plan serve` or `threefold plan save` while the CRM's database answers"
 
 
@@ -61,7 +62,9 @@ class Overview:
         """The incident whose id contains ``id_``. Raises NotFound."""
         found = [each for each in self.incidents if id_ and any(id_ in known for known in each.ids)]
         if len(found) != 1:
-            raise NotFound("incident not found", hint="choose one of the open and recent incidents; the CRM has all")
+            known = ", ".join(f"{each.id[-8:]} ({each.title})" for each in self.incidents[:_INCIDENTS_IN_HINT])
+            hint = f"choose one of these: {known}" if known else "the stores have no open or recent incident"
+            raise NotFound("several incidents match" if found else "incident not found", hint=hint)
         return found[0]
 
     def age(self, copy: PlanCopy) -> str:
@@ -118,7 +121,7 @@ def ago(at: datetime, now: datetime) -> str:
     for unit, length in (("day", 86400), ("hour", 3600), ("minute", 60)):
         if seconds >= 2 * length:
             return f"{plural(seconds // length, unit)} ago"
-    return f"{plural(seconds, 'second')} ago"
+    return f"{plural(seconds, 'second')} ago" if seconds else "just now"
 
 
 def _incident_record(incident: Incident) -> dict[str, Any]:

@@ -40,6 +40,10 @@ async def unwrap_from_stores(stores: Mapping[str, ObjectStore], clock: Clock, op
     pages = await asyncio.gather(*(store.list(WRAPPED) for store in stores.values()))
     keys = {listed.key for page in pages if isinstance(page, Page) for listed in page.objects}
     silent = {page.reason for page in pages if isinstance(page, Unknown)}
+    if not any(isinstance(page, Page) for page in pages):
+        raise Unavailable(
+            f"no store answers ({'; '.join(sorted(silent))})", hint="try again when one store answers: that is enough"
+        )
     if not keys and silent:
         raise Unavailable(
             f"the available stores have no wrapped master key, and others do not answer ({'; '.join(sorted(silent))})",

@@ -67,7 +67,7 @@ def measure(
         "calls_moved": _first(entries, "calls", to="second", ok=True),
         "restored": incident["restored_at"],
         "first_told": outreach.get("first_sent_at"),
-        "last_told": outreach.get("last_sent_at"),
+        "last_told": outreach.get("last_told_at"),
         "resolved": incident["resolved_at"],
     }
     times = {name: Milestone(MILESTONES[name], at, since(incident, at)) for name, at in moments.items()}
