@@ -28,16 +28,18 @@ from threefold.kernel.clock import SystemClock
 
 pytestmark = pytest.mark.long
 CUSTOMERS = 24
-ANSWERS_WITH_STATISTICS = """
+SENT = """
+    INSERT INTO crm.outgoing_mail (id, outreach_id, purpose, to_address, to_name, author, subject, body, link, thread,
+                                   state, expires_at)
+    SELECT mail_id, message_id, '', mail_id, '', '', '', '', '', '{}', 'sent', now() FROM r;"""
+ANSWERS_WITH_STATISTICS = f"""
     ALTER TABLE crm.outgoing_mail SET (autovacuum_enabled = off);
-    INSERT INTO crm.outgoing_mail (id, purpose, to_address, subject, body, state, expires_at)
-    SELECT gen_random_uuid(), 'answer', n, '', '', 'sent', now() FROM generate_series(1, 30000) n;
+    WITH r (mail_id, message_id) AS (SELECT gen_random_uuid(), NULL::uuid FROM generate_series(1, 30000)) {SENT}
     ANALYZE crm.outgoing_mail"""
 SENT_WITHOUT_STATISTICS = f"""
     UPDATE crm.outreach_recipients SET left_out = '{rules.SAME_ADDRESS}' WHERE contact_id::text > 'f';
     WITH r AS (UPDATE crm.outreach_recipients SET mail_id = gen_random_uuid() WHERE contact_id::text < '1' RETURNING *)
-    INSERT INTO crm.outgoing_mail (id, purpose, to_address, subject, body, state, expires_at, outreach_id)
-    SELECT mail_id, 'outreach', contact_id, '', '', 'sent', now(), message_id FROM r"""
+    {SENT}"""
 
 
 def kill(process: Forked) -> None:
