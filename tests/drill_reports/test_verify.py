@@ -143,6 +143,15 @@ def test_a_missing_newest_report_is_found_by_its_number_its_hash_or_the_stores(a
     assert problems_of(operator.drill("verify", auditor.folder, "--json")) == [("0003", "missing")]
 
 
+def test_an_older_expectation_keeps_the_limit_and_a_copied_folder_counts_once(auditor: Auditor) -> None:
+    shutil.copytree(auditor.reports[0], f"{auditor.reports[0]} - Copy")
+    done = auditor.verify(auditor.folder, "--expect", "2")
+    assert (done.code, done.stdout.count("valid"), "cannot show whether newer" in done.stdout) == (0, 3, True)
+    assert all(each in done.stderr for each in ("the newest one is number 3", "is a copy"))
+    done = auditor.verify(auditor.folder, "--expect", "5")
+    assert all(each in done.stdout for each in ("0004 to 0005", "ask the operator"))
+
+
 def test_reordered_reports_are_found(auditor: Auditor) -> None:
     first, second, _ = auditor.reports
     spare = first.rename(auditor.home / "spare")

@@ -16,9 +16,12 @@ from tests.drill_site import answer, command, configure, drill, psql, start
 from tests.pg import binaries
 from tests.ports import free_port
 from tests.protect_process import site, until
+from tests.unit.test_drill_criteria import PLAN
 
 from threefold.bootstrap import crm
 from threefold.drill.sandbox import Sandbox
+from threefold.plan.copies import Position
+from threefold.plan.stored_plan import Reading, StoredPlan
 from threefold.settings.sections import load_crm
 
 pytestmark = [pytest.mark.long, pytest.mark.postgres15]
@@ -124,6 +127,10 @@ smtp_tls = "none"
             await here.done("snapshot")
             await here.primary.sql(SCHEMA.format(folder=here.home / "production", **ports))
             await here.primary.sql(OUTGOING.format(**ports), dbname="crm")
+            async with here.parts() as parts:
+                at = Position(1, 1, 1, primary=True)
+                export = {"plan": PLAN, "incidents": []}
+                await StoredPlan(parts.stores, parts.keyring, parts.clock).save(Reading(export, at, at))
             here.destroy_primary()  # from now on, every connection comes from a copy
 
             async def primary_is_missed() -> bool:
@@ -147,6 +154,8 @@ smtp_tls = "none"
                 result["isolation"]["disabled"]
             )
             assert result["recovery_point"]["lost_seconds"] is None  # the DRaaS server was stopped
+            assert (result["criteria"]["rto_seconds"], result["scope"]["approved_by"]) == (900, "Ada")
+            assert "as the stores had it" in result["criteria"]["source"]
             assert result["contact_centre"][0] == {
                 "name": "The plan is approved",
                 "passed": False,

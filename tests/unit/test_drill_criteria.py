@@ -14,7 +14,7 @@ from threefold.drill.result import Criteria, DrillResult, Participant, RecoveryP
 from threefold.kernel.lsn import Lsn
 from threefold.protect.beacon import LeaderStatus
 from threefold.protect.commit_wait import CommitReport, CommitWaitProblem, Effect
-from threefold.settings.drill import DrillPlan
+from threefold.settings.drill import Drill, DrillPlan
 
 NOW = datetime(2027, 1, 1, tzinfo=UTC)
 BEGUN = DrillResult("id", "passed", "", "", Scope("crm"), Criteria("", ""))
@@ -31,7 +31,10 @@ LEADER = LeaderStatus(1, "", "", "", 1, 1, NOW.isoformat(), "streaming", "", 1, 
 LEADER = replace(LEADER, commits=CommitReport(answered_s=0.0))
 
 
-def test_an_objective_of_zero_needs_no_unit():
+def test_settings_take_the_words_of_the_manual():
+    assert Drill(every="Quarterly").every == timedelta(days=91)
+    with pytest.raises(ValueError, match="two brackets"):
+        Drill(plan={"name": "shop"})
     assert DrillPlan(name="shop", rpo="0").rpo == DrillPlan(name="shop", rpo=0).rpo == timedelta(0)
 
 

@@ -9,7 +9,7 @@ import sys
 from collections.abc import Iterator
 from datetime import UTC, date, timedelta
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Annotated, Any
 
 import typer
 
@@ -27,17 +27,8 @@ from threefold.kernel.text_file import read_text
 from threefold.kernel.time_text import read_moment
 from threefold.service.roles import Role
 from threefold.service.unit_folder import SYSTEM_UNITS, installed_units
+from threefold.settings.drill import drill_interval
 from threefold.settings.sections import Settings, load
-from threefold.settings.values import duration
-
-_INTERVAL_DAYS: Final = {
-    1: ("daily", "day"),
-    7: ("weekly", "week"),
-    30: ("monthly", "month", "1 month"),
-    91: ("quarterly", "quarter", "3 months"),
-    182: ("twice a year", "half-yearly", "6 months"),
-    365: ("yearly", "year", "1 year", "1y", "12 months"),
-}
 
 
 @opens_the_stores
@@ -75,11 +66,8 @@ def schedule(
 
 
 def _interval(text: str) -> str:
-    plain = " ".join(text.lower().split())
-    if days := next((days for days, names in _INTERVAL_DAYS.items() if plain in names), None):
-        return f"{days}d"
     try:
-        interval = duration(text)
+        interval = drill_interval(text)
     except ValueError as error:
         raise BadInput(f"invalid interval: {error}", hint="for example: --every 90d, or --every quarterly") from None
     if interval < timedelta(days=1):

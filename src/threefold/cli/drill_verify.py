@@ -16,7 +16,7 @@ from threefold.bootstrap.reports import archive_of, reports_folder
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.words import count
-from threefold.drill.reports.chain import expectation_problems
+from threefold.drill.reports.chain import expectation_problems, is_expected
 from threefold.drill.reports.schedule import day_of
 from threefold.drill.reports.signing import PublicKey, Signer, public_keys_in
 from threefold.drill.reports.verification import Selection, Verification, compare_with_stores, select, verify_files
@@ -34,6 +34,7 @@ _HINTS: Final = {
     "damaged": "run `threefold store repair`; `threefold drill list --fetch` stores a lost report again",
     "unknown": "see `threefold status`; --public-key FILE checks only the files",
 }
+_AUDITORS_HINT: Final = "keep these files, and ask the operator for the reports and the key"
 
 
 @opens_the_stores
@@ -79,15 +80,19 @@ def verify(
         folder = reports_folder(settings)
         selection = select(report or folder, alone=alone) if report or folder.exists() else Selection(())
         found = execute(_verify_with_stores(given, settings, selection, alone=alone), given.output)
+    complete = False
     if expected is not None:
         found.problems += expectation_problems(found.summaries, expected)
+        complete = any(is_expected(each, expected) for each in found.summaries if each.number == found.newest_number)
+        if not complete and not found.problems:
+            found.warnings.append(f"the expected report is present, but the newest one is number {found.newest_number}")
     if not found.reports and not found.problems:
         hint = "name the folder that has the reports" if report or public_key else "run one: threefold drill run"
         raise NotFound(f"no report of a drill found{f' in {report}' if report else ''}", hint=hint)
     for warning in found.warnings:
         given.output.warn(warning)
-    limit = _limit(found, selection, alone=alone, expected=expected is not None)
-    given.output.result(_facts(found, limit), *_lines(found, selection, limit))
+    limit = _limit(found, selection, alone=alone, expected=complete)
+    given.output.result(_facts(found, limit), *_lines(found, selection, limit, auditor=public_key is not None))
     if found.problems:
         raise typer.Exit(1)
 
@@ -193,12 +198,12 @@ def _facts(found: Verification, limit: str) -> dict[str, Any]:
     }
 
 
-def _lines(found: Verification, selection: Selection, limit: str) -> Iterator[str]:
+def _lines(found: Verification, selection: Selection, limit: str, *, auditor: bool) -> Iterator[str]:
     faulty = {problem.report for problem in found.problems}
     rows = [
         (name, f"[green]{'valid':<9}[/] {name}  (the drill {report.summary.outcome})")
         for name, report in found.reports.items()
-        if report.summary and name not in faulty
+        if report.summary and name not in faulty and not found.is_duplicate(name)
     ]
     rows += [(each.report, f"[red]{each.kind:<9}[/] {each.report}\n{'':<10}{each.text}") for each in found.problems]
     yield from (line for _, line in sorted(rows))
@@ -206,7 +211,7 @@ def _lines(found: Verification, selection: Selection, limit: str) -> Iterator[st
     if found.problems:
         yield f"[bold red]Verification failed:[/] {count(len(found.problems), 'problem')}."
         kinds = dict.fromkeys(each.kind for each in found.problems)
-        yield from (f"[bold]hint:[/] {_HINTS[kind]}" for kind in kinds)
+        yield from (f"[bold]hint:[/] {hint}" for hint in ([_AUDITORS_HINT] if auditor else map(_HINTS.get, kinds)))
         if selection.single and "missing" in kinds:
             yield "[bold]hint:[/] --alone checks one report without the ones before it"
         return

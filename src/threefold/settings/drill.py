@@ -6,11 +6,26 @@ from datetime import date, timedelta
 from pathlib import Path
 from typing import Annotated, Final
 
-from pydantic import Field, model_validator
+from pydantic import BeforeValidator, Field, field_validator, model_validator
 
-from threefold.settings.values import Address, Duration, Label, Name, Section
+from threefold.settings.values import Address, Duration, Label, Name, Section, duration
 
 DEFAULT_PLAN: Final = "default"
+_INTERVAL_DAYS: Final = {
+    1: ("daily", "day"),
+    7: ("weekly", "week"),
+    30: ("monthly", "month", "1 month"),
+    91: ("quarterly", "quarter", "3 months"),
+    182: ("twice a year", "half-yearly", "6 months"),
+    365: ("yearly", "year", "1 year", "1y", "12 months"),
+}
+
+
+def drill_interval(text: object) -> timedelta:
+    """A duration, or a word such as quarterly. Raises ValueError."""
+    plain = " ".join(str(text).lower().split())
+    days = next((days for days, names in _INTERVAL_DAYS.items() if plain in names), None)
+    return timedelta(days=days) if days else duration(text)
 
 
 class DrillPlan(Section):
@@ -96,10 +111,11 @@ class DrillPlan(Section):
 class Drill(Section):
     """`threefold drill`: recoveries that prove the protection."""
 
-    every: Duration = Field(
+    every: Annotated[timedelta, BeforeValidator(drill_interval)] = Field(
         default=timedelta(days=182),
         gt=timedelta(0),
-        description="The time from a passed drill until the next one is due. A duration.",
+        description="The time from a passed drill until the next one is due, by default 182d. A duration, or monthly, "
+        "quarterly, yearly.",
     )
     next_due: date | None = Field(
         default=None,
@@ -114,6 +130,13 @@ class Drill(Section):
         description="The folder for the copy, which is as large as the server's data. Absent: TMPDIR, else /var/tmp.",
     )
     plan: tuple[DrillPlan, ...] = Field(default=(), description="The named plans.")
+
+    @field_validator("plan", mode="before")
+    @classmethod
+    def _list_of_tables(cls, value: object) -> object:
+        if isinstance(value, dict):
+            raise ValueError("write [[drill.plan]], with two brackets")  # noqa: TRY004 - pydantic reports this type
+        return value
 
     @model_validator(mode="after")
     def _distinct_names(self) -> Drill:

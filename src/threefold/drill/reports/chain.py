@@ -71,9 +71,14 @@ def expectation_problems(summaries: Sequence[Summary], expected: int | str) -> I
     newest = max((each.number for each in summaries), default=0)
     if isinstance(expected, int):
         if newest < expected:
-            yield Problem(f"{expected:04}", "missing", f"it is expected, but the reports end with number {newest}")
-    elif not any(each.sha256.startswith(expected) for each in summaries):
+            name = (f"{newest + 1:04} to " if expected > newest + 1 else "") + f"{expected:04}"
+            yield Problem(name, "missing", f"it is expected, but the reports end with number {newest}")
+    elif not any(is_expected(each, expected) for each in summaries):
         yield Problem(expected[:16], "missing", "no report has the expected hash")
+
+
+def is_expected(summary: Summary, expected: int | str) -> bool:
+    return summary.number == expected if isinstance(expected, int) else summary.sha256.startswith(expected)
 
 
 def fork_warning(summaries: Sequence[Summary]) -> str:

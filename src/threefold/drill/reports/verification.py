@@ -37,6 +37,15 @@ class Verification:
     def summaries(self) -> list[Summary]:
         return chain.authentic(self.reports)
 
+    @property
+    def newest_number(self) -> int:
+        return max((each.number for each in self.summaries), default=0)
+
+    def is_duplicate(self, folder: str) -> bool:
+        """Whether the folder has a report that is also present under its own name."""
+        summary = self.reports[folder].summary
+        return summary is not None and summary.name != folder and summary.name in self.reports
+
 
 def select(path: Path, *, alone: bool = False) -> Selection:
     """``path``: a report's file or folder, a folder of reports, or the one above it. Raises BadInput."""
@@ -45,7 +54,7 @@ def select(path: Path, *, alone: bool = False) -> Selection:
     if not path.is_dir() and path.name not in FILE_NAMES:
         raise BadInput(
             f"{path} is not a file of a report",
-            hint=f"name the report's folder, which has {', '.join(FILE_NAMES)} under these names",
+            hint=f"unpack an archive first, and name the report's folder, which has {', '.join(FILE_NAMES)}",
         )
     folder = (path if path.is_dir() else path.parent).resolve()
     inside = report_folders(folder) if path.is_dir() else []
@@ -84,6 +93,8 @@ def verify_files(
             "signed it. If that key was stolen, this proves nothing: ask the operator for the current public key"
         )
     for folder in selection.folders:
+        if number_of(folder.name) is None and found.is_duplicate(folder.name):
+            found.warnings.append(f"{folder.name} is a copy of another report here")
         if others := [each.name for each in entries(folder) if each.name not in FILE_NAMES]:
             found.warnings.append(f"{folder.name} has files that the signature does not cover: {', '.join(others[:5])}")
     return found
