@@ -119,3 +119,5 @@ async def _review(day: IncidentDay) -> None:
     looks = demo.customers.record.looks
     outcome.verdict = demo.outcome.verdict
     outcome.views, outcome.failed_views = len(looks), sum(not each.shown for each in looks)
+    failed = (f"at {each.at - day.destroyed_at:+.1f} s ({each.why})" for each in looks if not each.shown)
+    outcome.first_failed_view = next(failed, "")

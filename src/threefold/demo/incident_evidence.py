@@ -11,7 +11,7 @@ from threefold.demo.incident_outcome import OutreachVerdict, judge_outreach
 _CONTACTS = "SELECT lower(email), do_not_contact FROM crm.contacts WHERE email <> '' AND deleted_at IS NULL"
 _WAVES = """
     SELECT lower(m.to_address), r.wave FROM crm.outreach_recipients r JOIN crm.outgoing_mail m ON m.id = r.mail_id"""
-_TIMELINE = "SELECT kind || ': ' || text FROM crm.incident_entries WHERE incident_id = %s ORDER BY at, id"
+_TIMELINE = "SELECT kind || ': ' || text FROM crm.incident_entries WHERE incident_id = %s ORDER BY at, position"
 _SCRIPT = "SELECT id::text FROM crm.plan_scripts WHERE scenario = %s AND channel = 'mail' ORDER BY id"
 
 

@@ -78,6 +78,7 @@ class IncidentOutcome:
     waits: dict[str, Waits] = field(default_factory=dict)
     views: int = 0
     failed_views: int = 0
+    first_failed_view: str = ""  # its time and its answer
     outreach: OutreachVerdict | None = None
     timeline: list[str] = field(default_factory=list)
     review: dict[str, Any] = field(default_factory=dict)
@@ -87,7 +88,7 @@ class IncidentOutcome:
         if self.verdict is None or not self.verdict.exact:
             yield "confirmed questions are lost, duplicated or out of order"
         if self.failed_views:
-            yield "customers could not see their issues"
+            yield f"customers could not see their issues, first {self.first_failed_view}"
         if list(self.calls.values()) != ["main", "second", "main"]:
             yield "calls did not move to the second centre and back"
         if self.outreach is None or not self.outreach.exact:

@@ -231,7 +231,7 @@ class Agent:
             self._failure = {}
         elif not self._failure:
             now = self._deps.clock.now()
-            began = now - timedelta(seconds=verdict.lasted_s)
+            began = now - timedelta(seconds=max(verdict.lasted_s, verdict.silent_s))
             self._failure = {"began_at": began.isoformat(), "reported_at": now.isoformat()}
 
     def _update_state(self, verdict: Diagnosis) -> None:

@@ -116,7 +116,8 @@ class SiteDetector:
     def verdict(self, now: float) -> Diagnosis:
         """The diagnosis at ``now``. Call it several times a second: time without calls does not count as silence."""
         at = self._advance(now)
-        judgement = diagnose(self._observation(at), self._timeouts)
+        observation = self._observation(at)
+        judgement = diagnose(observation, self._timeouts)
         what = (judgement.kind, judgement.theme)
         if self._diagnosed_since[0] != what:
             self._diagnosed_since = (what, self._awake)
@@ -128,6 +129,7 @@ class SiteDetector:
             since=now - lasted,
             give_up=judgement.give_up,
             lasted_s=lasted,
+            silent_s=observation.alive_s,
         )
 
     def _advance(self, now: float) -> float:

@@ -32,3 +32,4 @@ class Diagnosis:
     since: float
     give_up: bool = False
     lasted_s: float = 0.0  # in awake time
+    silent_s: float = 0.0  # since any monitor saw PostgreSQL alive
