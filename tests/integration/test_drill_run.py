@@ -37,11 +37,14 @@ from tests.ports import free_port
 from tests.protect_process import Process, site, until
 
 from threefold.bootstrap.components import journal_of
+from threefold.bootstrap.drill import disaster_watch
 from threefold.cost.traffic_recorder import read_record
 from threefold.drill.disaster import DisasterWatch
 from threefold.drill.recovery_point import LogAtStart, recovery_point
 from threefold.failover.agent_beacon import AgentStatus, write_agent
 from threefold.kernel.lsn import Lsn
+from threefold.plan.stored_entries import StoredEntries
+from threefold.plan.timeline import Entry
 from threefold.recover.log import open_quorum_log
 from threefold.recover.plan import choose
 from threefold.recover.targets import Latest
@@ -298,6 +301,17 @@ async def test_only_a_living_agents_verdict_of_a_lost_site_is_a_disaster(here):
                 await write_agent({store.name: store}, status, parts.keyring, parts.clock)
             watch = DisasterWatch(parts.stores, parts.keyring, parts.clock, journal_of(parts), sites=["eu"], system="")
             assert ("reports the active site as lost" in await watch.look()) == stops
+
+
+async def test_an_incident_about_a_lost_site_is_a_disaster_until_it_is_resolved(here):
+    now = datetime.now(UTC)
+    facts = {"title": "The site is lost", "scenario": "site-lost", "began_at": now.isoformat()}
+    async with here.parts() as parts:
+        entries, watch = StoredEntries(parts.stores, parts.keyring, parts.clock, print), disaster_watch(parts)
+        await entries.add(Entry("1", "flood", now, "opened", "", data=facts))
+        reason = await watch.look()
+        await entries.add(Entry("2", "flood", now, "resolved", ""))
+        assert (reason, await watch.look()) == ('the incident "The site is lost" is not resolved', "")
 
 
 async def test_a_silent_leader_and_two_lost_stores_are_disasters(here, monkeypatch):

@@ -193,3 +193,10 @@ def test_missing_rights_are_found_and_the_hint_grants_them(request: pytest.Fixtu
     assert (home / "crm" / "ledger").owner() == "nobody"
     with pytest.raises(BadInput, match="nobody cannot write"):
         account.check_access([Service("a", "a", (), folders=(closed,))], runtime, nobody)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_postgresqls_user_reaches_the_copy_of_a_drill_that_root_runs(tmp_path: Path) -> None:
+    runtime = Runtime(Path(sys.executable), "root", tmp_path / "state", "text")
+    account.create_paths(account.missing_paths([], runtime), runtime, account.find_account("root"))
+    assert [each.stat().st_mode & 0o777 for each in (runtime.state_dir, runtime.temporary_dir)] == [0o711] * 2

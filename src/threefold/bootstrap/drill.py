@@ -8,6 +8,7 @@ import socket
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import Final
 
 from psycopg.conninfo import make_conninfo
 
@@ -27,11 +28,16 @@ from threefold.drill.setup import CrmPart, DrillSetup
 from threefold.drill.workspace import Workspace
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput
+from threefold.plan.stored_entries import StoredEntries
+from threefold.plan.stored_plan import StoredPlan
+from threefold.plan.timeline import merged
 from threefold.postgres.conninfo import database_name
 from threefold.settings.drill import DEFAULT_PLAN, DrillPlan
 from threefold.settings.sections import Settings
 from threefold.source.config import SourceConfig
 from threefold.source.promotion import Promotion, promote
+
+_OUTAGES: Final = ("site-lost", "database-down")  # scenarios of an incident
 
 
 def plan_named(settings: Settings, name: str) -> DrillPlan:
@@ -54,7 +60,6 @@ def drill_setup(parts: Components, plan: DrillPlan, prices: Prices) -> DrillSetu
         for store in settings.store
         if store.name in parts.stores
     }
-    sites = [site.name for site in settings.sites()]
     crm = _crm_part(parts, plan, sandbox)
     source = _source(settings, with_roles=plan.url is not None)
     database = crm.database if crm else source.database if source else database_name(settings.system.dsn)
@@ -65,7 +70,7 @@ def drill_setup(parts: Components, plan: DrillPlan, prices: Prices) -> DrillSetu
         find_binaries=parts.binaries,
         workspace=Workspace(work_dir, system),
         sandbox=sandbox,
-        watch=DisasterWatch(parts.stores, parts.keyring, parts.clock, journal_of(parts), sites=sites, system=system),
+        watch=disaster_watch(parts),
         tariff=Tariff(prices, providers),
         scope=Scope(settings.system.name, plan.name, socket.gethostname(), tuple(parts.stores), threefold=__version__),
         terms=_terms(plan),
@@ -84,6 +89,23 @@ def drill_setup(parts: Components, plan: DrillPlan, prices: Prices) -> DrillSetu
         crm=crm,
         promote_source=partial(_promote, source, parts.clock) if source else None,
     )
+
+
+def disaster_watch(parts: Components) -> DisasterWatch:
+    stores, keyring, clock = parts.stores, parts.keyring, parts.clock
+    plan, entries = StoredPlan(stores, keyring, clock), StoredEntries(stores, keyring, clock, lambda *_, **__: None)
+
+    async def incident() -> str:
+        await plan.load()
+        await entries.load()
+        for each in merged(plan.incidents, entries.known.values()):
+            if each.is_open and each.scenario in _OUTAGES and not each.exercise:
+                return f'the incident "{each.title}" is not resolved'
+        return ""
+
+    sites = [site.name for site in parts.settings.sites()]
+    journal, system = journal_of(parts), system_id(parts)
+    return DisasterWatch(stores, keyring, clock, journal, sites=sites, system=system, incident=incident)
 
 
 def _terms(plan: DrillPlan) -> Terms:

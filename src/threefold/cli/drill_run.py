@@ -107,7 +107,7 @@ async def _estimate(setup: DrillSetup, output: Output) -> None:
     result = await Drill(setup, NoProgress(), lambda _: None).estimate()
     if (estimate := result.estimate) is not None:
         facts = {"dry_run": True, "estimate": asdict(estimate), "criteria": asdict(result.criteria)}
-        output.result(facts, _needs(estimate), *estimate.basis)
+        output.result(facts, _needs(estimate), *estimate.basis, f"The copy would be in {setup.workspace.path.parent}.")
 
 
 async def _drill(parts: Components, setup: DrillSetup, output: Output) -> None:
@@ -163,7 +163,9 @@ def _show(result: DrillResult, kept: Kept, output: Output) -> None:
         output.warn(warning)
     report = {"folder": kept.folder, "name": kept.name, "sha256": kept.sha256, "stored": kept.stored}
     facts = {**asdict(result), "report": report, "next_due": kept.next_due}
-    verdict = f"[bold {_COLOURS[result.outcome]}]The drill {result.outcome}.[/]"
+    deviations = len(result.deviations) if result.outcome == "passed" else 0
+    reservation = f", with {words.count(deviations, 'deviation')}" if deviations else ""
+    verdict = f"[bold {_COLOURS[result.outcome]}]The drill {result.outcome}{reservation}.[/]"
     if result.outcome == "passed":
         verdict += f" The next one is due on {kept.next_due}."
     output.result(facts, _steps(result), _summary(result), "", verdict, f"Report: {kept.folder / 'report.html'}")

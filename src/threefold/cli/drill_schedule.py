@@ -96,7 +96,7 @@ def _day(text: str) -> date | None:
 
 
 def _change_settings(config: Path, changes: dict[str, str | date | None]) -> Settings:
-    """Keeps the file's comments, owner and mode. None removes a key. Raises BadInput."""
+    """Keeps the file's comments, line ends, owner and mode. None removes a key. Raises BadInput."""
     import tomlkit  # noqa: PLC0415 - only for a change
 
     for key in changes:
@@ -111,7 +111,8 @@ def _change_settings(config: Path, changes: dict[str, str | date | None]) -> Set
         else:
             section[key] = value
     mode = stat.S_IMODE(file.stat().st_mode)
-    secret_file.replace(file, tomlkit.dumps(document))
+    line_end = "\r\n" if b"\r\n" in file.read_bytes() else "\n"
+    secret_file.replace(file, tomlkit.dumps(document).replace("\r\n", "\n").replace("\n", line_end))
     file.chmod(mode)
     return load(config)
 

@@ -1,7 +1,8 @@
 """Tells a drill that a real disaster needs the stores, the machine and the people.
 
 It reads the journal of switches, the beacons of the agents and of the leader, and the sign of a running `threefold
-recover`. The loss of one store is no disaster. A beacon counts only while it is recent or changes.
+recover`. It also asks for open incidents. The loss of one store is no disaster. A beacon counts only while it is
+recent or changes.
 """
 
 from __future__ import annotations
@@ -25,6 +26,7 @@ from threefold.recover.protected_server import FRESH
 from threefold.stores.store import ObjectStore
 
 _POLL_S: Final = 0.5
+_INCIDENT_POLL_S: Final = 10.0  # it needs listings, which cost more than reads
 Sign = Callable[[], Awaitable[str]]  # returns a reason to stop, or ""
 
 
@@ -38,6 +40,7 @@ class DisasterWatch:
         *,
         sites: Sequence[str],
         system: str,
+        incident: Sign | None = None,
     ) -> None:
         self._stores = stores
         self._keyring = keyring
@@ -47,12 +50,8 @@ class DisasterWatch:
         self._newest_switch: int | None = None
         self._beacons: dict[str, str] = {}  # the time in each beacon when it was last read
         self._leader_alive_at: float | None = None
-        self._signs: list[Sign] = [
-            self._switch,
-            self._recovery,
-            self._leader,
-            *(partial(self._agent, s) for s in sites),
-        ]
+        signs: list[Sign] = [self._switch, self._recovery, self._leader, *(partial(self._agent, s) for s in sites)]
+        self._signs = dict.fromkeys(signs, _POLL_S) | ({incident: _INCIDENT_POLL_S} if incident else {})
 
     async def look(self) -> str:
         """The reason why no drill may start now, or "". What cannot be read is left to the recovery to report."""
@@ -71,7 +70,7 @@ class DisasterWatch:
 
     async def _poll(self, sign: Sign) -> str:
         while True:
-            await self._clock.sleep(_POLL_S)
+            await self._clock.sleep(self._signs[sign])
             if reason := await self._asked(sign):
                 return reason
 

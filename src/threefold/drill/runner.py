@@ -22,7 +22,7 @@ from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.progress import Progress
 
 _KILLED = "the drill's process was killed, or its machine stopped"
-_AFTERWARDS = "see `threefold status`; run the drill again when the system is protected"
+_AFTERWARDS = "see `threefold status`; run the drill again when the system is protected, and an incident is resolved"
 
 
 class Drill:
