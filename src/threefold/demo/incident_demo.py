@@ -37,7 +37,7 @@ async def play_incident(folder: Path, narrator: Narrator, clock: Clock, *, keep:
 def _complete_settings(file: Path, *sections: str) -> None:
     settings = tomlkit.parse(file.read_text())
     for section, site in (("system", "head-office"), ("crm", "head-office"), ("recovery", "second-site")):
-        settings[section]["site"] = site  # type: ignore[index]
+        settings[section]["site"] = site
     file.write_text("\n".join([settings.as_string(), *sections]))
 
 
