@@ -114,6 +114,6 @@ def _table(inventory: Inventory) -> RenderableType:
             f"[{_COLOURS.get(each.outcome, 'yellow')}]{each.outcome}[/]",
             *("-" if value is None else wording.seconds(value) for value in (each.recovery_seconds, each.lost_seconds)),
             str(each.deviations),
-            ", ".join(places) or "-",
+            "+".join(places) or "-",
         )
     return shown
