@@ -14,7 +14,7 @@ import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
-from datetime import datetime, timedelta
+from datetime import datetime
 from typing import Any, Final
 
 from threefold.failover.agent_beacon import AgentStatus, BeaconWatch, read_agent, write_agent
@@ -23,6 +23,7 @@ from threefold.failover.detection.diagnosis import Diagnosis
 from threefold.failover.detection.diagnosis import DiagnosisKind as VerdictKind
 from threefold.failover.detection.diagnosis_rules import FailoverTimeouts
 from threefold.failover.detection.monitor import Monitor, SiteDiagnoser
+from threefold.failover.failure_times import failure_times
 from threefold.failover.policy import Action, Advice, FailoverPolicy, advise
 from threefold.failover.states import SystemEvent, SystemState, is_allowed, next_state, state_after
 from threefold.failover.switching import switch as procedure
@@ -53,7 +54,6 @@ _BEACON_INTERVAL_S: Final = 1.0
 _JOURNAL_MAX_AGE_S: Final = 3.0
 _SHUTDOWN_LOGGED_TIMEOUT_S: Final = 10.0
 _VOTING: Final = frozenset({"voting", "behind"})
-_FAILURES: Final = frozenset({VerdictKind.SERVICE_DISRUPTION, VerdictKind.NETWORK_FAILURE, VerdictKind.SITE_FAILURE})
 
 
 @dataclass(frozen=True, slots=True)
@@ -211,7 +211,7 @@ class Agent:
     def _advise(self, hold: str = "") -> None:
         sight = self.sight
         verdict = sight.verdict or Diagnosis(VerdictKind.UNKNOWN, "no other site is active", (), 0.0)
-        self._note_failure(verdict)
+        self._failure = failure_times(self._failure, verdict, self._deps.clock.now())
         before = sight.advice
         sight.advice = advise(
             policy=self._deps.policy,
@@ -225,14 +225,6 @@ class Agent:
         if sight.advice.action is Action.ASK and before.action is not Action.ASK:
             self._deps.report(sight.advice.sentence, level="error")
         self._update_state(verdict)
-
-    def _note_failure(self, verdict: Diagnosis) -> None:
-        if verdict.kind not in _FAILURES:
-            self._failure = {}
-        elif not self._failure:
-            now = self._deps.clock.now()
-            began = now - timedelta(seconds=max(verdict.lasted_s, verdict.silent_s))
-            self._failure = {"began_at": began.isoformat(), "reported_at": now.isoformat()}
 
     def _update_state(self, verdict: Diagnosis) -> None:
         sight = self.sight
