@@ -42,7 +42,7 @@ def figures_of(day: dict[str, Any]) -> dict[str, float]:
 
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python -m bench.incident", description="Measure the day of a disaster.")
-    parser.add_argument("--rounds", type=int, default=3, help="a round takes about two minutes")
+    parser.add_argument("--rounds", type=int, default=3, help="a round takes under three minutes")
     parser.add_argument("--json", action="store_true", help="print only one JSON object to stdout")
     options = parser.parse_args()
     at, rounds = machine(), []
