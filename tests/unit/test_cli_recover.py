@@ -32,6 +32,7 @@ def received(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     monkeypatch.setattr(command, "open_parts", parts)
     monkeypatch.setattr(command, "recover_now", recover)
     monkeypatch.setattr(command, "execute", lambda work, _output: asyncio.run(work))
+    monkeypatch.setattr(command, "system_id", lambda _parts: "test")
     return passed
 
 

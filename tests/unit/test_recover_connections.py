@@ -65,7 +65,7 @@ async def test_a_copy_runs_without_workers_if_subscriptions_cannot_be_disabled(
         raise Unavailable("single-user mode failed")
 
     class Stopped:
-        binaries = account = settings = port = None
+        binaries = account = settings = port = before_exec = None
         data_dir = tmp_path
         runs = True
 
