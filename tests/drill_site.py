@@ -37,6 +37,7 @@ async def finished(process: Process, code: int) -> dict[str, Any]:
     """The result of a drill, which has its report."""
     assert await process.ended() == code, process.output[-3000:]
     assert "Traceback" not in process.output, process.output
+    assert lines(process, "result"), process.output[-3000:]
     (result,) = lines(process, "result")
     assert result["outcome"] in (Path(result["report"]["folder"]) / "report.html").read_text().lower()
     assert [check["passed"] for check in result["clean_up"]] == [True, True]
