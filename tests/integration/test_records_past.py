@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
+from contextlib import suppress
 from datetime import timedelta
 from unittest.mock import patch
 
@@ -57,7 +58,10 @@ async def test_the_copy_is_a_private_standby_that_reaches_nothing(here):
     assert (await here.records.find(SILENT, "far away", await here.now())).rows
     (copy,) = here.copies()
     server = postmaster(copy)
-    assert [each for process in (server, *server.children()) for each in process.net_connections("inet")] == []
+    assert server.net_connections("inet") == []
+    for child in server.children():
+        with suppress(psutil.NoSuchProcess):  # the backend of the search may end now
+            assert child.net_connections("inet") == []
     assert (copy / "data").stat().st_mode & 0o077 == 0
     assert all(link.resolve().is_relative_to(copy) for link in copy.glob("data/pg_tblspc/*"))
     with psycopg.connect(host=str(copy / "data"), user=SUPERUSER, dbname="postgres") as past:
