@@ -11,7 +11,7 @@ from pypdf import PdfReader
 from threefold.printing import bidi
 from threefold.printing.document import Block, Document, Facts, Paragraph, Section, Subheading, Table
 from threefold.printing.fonts import Fonts, system_fonts
-from threefold.printing.html import sections_html, to_html
+from threefold.printing.html import to_html
 from threefold.printing.pdf import to_pdf
 from threefold.printing.pdf_layout import BOTTOM, MARGIN, PAGE_HEIGHT, WIDTH, lay_out
 from threefold.printing.typesetter import Typesetter
@@ -67,9 +67,8 @@ def test_text_is_never_markup() -> None:
     blocks = (Paragraph(MARKUP), Subheading(MARKUP), Facts(((MARKUP, MARKUP),)), Table((MARKUP,), ((MARKUP,),)))
     document = Document(MARKUP, MARKUP, (Section(MARKUP, (*blocks, Table((), (), MARKUP))),) * 5, MARKUP)
     assert MARKUP in _pages(document)[0]
-    for html in (to_html(document), sections_html(document)):
-        assert not re.search(r'<b>|<img|<font|src="', html)
-    assert "style" not in sections_html(document)
+    html = to_html(document)
+    assert not re.search(r'<b>|<img|<font|src="', html)
 
 
 def test_control_characters_and_empty_parts_are_printed() -> None:

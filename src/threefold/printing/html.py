@@ -65,16 +65,8 @@ def to_html(document: Document) -> str:
         '<meta name="viewport" content="width=device-width, initial-scale=1">\n<link rel="icon" href="data:,">\n'
         f"<title>{_escaped(document.title)}</title>\n<style>{STYLE}</style>\n</head>\n<body>\n"
         f'<header><h1 dir="auto">{_text(document.title)}</h1>{subtitle}</header>\n{_contents(document)}'
-        f"<main>\n{_sections(document, anchors=True)}</main>\n{footer}</body>\n</html>\n"
+        f"<main>\n{_sections(document)}</main>\n{footer}</body>\n</html>\n"
     )
-
-
-def sections_html(document: Document) -> str:
-    """The sections as a fragment without styles or ids, for a page that has its own title.
-
-    It uses section, h2, h3, p, p.empty, dl and table. Each td names its column in ``data-label``.
-    """
-    return _sections(document, anchors=False)
 
 
 def _contents(document: Document) -> str:
@@ -87,11 +79,8 @@ def _contents(document: Document) -> str:
     return f'<nav aria-label="Contents"><ul>{links}</ul></nav>\n'
 
 
-def _sections(document: Document, *, anchors: bool) -> str:
-    return "".join(
-        _section(section, f' id="section-{number}"' if anchors else "")
-        for number, section in enumerate(document.sections, 1)
-    )
+def _sections(document: Document) -> str:
+    return "".join(_section(section, f' id="section-{number}"') for number, section in enumerate(document.sections, 1))
 
 
 def _section(section: Section, anchor: str) -> str:
