@@ -67,7 +67,7 @@ format: $(STAMP)  ## format the code, and apply the automatic fixes of ruff
 	$(BIN)/ruff check --fix .
 
 soak: $(STAMP)  ## run all random histories, then simulate the log until stopped; ARGS="--seed 7 -v"
-	@$(if $(ARGS),,$(BIN)/python -m pytest -n $(JOBS) --dist worksteal --hypothesis-profile soak -m "not scenarios" \
+	@$(if $(ARGS),,$(BIN)/python -m pytest -n $(JOBS) --dist worksteal --hypothesis-profile soak --time-limit 0 -m "not scenarios" \
 	  tests/property tests/simulation tests/torture tests/unit)
 	@$(BIN)/python -m tests.simulation.soak $(ARGS)
 

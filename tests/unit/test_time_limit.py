@@ -1,0 +1,61 @@
+"""A test that hangs fails by name, and the tests after it still run."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+HANGING = """
+import asyncio, threading, pytest
+
+async def never_answers():
+    await asyncio.Event().wait()
+
+async def test_task():
+    await never_answers()
+
+async def test_cleanup_hangs_too():
+    try:
+        await never_answers()
+    finally:
+        await never_answers()
+
+async def test_errors_are_ignored():
+    async def spin():
+        while True:
+            pass
+    await asyncio.gather(spin(), return_exceptions=True)
+
+@pytest.fixture
+def stuck():
+    yield
+    threading.Event().wait()
+
+def test_teardown(stuck):
+    pass
+
+async def test_after():
+    await asyncio.sleep(0)
+"""
+
+
+def test_hanging_tests_fail_with_the_place_where_they_wait(tmp_path: Path) -> None:
+    (tmp_path / "test_hanging.py").write_text(HANGING)
+    plugins = ("-p", "tests.time_limit", "-p", "pytest_asyncio.plugin", "-o", "asyncio_mode=auto")
+    done = subprocess.run(
+        [sys.executable, "-m", "pytest", *plugins, "--time-limit", "1", "--tb", "short", "-rA"],
+        cwd=tmp_path,
+        env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[2]), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+        capture_output=True,
+        text=True,
+        timeout=120,
+        check=False,
+    )
+    for name in ("test_task", "test_cleanup_hangs_too", "test_errors_are_ignored"):
+        assert f"FAILED test_hanging.py::{name}" in done.stdout
+    assert "ERROR test_hanging.py::test_teardown" in done.stdout
+    assert "PASSED test_hanging.py::test_after" in done.stdout
+    assert "not finished within 1 s" in done.stdout
+    assert "test_hanging.py:5 in never_answers" in done.stdout
