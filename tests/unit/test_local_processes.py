@@ -2,12 +2,15 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import socket
 from contextlib import suppress
 from pathlib import Path
 
+import psutil
 import pytest
+from tests.processes import until
 
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.local.processes import Child, accepts_connections, refuse_if_in_use, start, wait_until_ready
@@ -56,3 +59,39 @@ async def test_an_address_in_use_is_refused() -> None:
         with pytest.raises(Refused, match=f"another program listens at {address}, where S1 has to listen"):
             refuse_if_in_use(address, "S1")
     refuse_if_in_use(address, "S1")
+
+
+SURVIVOR = """
+import os, signal, sys, time
+if os.fork() == 0:
+    signal.signal(signal.SIGTERM, signal.SIG_IGN)
+    if sys.argv[1] == "own session":
+        os.setsid()
+    print(os.getpid(), flush=True)
+time.sleep(120)
+"""
+
+
+@pytest.mark.parametrize("place", ["same group", "own session"])
+async def test_stop_ends_although_a_worker_outlives_the_child_and_holds_its_output(tmp_path: Path, place: str) -> None:
+    (tmp_path / "survivor.py").write_text(SURVIVOR)
+    lines: list[str] = []
+    child = await start(
+        "server", ["survivor", place], lambda _, line: lines.append(line), environment={"PYTHONPATH": str(tmp_path)}
+    )
+    await until(lambda: bool(lines), "process id of the worker")
+    worker = psutil.Process(int(lines[0]))
+
+    def worker_runs() -> bool:
+        with suppress(psutil.NoSuchProcess):
+            return worker.status() != psutil.STATUS_ZOMBIE
+        return False
+
+    try:
+        await asyncio.wait_for(child.stop(within=0.5), 20)
+        assert not child.running
+        await until(lambda: worker_runs() == (place == "own session"), "end of the process group", 10)
+    finally:
+        with suppress(psutil.NoSuchProcess):
+            worker.kill()
+        await until(lambda: child._process.stdout.at_eof() and child._process.stderr.at_eof(), "end of the output", 10)

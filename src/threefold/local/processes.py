@@ -18,11 +18,14 @@ from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import IO
 
+import psutil
+
 from threefold import telemetry
 from threefold.kernel.errors import Refused, Unavailable
 
 OnLine = Callable[[str, str], None]  # (name of the process, line of its output)
 _LINE_BYTES = 1 << 20
+_LAST_OUTPUT_S = 2.0
 
 
 class Child:
@@ -88,8 +91,19 @@ class Child:
             async with asyncio.timeout(within):
                 await self.ended()
         except TimeoutError:
-            self.send(signal.SIGKILL)
-            await self.ended()
+            await self._kill()
+
+    async def _kill(self) -> None:
+        """Also kills the workers that have outlived the child. One in another session may keep its output open."""
+        if self.running or not psutil.pid_exists(self.pid):  # otherwise the id belongs to a new process
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(self.pid, signal.SIGKILL)
+        while True:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_LAST_OUTPUT_S):
+                    await self.ended()
+            if not self.running:
+                return
 
     async def _listen(self, stream: asyncio.StreamReader) -> None:
         while line := await stream.readline():
