@@ -204,3 +204,28 @@ def test_writable_connection_selects_the_primary_of_several_hosts() -> None:
     assert "target_session_attrs" not in conninfo_of("host=a,b port=1,2", writable=False)
     assert "target_session_attrs" not in conninfo_of("host=a", writable=True)
     assert "target_session_attrs=any" in conninfo_of("host=a,b target_session_attrs=any", writable=True)
+
+
+@pytest.mark.parametrize("kind", ["read", "write"])
+async def test_cancellation_that_coincides_with_a_free_connection_is_not_lost(kind: str) -> None:
+    """A background loop would go on, and a server that stops or an import that ends would wait for it forever."""
+    async with crm(size=1) as env:
+
+        def use():
+            return env.database.read() if kind == "read" else env.database.write(SYSTEM)
+
+        async def work() -> None:
+            async with use():
+                pass
+            await asyncio.sleep(5)
+
+        for turns in range(6):
+            async with use():
+                task = asyncio.create_task(work())
+                await asyncio.sleep(0.05)
+            for _ in range(turns):
+                await asyncio.sleep(0)
+            task.cancel()
+            await asyncio.wait([task])
+            assert task.cancelled(), f"lost after {turns} turns of the event loop"
+        assert (await env.create("tags", name="next"))["version"] == 1

@@ -375,7 +375,7 @@ async def _working_connection(pool: _Pool) -> Connection:
     """Take a working connection from the pool. Connections that the server has closed in the meantime are discarded."""
     try:
         for _ in range(pool.max_size + 1):
-            connection = await pool.getconn()
+            connection = await _next_connection(pool)
             alive = False
             try:
                 alive = await _alive(connection)
@@ -388,6 +388,20 @@ async def _working_connection(pool: _Pool) -> Connection:
     except (PoolTimeout, psycopg.Error) as error:
         raise Unavailable("the database does not answer", hint="wait a moment and try again") from error
     raise Unavailable("the database closes its connections", hint="wait a moment and try again")
+
+
+async def _next_connection(pool: _Pool) -> Connection:
+    """The pool waits with `asyncio.wait_for`, which in Python 3.11 drops a cancellation that coincides with its result.
+
+    A background loop would then go on, and whoever has cancelled it would wait forever.
+    """
+    task = asyncio.current_task()
+    cancellations = task.cancelling() if task else 0
+    connection = await pool.getconn()
+    if task and task.cancelling() > cancellations:
+        await pool.putconn(connection)
+        raise asyncio.CancelledError
+    return connection
 
 
 async def _alive(connection: Connection) -> bool:

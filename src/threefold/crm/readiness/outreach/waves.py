@@ -12,7 +12,6 @@ from typing import Final
 from uuid import UUID
 
 from threefold.crm.mail_out import outreach_mail, queue, rules
-from threefold.crm.mail_out.sender import raise_if_cancelled
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.readiness.outreach import audience, messages, pace, results
 from threefold.crm.request_context import Change, Row, Tx
@@ -27,7 +26,6 @@ async def run(database: Database, clock: Clock, allowed: Callable[[], bool], pol
         if allowed() and database.watch.writable:
             with suppress(Unavailable):
                 await step(database)
-        raise_if_cancelled()
         await clock.sleep(poll_s)
 
 
