@@ -229,3 +229,24 @@ async def test_cancellation_that_coincides_with_a_free_connection_is_not_lost(ki
             await asyncio.wait([task])
             assert task.cancelled(), f"lost after {turns} turns of the event loop"
         assert (await env.create("tags", name="next"))["version"] == 1
+
+
+async def test_cancellation_that_coincides_with_new_pools_is_not_lost() -> None:
+    async with crm(size=1) as env:
+
+        async def work() -> None:
+            with contextlib.suppress(Unavailable):
+                async with env.database.read():
+                    pass
+            await asyncio.sleep(5)
+
+        for turns in range(20):
+            async with env.database.read():
+                task = asyncio.create_task(work())
+                await asyncio.sleep(0.05)
+                replacing = asyncio.create_task(env.database._replace_pools())
+                for _ in range(turns):
+                    await asyncio.sleep(0)
+                task.cancel()
+                await asyncio.wait([task, replacing])
+            assert task.cancelled(), f"lost after {turns} turns of the event loop"

@@ -397,10 +397,14 @@ async def _next_connection(pool: _Pool) -> Connection:
     """
     task = asyncio.current_task()
     cancellations = task.cancelling() if task else 0
-    connection = await pool.getconn()
-    if task and task.cancelling() > cancellations:
-        await pool.putconn(connection)
-        raise asyncio.CancelledError
+    connection = None
+    try:
+        connection = await pool.getconn()
+    finally:  # also if the result is an error, such as that of a pool that was closed after a fail-over
+        if task and task.cancelling() > cancellations:
+            if connection is not None:
+                await pool.putconn(connection)
+            raise asyncio.CancelledError
     return connection
 
 
