@@ -7,6 +7,9 @@ the first failure, so the cleanup of the test could hang again.
 from __future__ import annotations
 
 import asyncio
+import faulthandler
+import gc
+import inspect
 import signal
 import sys
 import threading
@@ -21,8 +24,8 @@ _CLEANUP_S = 30.0
 _FRAMES = 8
 
 
-class TimeLimitExceeded(SystemExit):
-    """asyncio passes a SystemExit on from any task or callback, and pytest counts it as a failure."""
+class TimeLimitExceeded(pytest.fail.Exception, SystemExit):
+    """asyncio passes a SystemExit on from any task or callback. After a failure, pytest runs the other finalizers."""
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:
@@ -50,29 +53,62 @@ def pytest_runtest_teardown(item: pytest.Item) -> Iterator[None]:
     return (yield from _limited(item))
 
 
+@pytest.hookimpl(trylast=True)
+def pytest_unconfigure(config: pytest.Config) -> None:
+    """Python waits for all threads when it exits, also for one that hangs."""
+    if limit_s := config.getoption("time_limit"):
+        faulthandler.dump_traceback_later(2 * min(limit_s, _CLEANUP_S), exit=True, file=sys.__stderr__)
+
+
 def _limited(item: pytest.Item) -> Iterator[None]:
+    """At the limit, a coroutine is cancelled, so that it cleans up. What still runs is interrupted again and again."""
     limit_s = item.config.getoption("time_limit") * (_NIGHTLY_FACTOR if item.get_closest_marker("nightly") else 1)
+    reports: list[str] = []
 
-    def fail(*_: object) -> None:
-        raise TimeLimitExceeded("\n".join([f"not finished within {limit_s:g} s", *_waiting_tasks(), *_other_threads()]))
+    def expire(*_: object) -> None:
+        reports.append("\n".join([f"not finished within {limit_s:g} s", *_waiting_tasks(), *_other_threads()]))
+        if len(reports) > 1 or not _cancel(item):
+            raise TimeLimitExceeded(reports[0])
 
-    before = signal.signal(signal.SIGALRM, fail)
+    before = signal.signal(signal.SIGALRM, expire)
     signal.setitimer(signal.ITIMER_REAL, limit_s, min(limit_s, _CLEANUP_S))
     try:
-        return (yield)
+        result = yield
+    except asyncio.CancelledError:
+        if not reports:
+            raise
     finally:
         signal.setitimer(signal.ITIMER_REAL, 0)
         signal.signal(signal.SIGALRM, before)
+    if reports:
+        raise TimeLimitExceeded(reports[0])
+    return result
+
+
+def _tasks() -> set[asyncio.Task[object]]:
+    with suppress(RuntimeError):  # no event loop runs
+        return asyncio.all_tasks()
+    return set()
+
+
+def _cancel(item: pytest.Item) -> bool:
+    """Cancels the test's own task, if it has one. Other tasks may belong to fixtures that later tests need."""
+    for task in _tasks():
+        if getattr(task.get_coro(), "__name__", None) == getattr(item, "originalname", ""):
+            task.get_loop().call_soon_threadsafe(task.cancel)
+            return True
+    return False
 
 
 def _waiting_tasks() -> Iterator[str]:
-    with suppress(RuntimeError):  # no event loop runs
-        for task in asyncio.all_tasks():
-            yield f"task {task.get_name()}{', told to stop' if task.cancelling() else ''}:"
-            step = task.get_coro()
-            while frame := getattr(step, "cr_frame", None) or getattr(step, "ag_frame", None):
-                yield f"  {frame.f_code.co_filename}:{frame.f_lineno} in {frame.f_code.co_qualname}"
-                step = getattr(step, "cr_await", None) or getattr(step, "ag_await", None)
+    for task in _tasks():
+        yield f"task {task.get_name()}{', cancelled' if task.cancelling() else ''}:"
+        step = task.get_coro()
+        while frame := getattr(step, "cr_frame", None) or getattr(step, "ag_frame", None):
+            yield f"  {frame.f_code.co_filename}:{frame.f_lineno} in {frame.f_code.co_qualname}"
+            step = getattr(step, "cr_await", None) or getattr(step, "ag_await", None)
+            if type(step).__name__.startswith("async_generator_a"):  # `asend` and `athrow` hide their generator
+                step = next(filter(inspect.isasyncgen, gc.get_referents(step)), None)
 
 
 def _other_threads() -> Iterator[str]:

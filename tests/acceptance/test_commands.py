@@ -39,7 +39,7 @@ def threefold(*arguments: str, cwd: Path | None = None, **environment: str) -> s
         cwd=cwd,
         capture_output=True,
         text=True,
-        timeout=600,
+        timeout=570,  # before the limit of the test, whose report lacks the output
         check=False,
         env={**clean, **environment},
     )

@@ -93,7 +93,7 @@ async def test_an_employee_tells_customers_in_waves_and_one_opts_out(browser: Br
                 await maria.press("Opt out")
                 await maria.sees_heading("You have opted out")
                 assert maria.console_errors() == []
-            (await asyncio.to_thread(urllib.request.urlopen, links[1], b"List-Unsubscribe=One-Click")).close()
+            (await asyncio.to_thread(urllib.request.urlopen, links[1], b"List-Unsubscribe=One-Click", 60)).close()
             assert await crm.cluster.sql("SELECT full_name FROM crm.contacts WHERE NOT do_not_contact") == [
                 ("Far Away",)
             ]

@@ -92,6 +92,7 @@ async def test_cancelled_initdb_ends_with_its_child_processes(home: Path) -> Non
 
     initialising = asyncio.create_task(Server(binaries(18), home / "data", 1).initdb(sync=False))
     while not running():
+        assert not initialising.done()
         await asyncio.sleep(0.01)
     initialising.cancel()
     with pytest.raises(asyncio.CancelledError):

@@ -3,18 +3,35 @@
 from __future__ import annotations
 
 import os
+import re
 import subprocess
 import sys
 from pathlib import Path
 
 HANGING = """
-import asyncio, threading, pytest
+import asyncio, contextlib, threading, pytest
 
 async def never_answers():
     await asyncio.Event().wait()
 
-async def test_task():
+@contextlib.asynccontextmanager
+async def server():
+    yield
     await never_answers()
+
+DONE = []
+
+@pytest.mark.asyncio(loop_scope="module")
+async def test_task():
+    try:
+        async with server():
+            pass
+    finally:
+        DONE.append("cleanup")
+
+@pytest.mark.asyncio(loop_scope="module")
+async def test_thread():
+    await asyncio.to_thread(threading.Event().wait)
 
 async def test_cleanup_hangs_too():
     try:
@@ -29,15 +46,20 @@ async def test_errors_are_ignored():
     await asyncio.gather(spin(), return_exceptions=True)
 
 @pytest.fixture
-def stuck():
+def other():
+    yield
+    DONE.append("finalizer")
+
+@pytest.fixture
+def stuck(other):
     yield
     threading.Event().wait()
 
 def test_teardown(stuck):
     pass
 
-async def test_after():
-    await asyncio.sleep(0)
+def test_after():
+    assert DONE == ["cleanup", "finalizer"]
 """
 
 
@@ -53,9 +75,10 @@ def test_hanging_tests_fail_with_the_place_where_they_wait(tmp_path: Path) -> No
         timeout=120,
         check=False,
     )
-    for name in ("test_task", "test_cleanup_hangs_too", "test_errors_are_ignored"):
+    for name in ("test_task", "test_thread", "test_cleanup_hangs_too", "test_errors_are_ignored"):
         assert f"FAILED test_hanging.py::{name}" in done.stdout
     assert "ERROR test_hanging.py::test_teardown" in done.stdout
     assert "PASSED test_hanging.py::test_after" in done.stdout
     assert "not finished within 1 s" in done.stdout
-    assert "test_hanging.py:5 in never_answers" in done.stdout
+    assert re.search(r"test_hanging.py:10 in server\n.*test_hanging.py:5 in never_answers", done.stdout)
+    assert done.returncode == 1
