@@ -31,6 +31,7 @@ from tests.drill_site import (
     lines,
     processes,
     psql,
+    start,
 )
 from tests.pg import PASSWORD, small_disk
 from tests.ports import free_port
@@ -56,6 +57,13 @@ IMPORTS = (
     "import os, encodings.idna, importlib.readers, threefold.cli.drill, threefold.printing.pdf, threefold.telemetry"
 )
 WAITING = "sleep 600 & touch waiting; sleep 600"
+# So small a recovery can end between two checks of the drill.
+PAUSED_RECOVERY = """
+import signal, threefold.cli.recover as verb
+def paused(recover_now=verb.recover_now, **arguments):
+    signal.raise_signal(signal.SIGSTOP)
+    return recover_now(**arguments)
+verb.recover_now = paused"""
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -339,8 +347,9 @@ async def test_a_silent_leader_and_two_lost_stores_are_disasters(here, monkeypat
 
 async def test_a_real_recovery_stops_the_drill(here):
     process = await waiting_drill(here)
-    recovery = here.run("recover", "--into", here.home / "recovered")
+    recovery = start(here, "recover", "--into", str(here.home / "recovered"), first=PAUSED_RECOVERY)
     result = await finished(process, 3)
+    recovery.signal(signal.SIGCONT)
     assert (result["outcome"], result["failure"]["reason"]) == (
         "stopped",
         "`threefold recover` is running on this machine",

@@ -112,12 +112,14 @@ async def test_existing_data_is_not_overwritten() -> None:
 
 
 KILLED = """
-import asyncio, sys
+import asyncio, sys, time
 from pathlib import Path
 from tests.recovery import *
-from threefold.recover.verification import verify_recovered
+from threefold.recover.destination import Destination
 from threefold.recover.targets import Latest
 
+mark = Destination.mark  # on a fast machine, the recovery would finish before the kill
+Destination.mark = lambda self, record: time.sleep(60) if record["finished"] else mark(self, record)
 stores = {name: FolderStore(Path(sys.argv[1]) / name, delay=0.1) for name in ("S1", "S2", "S3")}
 asyncio.run(recover(stores=stores, keyring=KEYRING, clock=CLOCK, progress=NoProgress(), target=Latest(),
                     into=Path(sys.argv[2]), open_log=FileLog(*eval(sys.argv[3])).opens()))

@@ -26,8 +26,11 @@ async def test_documents_outlive_the_released_tools_a_lost_store_and_a_replaceme
         released, this = Build(env, earlier_build(RELEASED, tmp_path)), Build(env)
         protecting = await env.protect()
         await env.done("snapshot")
+        protecting.signal(15)  # the leader could copy the document before the scrub does
+        await protecting.ended()
         async with env.parts() as parts:
             await StoredDocuments(parts.stores, parts.keyring, parts.clock, "drills").put(NAME, BODY)
+        async with env.parts() as parts:  # after the end of all writes
             await parts.stores["S1"].delete([f"documents/drills/{NAME}"])
 
         assert (await released.run("store", "scrub"))["findings"] == []
@@ -35,6 +38,7 @@ async def test_documents_outlive_the_released_tools_a_lost_store_and_a_replaceme
         findings = (await this.run("store", "scrub"))["findings"]
         assert [(each["store"], each["mended"]) for each in findings if NAME in each["key"]] == [("S1", True)]
 
+        protecting = await env.protect()
         env.stores["S2"].kill()
         env.stores["S2"].wipe()
         env.stores["S2"].start()
