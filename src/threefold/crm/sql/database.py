@@ -393,7 +393,7 @@ async def _working_connection(pool: _Pool) -> Connection:
 async def _next_connection(pool: _Pool) -> Connection:
     """The pool waits with `asyncio.wait_for`, which in Python 3.11 drops a cancellation that coincides with its result.
 
-    A background loop would then go on, and whoever has cancelled it would wait forever.
+    A background loop would then go on, and the task that has cancelled it would wait forever.
     """
     task = asyncio.current_task()
     cancellations = task.cancelling() if task else 0
