@@ -133,4 +133,5 @@ async def hand_out_a_seat(crm: CrmServer, browser: Browser, ada: Person) -> None
         ada.page.once("dialog", lambda dialog: dialog.accept())
         await ada.press("Lock 2 seats")
         await expect(ada.page.get_by_role("button", name="Unlock 2 seats")).to_be_visible()
+        await agent.page.wait_for_url(lambda url: "/signin" in url)
         assert await agent.page.evaluate("fetch('/api/v1/plan').then(response => response.status)") == 401

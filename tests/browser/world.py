@@ -16,7 +16,7 @@ import time
 import urllib.error
 import urllib.request
 from collections.abc import AsyncIterator
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -40,6 +40,7 @@ from threefold.kernel.clock import SystemClock
 PICTURES = Path(__file__).parents[2] / "build" / "pictures"
 AXE = Path(__file__).parent / "vendor" / "axe.min.js"
 _TIMEOUT_S = 40.0
+_CLOSE_TIMEOUT_S = 10.0
 
 
 @dataclass
@@ -135,7 +136,10 @@ async def browser_user(browser: Browser, origin: str, token: str = "", **options
         await devtools.send("WebAuthn.addVirtualAuthenticator", {"options": _AUTHENTICATOR})
         yield person
     finally:
-        await context.close()
+        # Chromium may never confirm this while a page is navigating. The context then ends with the browser.
+        with suppress(TimeoutError):
+            async with asyncio.timeout(_CLOSE_TIMEOUT_S):
+                await context.close()
 
 
 _FIND_TRUNCATED_CELLS = (
