@@ -55,8 +55,9 @@ def pytest_runtest_teardown(item: pytest.Item) -> Iterator[None]:
 
 @pytest.hookimpl(trylast=True)
 def pytest_unconfigure(config: pytest.Config) -> None:
-    """Python waits for all threads when it exits, also for one that hangs."""
-    if limit_s := config.getoption("time_limit"):
+    """Python waits for all threads when it exits, also for one that hangs. xdist ends its workers itself."""
+    limit_s = config.getoption("time_limit")
+    if limit_s and not hasattr(config, "workerinput"):
         faulthandler.dump_traceback_later(2 * min(limit_s, _CLEANUP_S), exit=True, file=sys.__stderr__)
 
 
