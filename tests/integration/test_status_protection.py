@@ -200,7 +200,7 @@ async def test_unreachable_primary_makes_the_protection_unknown(capsys: pytest.C
             link.do(Fault.BLACK_HOLE)
             await status_command.until_unprotected("the primary does not answer")
             answer = await status_command.facts()
-            assert answer["protection"] == "unknown"
+            assert answer["protection"] == "unknown", answer["reasons"]
             assert answer["reasons"][0]["since"]
             check = env.run("status", "--check")
             await check.ended()
