@@ -197,6 +197,12 @@ async def test_unreachable_primary_makes_the_protection_unknown(capsys: pytest.C
             await env.protect()
             status_command = StatusCommand(env, capsys)
             await status_command.until_protected()
+
+            async def leader_reports_no_problem() -> bool:  # status uses its last report when the primary is silent
+                commits = (await env.leader()).commits
+                return commits is not None and commits.problems is not None and not commits.problems
+
+            await until(leader_reports_no_problem, "report of the leader")
             link.do(Fault.BLACK_HOLE)
             await status_command.until_unprotected("the primary does not answer")
             answer = await status_command.facts()
