@@ -80,12 +80,12 @@ def _contents(document: Document) -> str:
 
 
 def _sections(document: Document) -> str:
-    return "".join(_section(section, f' id="section-{number}"') for number, section in enumerate(document.sections, 1))
+    return "".join(_section(section, number) for number, section in enumerate(document.sections, 1))
 
 
-def _section(section: Section, anchor: str) -> str:
+def _section(section: Section, number: int) -> str:
     blocks = "\n".join(map(_block, section.blocks))
-    return f'<section{anchor}>\n<h2 dir="auto">{_text(section.title)}</h2>\n{blocks}\n</section>\n'
+    return f'<section id="section-{number}">\n<h2 dir="auto">{_text(section.title)}</h2>\n{blocks}\n</section>\n'
 
 
 def _block(block: Block) -> str:

@@ -56,8 +56,8 @@ class Timing:
     reconnect_s: float = 5.0  # the first pause after the mail server failed; it doubles
 
 
-def raise_if_cancelled() -> None:
-    """In Python 3.11, `asyncio.wait_for` drops a cancellation that coincides with its result."""
+def _raise_if_cancelled() -> None:
+    """aiosmtplib uses `asyncio.wait_for`, which in Python 3.11 drops a cancellation that coincides with its result."""
     if (task := asyncio.current_task()) is not None and task.cancelling():
         raise asyncio.CancelledError
 
@@ -117,7 +117,7 @@ class MailSender:
             except Unavailable as error:
                 self._first_seen.clear()
                 _log.debug("outgoing mail is waiting for the database: %s", error)
-            raise_if_cancelled()
+            _raise_if_cancelled()
             if not more:
                 await self._clock.sleep(self._timing.poll_s)
 
