@@ -26,8 +26,9 @@ async def test_task():
     try:
         async with server():
             pass
-    finally:
+    except asyncio.CancelledError:  # a `finally` would also run when the task is garbage collected
         DONE.append("cleanup")
+        raise
 
 @pytest.mark.asyncio(loop_scope="module")
 async def test_thread():
