@@ -21,5 +21,5 @@ def test_without_pg_config_missing_features_are_not_reported(tmp_path: Path) -> 
     record = ServerRecord(databases=(needs,))
     assert "no_such_extension" in " ".join(missing_features(record, inspect_features(found, record)))
     assert "no_such_extension" not in " ".join(missing_features(record, inspect_features(bare, record)))
-    assert not inspect_machine(found, account()).has_library("no_such_library")
-    assert inspect_machine(bare, account()).has_library("no_such_library")
+    assert not inspect_machine(found, account(), tmp_path).has_library("no_such_library")
+    assert inspect_machine(bare, account(), tmp_path).has_library("no_such_library")

@@ -12,7 +12,7 @@ from threefold.postgres.check import rejected_settings
 from threefold.recover import local_settings
 from threefold.recover.configure import take_out, write_files
 from threefold.recover.requirements import LocalFeatures, missing_features
-from threefold.recover.settings_files import conf_lines, effective, hba_lines, parse, trusts_local_users
+from threefold.recover.settings_files import conf_lines, effective, parse, trusts_local_users
 from threefold.recover.timelines import restore_command
 from threefold.vault.server_record import (
     Collation,
@@ -21,6 +21,7 @@ from threefold.vault.server_record import (
     LogicalSlot,
     ServerRecord,
     Setting,
+    grant_rules,
 )
 
 MB = 2**20
@@ -62,7 +63,7 @@ def test_a_refused_value_is_removed_and_the_previous_one_applies(tmp_path: Path)
     assert not take_out(tmp_path, "lc_messages", RecordedProgress(), "no such locale", value="xx")
 
 
-def test_hba_rules_keep_their_meaning() -> None:
+def test_hba_rules_keep_their_meaning(tmp_path: Path) -> None:
     rules = [
         HbaRule("local", ("all",), ("all",), None, None, "peer", ("map=staff",)),
         HbaRule("host", ("crm", "my db"), ("+sales team", "all"), "10.0.0.0", "255.0.0.0", "md5"),
@@ -70,7 +71,8 @@ def test_hba_rules_keep_their_meaning() -> None:
             "hostssl", ("replication",), ("standby",), "samenet", None, "scram-sha-256", ["clientcert=verify-full"]
         ),
     ]
-    assert hba_lines(rules).splitlines() == [
+    write_files(tmp_path, RecordedProgress(), ServerRecord(hba=rules))
+    assert (tmp_path / "pg_hba.conf").read_text().splitlines()[1:] == [
         "local all all peer map=staff",
         'host crm,"my db" +"sales team",all 10.0.0.0 255.0.0.0 md5',
         "hostssl replication standby samenet scram-sha-256 clientcert=verify-full",
@@ -101,10 +103,8 @@ def test_without_hba_rules_a_strict_file_is_written_and_the_grant_is_suggested(t
     write_files(tmp_path, notes, ServerRecord("/srv/pg", "threefold", hba_hidden=True))
     assert "host replication all all md5\n" in (tmp_path / "pg_hba.conf").read_text()
     assert "trust" not in (tmp_path / "pg_hba.conf").read_text()
-    assert (
-        sum('GRANT SELECT ON pg_hba_file_rules, pg_ident_file_mappings TO "threefold"' in each for each in notes.output)
-        == 1
-    )
+    assert any("may admit more" in each for each in notes.output)
+    assert sum(grant_rules("threefold") in each for each in notes.output) == 1
 
 
 def test_settings_that_this_machine_does_not_support_are_replaced_and_reported() -> None:
@@ -126,9 +126,11 @@ def test_settings_that_this_machine_does_not_support_are_replaced_and_reported()
         "shared_preload_libraries": "auto_explain",
     }
     assert "timescaledb is not installed" in str(changes["shared_preload_libraries"])
-    assert (
-        list(local_settings.paths({"log_directory": "log", "ssl": "on", "ssl_cert_file": "server.crt"}, NOTHING)) == []
-    )
+    assert list(local_settings.paths({"log_directory": "log"}, NOTHING)) == []
+    (linked,) = local_settings.paths({"ssl": "on"}, NOTHING)
+    assert "server.crt on this machine, so connections are not encrypted" in str(linked)
+    (revoked,) = local_settings.paths({"ssl_crl_file": "root.crl"}, NOTHING)
+    assert "revoked client certificates are accepted" in str(revoked)
 
 
 def test_memory_settings_are_reduced_to_the_available_memory() -> None:

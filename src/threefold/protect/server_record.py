@@ -6,14 +6,19 @@ fail.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from pathlib import PurePosixPath
+import re
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
 from typing import Any, Final
 
-from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
+from threefold.kernel.lsn import Lsn
 from threefold.postgres.replication import ReplicationLink
 from threefold.postgres.sql import SqlLink, read_only_session
 from threefold.vault.server_record import (
+    CONF,
+    HBA,
+    IDENT,
     Collation,
     DatabaseNeeds,
     HbaRule,
@@ -25,12 +30,26 @@ from threefold.vault.server_record import (
 
 _DATABASE_S: Final = 10.0
 _APPLICATION: Final = "threefold snapshot"
+_ATTEMPTS: Final = 3
+_FILES: Final = {"config_file": CONF, "hba_file": HBA, "ident_file": IDENT}
+_PROCESSOR: Final = re.compile(r" on (\w+)-")
+# SHOW gives "(disabled)" for archive_command without archive_mode, and the socket's values for tcp_*.
 _SETTINGS: Final = """\
-SELECT name, current_setting(name, true) AS value, coalesce(sourcefile, '') AS file,
+SELECT name, CASE WHEN name ~ '^(archive_command|tcp_.*)$' THEN reset_val ELSE current_setting(name, true) END AS value,
+       coalesce(sourcefile, '') AS file,
        boot_val, source IN ('user', 'database', 'database user', 'session', 'client') AS of_session
   FROM pg_settings
  WHERE source NOT IN ('default', 'override') AND context <> 'internal' AND name <> 'application_name'
  ORDER BY name"""
+_CUSTOM: Final = """\
+SELECT DISTINCT ON (lower(name)) name, current_setting(name, true) AS value, sourcefile AS file FROM pg_file_settings
+ WHERE strpos(name, '.') > 0 AND lower(name) NOT IN (SELECT lower(name) FROM pg_settings)
+ ORDER BY lower(name), seqno DESC"""
+_NAMES: Final = "SELECT lower(name) AS name, pending_restart FROM pg_settings ORDER BY 1"
+_LOADED: Final = "SELECT extract(epoch FROM pg_conf_load_time()) AS loaded, current_user::text AS role, version()"
+_POSITION: Final = """\
+SELECT pg_current_wal_lsn()::text AS lsn, left(pg_walfile_name(pg_current_wal_lsn()), 8) AS timeline, system_identifier
+  FROM pg_control_system()"""
 _PATHS: Final = """\
 SELECT name, setting AS value FROM pg_settings
  WHERE name IN ('data_directory', 'config_file', 'hba_file', 'ident_file')"""
@@ -38,10 +57,9 @@ _SLOTS: Final = """\
 SELECT slot_name, plugin, database, coalesce(to_jsonb(s) ->> 'two_phase', 'false')::bool AS two_phase,
        coalesce(to_jsonb(s) ->> 'failover', 'false')::bool AS failover
   FROM pg_replication_slots s WHERE slot_type = 'logical' AND NOT temporary ORDER BY slot_name"""
-_RULES: Final = """\
-SELECT type, database, user_name, address, netmask, auth_method, options
-  FROM pg_hba_file_rules WHERE error IS NULL"""
-_MAPPINGS: Final = "SELECT map_name, sys_name, pg_username FROM pg_ident_file_mappings WHERE error IS NULL"
+# A line that PostgreSQL cannot parse has only NULLs. A hostssl line has its fields and an error while ssl is off.
+_RULES: Final = "SELECT type, database, user_name, address, netmask, auth_method, options FROM pg_hba_file_rules"
+_MAPPINGS: Final = "SELECT map_name, sys_name, pg_username FROM pg_ident_file_mappings"
 _DATABASES: Final = "SELECT datname FROM pg_database WHERE datallowconn AND datname <> 'template1' ORDER BY datname"
 _COLLATIONS: Final = """\
 SELECT d.datlocprovider AS provider, d.datcollversion AS version,
@@ -52,25 +70,77 @@ SELECT c.collprovider, c.collversion,
        coalesce(to_jsonb(c) ->> 'colllocale', to_jsonb(c) ->> 'colliculocale', c.collcollate)
   FROM pg_collation c WHERE c.collversion IS NOT NULL
    AND EXISTS (SELECT FROM pg_attribute a WHERE a.attcollation = c.oid AND a.attrelid >= 16384)"""
+_CHAR_INDEXES: Final = """\
+SELECT DISTINCT i.indexrelid::regclass::text AS name
+  FROM pg_index i JOIN pg_opclass o ON o.oid = ANY (i.indclass) JOIN pg_class c ON c.oid = i.indexrelid
+ WHERE c.relkind = 'i'
+   AND o.opcname IN ('gin_trgm_ops', 'gist_trgm_ops', 'gist_ltree_ops', 'gist__ltree_ops') ORDER BY 1"""
+
+
+@dataclass(frozen=True, slots=True)
+class Observed:
+    """A record without slots and databases, and where the primary was when it was read."""
+
+    record: ServerRecord
+    system_identifier: int
+    timeline: int
+    lsn: Lsn
 
 
 async def record_server(dsn: str) -> ServerRecord:
-    """Raises ThreefoldError if the primary does not answer at all."""
+    """The record for a snapshot. Raises ThreefoldError if the primary does not answer at all."""
+    record = await _configuration(dsn)
     async with read_only_session(dsn, application_name=_APPLICATION) as sql:
-        paths = {row["name"]: row["value"] or "" for row in await _rows(sql, _PATHS)}
-        ((role,),) = [row.values() for row in await _rows(sql, "SELECT current_user::text")]
-        hba, hidden = await _file_view(sql, _RULES, paths, "hba_file")
-        ident, _ = await _file_view(sql, _MAPPINGS, paths, "ident_file")
-        return ServerRecord(
-            data_directory=paths.get("data_directory", ""),
-            role=role,
-            settings=await _settings(dsn, sql),
-            hba=None if hba is None else tuple(HbaRule(**row) for row in hba),
-            hba_hidden=hidden,
-            ident=None if ident is None else tuple(IdentMapping(**row) for row in ident),
+        return replace(
+            record,
             slots=tuple(LogicalSlot(**row) for row in await _rows(sql, _SLOTS)),
             databases=tuple([await _needs(dsn, row["datname"]) for row in await _rows(sql, _DATABASES)]),
         )
+
+
+async def observe_configuration(dsn: str) -> Observed:
+    """The settings and access rules of a primary. Raises ThreefoldError, also for a server in recovery."""
+    record = await _configuration(dsn)
+    async with read_only_session(dsn, application_name=_APPLICATION) as sql:
+        (row,) = await _rows(sql, _POSITION)
+    return Observed(record, row["system_identifier"], int(row["timeline"], 16), Lsn.parse(row["lsn"]))
+
+
+async def _configuration(dsn: str) -> ServerRecord:
+    """Read in a new session, which has the postmaster's time of the reload. Read again after a reload in between."""
+    for _ in range(_ATTEMPTS):
+        async with read_only_session(dsn, application_name=_APPLICATION) as sql:
+            (before,) = await _rows(sql, _LOADED)
+            record = await _read(dsn, sql, before)
+            if await _rows(sql, _LOADED) == [before]:
+                return record
+    raise Unavailable("the primary reloads its configuration continually", hint="try again later")
+
+
+async def _read(dsn: str, sql: SqlLink, server: dict[str, Any]) -> ServerRecord:
+    paths = {row["name"]: row["value"] or "" for row in await _rows(sql, _PATHS)}
+    names = await _rows(sql, _NAMES)
+    settings = await _settings(dsn, sql)
+    hba, ident, custom = [await _permitted_rows(sql, query) for query in (_RULES, _MAPPINGS, _CUSTOM)]
+    # PostgreSQL does not load a file with an error, and its other lines alone may admit more.
+    invalid = tuple(
+        name for name, rows in ((HBA, hba), (IDENT, ident)) if not all(any(row.values()) for row in rows or ())
+    )
+    processor = _PROCESSOR.search(server["version"])
+    record = ServerRecord(
+        data_directory=paths.get("data_directory", ""),
+        role=server["role"],
+        settings=(*settings, *(Setting(**row) for row in custom or () if row["value"] is not None)),
+        hba=None if hba is None or HBA in invalid else tuple(HbaRule(**row) for row in hba),
+        ident=None if ident is None or IDENT in invalid else tuple(IdentMapping(**row) for row in ident),
+        invalid=invalid,
+        paths={file: paths[name] for name, file in _FILES.items() if name in paths},
+        loaded=datetime.fromtimestamp(float(server["loaded"]), UTC).isoformat(),
+        pending=tuple(row["name"] for row in names if row["pending_restart"]),
+        known_dotted=tuple(row["name"] for row in names if "." in row["name"]) if custom is None else None,
+        processor=processor[1] if processor else "",
+    )
+    return replace(record, hba_hidden=hba is None and record.in_folder(paths.get("hba_file", "")) is None)
 
 
 async def _rows(sql: SqlLink, query: str) -> list[dict[str, Any]]:
@@ -101,17 +171,12 @@ async def _settings(dsn: str, sql: SqlLink) -> tuple[Setting, ...]:
     return tuple(Setting(name, value, files.get(name, "")) for name, value in sorted(values.items()))
 
 
-async def _file_view(
-    sql: SqlLink, query: str, paths: dict[str, str], name: str
-) -> tuple[Sequence[dict[str, Any]] | None, bool]:
-    """The rows, and whether the role may not read them; (None, False) for a file that the base backup contains."""
-    folder, file = paths.get("data_directory", ""), paths.get(name, "")
-    if folder and PurePosixPath(file).is_relative_to(folder):
-        return None, False
+async def _permitted_rows(sql: SqlLink, query: str) -> list[dict[str, Any]] | None:
+    """None if the role may not read them."""
     try:
-        return await _rows(sql, query), False
+        return await _rows(sql, query)
     except BadInput:  # insufficient_privilege
-        return None, True
+        return None
 
 
 async def _needs(dsn: str, name: str) -> DatabaseNeeds:
@@ -122,6 +187,7 @@ async def _needs(dsn: str, name: str) -> DatabaseNeeds:
                 sql, "SELECT EXISTS (SELECT FROM pg_attribute WHERE attcompression = 'l') AS lz4"
             )
             collations = await _rows(sql, _COLLATIONS)
+            indexes = await _rows(sql, _CHAR_INDEXES)
     except ThreefoldError:
         return DatabaseNeeds(name)
     return DatabaseNeeds(
@@ -129,4 +195,5 @@ async def _needs(dsn: str, name: str) -> DatabaseNeeds:
         tuple(Collation(row["provider"], row["locale"] or "", row["version"]) for row in collations),
         tuple(row["extname"] for row in extensions),
         lz4=compressed["lz4"],
+        char_indexes=tuple(row["name"] for row in indexes),
     )

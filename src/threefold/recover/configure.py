@@ -1,34 +1,27 @@
 """Adapts the settings files of a restored data folder to this machine and to the server's new role.
 
-Files that the primary kept outside its data folder are written from the snapshot's record of them
-(vault/server_record.py). Without such a record, a strict pg_hba.conf is written.
+The server record (vault/server_record.py) supplies what the restored files lack: the settings of the command line, of
+files outside the data folder and of symbolic links, which a base backup skips. A record that is newer than the files
+replaces their values. access_rules.py does the same for pg_hba.conf and pg_ident.conf.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection, Iterator
 from functools import partial
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 from typing import Final
 
 from threefold.kernel.progress import Progress
 from threefold.recover import overrides
+from threefold.recover.access_rules import write_access_rules
 from threefold.recover.destination import write_durably
-from threefold.recover.settings_files import conf_lines, hba_lines, ident_lines, own_rules, settings_files
-from threefold.vault.server_record import ServerRecord, grant_rules
+from threefold.recover.settings_files import conf_lines, effective, of_file, settings_files
+from threefold.vault.server_record import CONF, HBA, IDENT, ServerRecord, Setting, grant_rules
 
 AUTO_CONF: Final = "postgresql.auto.conf"
-_WRITTEN: Final = "# Written by threefold recover: the primary kept this file outside its data folder.\n"
-# md5 accepts a role's password however it is stored: as md5 or as scram-sha-256.
-_STRICT_HBA: Final = """\
-# TYPE DATABASE USER ADDRESS METHOD
-local all all peer
-local replication all peer
-host all all all md5
-host replication all all md5
-"""
-_ELSEWHERE: Final = "# Settings that the primary had outside its data folder, written by threefold recover:\n"
-_ELSEWHERE_END: Final = "# End of those settings.\n"
+_WRITTEN: Final = "# Written by threefold recover: the snapshot does not have the primary's file.\n"
+_RECORDED: Final = "# Settings of the primary that the restored files lacked, written by threefold recover:\n"
 # Valid on the old machine only, or set by overrides.py.
 _NOT_CARRIED: Final = frozenset(
     {"data_directory", "config_file", "hba_file", "ident_file", "external_pid_file", "hot_standby", "restore_command"}
@@ -54,78 +47,119 @@ def configure(
     write_durably(into / signal, "")
 
 
-def write_files(into: Path, progress: Progress, server: ServerRecord | None) -> None:
-    """Create missing settings files, and comment out settings that refer to files outside the folder."""
-    _write_conf(into / "postgresql.conf", progress, server)
-    _write_hba(into / "pg_hba.conf", progress, server)
-    ident, auto_conf = into / "pg_ident.conf", into / AUTO_CONF
-    if not ident.exists():
-        write_durably(ident, _WRITTEN + ident_lines(server.ident or ()) if server else "")
-    before = auto_conf.read_text(errors="surrogateescape") if auto_conf.exists() else ""
-    write_durably(auto_conf, overrides.without_standby(before))
-    _localize(into, [into / "postgresql.conf", auto_conf], progress)
+def write_files(into: Path, progress: Progress, server: ServerRecord | None, *, restored: Path | None = None) -> None:
+    """Give the files the recorded settings and rules, and comment out settings that refer to files outside the folder.
+
+    ``restored``: the snapshot's files, if ``into`` has copies of only some of them.
+    """
+    conf, auto_conf = into / CONF, into / AUTO_CONF
+    lacking = [each.name for each in (conf, auto_conf) if not each.exists()]
+    if CONF in lacking:
+        write_durably(conf, _WRITTEN)
+    write_durably(auto_conf, overrides.without_standby(_text(auto_conf)))
+    _localize(into, [conf, auto_conf], progress)
+    if server is not None:
+        _write_settings(into, server, lacking)
+    unknown = [*_unknown(server, lacking), *write_access_rules(into, progress, server, restored or into)]
+    for note in unknown:
+        progress.note(note)
+    if unknown and server and server.role and (server.hba is None or server.known_dotted is not None):
+        progress.note(f"so that all access rules and settings are recorded from now on: {grant_rules(server.role)}")
+
+
+def _write_settings(into: Path, server: ServerRecord, lacking: Collection[str]) -> None:
+    """Change the lines that differ from the record. ``lacking``: files that were just created.
+
+    Where the record is not newer than the files, the values of the files that the server read remain.
+    """
+    read = {str(file.relative_to(into)) for file in _own_files(into)} - set(lacking)
+    # Where the server read another file than the folder's postgresql.conf, the latter's values are wrong.
+    everything = server.replaces_files or (server.location(CONF) != CONF and CONF not in lacking)
+    recorded = {each.name.lower(): each for each in server.settings if _is_carried(each.name)}
+    for name in effective(into).keys() - recorded.keys() if everything else ():
+        if server.covers(name) and _is_carried(name):
+            _comment_out(_own_files(into), name)
+    wanted = [each for each in recorded.values() if everything or server.in_folder(each.file) not in read]
+    _set(into, [each for each in wanted if not _is_kept(server, each.name, lacking)], server)
+
+
+def _is_carried(name: str) -> bool:
+    return name not in _NOT_CARRIED and not name.startswith("recovery_target")
+
+
+def _is_kept(server: ServerRecord, name: str, lacking: Collection[str]) -> bool:
+    """Whether the files have a value that waits for a restart."""
+    return not server.replaces_files and name in server.pending and server.location(CONF) == CONF and not lacking
+
+
+def _set(into: Path, settings: list[Setting], server: ServerRecord) -> None:
+    """Settings of ALTER SYSTEM go to postgresql.auto.conf, so that RESET works on them; others to postgresql.conf."""
+    conf, auto_conf = into / CONF, into / AUTO_CONF
+    in_conf, in_auto = of_file(conf), of_file(auto_conf)
+    added: dict[Path, dict[str, str]] = {conf: {}, auto_conf: {}}
+    for each in settings:
+        name, altered = each.name.lower(), server.in_folder(each.file) == AUTO_CONF
+        # The command line overrides postgresql.auto.conf.
+        if not altered and name in in_auto and (server.replaces_files or not each.file):
+            _comment_out([auto_conf], name)
+        if (in_auto if altered else in_conf).get(name) != each.value:
+            _comment_out([auto_conf] if altered else _own_files(into), name)
+            added[auto_conf if altered else conf][each.name] = each.value
+    for file, values in added.items():
+        if values:
+            write_durably(file, f"{_text(file).rstrip()}\n{_RECORDED}{conf_lines(values)}".lstrip("\n"))
+
+
+def _unknown(server: ServerRecord | None, lacking: Collection[str]) -> Iterator[str]:
+    """Notes on the settings and rules that are not recovered."""
+    conf = "the primary's postgresql.conf was a link or outside its data folder"
+    if CONF in lacking and (server is None or not server.data_directory):
+        yield f"{conf}, and the snapshot does not have it: check the recovered server's settings"
+    elif CONF in lacking and server and server.known_dotted is not None:
+        yield f"{conf}: its settings are recovered, except custom ones such as app.name"
+    if server is None:
+        return
+    if pending := [name for name in server.pending if not _is_kept(server, name, lacking)]:
+        yield f"a new value waited for a restart of the old server, and is not recovered: {', '.join(pending)}"
+    unread = {
+        HBA: server.hba is None,
+        IDENT: server.ident is None,
+        "custom settings such as app.name": server.known_dotted is not None,
+        "settings that were reset": not server.data_directory,
+    }
+    if server.replaces_files and (names := [name for name, found in unread.items() if found]):
+        risk = " Access rules that were tightened since then are open again." if HBA in names else ""
+        yield (
+            f"the old server reloaded its configuration after the snapshot. These could not be read, and are still the "
+            f"snapshot's: {', '.join(names)}.{risk}"
+        )
 
 
 def take_out(into: Path, name: str, progress: Progress, why: str, *, value: str | None = None) -> bool:
     """Comment out a setting in every file that PostgreSQL reads; with ``value``, only lines with that value."""
-    found = False
-    for file in settings_files(into):
-        text, lines = overrides.comment_out_setting(file.read_text(errors="surrogateescape"), name, value)
-        for line in lines:
-            progress.note(f"{file.relative_to(into)} had {line}: {why}; the line is now a comment")
+    found = _comment_out(_own_files(into), name, value)
+    for file, line in found:
+        progress.note(f"{file.relative_to(into)} had {line}: {why}; the line is now a comment")
+    return bool(found)
+
+
+def _comment_out(files: list[Path], name: str, value: str | None = None) -> list[tuple[Path, str]]:
+    found: list[tuple[Path, str]] = []
+    for file in files:
+        text, lines = overrides.comment_out_setting(_text(file), name, value)
         if lines:
             write_durably(file, text)
-            found = True
+            found += [(file, line) for line in lines]
     return found
 
 
-def _write_conf(conf: Path, progress: Progress, server: ServerRecord | None) -> None:
-    there = conf.exists()
-    if server is None and not there:
-        progress.note(
-            "the primary kept postgresql.conf outside its data folder, and the snapshot does not have it: check the "
-            "recovered server's settings"
-        )
-        write_durably(
-            conf, "# The primary kept its postgresql.conf outside the data folder: its settings are not here.\n"
-        )
-        return
-    settings = _from_elsewhere(server) if server else {}
-    if there and not settings:
-        return
-    before = _without_elsewhere(conf.read_text(errors="surrogateescape")) if there else _WRITTEN
-    write_durably(conf, f"{before.rstrip()}\n{_ELSEWHERE}{conf_lines(settings)}{_ELSEWHERE_END}")
+def _own_files(into: Path) -> list[Path]:
+    """The settings files in the folder. A former primary may also include files elsewhere, which are never changed."""
+    return [file for file in settings_files(into) if file.parent.resolve().is_relative_to(into.resolve())]
 
 
-def _from_elsewhere(server: ServerRecord) -> dict[str, str]:
-    """Settings of the command line and of files outside the data folder."""
-    folder = server.data_directory
-    return {
-        each.name: each.value
-        for each in server.settings
-        if not (folder and each.file and PurePosixPath(each.file).is_relative_to(folder))
-        and each.name not in _NOT_CARRIED
-        and not each.name.startswith("recovery_target")
-    }
-
-
-def _without_elsewhere(conf: str) -> str:
-    before, begin, rest = conf.partition(_ELSEWHERE)
-    return before + rest.partition(_ELSEWHERE_END)[2] if begin else conf
-
-
-def _write_hba(hba: Path, progress: Progress, server: ServerRecord | None) -> None:
-    if hba.exists():
-        return
-    if server is None or server.hba is None:
-        grant = f"; so that the next snapshot has them: {grant_rules(server.role)}" if server and server.role else ""
-        progress.note(
-            "the primary kept pg_hba.conf outside its data folder, and the snapshot does not have its rules: one was "
-            f"written that asks for each role's password over TCP, and for the system user's name locally (peer){grant}"
-        )
-        write_durably(hba, _WRITTEN + _STRICT_HBA)
-        return
-    write_durably(hba, _WRITTEN + hba_lines(server.hba) + (own_rules(server.role) if server.role else ""))
+def _text(file: Path) -> str:
+    return file.read_text(errors="surrogateescape") if file.exists() else ""
 
 
 def _localize(into: Path, files: list[Path], progress: Progress) -> None:

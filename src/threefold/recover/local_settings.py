@@ -6,6 +6,7 @@ Each change is a `SettingChange` with its reason and is reported to the user. Se
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Callable, Iterator, Mapping
 from dataclasses import dataclass
 from pathlib import PurePosixPath
@@ -15,7 +16,16 @@ from threefold.kernel.sql_text import setting_list
 
 PRELOADS: Final = ("shared_preload_libraries", "session_preload_libraries", "local_preload_libraries")
 _SOCKET_FOLDERS: Final = ("/var/run/postgresql", "/tmp")  # noqa: S108 - Debian's default and PostgreSQL's own
-_TLS_FILES: Final = ("ssl_ca_file", "ssl_crl_file", "ssl_crl_dir", "ssl_dh_params_file", "krb_server_keyfile")
+_CERTIFICATE_FILES: Final = {"ssl_cert_file": "server.crt", "ssl_key_file": "server.key"}
+_REVOKED: Final = ", so revoked client certificates are accepted"
+_TLS_FILES: Final = {
+    "ssl_ca_file": ", so no client certificate is accepted",
+    "ssl_crl_file": _REVOKED,
+    "ssl_crl_dir": _REVOKED,
+    "ssl_dh_params_file": "",
+    "krb_server_keyfile": "",
+}
+_LOOPBACK: Final = frozenset({"localhost", "127.0.0.1", "::1"})
 _BUFFERS_SHARE: Final = 4  # a quarter of the memory, as PostgreSQL's documentation advises for a server of its own
 _MEMORY_SHARE: Final = 0.8  # of the machine's memory; more cannot be shared memory
 MB: Final = 1024 * 1024
@@ -37,25 +47,25 @@ class SettingChange:
 class MachineChecks:
     """Checks of this machine, made for the user that PostgreSQL runs as."""
 
-    readable: Callable[[str], bool]
+    readable: Callable[[str], bool]  # a relative path is in the data folder
     writable: Callable[[str], bool]  # a folder
     has_library: Callable[[str], bool]
 
 
 def paths(settings: Mapping[str, str], machine: MachineChecks) -> Iterator[SettingChange]:
-    """Replace settings that refer to files of the old machine. Relative paths refer to the restored data folder."""
+    """Replace settings that refer to files of the old machine, or to links, which a base backup skips."""
     if _is_on(settings.get("ssl", "off")):
-        for name in ("ssl_cert_file", "ssl_key_file"):
-            file = settings.get(name, "")
-            if _is_absolute(file) and not machine.readable(file):
-                yield SettingChange(
-                    "ssl", "off", f"cannot read {name} = {file} on this machine; copy the file there and set ssl = on"
+        for name, default in _CERTIFICATE_FILES.items():
+            if not machine.readable(file := settings.get(name, default)):
+                why = (
+                    f"cannot read {name} = {file} on this machine, so connections are not encrypted, and hostssl rules"
                 )
+                yield SettingChange("ssl", "off", f"{why} admit no client; copy the file there and set ssl = on")
                 break
-    for name in _TLS_FILES:
+    for name, effect in _TLS_FILES.items():
         file = settings.get(name, "")
-        if _is_absolute(file) and not machine.readable(file):
-            yield SettingChange(name, "", f"cannot read {file} on this machine")
+        if file and not machine.readable(file.removeprefix("FILE:")):
+            yield SettingChange(name, "", f"cannot read {file} on this machine{effect}")
     folder = settings.get("log_directory", "log")
     if _is_absolute(folder) and not machine.writable(folder):
         yield SettingChange("log_directory", "log", f"cannot write to {folder} on this machine")
@@ -73,6 +83,19 @@ def libraries(settings: Mapping[str, str], machine: MachineChecks) -> Iterator[S
                 kept,
                 f"{', '.join(missing)} is not installed; install it, set {name} = '{','.join(listed)}', and restart",
             )
+
+
+def addresses(settings: Mapping[str, str], here: Mapping[str, str]) -> Iterator[SettingChange]:
+    """How the port and the addresses ``here`` differ from the old server's."""
+    old, new = settings.get("listen_addresses", "localhost"), here["listen_addresses"]
+    if set(setting_list(old)) - _LOOPBACK - set(setting_list(new)) and new != "*":
+        option = shlex.quote(f"listen_addresses={old}")
+        why = (
+            f"the old server listened on {old}. To admit other machines: --set {option}, with this machine's addresses"
+        )
+        yield SettingChange("listen_addresses", new, f"{why}; or change it with ALTER SYSTEM, and restart")
+    if (port := settings.get("port", "5432")) != here["port"]:
+        yield SettingChange("port", here["port"], f"the old server had {port}; --port {port} keeps it")
 
 
 def sockets(settings: Mapping[str, str], usable: Callable[[str], bool]) -> str:

@@ -19,7 +19,7 @@ _MEMINFO: Final = Path("/proc/meminfo")
 _CGROUP_LIMITS: Final = (Path("/sys/fs/cgroup/memory.max"), Path("/sys/fs/cgroup/memory/memory.limit_in_bytes"))
 
 
-def inspect_machine(binaries: Binaries, account: Account) -> MachineChecks:
+def inspect_machine(binaries: Binaries, account: Account, data_dir: Path) -> MachineChecks:
     folder: Path | None = None
     with suppress(NotFound):
         folder = library_folder(binaries)
@@ -32,10 +32,25 @@ def inspect_machine(binaries: Binaries, account: Account) -> MachineChecks:
         return path.exists() or any(path.parent.glob(f"{path.name}.*"))
 
     return MachineChecks(
-        readable=lambda path: _has_permission(account, "-r", path),
+        # The data folder may not belong to PostgreSQL's user yet.
+        readable=lambda path: (
+            _has_permission(account, "-r", path) if path.startswith("/") else (data_dir / path).exists()
+        ),
         writable=lambda path: Path(path).is_dir() and _has_permission(account, "-w", path),
         has_library=has_library,
     )
+
+
+def existing_files(data_dir: Path) -> MachineChecks:
+    """The checks that are possible without knowing PostgreSQL's programs and user."""
+
+    def exists(path: str) -> bool:
+        try:
+            return (data_dir / path).exists()
+        except PermissionError:  # PostgreSQL's user may have the permission
+            return True
+
+    return MachineChecks(readable=exists, writable=exists, has_library=lambda _: True)
 
 
 def usable_for_sockets(folder: str, port: int, account: Account) -> bool:

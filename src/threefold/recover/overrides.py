@@ -91,6 +91,11 @@ def without_standby(auto_conf: str) -> str:
     return before + after if end else before
 
 
+def of_standby(auto_conf: str) -> dict[str, str]:
+    """The overrides of a standby."""
+    return dict(parse(auto_conf.partition(f"{_STANDBYS}\n")[2].partition(f"{_STANDBYS_END}\n")[0]))
+
+
 @dataclass(frozen=True, slots=True)
 class LocalizedFile:
     """A settings file that was adapted to this machine."""
@@ -113,7 +118,7 @@ def comment_out_setting(text: str, name: str, value: str | None = None) -> tuple
         found.append(line[0].strip())
         return f"{_TAKEN_OUT}{line[0].strip()}"
 
-    pattern = re.compile(rf"^[ \t]*{re.escape(name)}[ \t=].*$", re.MULTILINE | re.IGNORECASE)
+    pattern = re.compile(rf"^[ \t]*{re.escape(name)}[ \t='].*$", re.MULTILINE | re.IGNORECASE)
     return pattern.sub(comment, text), tuple(found)
 
 

@@ -23,7 +23,7 @@ from threefold.recover.configure import AUTO_CONF, take_out, write_files
 from threefold.recover.connections import Connections
 from threefold.recover.destination import write_durably
 from threefold.recover.isolation import DECIDED, PRELOADED
-from threefold.recover.machine import free_huge_bytes, inspect_machine, memory_bytes, usable_for_sockets
+from threefold.recover.machine import existing_files, free_huge_bytes, inspect_machine, memory_bytes, usable_for_sockets
 from threefold.recover.settings_files import effective, trusts_local_users
 from threefold.recover.standby_settings import NOT_IN_FILES
 from threefold.vault.server_record import ServerRecord
@@ -31,7 +31,11 @@ from threefold.vault.server_record import ServerRecord
 
 @dataclass
 class ServerFiles:
-    """``chosen``: the user's settings (--set), which override all others and are never changed."""
+    """``chosen``: the user's settings (--set), which override all others and are never changed.
+
+    ``highest_limits``: those that the replay needs. ``last_limits``: the primary's at the end of the replay. Where the
+    WAL sets none, the control file has them.
+    """
 
     into: Path
     progress: Progress
@@ -39,14 +43,18 @@ class ServerFiles:
     chosen: Mapping[str, str] = field(default_factory=dict)
     connections: Connections | None = None
     start_overrides: dict[str, str] = field(default_factory=lambda: dict(overrides.SEVERED))
-    raised: dict[str, str] = field(default_factory=dict)  # for the replay only: the user's values are lower
+    raised: dict[str, str] = field(default_factory=dict)  # for the replay only: the final values are lower
+    highest_limits: Mapping[str, str] = field(default_factory=dict)
+    last_limits: Mapping[str, str] = field(default_factory=dict)
 
     def write(self, record: ServerRecord | None) -> None:
         """Write the old server's settings, for a server that the user starts."""
         write_files(self.into, self.progress, record)
+        missing = local_settings.paths(effective(self.into), existing_files(self.into))
+        self.start_overrides |= _reported(missing, self.progress, self.chosen)
         self._connect(started=False)
         with contextlib.suppress(Damaged):  # PostgreSQL reports a control file that it cannot read
-            self.raise_limits_if_needed(read_limits(self.into))
+            self._set_limits()
         self._write()
 
     async def write_for(self, server: Server, record: ServerRecord | None) -> None:
@@ -55,40 +63,41 @@ class ServerFiles:
         Raises BadInput where it would not start.
         """
         write_files(self.into, self.progress, record)
+        _reported(local_settings.addresses(effective(self.into), server.addresses), self.progress, self.chosen)
         self.start_overrides |= server.addresses
-        self.start_overrides["unix_socket_directories"] = self._sockets(server, recorded=record is not None)
+        if "unix_socket_directories" not in self.chosen:
+            folders = socket_folders(self.into, server, self.progress, recorded=record is not None)
+            self.start_overrides["unix_socket_directories"] = folders
         self.start_overrides |= await adapt_file_settings(self.into, server, self.progress, self.chosen)
         self._connect(started=True)
-        self.raise_limits_if_needed(read_limits(self.into))
+        self._set_limits()
         self._write()
         reduced = await adapt_memory_settings(self.into, server, self.progress, self.chosen)
         if reduced:
             self.start_overrides |= reduced
             self._write()
 
-    def _sockets(self, server: Server, *, recorded: bool) -> str:
-        settings = effective(self.into)
-        found = local_settings.sockets(settings, lambda folder: usable_for_sockets(folder, server.port, server.account))
-        exposed = local_settings.is_exposed(settings, found, recorded=recorded)
-        if not exposed or not trusts_local_users((self.into / "pg_hba.conf").read_text(errors="surrogateescape")):
-            return found
-        if "unix_socket_directories" not in self.chosen:
-            self.progress.note(
-                "the server has no Unix socket: pg_hba.conf lets local users in without a password (trust), and the "
-                "old socket folder is not here. Log in over TCP, or name one with --set unix_socket_directories=DIR"
-            )
-        return ""
+    def _set_limits(self) -> None:
+        first = read_limits(self.into)
+        self._raise(first | dict(self.last_limits), permanently=True)
+        for limits in (first, self.highest_limits):
+            self._raise(limits, permanently=False)
 
     def raise_limits_if_needed(self, limits: Mapping[str, str]) -> bool:
         """Whether the replay needs higher limits than the files have. If so, write them again with these limits."""
-        settings = effective(self.into) | self.start_overrides | dict(self.chosen) | self.raised
-        missing = local_settings.limits(settings, limits)
-        if not missing:
+        if not self._raise(limits, permanently=True):
             return False
-        self.raised |= {name: value for name, value in missing.items() if name in self.chosen}
-        self.start_overrides |= {name: value for name, value in missing.items() if name not in self.chosen}
         self._write()
         return True
+
+    def _raise(self, limits: Mapping[str, str], *, permanently: bool) -> bool:
+        """Raise the limits that are too low; those of the user only for the replay. Returns whether any was."""
+        settings = effective(self.into) | self.start_overrides | dict(self.chosen) | self.raised
+        missing = local_settings.limits(settings, limits)
+        for name, value in missing.items():
+            stays = permanently and name not in self.chosen and name not in self.raised
+            (self.start_overrides if stays else self.raised)[name] = value
+        return bool(missing)
 
     async def settle(self, server: Server) -> None:
         """Put the final settings in force after the promotion."""
@@ -98,8 +107,9 @@ class ServerFiles:
             final.unlink()
         (self.into / overrides.REPLAYING).unlink(missing_ok=True)
         if self.raised:
+            source = "--set gives" if self.raised.keys() <= self.chosen.keys() else "the server has"
             self.progress.note(
-                f"restarting PostgreSQL: the replay needed more than --set gives for {', '.join(self.raised)}"
+                f"restarting PostgreSQL: the replay needed more than {source} for {', '.join(self.raised)}"
             )
             await server.stop()
             await server.start()
@@ -127,6 +137,37 @@ class ServerFiles:
         )
 
 
+def socket_folders(into: Path, server: Server, progress: Progress, *, recorded: bool) -> str:
+    """unix_socket_directories for this machine. ``recorded``: the files have the command line's settings."""
+    settings = effective(into)
+    found = local_settings.sockets(settings, lambda folder: usable_for_sockets(folder, server.port, server.account))
+    exposed = local_settings.is_exposed(settings, found, recorded=recorded)
+    if not exposed or not trusts_local_users((into / "pg_hba.conf").read_text(errors="surrogateescape")):
+        return found
+    progress.note(
+        "the server has no Unix socket: pg_hba.conf lets local users in without a password (trust), and the "
+        "old socket folder is not here. Log in over TCP, or name one with --set unix_socket_directories=DIR"
+    )
+    return ""
+
+
+async def carry_over(
+    into: Path, server: Server, progress: Progress, record: ServerRecord, chosen: Mapping[str, str]
+) -> set[str]:
+    """Give a standby's files the primary's newer settings and rules. Its own overrides remain.
+
+    Returns the names of the settings whose value has changed.
+    """
+    before, path = effective(into), into / AUTO_CONF
+    own = overrides.of_standby(path.read_text(errors="surrogateescape"))
+    try:
+        write_files(into, progress, record)
+        await adapt_standby_files(into, server, progress, chosen)
+    finally:
+        write_durably(path, overrides.with_standby(path.read_text(errors="surrogateescape"), own))
+    return {name for name, _ in before.items() ^ effective(into).items()}
+
+
 async def adapt_standby_files(into: Path, server: Server, progress: Progress, chosen: Mapping[str, str]) -> None:
     """Adapt a standby's files to this machine, and remove settings that are only for a recovery."""
     for name in NOT_IN_FILES:
@@ -143,7 +184,7 @@ async def adapt_file_settings(
 ) -> dict[str, str]:
     """New values for settings that refer to files of the old machine. Comments out settings that PostgreSQL rejects."""
     files = effective(into)
-    machine = await asyncio.to_thread(inspect_machine, server.binaries, server.account)
+    machine = await asyncio.to_thread(inspect_machine, server.binaries, server.account, into)
     changes = _reported(
         [*local_settings.paths(files, machine), *local_settings.libraries(files, machine)], progress, chosen
     )

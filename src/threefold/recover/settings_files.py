@@ -1,15 +1,14 @@
-"""Reading and writing ``postgresql.conf``, ``pg_hba.conf`` and ``pg_ident.conf``. Pure, but for `effective`."""
+"""Reading and writing ``postgresql.conf``, and single lines of ``pg_hba.conf``. Pure, but for those that read files."""
 
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping
 from pathlib import Path
 from typing import Final
 
 from threefold.kernel.sql_text import identifier
 from threefold.postgres.check import setting_line
-from threefold.vault.server_record import HbaRule, IdentMapping
 
 # guc-file.l: a setting a line, its name in any case, with or without =; a quote within quotes is doubled or escaped.
 _LINE = re.compile(
@@ -19,7 +18,6 @@ _LINE = re.compile(
 _ESCAPE = re.compile(r"''|\\(?:([0-7]{1,3})|(.))")
 _ESCAPED: Final = {"b": "\b", "f": "\f", "n": "\n", "r": "\r", "t": "\t"}
 _TRUST = re.compile(r"^[ \t]*local\b[^#\n]*\btrust\b", re.MULTILINE)
-_PLAIN_TOKEN = re.compile(r"[A-Za-z0-9_.:/*$=@+-]+")
 
 
 def parse(text: str) -> Iterator[tuple[str, str]]:
@@ -30,10 +28,12 @@ def parse(text: str) -> Iterator[tuple[str, str]]:
 
 def effective(into: Path) -> dict[str, str]:
     """The settings of a data folder's files; the last value of a setting counts."""
-    found: dict[str, str] = {}
-    for file in (into / "postgresql.conf", into / "postgresql.auto.conf"):
-        found |= dict(_included(file, ()))
-    return found
+    return of_file(into / "postgresql.conf") | of_file(into / "postgresql.auto.conf")
+
+
+def of_file(file: Path) -> dict[str, str]:
+    """The settings of one file and of those that it includes."""
+    return dict(_included(file, ()))
 
 
 def settings_files(into: Path) -> list[Path]:
@@ -48,11 +48,6 @@ def conf_lines(settings: Mapping[str, str]) -> str:
     return "".join(f"{setting_line(name, value)}\n" for name, value in settings.items())
 
 
-def hba_lines(rules: Iterable[HbaRule]) -> str:
-    """The rules as lines of pg_hba.conf."""
-    return "".join(f"{_hba_line(rule)}\n" for rule in rules)
-
-
 def own_rules(role: str) -> str:
     """Rules that allow Threefold's role to connect from this machine, which the old rules may not include.
 
@@ -64,31 +59,6 @@ def own_rules(role: str) -> str:
 def trusts_local_users(hba: str) -> bool:
     """Whether a rule of pg_hba.conf accepts local logins without a password."""
     return _TRUST.search(hba.replace("\\\n", " ")) is not None
-
-
-def ident_lines(mappings: Iterable[IdentMapping]) -> str:
-    return "".join(
-        f"{' '.join(_token(part) for part in (each.map_name, each.sys_name, each.pg_username))}\n" for each in mappings
-    )
-
-
-def _hba_line(rule: HbaRule) -> str:
-    address = [part for part in (rule.address, rule.netmask) if part and rule.type != "local"]
-    names = [_names(rule.database), _names(rule.user_name)]
-    return " ".join([rule.type, *names, *address, rule.auth_method, *(_token(each) for each in rule.options or ())])
-
-
-def _names(names: Sequence[str]) -> str:
-    return ",".join(_token(name) for name in names)
-
-
-def _token(text: str) -> str:
-    """Quote a name if needed. A leading + (group) or / (pattern) stays outside the quotes, where it has its meaning."""
-    if _PLAIN_TOKEN.fullmatch(text):
-        return text
-    sign, rest = (text[0], text[1:]) if text[:1] in {"+", "/"} else ("", text)
-    quoted = rest.replace('"', '""')
-    return f'{sign}"{quoted}"'
 
 
 def _unescape(found: re.Match[str]) -> str:

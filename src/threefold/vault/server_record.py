@@ -3,17 +3,31 @@
 These are configuration files outside the data directory, command-line settings, logical replication slots, and
 requirements for the PostgreSQL installation (extensions, collation versions). They are stored as JSON, in an optional
 field of the manifest's body. Missing fields have their default values, unknown fields are ignored.
+
+The leader also stores a record as a document after each reload or restart (protect/settings_recorder.py).
 """
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, dataclass, fields, replace
-from typing import Any, TypeVar
+from dataclasses import asdict, dataclass, field, fields, replace
+from datetime import UTC, datetime
+from pathlib import PurePosixPath
+from typing import Any, Final, TypeVar
 
+from threefold.kernel.errors import Damaged
+from threefold.kernel.lsn import Lsn
 from threefold.kernel.sql_text import identifier, literal
 
 T = TypeVar("T")
+
+DOCUMENT_KIND: Final = "settings"
+CONF: Final = "postgresql.conf"
+AUTO_CONF: Final = "postgresql.auto.conf"
+HBA: Final = "pg_hba.conf"
+IDENT: Final = "pg_ident.conf"
+_TIME_FORMAT: Final = "%Y%m%dT%H%M%S.%fZ"
 
 
 @dataclass(frozen=True, slots=True)
@@ -85,55 +99,127 @@ class DatabaseNeeds:
     collations: Sequence[Collation] = ()
     extensions: Sequence[str] | None = None  # None: the database could not be read
     lz4: bool = False  # columns are compressed with lz4
+    char_indexes: Sequence[str] = ()  # quoted names of the indexes that depend on whether C's char has a sign
 
 
 @dataclass(frozen=True, slots=True)
 class ServerRecord:
     """All recorded properties of a server.
 
-    ``hba`` and ``ident`` are None if the file is in the data directory, or could not be read (``hba_hidden``).
+    ``hba`` and ``ident`` are None if the role may not read them, or if the file has an error. Records without ``paths``
+    have them only for a file outside the data directory.
     """
 
     data_directory: str = ""
     role: str = ""  # the role that read these properties
     settings: Sequence[Setting] = ()
     hba: Sequence[HbaRule] | None = None
-    hba_hidden: bool = False
+    hba_hidden: bool = False  # pg_hba.conf is outside the data directory, and the role may not read its rules
     ident: Sequence[IdentMapping] | None = None
     slots: Sequence[LogicalSlot] = ()
     databases: Sequence[DatabaseNeeds] = ()
+    paths: Mapping[str, str] = field(default_factory=dict)  # of `CONF`, `HBA` and `IDENT`
+    invalid: Sequence[str] = ()  # `HBA` or `IDENT`, if the file has an error
+    loaded: str = ""  # the last reload or start, by the primary's clock, in ISO 8601
+    pending: Sequence[str] = ()  # settings whose new value waits for a restart
+    # The names with a dot that pg_settings has; None: ``settings`` has the custom ones too, from pg_file_settings.
+    known_dotted: Sequence[str] | None = ()
+    processor: str = ""  # as in version(): x86_64, aarch64
+    wal_linked: bool = False  # pg_wal is known to be a symbolic link
+    # A recovery sets the following (recover/recorded_settings.py).
+    document: str = ""  # the name of the newest document that was considered
+    replaces_files: bool = False  # the settings and rules are newer than the restored files
+
+    def in_folder(self, path: str) -> str | None:
+        """The path relative to the data directory; None if it is outside."""
+        inside = self.data_directory and PurePosixPath(path).is_relative_to(self.data_directory)
+        return str(PurePosixPath(path).relative_to(self.data_directory)) if inside else None
+
+    def location(self, name: str) -> str | None:
+        """Where the server read `CONF`, `HBA` or `IDENT`, relative to the data directory; None: outside it."""
+        if name in self.paths:
+            return self.in_folder(self.paths[name])
+        outside = {HBA: self.hba is not None or self.hba_hidden, IDENT: self.ident is not None}
+        return None if outside.get(name) and self.data_directory else name
+
+    def covers(self, name: str) -> bool:
+        """Whether the setting had its default value if the record lacks it. ``name`` is in lower case."""
+        if not self.data_directory:  # the role lacks pg_read_all_settings
+            return False
+        return "." not in name or self.known_dotted is None or name in self.known_dotted
 
     def value(self, name: str) -> str | None:
         """The value of a setting; None if it has its default value."""
         return next((each.value for each in self.settings if each.name == name), None)
 
 
+@dataclass(frozen=True, slots=True, order=True)
+class DocumentName:
+    """The name of a stored record. Names sort in the order of the log.
+
+    ``line``: the part and the timeline (quorum/parts.py). ``lsn``: the primary's position when the record was read, so
+    at or after the reload. ``loaded``: the time of the reload.
+    """
+
+    line: int
+    lsn: Lsn
+    loaded: datetime
+
+    def __str__(self) -> str:
+        return f"{self.line:08X}-{int(self.lsn):016X}-{self.loaded.astimezone(UTC):{_TIME_FORMAT}}"
+
+    @classmethod
+    def parse(cls, name: str) -> DocumentName | None:
+        """None for a name of another form."""
+        try:
+            line, lsn, loaded = name.split("-")
+            return cls(int(line, 16), Lsn(int(lsn, 16)), datetime.strptime(loaded, _TIME_FORMAT).replace(tzinfo=UTC))
+        except ValueError:
+            return None
+
+
 def grant_rules(role: str) -> str:
-    """The SQL that allows ``role`` to read the rules of pg_hba.conf and pg_ident.conf."""
+    """The SQL that allows ``role`` to read the rules of pg_hba.conf and pg_ident.conf, and custom settings."""
     quoted = identifier(role)
     return (
-        f"GRANT SELECT ON pg_hba_file_rules, pg_ident_file_mappings TO {quoted}; "
-        f"GRANT EXECUTE ON FUNCTION pg_hba_file_rules(), pg_ident_file_mappings() TO {quoted};"
+        f"GRANT SELECT ON pg_hba_file_rules, pg_ident_file_mappings, pg_file_settings TO {quoted}; "
+        "GRANT EXECUTE ON FUNCTION pg_hba_file_rules(), pg_ident_file_mappings(), pg_show_all_file_settings() "
+        f"TO {quoted};"
     )
 
 
+def to_document(record: ServerRecord) -> bytes:
+    return json.dumps(to_json(record), indent=1).encode()
+
+
+def from_document(name: str, body: bytes | None) -> ServerRecord:
+    """Decode a stored record. ``body``: None if it was not found. Raises Damaged."""
+    try:
+        return from_json(json.loads(body or b""))
+    except (TypeError, ValueError, AttributeError):
+        raise Damaged(
+            f"the stored settings {name} are missing or invalid", hint="run `threefold store scrub`"
+        ) from None
+
+
 def to_json(record: ServerRecord) -> dict[str, Any]:
-    return asdict(record)
+    return {name: value for name, value in asdict(record).items() if name not in {"document", "replaces_files"}}
 
 
 def from_json(stored: Mapping[str, Any]) -> ServerRecord:
     """Decode a record. Raises TypeError or ValueError if it is invalid."""
     record = _build(ServerRecord, stored)
-    return ServerRecord(
-        data_directory=record.data_directory,
-        role=record.role,
+    return replace(
+        record,
+        invalid=tuple(record.invalid),
+        pending=tuple(record.pending),
+        known_dotted=None if record.known_dotted is None else tuple(record.known_dotted),
         settings=_build_each(Setting, record.settings),
         hba=None if record.hba is None else _build_each(HbaRule, record.hba),
-        hba_hidden=record.hba_hidden,
         ident=None if record.ident is None else _build_each(IdentMapping, record.ident),
         slots=_build_each(LogicalSlot, record.slots),
         databases=tuple(
-            replace(each, collations=_build_each(Collation, each.collations))
+            replace(each, collations=_build_each(Collation, each.collations), char_indexes=tuple(each.char_indexes))
             for each in _build_each(DatabaseNeeds, record.databases)
         ),
     )

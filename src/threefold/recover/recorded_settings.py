@@ -1,0 +1,129 @@
+"""Finds the settings and access rules that the primary had at a recovery's target.
+
+The leader stores them after each reload or restart (protect/settings_recorder.py). A document's name has the exact time
+of the reload, and an LSN from about a second later. So a time is compared with the time. For an LSN, a reload counts
+if its LSN is lower, or if a replayed record has a later time.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import replace
+from datetime import datetime
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.keys import Keyring
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.majority import QUORUM
+from threefold.kernel.progress import Progress
+from threefold.kernel.time_text import iso
+from threefold.postgres.timeline import History, contains, parse_history, timeline_at
+from threefold.quorum.documents import StoredDocuments
+from threefold.quorum.parts import line_of, part_of, timeline_of
+from threefold.recover.log import LogExtent
+from threefold.recover.overrides import SEVERED
+from threefold.recover.targets import Immediate, Latest, Target, Time
+from threefold.stores.store import ObjectStore
+from threefold.vault.chunk_store import Vault
+from threefold.vault.manifest import Manifest, Summary
+from threefold.vault.server_record import (
+    DOCUMENT_KIND,
+    HBA,
+    IDENT,
+    DocumentName,
+    ServerRecord,
+    from_document,
+)
+
+
+async def record_at(
+    vault: Vault,
+    manifest: Manifest,
+    progress: Progress,
+    *,
+    history: History,
+    target: Target,
+    end: Lsn,
+    at: datetime | None = None,
+) -> ServerRecord | None:
+    """The snapshot's record, with the settings at the target. Where they are unknown, a note says so.
+
+    ``end``: where the replay ends. ``at``: the time of the last replayed commit or restore point.
+    """
+    summary, own = manifest.summary, manifest.server
+    documents = StoredDocuments(vault.stores, vault.keyring, vault.clock, DOCUMENT_KIND)
+    unknown = f"the settings and access rules are those of snapshot {summary.id}"
+    try:
+        names = _on_history(await documents.names(at_least=min(QUORUM, len(vault.stores))), summary.part, history)
+        name = in_force(names, history, target, end, at or summary.stopped)
+        if name is None or not is_newer(name, summary, own):
+            if (name is None or name.loaded != _loaded(own)) and not isinstance(target, Immediate):
+                progress.note(f"{unknown}: the DRaaS server has not recorded whether they changed later")
+            return replace(own, document=str(name or "")) if own else None
+        newer = await _read(documents, name)
+    except ThreefoldError as error:
+        progress.note(f"{unknown}: later changes cannot be read ({error.message})")
+        return own
+    if own is None:
+        return newer
+    if changed := sorted(_changed(own, newer)):
+        progress.note(f"changed after the snapshot, and recovered as of {iso(name.loaded)}: {', '.join(changed)}")
+    return replace(newer, slots=own.slots, databases=own.databases, processor=own.processor, wal_linked=own.wal_linked)
+
+
+async def record_after(
+    stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, extent: LogExtent, document: str
+) -> ServerRecord | None:
+    """The newest stored settings; None unless they are newer than ``document``. Raises Unavailable, Damaged."""
+    documents = StoredDocuments(stores, keyring, clock, DOCUMENT_KIND)
+    history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))
+    name = max(_on_history(await documents.names(), extent.part, history), default=None)
+    return await _read(documents, name) if name is not None and str(name) > document else None
+
+
+def in_force(
+    names: Iterable[DocumentName], history: History, target: Target, end: Lsn, at: datetime
+) -> DocumentName | None:
+    """The last reload before the target. Pure."""
+    if isinstance(target, Latest):
+        return max(names, default=None)
+    reached = (each for each in names if timeline_of(each.line) <= timeline_at(history, end - 1))
+    if isinstance(target, Time):
+        return max((each for each in reached if each.loaded <= target.at), default=None)
+    return max((each for each in reached if each.lsn < end or each.loaded <= at), default=None)
+
+
+def is_newer(name: DocumentName, snapshot: Summary, record: ServerRecord | None) -> bool:
+    """Whether the document is from a later reload than the snapshot's record. Pure."""
+    line, loaded = line_of(snapshot.part, snapshot.timeline), _loaded(record)
+    if name.line != line:
+        return name.line > line
+    if name.loaded == loaded:
+        return False
+    return name.lsn > snapshot.start or name.loaded > (loaded or snapshot.stopped)
+
+
+def _on_history(names: Iterable[str], part: int, history: History) -> list[DocumentName]:
+    parsed = filter(None, map(DocumentName.parse, names))
+    return [
+        each for each in parsed if part_of(each.line) == part and contains(history, timeline_of(each.line), each.lsn)
+    ]
+
+
+async def _read(documents: StoredDocuments, name: DocumentName) -> ServerRecord:
+    record = from_document(str(name), await documents.read(str(name)))
+    return replace(record, document=str(name), replaces_files=True)
+
+
+def _loaded(record: ServerRecord | None) -> datetime | None:
+    return datetime.fromisoformat(record.loaded) if record and record.loaded else None
+
+
+def _changed(before: ServerRecord, after: ServerRecord) -> set[str]:
+    """The names of the settings and files that differ. Values are not shown, because some are secret."""
+    old, new = ({(each.name, each.value) for each in record.settings} for record in (before, after))
+    names = {name for name, _ in old ^ new if before.covers(name.lower()) and after.covers(name.lower())}
+    rules = ((HBA, before.hba, after.hba), (IDENT, before.ident, after.ident))
+    files = {name for name, one, two in rules if one is not None and two is not None and one != two}
+    return (names - SEVERED.keys()) | files
