@@ -13,7 +13,7 @@ BY_FILE := --dist loadfile --no-loadscope-reorder
 # Without compiled modules, each process of the tests and of the demo would compile the source anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv compile demo test test-long nightly scenarios lint format soak chaos weather torture bench lock clean
+.PHONY: help venv compile demo test test-long nightly scenarios lint format soak chaos histories weather torture bench lock clean
 
 help:  ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
@@ -76,6 +76,10 @@ soak: $(STAMP)  ## run all random histories, then simulate the log until stopped
 WORLD ?= sites
 chaos: $(STAMP)  ## check that random failures of sites lose no confirmed change; SEED=, ROUNDS=, WORLD=machine
 	@$(BIN)/python -m tests.$(if $(filter machine,$(WORLD)),acceptance,scenarios).chaos $(if $(SEED),--seed $(SEED)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(ARGS)
+
+histories: $(STAMP)  ## check that random histories are recovered exactly; SEED=, COUNT=, MAJOR=, PROGRAM=
+	@$(BIN)/python -m tests.differential $(if $(SEED),--seed $(SEED)) $(if $(COUNT),--count $(COUNT)) \
+	  $(if $(MAJOR),--major $(MAJOR)) $(if $(PROGRAM),--program $(PROGRAM)) $(ARGS)
 
 weather: $(STAMP)  ## check that HTTP faults of the stores lose no confirmed change; SEED=, ROUNDS=
 	@$(BIN)/python -m tests.acceptance.http_faults $(if $(SEED),--seed $(SEED)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(ARGS)
