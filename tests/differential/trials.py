@@ -9,7 +9,7 @@ import shutil
 import signal
 from collections import Counter
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -42,6 +42,8 @@ class Trials:
         site, problems = self._site, []
         work = site.standby.data.parent if trial.way is Way.FAILOVER else site.folder(site.home / f"trial{number}")
         server = replace(site.primary, data=work / "data", port=free_port(), log=site.logs / f"trial{number}.log")
+        server.log.touch()
+        _give_to_postgres(server.log)
         skipped = {work, site.logs, site.stores, site.sockets, site.standby.data.parent}
         with self._old_folders(there=trial.old_folders):
             before = read_files(site.home, skipped)
@@ -147,6 +149,10 @@ class Trials:
                 return None
             self.counts["killed, and finished by the same command"] += 1
             await self._site.output(*command)
+        for path in (server.data, *server.data.rglob("*")):
+            with suppress(FileNotFoundError):  # a running server has removed it
+                if path.stat().st_uid != account().uid:
+                    raise Wrong(f"{path} does not belong to {account().name}")
         if trial.way is Way.START:
             await starts.require_primary(server)
         else:
