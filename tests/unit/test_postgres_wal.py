@@ -9,6 +9,7 @@ from hypothesis import strategies as st
 
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.postgres_versions import UnknownVersion
 from threefold.postgres.tablespace_records import keep_tablespaces_inside
 from threefold.postgres.wal import (
     Record,
@@ -167,7 +168,11 @@ def test_a_changed_bit_ends_the_records_before_it(byte: int, bit: int) -> None:
     data = bytearray(log.data)
     data[byte] ^= 1 << bit
     sound = [record for record in log.whole if record.end <= BASE + byte]
-    found = walk(bytes(data))
+    try:
+        found = walk(bytes(data))
+    except UnknownVersion:
+        assert byte % PAGE == 0
+        return
     assert found[: len(sound)] == sound
     assert [r for r in found if r not in log.whole] == []
 

@@ -140,6 +140,7 @@ async def _check(given: KeyOptions, to_major: int) -> None:
     async with _open(given) as parts:
         await register(COMMANDS, parts.stores, parts.keyring, parts.clock)  # before the list is read
         seen = await situation_of(parts, detailed=True)
+        _supported(seen.primary.major if seen.primary else None)
         rules.check_target(seen, to_major)
         majors = sorted({*seen.stored.majors, to_major, seen.notice.to_major} - {0})
         programs = {major: _installed(parts, major) for major in majors}
@@ -200,6 +201,7 @@ async def _finish(given: KeyOptions, *, force: bool) -> None:
         deadline, reported = parts.clock.monotonic() + _FINISH_TIMEOUT_S, ""
         while True:
             seen = await situation_of(parts)
+            _supported(seen.primary.major if seen.primary and not force else None)
             try:
                 # Without an upgrade the notice is written too: an interrupted command may have reached one store only.
                 notice = rules.finish(seen, force=force or not seen.notice.in_progress)

@@ -23,9 +23,10 @@ from importlib.metadata import PackageNotFoundError, distribution
 from pathlib import Path
 from typing import Any, Final
 
+from threefold.kernel import postgres_versions
 from threefold.kernel.errors import BadInput, NotFound
 
-MAJORS: Final = (15, 16, 17, 18)
+MAJORS: Final = postgres_versions.MAJORS
 CACHE: Final = Path("/var/cache/threefold")
 
 _DEBIAN = Path("/usr/lib/postgresql")
@@ -94,7 +95,10 @@ def find_binaries(major: int | None = None, configured: Path | None = None, *, r
 
     Raises NotFound, with the folders that were searched and what to install. Raises BadInput for a configured folder
     that does not qualify; no other folder is tried then. ``{major}`` in its path stands for the version.
+    Raises UnknownVersion.
     """
+    if major:
+        postgres_versions.require_known(major, "the database")
     user = account(run_as)
     if configured is not None:
         return _configured(configured, major, user)

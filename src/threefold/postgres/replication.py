@@ -26,6 +26,7 @@ from psycopg import pq
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.postgres_versions import MAJORS, require_known
 from threefold.postgres import messages, server_errors
 from threefold.postgres.backup_events import BackupEvent
 from threefold.postgres.base_backup import base_backup
@@ -98,7 +99,7 @@ class ReplicationLink:
     ) -> Self:
         """Connect. Raises BadInput for an invalid DSN or missing permissions, Unavailable where no host answers.
 
-        ``connect_timeout_s`` applies to each host of the DSN.
+        ``connect_timeout_s`` applies to each host of the DSN. Raises UnknownVersion.
         """
         conninfo = checked_conninfo(dsn, replication="true", application_name=application_name)
         try:
@@ -111,6 +112,9 @@ class ReplicationLink:
                 f"the primary did not answer within {connect_timeout_s:g} s",
                 hint="is it running, and is the address in system.dsn right?",
             ) from None
+        if (major := connection.info.server_version // 10000) not in MAJORS:
+            await connection.close()
+            require_known(major, "the server")
         return cls(connection, clock or SystemClock())
 
     async def __aenter__(self) -> Self:

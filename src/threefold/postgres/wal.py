@@ -32,6 +32,7 @@ import google_crc32c
 
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.postgres_versions import require_known_wal
 
 PAGE_BYTES: Final = 8192
 SEGMENT_BYTES_DEFAULT: Final = 16 * 2**20
@@ -41,7 +42,7 @@ SEGMENT_BYTES_MAX: Final = 2**30
 _PAGE = Struct("<HHIQI")
 _SHORT_HEADER, _LONG_HEADER = 24, 40
 _FIRST_IS_CONTRECORD, _HAS_LONG_HEADER, _FIRST_IS_OVERWRITE = 0x1, 0x2, 0x8
-_MAGIC_HIGH_BYTE = 0xD1  # high byte: 0xD110 is PostgreSQL 15, 0xD118 is 18
+_MAGIC_HIGH_BYTE = 0xD1
 
 _RECORD = Struct("<IIQBBxxI")
 _RECORD_HEADER = _RECORD.size  # 24
@@ -182,12 +183,14 @@ class _Page:
 
 
 def _page_at(view: memoryview, offset: int) -> _Page | None:
-    """The page header at ``offset``. None: it is truncated, or the bytes are not a page header."""
+    """The page header at ``offset``. None: it is truncated, or no page header. Raises UnknownVersion."""
     if offset + _SHORT_HEADER > len(view):
         return None
     magic, info, _, address, remaining = _PAGE.unpack_from(view, offset)
     if magic >> 8 != _MAGIC_HIGH_BYTE:
         return None
+    if address % PAGE_BYTES == 0:
+        require_known_wal(magic)
     return _Page(
         address=address,
         header=_LONG_HEADER if info & _HAS_LONG_HEADER else _SHORT_HEADER,

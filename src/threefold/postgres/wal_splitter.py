@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.postgres_versions import require_known_wal
 
 if TYPE_CHECKING:
     from mypy_extensions import i64
@@ -93,7 +94,9 @@ class WalSplitter:
             return page + _PAGE_BYTES
         if magic >> 8 != _MAGIC_HIGH_BYTE or uint64(data, at + 8) != page:
             raise _invalid(page)
-        self.magic = magic
+        if magic != self.magic:
+            require_known_wal(magic)
+            self.magic = magic
         if not data[at + 2] & _FIRST_IS_CONTRECORD:
             self._pieces = []  # a crash left the record incomplete, and PostgreSQL has overwritten its rest
             return page + header

@@ -13,6 +13,7 @@ from psycopg.rows import namedtuple_row
 
 from threefold.kernel.deadline import shut_down
 from threefold.kernel.errors import BadInput, Unavailable
+from threefold.kernel.postgres_versions import MAJORS, require_known
 from threefold.kernel.sql_text import literal
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.source.config import SourceConfig
@@ -133,6 +134,8 @@ async def _session(
         hint = f"check that the server runs and admits this host, and {keys} in [source]"
         raise Unavailable(f"cannot connect to {server}: {reason}", hint=hint) from None
     try:
+        if (major := session.info.server_version // 10000) > MAJORS[-1]:  # the preflight reports an older one
+            require_known(major, server)
         if settings is _COPY and session.info.parameter_status("is_superuser") != "on":
             text = f"role {session.info.user} is no superuser of the copy's server"
             raise BadInput(text, hint="set copy_user and copy_password in [source]")

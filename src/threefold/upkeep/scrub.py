@@ -347,7 +347,7 @@ class Scrub:
             return
         for summary in (await self._vault.catalogue()).summaries:
             try:
-                manifest = await self._vault.restorable(summary.id)
+                manifest = await self._vault.any_revision(summary.id)
             except (Damaged, NotFound, Unavailable):
                 continue
             self._snapshots[summary.id] = summary

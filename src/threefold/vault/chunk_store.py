@@ -17,6 +17,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.majority import QUORUM, STORES
+from threefold.kernel.postgres_versions import require_known
 from threefold.stores.reads import Reader
 from threefold.stores.store import ABSENT, ObjectStore, Unknown, list_pages
 from threefold.vault import manifest as manifests
@@ -121,6 +122,12 @@ class Vault:
         return await self.reader.read(manifests.snapshot_key(snapshot), accept)
 
     async def restorable(self, snapshot: str) -> Manifest:
+        """`any_revision`, for a caller that reads the database's files or its log. Also raises UnknownVersion."""
+        manifest = await self.any_revision(snapshot)
+        require_known(manifest.summary.major, f"snapshot {original(snapshot)}")
+        return manifest
+
+    async def any_revision(self, snapshot: str) -> Manifest:
         """Read the manifest with this id, or else another revision of it. Raises NotFound, Damaged, Unavailable."""
         try:
             return await self.manifest(snapshot)
