@@ -213,6 +213,7 @@ async def snapshot(
             progress=NoProgress(),
             server=partial(record_server, primary.dsn()),
             incremental=Incremental(primary.dsn(), part),
+            dsn=primary.dsn(),
         )
 
 

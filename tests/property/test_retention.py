@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 
 from hypothesis import given
@@ -11,6 +12,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.upkeep.reachability import Survey, decide_prune
 from threefold.vault.manifest import Summary, snapshot_key
 from threefold.vault.pack import pack_key
+from threefold.vault.page_damage import DamagedFile
 from threefold.vault.retention import RetentionPolicy, kept, window_begin
 
 T0 = datetime(2026, 11, 1, tzinfo=UTC)
@@ -103,3 +105,15 @@ def test_prune_keeps_what_kept_snapshots_and_the_protocol_need(
         needed = frozenset[str]().union(*(packs_of[each.id] for each in stays))
         named = frozenset[str]().union(*packs_of.values())
         assert verdict.keys >= named - needed
+
+
+@given(snapshots(), policies, moments, st.data())
+def test_snapshots_with_damaged_pages_replace_no_undamaged_one(
+    found: list[Summary], policy: RetentionPolicy, now: datetime, data: st.DataObject
+) -> None:
+    marks = st.sampled_from([(DamagedFile("base/5/16384", 1),)] * 3 + [()])
+    found = [replace(each, damaged_pages=data.draw(marks)) for each in found]
+    stays, begin = kept(found, policy, now), window_begin(found, policy, now)
+    for moment in (begin, *(each.stopped for each in found if each.stopped >= begin)):
+        before = [each for each in found if each.stopped <= moment and not each.damaged_pages]
+        assert not before or before[-1].id in stays

@@ -137,6 +137,8 @@ def switch_operations(
                 clock=parts.clock,
                 progress=progress,
                 server=partial(record_server, dsn),
+                dsn=dsn,
+                allow_damaged_pages=True,  # the switch cannot end without a snapshot; `status` reports the pages
             )
         return taken.summary.id
 

@@ -3,11 +3,13 @@
 from __future__ import annotations
 
 from contextlib import AsyncExitStack
+from dataclasses import asdict
 from enum import StrEnum
 from functools import partial
 from typing import Annotated
 
 import typer
+from psycopg.conninfo import conninfo_to_dict
 from rich.markup import escape
 from rich.table import Table
 
@@ -20,6 +22,7 @@ from threefold.cli.words import facts_table, moment, size, span
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.malloc import keep_large_blocks
+from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.replication import ReplicationLink
 from threefold.postgres.wal import parse_size
 from threefold.protect.beacon import LeaderStatus, read_leader
@@ -54,6 +57,12 @@ def snapshot(
     full: Annotated[
         bool, typer.Option("--full", help="Read the whole database, even if the server can send only the changes.")
     ] = False,
+    allow_damaged_pages: Annotated[
+        bool,
+        typer.Option(
+            "--allow-damaged-pages", help="Store the snapshot even if pages have a wrong checksum, and mark it."
+        ),
+    ] = False,
     config: Config = CONFIG,
     as_json: Json = False,
     quiet: Quiet = False,
@@ -68,10 +77,10 @@ def snapshot(
     """
     keep_large_blocks()
     output = Output(as_json, quiet)
-    execute(_snapshot(settings(config, output), output, source, full=full), output)
+    execute(_snapshot(settings(config, output), output, source, full=full, allow_damage=allow_damaged_pages), output)
 
 
-async def _snapshot(settings: Settings, output: Output, source: Source, *, full: bool) -> None:
+async def _snapshot(settings: Settings, output: Output, source: Source, *, full: bool, allow_damage: bool) -> None:
     progress = output.progress()
     async with open_parts(settings, verb="snapshot") as parts, AsyncExitStack() as links:
         leader = await read_leader(parts.stores, parts.keyring)
@@ -109,6 +118,8 @@ async def _snapshot(settings: Settings, output: Output, source: Source, *, full:
                 progress=progress,
                 server=partial(record_server, active_site.primary.dsn),
                 incremental=None if full else Incremental(dsn, leader.part, parts.registry.gate),
+                dsn=dsn,
+                allow_damaged_pages=allow_damage,
             )
             await check_membership(parts)
             renewal = renewal_of(parts)
@@ -155,8 +166,12 @@ async def _connect_to_standby(
 
 
 async def _connect(dsn: str) -> ReplicationLink:
+    # The server names damaged pages in warnings, which its own setting may hide.
+    options = f"{conninfo_to_dict(checked_conninfo(dsn)).get('options') or ''} -c client_min_messages=warning"
     return await ReplicationLink.connect(
-        dsn, application_name="threefold snapshot", connect_timeout_s=_CONNECT_TIMEOUT_S
+        checked_conninfo(dsn, options=options),
+        application_name="threefold snapshot",
+        connect_timeout_s=_CONNECT_TIMEOUT_S,
     )
 
 
@@ -176,6 +191,7 @@ def facts(taken: SnapshotInfo) -> dict[str, object]:
         "chunks_reused": taken.chunks_reused,
         "seconds": taken.seconds,
         "missing": {store: len(keys) for store, keys in taken.missing.items()},
+        "damaged_pages": list(map(asdict, summary.damaged_pages)),
     }
 
 
@@ -190,6 +206,8 @@ def table(taken: SnapshotInfo) -> Table:
         "sent", f"{size(taken.sent)} to each store; {taken.chunks_reused} of {taken.chunks} chunks were already stored"
     )
     rows.add_row("recoverable from", f"{summary.stop} on timeline {summary.timeline}")
+    for file in summary.damaged_pages:
+        rows.add_row("[red]damaged pages[/]", escape(str(file)))
     for store, keys in taken.missing.items():
         rows.add_row(f"[yellow]{store}[/]", f"lacks {len(keys)} objects; they are copied from the other stores later")
     return rows

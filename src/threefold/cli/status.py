@@ -13,7 +13,15 @@ import typer
 from rich.console import RenderableType
 from rich.markup import escape
 
-from threefold.cli import source_view, status_alerts, status_check, status_drills, status_sites, status_view
+from threefold.cli import (
+    source_view,
+    status_alerts,
+    status_check,
+    status_damage,
+    status_drills,
+    status_sites,
+    status_view,
+)
 from threefold.cli.common import execute
 from threefold.cli.list_points import facts as points_facts
 from threefold.cli.options import AllSystems, KeyOptions, opens_the_stores
@@ -109,6 +117,7 @@ async def _status(settings: Settings, output: Output, opener: Opener | None) -> 
         **protection_facts(observed.stores, assessment, now),
         **status_alerts.facts(watcher, now),
         **status_drills.facts(settings, observed, now),
+        **status_damage.facts(observed.damage),
         **({"source": source_view.status_facts(observed.source)} if observed.source else {}),
     }
     output.result(
@@ -200,4 +209,5 @@ def _recovery_lines(
         return ["No snapshot yet, so no recovery is possible. Take one: threefold snapshot"]
     last = catalogue.summaries[-1]
     end = f", the log goes on to {extent.end}" if extent else ""
-    return [f"Last snapshot {moment(last.stopped)} ({size(last.size)}){end}."]
+    mark = ", [yellow]with damaged pages[/]" if last.damaged_pages else ""
+    return [f"Last snapshot {moment(last.stopped)} ({size(last.size)}{mark}){end}."]

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Final, TypeVar
 
 from threefold.bootstrap.components import Components, named_stores, open_stores, primary_of
 from threefold.bootstrap.keys import load_keyring
-from threefold.cli import status_sites
+from threefold.cli import status_damage, status_sites
 from threefold.cli.common import ask_opener
 from threefold.cli.list_points import recovery_points
 from threefold.cli.output import Output
@@ -21,10 +21,12 @@ from threefold.cli.status_facts import commits_seen, leader_seen, stores_seen
 from threefold.cli.status_sites import Sites
 from threefold.cost.traffic_recorder import TrafficRecorder
 from threefold.failover.switching.steps import Switches
+from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.wrapped_keys import Opener
 from threefold.monitoring.stored_facts import Drills, StoreAccess, read_drills
 from threefold.protect.beacon import LEADER, LeaderStatus, decode_each
+from threefold.protect.damaged_pages import KnownDamage, read_damage
 from threefold.protect.primary_watch import PrimaryAnswer, PrimaryLink
 from threefold.protect.protection import Assessment, Commits, LeaderSeen, Protection, Reason, StoreSeen, assess
 from threefold.quorum.announcements import newest_announcement
@@ -67,6 +69,7 @@ class Observed:
     source: CopyCondition | None = None
     held_back: Reason | None = None  # why no DRaaS server can lead
     drills: Drills | None = None
+    damage: KnownDamage | None = None
 
     def assessment(self) -> Assessment:
         pending = self.leader is not None and self.leader.snapshot_pending
@@ -80,6 +83,7 @@ class Observed:
         )
         if self.held_back is not None:
             of_server = Assessment(Protection.UNPROTECTED, False, (self.held_back, *of_server.reasons))
+        of_server = status_damage.added_to(of_server, self.damage, SystemClock().now())
         return self.source.added_to(of_server) if self.source else of_server
 
 
@@ -141,6 +145,7 @@ class StatusQueries:
         snapshots = asyncio.create_task(self._before_deadline(self._count_snapshots(), None))
         upgrade = asyncio.create_task(self._read_upgrade())
         drills = asyncio.create_task(self._read_drills()) if len(voters) - len(self._silent) >= QUORUM else None
+        damage = asyncio.create_task(read_damage(self._parts.stores, self._parts.keyring))
         unknown_sites = Sites(None, Switches(), {}, {}, "too few stores answer")
         # The journal is read only from stores that have just answered. A longer deadline helps slow machines.
         if len(voters) - len(self._silent) >= QUORUM:
@@ -168,6 +173,7 @@ class StatusQueries:
             source=await source,
             held_back=await self._before_deadline(self._held_back(dsn), None) if could_lead else None,
             drills=await self._before_deadline(drills, None) if drills else None,
+            damage=await self._before_deadline(damage, None),
         )
 
     async def recovery_points(self, *, extend_deadline: bool) -> tuple[Extent | None, Catalogue]:

@@ -6,6 +6,7 @@ from dataclasses import asdict
 from typing import Annotated
 
 import typer
+from rich.markup import escape
 from rich.table import Table
 
 from threefold.bootstrap.components import open_parts
@@ -19,6 +20,7 @@ from threefold.recover.log import OpenLog, open_quorum_log
 from threefold.recover.verify import VerifyReport, verify_stored
 from threefold.settings.sections import Settings
 from threefold.vault.chunk_store import Vault
+from threefold.vault.page_damage import describe
 
 
 @opens_the_stores
@@ -50,7 +52,9 @@ async def _verify(settings: Settings, output: Output, opener: Opener | None, *, 
             report = await verify_stored(vault, log, progress, deep=deep)
         finally:
             output.finish(progress)
-    output.result({**asdict(report), "restorable": report.restorable}, _table(report), _problems(report))
+    output.result(
+        {**asdict(report), "restorable": report.restorable}, _table(report), *_marked(report), _problems(report)
+    )
     if not report.restorable:
         raise Damaged("not everything that is stored can be restored", hint="the problems are listed above")
 
@@ -67,7 +71,16 @@ def _table(report: VerifyReport) -> Table:
     return rows
 
 
+def _marked(report: VerifyReport) -> list[str]:
+    return [
+        f"[yellow]Snapshot {snapshot} has damaged pages:[/] {escape(describe(files))}"
+        for snapshot, files in report.damaged_pages.items()
+    ]
+
+
 def _problems(report: VerifyReport) -> str:
+    if not report.problems and report.damaged_pages:
+        return "Everything can be restored as it was read, with these damaged pages."
     if not report.problems:
         return "[green]Everything can be restored.[/]"
     lines = [f"{count(len(report.problems), 'problem')}:"]

@@ -12,6 +12,7 @@ from typing import Final
 
 from threefold.monitoring.condition import Condition
 from threefold.monitoring.stored_facts import Drills
+from threefold.protect.damaged_pages import KnownDamage
 from threefold.protect.protection import Protection
 
 _STORE: Final = "store/"
@@ -83,6 +84,16 @@ def of_failed_drill(drills: Drills | None) -> Iterator[Finding]:
         yield Finding("drill-failed", True, text, "correct the cause, then: threefold drill run")
     else:
         yield Finding("drill-failed", False, "the newest drill passed")
+
+
+def of_damage(damage: KnownDamage | None) -> Iterator[Finding]:
+    """The fault lasts until a snapshot has read the files again, or they are gone."""
+    if damage is None:
+        return
+    if damage.servers:
+        yield Finding("damaged-pages", True, "; ".join(each.text for each in damage.servers), damage.servers[0].hint)
+    else:
+        yield Finding("damaged-pages", False, "the newest snapshot found no damaged page")
 
 
 def of_upgrade(age_s: float | None, limit_s: float) -> Iterator[Finding]:

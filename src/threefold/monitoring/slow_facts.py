@@ -23,6 +23,7 @@ from threefold.monitoring.stored_facts import (
 )
 from threefold.postgres.sql import read_only_session
 from threefold.protect.active_site import PrimaryAddress
+from threefold.protect.damaged_pages import KnownDamage, read_damage
 from threefold.quorum.upgrade_notice import UpgradeNotice
 
 SHORT_INTERVAL_S: Final = 60.0  # for the slot, for retries, and until the first snapshot
@@ -67,6 +68,7 @@ class SlowFacts:
         self._notice = Cached[UpgradeNotice](clock)
         self._scrub = Cached[float](clock)
         self.drills = Cached[Drills](clock)
+        self.damage = Cached[KnownDamage](clock)
 
     async def refresh(
         self, access: StoreAccess, read_slot: Callable[[], Awaitable[float | None]], interval_s: float
@@ -81,6 +83,7 @@ class SlowFacts:
             self._notice.refresh(lambda: read_upgrade(access), interval_s, force=bool(self.upgrade)),
             self._scrub.refresh(lambda: read_scrub_time(access), interval_s),
             self.drills.refresh(lambda: read_drills(access), interval_s),
+            self.damage.refresh(lambda: read_damage(access.stores, access.keyring), interval_s),
         )
 
     @property

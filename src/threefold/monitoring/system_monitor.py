@@ -134,6 +134,7 @@ class SystemMonitor:
         if self.feed.leads(self._clock.monotonic()):
             yield from faults.of_tasks(self._facts.ages_s(), self._max_ages_s())
             yield from faults.of_failed_drill(self._facts.drills.value)
+            yield from faults.of_damage(self._facts.damage.value)
             yield from faults.of_upgrade(self._facts.upgrade_age_s(), self.limits.max_ages_s.get("upgrade", 0.0))
             yield from self.source.findings if self.source else ()
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from threefold.kernel.lsn import Lsn
+from threefold.postgres.checksum_failures import FailedFile
 from threefold.postgres.messages import ArchiveData, ArchiveStarted, BackupProgress, ManifestData, ManifestStarted
 
 
@@ -29,10 +30,14 @@ class BackupStarted:
 
 @dataclass(frozen=True, slots=True)
 class BackupEnded:
-    """The backup is consistent once WAL up to ``lsn`` is replayed."""
+    """The backup is consistent once WAL up to ``lsn`` is replayed.
+
+    ``failed``: the files with a wrong page checksum, as far as the server has named them; None if no page has one.
+    """
 
     lsn: Lsn
     timeline: int
+    failed: tuple[FailedFile, ...] | None = None
 
 
 BackupEvent = (

@@ -11,19 +11,21 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.sql_text import literal
 from threefold.postgres import messages, server_errors
 from threefold.postgres.backup_events import BackupEnded, BackupEvent, BackupStarted, tablespace
+from threefold.postgres.checksum_failures import failed_files
 from threefold.postgres.liveness import Work
 from threefold.postgres.messages import (
     ArchiveData,
     BackupProgress,
     ManifestStarted,
 )
-from threefold.postgres.results import text, tuples
+from threefold.postgres.results import sqlstate, text, tuples
 from threefold.postgres.wire import Wire, broken, refusal
 
 _BATCH_BYTES = 2**20
 _FULL_MESSAGE_BYTES = 1 + 2**15  # the kind, and SINK_BUFFER_LENGTH of basebackup.c
 _DATA = ord("d")
 _UPLOAD_BYTES = 2**16
+_DATA_CORRUPTED = "XX001"
 
 
 async def base_backup(wire: Wire, *, label: str, fast: bool, previous: bytes | None) -> AsyncIterator[BackupEvent]:
@@ -32,6 +34,9 @@ async def base_backup(wire: Wire, *, label: str, fast: bool, previous: bytes | N
     ``fast`` requests an immediate checkpoint instead of a spread one. The backup does not wait for the primary's
     archiving, because the log has the WAL that it needs. A link whose backup was not read to the end has to be
     closed.
+
+    A server that finds wrong page checksums completes the backup, and only then fails the command. `BackupEnded`
+    reports that failure.
     """
     options = {
         "LABEL": literal(label),
@@ -50,22 +55,26 @@ async def base_backup(wire: Wire, *, label: str, fast: bool, previous: bytes | N
     if results[-1].status != pq.ExecStatus.COPY_OUT:
         raise refusal(doing, results[-1])
     (started,), tablespaces = (tuples(result) for result in results[:2])
-    yield BackupStarted(
-        Lsn.parse(text(started[0])), int(text(started[1])), tuple(tablespace(row) for row in tablespaces)
-    )
+    spaces = tuple(tablespace(row) for row in tablespaces)
+    yield BackupStarted(Lsn.parse(text(started[0])), int(text(started[1])), spaces)
     final_results: list[pq.abc.PGresult] = []
     try:
-        async for event in _copy_events(wire):
-            yield event
-        await wire.collect(final_results)
+        with wire.notices() as warnings:
+            async for event in _copy_events(wire):
+                yield event
+            await wire.collect(final_results)
     except psycopg.Error as error:
         raise broken(error) from None
+    ended, failed = None, None
     for result in final_results:
-        if result.status == pq.ExecStatus.FATAL_ERROR:
-            raise refusal(doing, result)
         if result.status == pq.ExecStatus.TUPLES_OK:
             (ended,) = tuples(result)
-            yield BackupEnded(Lsn.parse(text(ended[0])), int(text(ended[1])))
+        elif result.status == pq.ExecStatus.FATAL_ERROR:
+            if ended is None or sqlstate(result) != _DATA_CORRUPTED:
+                raise refusal(doing, result)
+            failed = failed_files(warnings, [(each.oid, each.location) for each in spaces if each.oid is not None])
+    if ended is not None:
+        yield BackupEnded(Lsn.parse(text(ended[0])), int(text(ended[1])), failed)
 
 
 async def _copy_events(wire: Wire) -> AsyncIterator[BackupEvent]:

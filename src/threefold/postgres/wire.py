@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 
 import psycopg
 from psycopg import pq
@@ -34,6 +35,22 @@ class Wire:
             self._loop.remove_writer(self._fd)
             self._flushing = False
         await self._connection.close()
+
+    @contextmanager
+    def notices(self) -> Iterator[list[str]]:
+        """Collects the warnings and notices that the server sends."""
+        found: list[str] = []
+
+        def collect(notice: pq.abc.PGresult) -> None:
+            found.append(
+                (notice.error_field(pq.DiagnosticField.MESSAGE_PRIMARY) or b"").decode(errors="surrogateescape")
+            )
+
+        before, self.pg.notice_handler = self.pg.notice_handler, collect
+        try:
+            yield found
+        finally:
+            self.pg.notice_handler = before
 
     async def rows(self, command: str, doing: str) -> list[list[bytes | None]]:
         results = await self.run(command)

@@ -97,6 +97,10 @@ class ChangedBlocks:
         """The files as the server sent them. ``stored``: those that the intake received."""
         return {path: file for path, file in stored.items() if _PIECE not in path} | self._received
 
+    def combined_paths(self) -> set[str]:
+        """The files of which the server has sent only the changes."""
+        return {change.kept.path for change in self._changes}
+
     def complete(self, stored: Manifest) -> Manifest:
         """The manifest of the whole database. ``stored``: a manifest of the intake's files."""
         table = _ChunkTable(stored, self._parent)

@@ -87,6 +87,8 @@ async def choose_parent(
     if reason := await incremental.gate(Feature.INCREMENTAL_SNAPSHOTS):
         return f"{reason} (see `threefold upgrade check`)"
     summary = manifest.summary
+    if summary.damaged_pages:
+        return f"snapshot {summary.id} has damaged pages"
     if manifest.data_checksums is None:
         return f"snapshot {summary.id} was taken by an earlier version of Threefold"
     if manifest.data_checksums != await show("data_checksums"):

@@ -29,6 +29,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.majority import QUORUM
+from threefold.kernel.postgres_versions import require_known
 from threefold.kernel.progress import Progress
 from threefold.postgres.backup_events import BackupEnded, BackupEvent, BackupStarted
 from threefold.postgres.messages import ArchiveData, ArchiveStarted, BackupProgress, ManifestData, ManifestStarted
@@ -36,6 +37,7 @@ from threefold.postgres.replication import Identity
 from threefold.postgres.wal import parse_size
 from threefold.protect.backup_manifest import ReceivedFile, check_received
 from threefold.protect.changed_blocks import ChangedBlocks
+from threefold.protect.damaged_pages import ServerDamage, record_damage, with_relations
 from threefold.protect.intake import Intake
 from threefold.protect.parent_snapshot import Incremental, Parent, choose_parent
 from threefold.protect.tar import TarReader
@@ -117,21 +119,25 @@ async def take_snapshot(
     progress: Progress,
     server: Callable[[], Awaitable[ServerRecord]] | None = None,
     incremental: Incremental | None = None,
+    dsn: str = "",
+    allow_damaged_pages: bool = False,
 ) -> SnapshotInfo:
     """Take a snapshot.
 
     ``settled(lsn)`` waits until the WAL below ``lsn`` is on a quorum, and returns the part of the log that holds it.
     ``needed_log(start, stop)`` checks the log that the base backup between them needs (needed_log.py). ``server``
     asks the primary for what a base backup does not contain (server_record.py). Without ``incremental`` the whole
-    database is read.
+    database is read. ``dsn``: of the server that is read, which names the tables of damaged pages.
 
     Raises Unavailable if fewer than two stores accept the snapshot, or if something that it needs is being deleted or
-    cannot be checked. Raises Damaged if the received data differs from what the server sent.
+    cannot be checked. Raises Damaged if the received data differs from what the server sent. Raises Refused if the
+    server has damaged pages, unless they are allowed: then the summary lists them.
     """
     began, started = clock.monotonic(), clock.now()
     snapshot = new_snapshot_id(started, clock.new_id())
     identity = await link.identify()
     major = int(await link.show("server_version_num")) // 10000
+    require_known(major, "the server")
     segment_size = parse_size(await link.show("wal_segment_size"))
     data_checksums = await link.show("data_checksums")
     record = await _recorded(server, progress) if server else None
@@ -146,8 +152,15 @@ async def take_snapshot(
             stopped = await link.now()  # every commit before the stop LSN has this time or an earlier one
             await intake.finish()
         backup.check(intake)
+        damaged = () if ended.failed is None else await with_relations(ended.failed, dsn)
+        role = "standby" if isinstance(link, ViaStandby) else "primary"
+        found = ServerDamage(role, f"{identity.system_id}/{ended.timeline}", clock.now().isoformat(), damaged)
+        if not await record_damage(vault.stores, vault.keyring, clock, found, backup.unread()) and damaged:
+            progress.note("`threefold status` will not show the damaged pages: too few stores answer")
         progress.step("snapshot-settle", "waiting for the copies and for the WAL that belongs to them", unit="objects")
         await uploads.finish()
+    if damaged and not allow_damaged_pages:
+        raise Refused(f"no snapshot was stored, because {found.text}", hint=found.hint)
 
     summary = Summary(
         id=snapshot,
@@ -165,6 +178,7 @@ async def take_snapshot(
         tablespaces=tuple(
             Tablespace(space.oid, space.location) for space in backup.started.tablespaces if space.oid is not None
         ),
+        damaged_pages=damaged,
     )
     manifest = backup.manifest(summary, intake)
     reused = [known[name] for name in manifest.names if name in known]
@@ -173,7 +187,8 @@ async def take_snapshot(
     summary = replace(manifest.summary, part=await settled(ended.lsn) or 0)
     if isinstance(backup.parent, Parent):
         backup.parent.check_continued_by(summary)
-    manifest = replace(manifest, summary=summary, server=record, data_checksums=data_checksums)
+    # Without `data_checksums`, a build that does not know the mark takes no incremental snapshot from this one.
+    manifest = replace(manifest, summary=summary, server=record, data_checksums=None if damaged else data_checksums)
     manifest_bytes, manifest_missing = await vault.publish(manifest)
     await _check_unaffected(vault, manifest, needed_log)
     missing = {
@@ -229,6 +244,10 @@ class _Backup:
         stored = {file.path: ReceivedFile(file.size, file.crc32c) for file in intake.files}
         received = self._changes.received(stored) if self._changes else stored
         check_received(self._text(), received, timeline=self.started.timeline)
+
+    def unread(self) -> set[str] | None:
+        """The files of which only the changes were read. None for a full backup."""
+        return self._changes.combined_paths() if self._changes else None
 
     def manifest(self, summary: Summary, intake: Intake) -> Manifest:
         files = tuple(file.frozen() for file in intake.files)

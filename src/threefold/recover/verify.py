@@ -25,6 +25,8 @@ from threefold.recover.targets import Latest
 from threefold.vault.chunk_store import Vault
 from threefold.vault.manifest import Manifest, Summary, snapshot_key
 from threefold.vault.pack import ChunkLocation, ends, pack_key
+from threefold.vault.page_damage import DamagedFile
+from threefold.vault.revisions import original
 
 _PACKS_AT_ONCE: Final = 3
 _MISSING_REMEDY: Final = "a running `threefold protect` copies missing objects from another store"
@@ -46,7 +48,7 @@ class VerifyProblem:
 
 @dataclass(slots=True)
 class VerifyReport:
-    """What was checked, and the problems found."""
+    """What was checked, and the problems found. ``damaged_pages``: by snapshot, those that the server already had."""
 
     snapshots: int = 0
     packs: int = 0
@@ -56,6 +58,7 @@ class VerifyReport:
     wal_end: Lsn | None = None
     wal_bytes_read: int = 0
     problems: list[VerifyProblem] = field(default_factory=list)
+    damaged_pages: dict[str, tuple[DamagedFile, ...]] = field(default_factory=dict)
 
     @property
     def restorable(self) -> bool:
@@ -81,6 +84,8 @@ async def verify_stored(vault: Vault, log: OpenLog | ThreefoldError, progress: P
     used_by: dict[str, list[str]] = {}
     for summary in catalogue.summaries:
         report.snapshots += 1
+        if summary.damaged_pages:
+            report.damaged_pages[original(summary.id)] = summary.damaged_pages
         _copies(report, snapshot_key(summary.id), vault.stores, catalogue.found_on[summary.id])
         try:
             manifest = await vault.restorable(summary.id)

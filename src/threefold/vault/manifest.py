@@ -26,7 +26,7 @@ import json
 import struct
 from base64 import b64decode, b64encode
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import asdict, dataclass, field
 from datetime import UTC, datetime
 from typing import Any, Final
 
@@ -35,9 +35,10 @@ import zstandard
 from threefold.kernel.errors import Damaged
 from threefold.kernel.keys import SEAL_OVERHEAD_BYTES, Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.vault import server_record
+from threefold.vault import page_damage, server_record
 from threefold.vault.chunker import CHUNK_ID_BYTES
 from threefold.vault.pack import ChunkLocation, pack_key
+from threefold.vault.page_damage import DamagedFile
 from threefold.vault.patches import Patch
 from threefold.vault.server_record import ServerRecord
 
@@ -76,6 +77,7 @@ class Summary:
     files: int
     tablespaces: tuple[Tablespace, ...] = ()
     part: int = 0  # the part of the log with its WAL (quorum/parts.py)
+    damaged_pages: tuple[DamagedFile, ...] = ()  # the server had them, and they were copied as they are
 
 
 @dataclass(frozen=True, slots=True)
@@ -256,6 +258,7 @@ def _summary_record(summary: Summary) -> dict[str, Any]:
         "files": summary.files,
         "tablespaces": [[space.oid, space.location] for space in summary.tablespaces],
         **({"part": summary.part} if summary.part else {}),
+        **({"damaged_pages": list(map(asdict, summary.damaged_pages))} if summary.damaged_pages else {}),
     }
 
 
@@ -275,4 +278,5 @@ def _summary(record: Mapping[str, Any]) -> Summary:
         files=record["files"],
         tablespaces=tuple(Tablespace(oid, location) for oid, location in record["tablespaces"]),
         part=record.get("part", 0),
+        damaged_pages=page_damage.from_json(record.get("damaged_pages", ())),
     )

@@ -6,6 +6,7 @@ These snapshots are kept:
 - the newest one at or before the start of the window, which is needed to recover to the first moments of the window
 - the last snapshot of each of the newest days, weeks and months that have one, as many as the policy says
 - always the newest two
+- in addition to a snapshot with damaged pages that is the newest or begins the window, the last one without them
 
 The newest snapshot is the one with the highest stop LSN. Days and the window use ``stopped``, which is a time of the
 primary's clock, like the target of a recovery. The window ends at the newest snapshot or now, whichever is *earlier*.
@@ -58,6 +59,9 @@ def kept(usable: Sequence[Summary], policy: RetentionPolicy, now: datetime) -> d
     base = next((each for each in newest_first if each.stopped <= begin), None)
     if base is not None:
         why.setdefault(base.id, "the window begins with it")
+    undamaged = [each for each in newest_first if not each.damaged_pages]
+    for snapshot in (*undamaged[:1], *[each for each in undamaged if each.stopped <= begin][:1]):
+        why.setdefault(snapshot.id, "the last one before those with damaged pages")
     for name, count, period in (
         ("day", policy.daily, _day),
         ("week", policy.weekly, _week),
