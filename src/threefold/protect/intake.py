@@ -47,6 +47,7 @@ class Intake:
         self.directories: list[Directory] = []
         self.names: list[bytes] = []
         self.places: list[ChunkLocation] = []
+        self.wal_mtime: int | None = None  # of pg_wal, or of the link with that name
         self._keyring = vault.keyring
         self._namer = ChunkNamer(vault.keyring)
         self._known = known
@@ -71,6 +72,8 @@ class Intake:
                 self.files.append(FileDraft(prefix + item.path, item.mode, item.size, item.mtime))
             elif item.kind is MemberKind.DIRECTORY:
                 self.directories.append(Directory((prefix + item.path).rstrip("/"), item.mode))
+                if prefix + item.path == "pg_wal":
+                    self.wal_mtime = item.mtime
             else:
                 raise Damaged(f"the base backup contains {item.path!r}, an unexpected symbolic link")
             return

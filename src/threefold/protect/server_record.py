@@ -7,12 +7,14 @@ fail.
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 from dataclasses import dataclass, replace
 from datetime import UTC, datetime
 from typing import Any, Final
 
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.progress import Progress
 from threefold.postgres.replication import ReplicationLink
 from threefold.postgres.sql import SqlLink, read_only_session
 from threefold.vault.server_record import (
@@ -26,6 +28,7 @@ from threefold.vault.server_record import (
     LogicalSlot,
     ServerRecord,
     Setting,
+    grant_rules,
 )
 
 _DATABASE_S: Final = 10.0
@@ -70,11 +73,18 @@ SELECT c.collprovider, c.collversion,
        coalesce(to_jsonb(c) ->> 'colllocale', to_jsonb(c) ->> 'colliculocale', c.collcollate)
   FROM pg_collation c WHERE c.collversion IS NOT NULL
    AND EXISTS (SELECT FROM pg_attribute a WHERE a.attcollation = c.oid AND a.attrelid >= 16384)"""
+# pg_trgm before PostgreSQL 18, pg_bigm and the hash function of "char" use C's char, which has a sign on x86 only.
 _CHAR_INDEXES: Final = """\
 SELECT DISTINCT i.indexrelid::regclass::text AS name
-  FROM pg_index i JOIN pg_opclass o ON o.oid = ANY (i.indclass) JOIN pg_class c ON c.oid = i.indexrelid
- WHERE c.relkind = 'i'
-   AND o.opcname IN ('gin_trgm_ops', 'gist_trgm_ops', 'gist_ltree_ops', 'gist__ltree_ops') ORDER BY 1"""
+  FROM pg_index i JOIN pg_opclass o ON o.oid = ANY (i.indclass) JOIN pg_am a ON a.oid = o.opcmethod
+  JOIN pg_class c ON c.oid = i.indexrelid AND c.relkind = 'i' AND c.relpersistence <> 't'
+ WHERE o.opcname IN ('gin_trgm_ops', 'gist_trgm_ops') AND current_setting('server_version_num')::int < 180000
+    OR o.opcname = 'gin_bigm_ops' OR o.opcname = 'char_ops' AND a.amname = 'hash' ORDER BY 1"""
+_WAL_FILES: Final = """\
+SELECT name, extract(epoch FROM modification)::float8 AS modified, extract(epoch FROM now())::float8 AS now
+  FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$' AND NOT pg_is_in_recovery()"""
+_LAST_WRITTEN: Final = "SELECT pg_walfile_name(pg_current_wal_lsn() - 1) AS name"
+_MTIME_SLACK_S: Final = 2  # a tar header has whole seconds
 
 
 @dataclass(frozen=True, slots=True)
@@ -95,7 +105,40 @@ async def record_server(dsn: str) -> ServerRecord:
             record,
             slots=tuple(LogicalSlot(**row) for row in await _rows(sql, _SLOTS)),
             databases=tuple([await _needs(dsn, row["datname"]) for row in await _rows(sql, _DATABASES)]),
+            wal_changed=await _wal_changed(sql),
         )
+
+
+def completed(record: ServerRecord, paths: Collection[str], wal_mtime: int | None, progress: Progress) -> ServerRecord:
+    """The record after the base backup. Reports the configuration that neither of them has.
+
+    ``paths``: the backup's files. ``wal_mtime``: of its pg_wal; None if it was not read from the primary. PostgreSQL
+    sends a linked pg_wal as a folder, but with the link's time, which new WAL files do not change.
+    """
+    if record.hba is None and record.location(HBA) not in paths:
+        why = "the file has an error" if HBA in record.invalid else f"the role {record.role} may not read its rules"
+        fix = "" if HBA in record.invalid else f". In the database of [system] dsn: {grant_rules(record.role)}"
+        progress.note(
+            f"pg_hba.conf is a link or outside the data folder, and {why}: they are not in this snapshot{fix}"
+        )
+    if record.value("ssl") == "on":
+        files = (record.value("ssl_cert_file") or "server.crt", record.value("ssl_key_file") or "server.key")
+        if links := [file for file in files if not file.startswith(("/", ".")) and file not in paths]:
+            progress.note(f"a base backup skips links, so this snapshot lacks {' and '.join(links)}: keep a copy")
+    return replace(record, wal_linked=wal_mtime is not None and wal_mtime + _MTIME_SLACK_S <= record.wal_changed)
+
+
+async def _wal_changed(sql: SqlLink) -> float:
+    """A time at or after which the files of pg_wal have changed when a base backup reads it; 0: unknown.
+
+    An unused segment got its name after its last modification. If there is none, the backup's start creates one.
+    """
+    files = await _permitted_rows(sql, _WAL_FILES)
+    if not files:
+        return 0.0
+    (last,) = await _rows(sql, _LAST_WRITTEN)
+    unused = (file["modified"] for file in files if file["name"] > last["name"])
+    return float(max(unused, default=files[0]["now"]))
 
 
 async def observe_configuration(dsn: str) -> Observed:

@@ -7,6 +7,7 @@ replaces their values. access_rules.py does the same for pg_hba.conf and pg_iden
 
 from __future__ import annotations
 
+import platform
 from collections.abc import Callable, Collection, Iterator
 from functools import partial
 from pathlib import Path
@@ -16,6 +17,7 @@ from threefold.kernel.progress import Progress
 from threefold.recover import overrides
 from threefold.recover.access_rules import write_access_rules
 from threefold.recover.destination import write_durably
+from threefold.recover.requirements import other_processor
 from threefold.recover.settings_files import conf_lines, effective, of_file, settings_files
 from threefold.vault.server_record import CONF, HBA, IDENT, ServerRecord, Setting, grant_rules
 
@@ -60,6 +62,8 @@ def write_files(into: Path, progress: Progress, server: ServerRecord | None, *, 
     _localize(into, [conf, auto_conf], progress)
     if server is not None:
         _write_settings(into, server, lacking)
+    for note in other_processor(server, platform.machine()) if server and server.databases else ():
+        progress.note(note)
     unknown = [*_unknown(server, lacking), *write_access_rules(into, progress, server, restored or into)]
     for note in unknown:
         progress.note(note)

@@ -20,6 +20,7 @@ from threefold.postgres.check import rejected_settings
 from threefold.vault.server_record import Collation, DatabaseNeeds, ServerRecord
 
 _ICU_LIBRARY: Final = re.compile(rb"libicui18n\.so\.(\d+)")
+_PROCESSORS: Final = {"amd64": "x86_64", "arm64": "aarch64", "powerpc64le": "ppc64le", "powerpc64": "ppc64"}
 _VERSION_BYTES: Final = 4
 _VERSION_TEXT_BYTES: Final = 20
 
@@ -84,6 +85,24 @@ def missing_features(record: ServerRecord, offered: LocalFeatures) -> Iterator[s
                 "their values cannot be read; install a PostgreSQL with lz4"
             )
         yield from _collations(database, offered)
+
+
+def other_processor(record: ServerRecord, here: str) -> Iterator[str]:
+    """Notes for a recovery on another kind of processor. ``here``: as `platform.machine` names it. Pure."""
+    old, new = (_PROCESSORS.get(name.lower(), name.lower()) for name in (record.processor, here))
+    if not old or old == new:
+        return
+    yield (
+        f"the old server had the processor {old}, and this machine has {new}. PostgreSQL does not guarantee that its "
+        "files work on another one. Indexes of pg_trgm (before PostgreSQL 18) and pg_bigm, and hash indexes on the type "
+        '"char", may miss rows until they are rebuilt; also those that were created after the snapshot'
+    )
+    for database in record.databases:
+        if database.char_indexes:
+            statements = " ".join(f"REINDEX INDEX {name};" for name in database.char_indexes)
+            yield f"after the recovery, in database {database.name}: {statements}"
+        elif database.extensions is None:
+            yield f"the indexes of database {database.name} are unknown: REINDEX DATABASE {identifier(database.name)};"
 
 
 def _collations(database: DatabaseNeeds, offered: LocalFeatures) -> Iterator[str]:

@@ -27,6 +27,7 @@ CONF: Final = "postgresql.conf"
 AUTO_CONF: Final = "postgresql.auto.conf"
 HBA: Final = "pg_hba.conf"
 IDENT: Final = "pg_ident.conf"
+_NOT_STORED: Final = frozenset({"wal_changed", "document", "replaces_files"})
 _TIME_FORMAT: Final = "%Y%m%dT%H%M%S.%fZ"
 
 
@@ -126,7 +127,8 @@ class ServerRecord:
     known_dotted: Sequence[str] | None = ()
     processor: str = ""  # as in version(): x86_64, aarch64
     wal_linked: bool = False  # pg_wal is known to be a symbolic link
-    # A recovery sets the following (recover/recorded_settings.py).
+    # The following are not stored. A snapshot sets the first, a recovery the others.
+    wal_changed: float = 0.0  # a pg_wal that is a folder has been modified at this Unix time or later
     document: str = ""  # the name of the newest document that was considered
     replaces_files: bool = False  # the settings and rules are newer than the restored files
 
@@ -203,7 +205,7 @@ def from_document(name: str, body: bytes | None) -> ServerRecord:
 
 
 def to_json(record: ServerRecord) -> dict[str, Any]:
-    return {name: value for name, value in asdict(record).items() if name not in {"document", "replaces_files"}}
+    return {name: value for name, value in asdict(record).items() if name not in _NOT_STORED}
 
 
 def from_json(stored: Mapping[str, Any]) -> ServerRecord:
