@@ -9,10 +9,11 @@ from tests.pg import BOTH, binaries
 from tests.recovery import RecordedProgress
 
 from threefold.postgres.check import rejected_settings
-from threefold.recover import local_settings
+from threefold.recover import local_settings, server_files
 from threefold.recover.configure import take_out, write_files
-from threefold.recover.requirements import LocalFeatures, missing_features
-from threefold.recover.settings_files import conf_lines, effective, parse, trusts_local_users
+from threefold.recover.overrides import PROMOTED
+from threefold.recover.requirements import LocalFeatures, missing_features, other_processor
+from threefold.recover.settings_files import conf_lines, effective, of_file, parse, trusts_local_users
 from threefold.recover.timelines import restore_command
 from threefold.vault.server_record import (
     Collation,
@@ -215,3 +216,78 @@ def test_postgresql_reports_rejected_settings(major: int) -> None:
     good = {"max_connections": "70", "my.own": "it's", "TimeZone": "UTC"}
     assert rejected_settings(binaries(major), good | wrong) == sorted(wrong)
     assert rejected_settings(binaries(major), good) == []
+
+
+def _folder(into: Path, files: dict[str, str]) -> Path:
+    for name, text in {"pg_hba.conf": "local all all peer\n", "pg_ident.conf": "", **files}.items():
+        (into / name).parent.mkdir(parents=True, exist_ok=True)
+        (into / name).write_text(text)
+    return into
+
+
+def test_a_newer_record_replaces_the_values_of_the_files(tmp_path: Path) -> None:
+    conf = "work_mem = 5MB\ninclude 'more.conf'\napp.tenant = 'north'\nauto_explain.log_analyze = on\n"
+    files = {"postgresql.conf": conf, "more.conf": "jit = off\n", "postgresql.auto.conf": "lock_timeout = '9s'\n"}
+    settings = (
+        Setting("work_mem", "9MB", "/pg/postgresql.auto.conf"),
+        Setting("lock_timeout", "1s", "/pg/postgresql.conf"),
+    )
+    record = ServerRecord("/pg", "dr", settings, known_dotted=("auto_explain.log_analyze",), replaces_files=True)
+    notes = RecordedProgress()
+    write_files(_folder(tmp_path, files), notes, record)
+    # The record cannot show a custom setting, and ALTER SYSTEM RESET work_mem gives the old server's result.
+    assert of_file(tmp_path / "postgresql.conf") == {"work_mem": "5MB", "app.tenant": "north", "lock_timeout": "1s"}
+    assert of_file(tmp_path / "postgresql.auto.conf") == {"work_mem": "9MB"}
+    assert any("custom settings" in each and "tightened since then are open again" in each for each in notes.output)
+
+
+def test_a_record_of_a_role_without_pg_monitor_removes_nothing(tmp_path: Path) -> None:
+    _folder(tmp_path, {"postgresql.conf": "shared_preload_libraries = 'auto_explain'\n"})
+    write_files(tmp_path, RecordedProgress(), ServerRecord(settings=(Setting("jit", "off"),), replaces_files=True))
+    assert effective(tmp_path) == {"shared_preload_libraries": "auto_explain", "jit": "off"}
+
+
+def test_settings_of_links_and_of_absolute_includes_are_restored(tmp_path: Path) -> None:
+    conf = "work_mem = 4096kB\ninclude_dir 'conf.d'\ninclude '/pg/more.conf'\n"
+    _folder(tmp_path, {"postgresql.conf": conf, "conf.d/plain.conf": "", "more.conf": "jit = off\n"})
+    sources = {"work_mem": "postgresql.conf", "lock_timeout": "conf.d/link.conf", "jit": "more.conf"}
+    settings = tuple(Setting(name, "0", f"/pg/{file}") for name, file in sources.items())
+    write_files(tmp_path, RecordedProgress(), ServerRecord("/pg", "dr", settings))
+    assert effective(tmp_path) == {"work_mem": "4096kB", "lock_timeout": "0", "jit": "0"}
+
+
+def test_a_file_that_the_server_did_not_read_is_not_used(tmp_path: Path) -> None:
+    _folder(tmp_path, {"postgresql.conf": "fsync = off\n"})
+    write_files(tmp_path, RecordedProgress(), ServerRecord("/pg", "dr", paths={"postgresql.conf": "/etc/pg.conf"}))
+    assert effective(tmp_path) == {}
+
+
+def test_a_limit_that_was_lowered_later_is_raised_for_the_replay_only(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(server_files, "read_limits", lambda _: {"max_connections": "200", "max_wal_senders": "10"})
+    _folder(tmp_path, {"postgresql.conf": "max_connections = 50\nmax_wal_senders = 10\n"})
+    highest, last = {"max_wal_senders": "30"}, {"max_connections": "50", "max_wal_senders": "20"}
+    server_files.ServerFiles(tmp_path, RecordedProgress(), "false", highest_limits=highest, last_limits=last).write(
+        None
+    )
+    assert [effective(tmp_path)[name] for name in last] == ["200", "30"]
+    (tmp_path / PROMOTED).replace(tmp_path / "postgresql.auto.conf")
+    assert [effective(tmp_path)[name] for name in last] == ["50", "20"]
+
+
+def test_changed_addresses_are_listed() -> None:
+    here = {"listen_addresses": "127.0.0.1", "port": "5432"}
+    assert list(local_settings.addresses({}, here)) == []
+    address, port = local_settings.addresses({"listen_addresses": "*", "port": "6000"}, here)
+    assert "--set 'listen_addresses=*'" in str(address)
+    assert "--port 6000" in str(port)
+
+
+def test_another_processor_is_named_with_the_indexes_to_rebuild(tmp_path: Path) -> None:
+    databases = (DatabaseNeeds("crm", extensions=("pg_trgm",), char_indexes=("public.by_name",)),)
+    assert list(other_processor(ServerRecord(processor="aarch64", databases=databases), "arm64")) == []
+    notes = RecordedProgress()
+    write_files(_folder(tmp_path, {"postgresql.conf": ""}), notes, ServerRecord(processor="m68k", databases=databases))
+    assert "the old server had the processor m68k" in notes.output[0]
+    assert notes.output[1].endswith("in database crm: REINDEX INDEX public.by_name;")

@@ -53,11 +53,23 @@ def write_access_rules(into: Path, progress: Progress, server: ServerRecord | No
     """
     server = server or ServerRecord()
     hba, ident = _hba(restored, progress, server), _ident(restored, server)
-    for name, text in ((HBA, _PASSWORDS_ONLY if hba is None else hba), (IDENT, ident or "")):
-        path = into / name
-        if not path.exists() or path.read_text(errors="surrogateescape") != text:
-            write_durably(path, text)
+    _write(into / HBA, _PASSWORDS_ONLY if hba is None else hba)
+    _write(into / IDENT, ident or "")
     return [_NO_HBA] * (hba is None) + [_NO_IDENT] * (ident is None and "map=" in (hba or ""))
+
+
+def update_access_rules(into: Path, progress: Progress, server: ServerRecord) -> None:
+    """Give a standby's files the rules that the record has. Where it has none, the file remains."""
+    here = replace(server, data_directory=str(into), paths={name: str(into / name) for name in (HBA, IDENT)})
+    if server.hba is not None:
+        _write(into / HBA, _hba(into, progress, here) or "")
+    if server.ident is not None:
+        _write(into / IDENT, _ident(into, here) or "")
+
+
+def _write(path: Path, text: str) -> None:
+    if not path.exists() or path.read_text(errors="surrogateescape") != text:
+        write_durably(path, text)
 
 
 def _hba(folder: Path, progress: Progress, server: ServerRecord) -> str | None:

@@ -15,7 +15,7 @@ from typing import Final
 
 from threefold.kernel.progress import Progress
 from threefold.recover import overrides
-from threefold.recover.access_rules import write_access_rules
+from threefold.recover.access_rules import update_access_rules, write_access_rules
 from threefold.recover.destination import write_durably
 from threefold.recover.requirements import other_processor
 from threefold.recover.settings_files import conf_lines, effective, of_file, settings_files
@@ -64,7 +64,20 @@ def write_files(into: Path, progress: Progress, server: ServerRecord | None, *, 
         _write_settings(into, server, lacking)
     for note in other_processor(server, platform.machine()) if server and server.databases else ():
         progress.note(note)
-    unknown = [*_unknown(server, lacking), *write_access_rules(into, progress, server, restored or into)]
+    _report(
+        progress, server, [*_unknown(server, lacking), *write_access_rules(into, progress, server, restored or into)]
+    )
+
+
+def update_files(into: Path, progress: Progress, server: ServerRecord) -> None:
+    """Give the files of a standby, without its overrides, the settings and rules of a newer record."""
+    write_durably(into / AUTO_CONF, overrides.without_standby(_text(into / AUTO_CONF)))
+    _write_settings(into, server, ())
+    update_access_rules(into, progress, server)
+    _report(progress, server, list(_unknown(server, ())))
+
+
+def _report(progress: Progress, server: ServerRecord | None, unknown: list[str]) -> None:
     for note in unknown:
         progress.note(note)
     if unknown and server and server.role and (server.hba is None or server.known_dotted is not None):

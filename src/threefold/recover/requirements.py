@@ -94,8 +94,8 @@ def other_processor(record: ServerRecord, here: str) -> Iterator[str]:
         return
     yield (
         f"the old server had the processor {old}, and this machine has {new}. PostgreSQL does not guarantee that its "
-        "files work on another one. Indexes of pg_trgm (before PostgreSQL 18) and pg_bigm, and hash indexes on the type "
-        '"char", may miss rows until they are rebuilt; also those that were created after the snapshot'
+        "files work on another one. Indexes of pg_trgm (before PostgreSQL 18) and pg_bigm, and hash indexes on "
+        'the type "char", may miss rows until they are rebuilt; also those that were created after the snapshot'
     )
     for database in record.databases:
         if database.char_indexes:

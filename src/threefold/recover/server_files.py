@@ -19,7 +19,7 @@ from threefold.postgres.check import rejected_settings
 from threefold.postgres.control import read_limits
 from threefold.postgres.server import Server
 from threefold.recover import local_settings, overrides
-from threefold.recover.configure import AUTO_CONF, take_out, write_files
+from threefold.recover.configure import AUTO_CONF, take_out, update_files, write_files
 from threefold.recover.connections import Connections
 from threefold.recover.destination import write_durably
 from threefold.recover.isolation import DECIDED, PRELOADED
@@ -161,7 +161,7 @@ async def carry_over(
     before, path = effective(into), into / AUTO_CONF
     own = overrides.of_standby(path.read_text(errors="surrogateescape"))
     try:
-        write_files(into, progress, record)
+        update_files(into, progress, record)
         await adapt_standby_files(into, server, progress, chosen)
     finally:
         write_durably(path, overrides.with_standby(path.read_text(errors="surrogateescape"), own))
