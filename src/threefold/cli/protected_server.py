@@ -12,8 +12,10 @@ from threefold.bootstrap.components import Components, active_site_reader
 from threefold.failover.detection.monitor_report import ProbeResult
 from threefold.failover.detection.postgres_probe import PostgresProbe
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.lsn import Lsn
 from threefold.postgres.dns import with_addresses
 from threefold.protect.beacon import read_leader
+from threefold.protect.commit_wait import CommitReport
 from threefold.recover.protected_server import LeaderReport, ProtectedServer
 
 _TIMEOUT_S: Final = 3.0
@@ -33,6 +35,8 @@ def protected_server(parts: Components) -> ProtectedServer:
             streaming=leader.state == "streaming",
             stopped=leader.state == "stopped",
             reason=leader.reason,
+            settled=leader.settled,
+            wal_end=_wal_end(leader.commits),
         )
 
     async def answering() -> str:
@@ -40,6 +44,12 @@ def protected_server(parts: Components) -> ProtectedServer:
         return next((address for address in answers if address), "")
 
     return ProtectedServer(last_report, answering)
+
+
+def _wal_end(commits: CommitReport | None) -> tuple[datetime, Lsn] | None:
+    if commits is None or not commits.wal_end_at:
+        return None
+    return datetime.fromisoformat(commits.wal_end_at), Lsn(commits.wal_end)
 
 
 async def _addresses(parts: Components) -> list[str]:

@@ -54,6 +54,8 @@ class CommitReport:
     since_s: float | None = None  # how long ``problems`` have been the same
     clock_ahead_s: float = 0.0  # the primary's clock, compared with the leader's
     error: str = ""  # why the primary does not answer
+    wal_end_at: str = ""  # at this time by the primary's clock, its WAL ended at ``wal_end``, which the slot has passed
+    wal_end: int = 0
 
 
 @dataclass(frozen=True, slots=True)

@@ -7,7 +7,8 @@ message to the server: sending a cancel request to a server that does not answer
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Coroutine
+from collections import deque
+from collections.abc import Coroutine, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import datetime
@@ -19,6 +20,7 @@ from psycopg.rows import dict_row
 from threefold.kernel.clock import Clock
 from threefold.kernel.deadline import shut_down
 from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.keys import Keyring
 from threefold.kernel.report import Report
 from threefold.postgres import server_errors
 from threefold.postgres.conninfo import checked_conninfo
@@ -28,15 +30,21 @@ from threefold.protect.active_site import PrimaryAddress
 from threefold.protect.commit_wait import CommitReport, CommitWaitProblem, Effect, PrimaryState, WalSender, problems
 from threefold.protect.leader_feed import LeaderFeed
 from threefold.protect.primary_facts import Override
+from threefold.protect.settings_recorder import SettingsRecorder
+from threefold.quorum.documents import StoredDocuments
+from threefold.stores.store import ObjectStore
+from threefold.vault.server_record import DOCUMENT_KIND
 
 PERIOD_S: Final = 1.0
 _ANSWER_S: Final = 3.0
 _RECONNECT_S: Final = 2.0
+_WAL_ENDS: Final = 60
 _PREPARE_AFTER: Final = 2  # executions; planning the query takes the primary longer than running it
 # Settings of these sources (ALTER ROLE, ALTER DATABASE, PGOPTIONS) hide the server's own value from our session.
 _HIDING: Final = frozenset({"global", "user", "database", "database user", "client"})
 _QUERY: Final = """
 SELECT clock_timestamp() AS clock, pg_is_in_recovery() AS in_recovery, current_user AS role,
+       extract(epoch FROM pg_conf_load_time())::float8 AS loaded,
        current_setting('synchronous_standby_names') AS standby_names,
        current_setting('synchronous_commit') AS setting,
        (SELECT system_identifier FROM pg_control_system()) AS system_identifier,
@@ -44,6 +52,7 @@ SELECT clock_timestamp() AS clock, pg_is_in_recovery() AS in_recovery, current_u
        coalesce((SELECT wal_status = 'lost' FROM pg_replication_slots WHERE slot_name = %(slot)s), false) AS slot_lost,
        (SELECT (pg_current_wal_lsn() - restart_lsn)::float8 FROM pg_replication_slots
          WHERE slot_name = %(slot)s AND NOT pg_is_in_recovery()) AS slot_bytes,
+       (SELECT (pg_current_wal_lsn() - '0/0')::int8 WHERE NOT pg_is_in_recovery()) AS wal_end,
        (SELECT coalesce(json_agg(json_build_array(d.datname, r.rolname, c.setting)), '[]')
           FROM pg_db_role_setting o CROSS JOIN unnest(o.setconfig) AS c(setting)
           LEFT JOIN pg_database d ON d.oid = o.setdatabase LEFT JOIN pg_roles r ON r.oid = o.setrole
@@ -67,6 +76,8 @@ class PrimaryAnswer:
     state: PrimaryState
     clock: datetime
     slot_bytes: float | None = None
+    wal_end: int | None = None
+    loaded: float = 0.0  # changes with each reload and restart
 
 
 class PrimaryLink:
@@ -102,7 +113,9 @@ class PrimaryLink:
         except BaseException:
             self.close()
             raise
-        return PrimaryAnswer(_state(row, self._primary.slot), row["clock"], row["slot_bytes"])
+        return PrimaryAnswer(
+            _state(row, self._primary.slot), row["clock"], row["slot_bytes"], row["wal_end"], row["loaded"]
+        )
 
     def close(self) -> None:
         """Close the connection without a message to the server."""
@@ -205,12 +218,18 @@ class WatchDeps(Protocol):
     def commit_log(self) -> CommitLog: ...
     @property
     def feed(self) -> LeaderFeed: ...
+    @property
+    def stores(self) -> Mapping[str, ObjectStore]: ...
+    @property
+    def keyring(self) -> Keyring: ...
 
 
 class PrimaryWatch:
-    """Queries the primary every second while the leader runs."""
+    """Queries the primary every second while the leader runs, and has its settings stored when they change."""
 
-    def __init__(self, primary: PrimaryAddress, deps: WatchDeps, *, sync: bool, system_identifier: int) -> None:
+    def __init__(
+        self, primary: PrimaryAddress, deps: WatchDeps, *, sync: bool, system_identifier: int, line: int = 1
+    ) -> None:
         self._link = PrimaryLink(primary, deps.clock, f"{primary.application_name} watch")
         self._us = primary.application_name
         self._deps = deps
@@ -221,9 +240,14 @@ class PrimaryWatch:
         self._since: float | None = None  # since when the problems are the same
         self._clock_ahead_s = 0.0
         self._error = ""
+        self._wal_ends: deque[tuple[datetime, int]] = deque(maxlen=_WAL_ENDS)  # that the slot has not passed yet
+        self._passed = ("", 0)
+        documents = StoredDocuments(deps.stores, deps.keyring, deps.clock, DOCUMENT_KIND)
+        self._settings = SettingsRecorder(primary.dsn, documents, deps.clock, deps.report, system_identifier, line)
 
     async def run(self) -> None:
         """Run until cancelled. Logs all errors: an error here must not end the protection."""
+        recorder = asyncio.create_task(self._settings.run())
         try:
             while True:
                 try:
@@ -234,6 +258,8 @@ class PrimaryWatch:
                 await self._deps.clock.sleep(PERIOD_S if answered else _RECONNECT_S)
         finally:
             self._link.close()
+            recorder.cancel()
+            await asyncio.gather(recorder, return_exceptions=True)
 
     def _failed(self, error: str) -> None:
         if error != self._error:
@@ -253,9 +279,25 @@ class PrimaryWatch:
             self._since = now
         self._problems, self._answered_at, self._error = found, now, ""
         self._clock_ahead_s = round((answer.clock - self._deps.clock.now()).total_seconds(), 1)
+        if not answer.state.in_recovery:
+            self._settings.saw(answer.loaded)
         self._deps.feed.slot_measured(answer.slot_bytes, now)
         self._deps.commit_log.observe(found, self._deps.report)
+        self._note_wal_end(answer)
         return True
+
+    def _note_wal_end(self, answer: PrimaryAnswer) -> None:
+        """Keep the newest time up to which the log has all WAL. It proves after a disaster that a moment was idle."""
+        if (
+            answer.wal_end is None
+            or answer.slot_bytes is None
+            or answer.state.system_identifier != self._system_identifier
+        ):
+            return
+        self._wal_ends.append((answer.clock, answer.wal_end))
+        while self._wal_ends and self._wal_ends[0][1] <= answer.wal_end - answer.slot_bytes:
+            at, end = self._wal_ends.popleft()
+            self._passed = at.isoformat(), end
 
     def report(self, now: float) -> CommitReport:
         """For the beacon."""
@@ -265,4 +307,6 @@ class PrimaryWatch:
             since_s=None if self._since is None else round(now - self._since, 1),
             clock_ahead_s=self._clock_ahead_s,
             error=self._error,
+            wal_end_at=self._passed[0],
+            wal_end=self._passed[1],
         )

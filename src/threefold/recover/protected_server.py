@@ -7,6 +7,8 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Final
 
+from threefold.kernel.lsn import Lsn
+
 FRESH: Final = timedelta(seconds=10)  # a leader reports every two seconds
 
 
@@ -19,6 +21,8 @@ class LeaderReport:
     streaming: bool
     stopped: bool = False
     reason: str = ""  # why it did not stream
+    settled: Lsn | None = None
+    wal_end: tuple[datetime, Lsn] | None = None  # at this time by the primary's clock, its WAL ended here
 
 
 @dataclass(frozen=True, slots=True)
