@@ -10,6 +10,7 @@ import sys
 
 import pytest
 from tests.pg import cluster, folder
+from tests.ports import free_port
 from tests.recovery import (
     CLOCK,
     COUNT,
@@ -25,7 +26,9 @@ from tests.recovery import (
 
 from threefold.kernel.errors import BadInput, Damaged, Refused
 from threefold.kernel.progress import NoProgress
-from threefold.recover.targets import Latest, RestorePoint
+from threefold.postgres.binaries import find_binaries
+from threefold.recover.recover import ServerOptions, recover
+from threefold.recover.targets import Latest
 from threefold.recover.verify import verify_stored
 from threefold.vault.chunk_store import Vault
 
@@ -165,9 +168,13 @@ async def test_recovery_that_failed_after_the_restore_continues_with_its_files()
         log = await read_file_log(primary)
         home = folder("tf-again-")
         try:
-            with pytest.raises(BadInput, match="not in the log"):
-                async with recover_server(stores, log, RestorePoint("missing"), into=home / "data"):
-                    pass
+            broken = ServerOptions(find_binaries, free_port(), settings={"wal_level": "minimal"})
+            with pytest.raises(BadInput, match="does not start"):
+                await recover(
+                    stores=stores, keyring=KEYRING, clock=CLOCK, progress=NoProgress(), target=Latest(),
+                    into=home / "data", start=broken, open_log=log.opens(),
+                )  # fmt: skip
+            assert not (home / "data" / "global" / "pg_control").exists()  # so that no server starts
             (home / "data" / "base" / "stray").write_text("left over")
             (home / "data" / "global" / "pg_control").write_bytes(b"changed by a server that ran")
             async with recover_server(stores, log, Latest(), into=home / "data") as (done, sql):

@@ -9,7 +9,7 @@ from datetime import datetime, timedelta
 
 import pytest
 from tests.pg import cluster, folder
-from tests.recovery import RecordedProgress, fill_table, read_file_log, recover_server, snapshot, three_stores
+from tests.recovery import fill_table, read_file_log, recover_server, snapshot, three_stores
 
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, NotFound
@@ -84,19 +84,34 @@ async def test_slow_clock_does_not_select_a_snapshot_with_later_commits() -> Non
             assert done.snapshot == first.summary.id
 
 
-async def test_restore_point_is_searched_from_the_oldest_snapshot() -> None:
-    stores = three_stores()
+async def test_restore_point_is_found_first_and_a_name_that_occurs_twice_is_reported() -> None:
+    stores, count = three_stores(), "SELECT count(*) FROM customer"
     async with cluster(18, settings={"wal_keep_size": "64MB"}) as primary:
         await fill_table(primary, 10)
         first = await snapshot(primary, stores)
-        await primary.sql("SELECT pg_create_restore_point('before')")
+        ((older,),) = await primary.sql("SELECT pg_create_restore_point('release')::text")
         await primary.sql("INSERT INTO customer (name, note) VALUES ('one', 'x')")
-        await snapshot(primary, stores)
-        log, notes = await read_file_log(primary), RecordedProgress()
-        async with recover_server(stores, log, RestorePoint("before"), progress=notes) as (_, sql):
-            assert await sql("SELECT count(*) FROM customer") == [(10,)]
-        expected = f"which starts at the oldest usable snapshot, {first.summary.id};"
-        assert [note for note in notes.output if expected in note]
+        second = await snapshot(primary, stores)
+        ((newer,),) = await primary.sql("SELECT pg_create_restore_point('release')::text")
+        await primary.sql("SELECT pg_create_restore_point('once')")
+        await primary.sql("INSERT INTO customer (name, note) VALUES ('two', 'x')")
+        log = await read_file_log(primary)
+        async with recover_server(stores, log, RestorePoint("once")) as (done, sql):
+            assert (await sql(count), done.snapshot) == ([(11,)], second.summary.id)
+        with pytest.raises(BadInput, match="2 restore points with the same name") as raised:
+            async with recover_server(stores, log, RestorePoint("release")):
+                pass
+        ways = [line.split(": ")[1] for line in raised.value.hint.splitlines()[1:]]
+        assert ways == [
+            f"threefold recover --to {newer} --snapshot {second.summary.id}",
+            f"threefold recover --to {older} --snapshot {first.summary.id}",
+        ]
+        async with recover_server(stores, log, RestorePoint("release"), snapshot=first.summary.id) as (done, sql):
+            assert await sql(count) == [(10,)]
+            assert [note for note in done.notes if f"--to {newer}" in note]
+        with pytest.raises(BadInput, match="'Once' not found"):
+            async with recover_server(stores, log, RestorePoint("Once")):
+                pass
 
 
 @pytest.mark.long

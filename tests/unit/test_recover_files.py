@@ -52,7 +52,7 @@ def test_files_are_mapped_to_the_data_folder_and_tablespaces(tmp_path: Path) -> 
     latin = b"/srv/caf\xe9".decode(errors="surrogateescape")
     with pytest.raises(BadInput) as caught:
         Destination.of(tmp_path / "data", (Tablespace(16400, latin),), {5: tmp_path / "fast"})
-    assert caught.value.hint == r"it has 16400 (/srv/caf\xe9)"  # the hint can be printed
+    assert caught.value.hint == r"they have 16400 (/srv/caf\xe9)"  # the hint can be printed
 
 
 def test_only_empty_and_unfinished_folders_are_used(tmp_path: Path) -> None:
@@ -152,7 +152,13 @@ async def test_an_interrupted_recovery_does_not_need_its_disk_space_twice(
     plain = [bytes([number]) * MB for number in range(chunks)]
     file = File("big", 0o600, chunks * MB, 0, 0, tuple(range(chunks)))
     places = [ChunkLocation("p", number * MB, MB, MB) for number in range(chunks)]
-    manifest = SimpleNamespace(files=[file], directories=[], places=places, names=[namer.name(each) for each in plain])
+    manifest = SimpleNamespace(
+        summary=SimpleNamespace(damaged_pages=()),
+        files=[file],
+        directories=[],
+        places=places,
+        names=[namer.name(each) for each in plain],
+    )
     destination = Destination.of(tmp_path / "data", (), {})
     destination.claim({})
 

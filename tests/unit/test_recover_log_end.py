@@ -62,11 +62,20 @@ def test_the_log_of_an_idle_database_is_complete_until_now() -> None:
     assert complete_until(newest, Lsn(11 * MB16), [snapshot_at(10), snapshot_at(12)], None, now) == newest + SECOND
 
 
-def test_postgresql_gets_a_target_time_only_if_the_log_has_a_later_commit() -> None:
+def test_the_last_beacon_proves_an_idle_time_only_for_a_log_that_reaches_its_position() -> None:
+    newest, idle, now = T0 + 11 * HOUR, T0 + 15 * HOUR, T0 + 20 * HOUR
+    lost = LeaderReport((1, 1), now, streaming=False, settled=END, wal_end=(idle, END))
+    assert complete_until(newest, END, [], lost, now) == idle + SECOND
+    behind = Lsn(END - 8)  # a single store that missed the last entries
+    assert complete_until(newest, behind, [], lost, now) == newest + SECOND
+    assert complete_until(newest, behind, [], replace(lost, streaming=True), now) == newest + SECOND
+
+
+def test_a_time_after_the_last_commit_is_accepted_while_the_log_is_complete() -> None:
     plan = choose([snapshot_at(10)], Extent(), Time(T0 + 12 * HOUR))
     assert checked_end(plan, T0 + 13 * HOUR, T0 + 13 * HOUR) == plan
-    assert checked_end(plan, T0 + 12 * HOUR, T0 + 12 * HOUR).target == Latest()
-    assert checked_end(plan, None, T0 + 14 * HOUR).target == Latest()
+    assert checked_end(plan, T0 + 12 * HOUR, T0 + 12 * HOUR).idle
+    assert checked_end(plan, None, T0 + 14 * HOUR).idle
     with pytest.raises(
         BadInput, match="does not reach 2026-11-22T22:00:00Z: its last commit was at 2026-11-22T21"
     ) as raised:

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import asyncio
+from dataclasses import asdict
+from datetime import datetime
 from typing import Any
 
+from rich.markup import escape
 from rich.table import Table
 
 from threefold.bootstrap.components import Components, open_parts
@@ -12,12 +15,19 @@ from threefold.cli.common import ask_opener, execute
 from threefold.cli.log_parts import earlier_facts, earlier_lines
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.output import Output
+from threefold.cli.protected_server import protected_server
 from threefold.cli.words import moment, size, table
 from threefold.kernel.errors import NotFound
 from threefold.kernel.wrapped_keys import Opener
 from threefold.quorum.recovery_reader import Extent, read_extent
+from threefold.recover.log import opened_log
+from threefold.recover.log_end import last_moment
+from threefold.recover.plan import choose, usable_snapshots, why_unusable
+from threefold.recover.targets import Latest
 from threefold.settings.sections import Settings
+from threefold.vault import page_damage
 from threefold.vault.chunk_store import Catalogue, Vault
+from threefold.vault.manifest import Summary
 from threefold.vault.revisions import original
 
 
@@ -34,10 +44,17 @@ def list_points(given: KeyOptions) -> None:
 
 async def _list(settings: Settings, opener: Opener | None, output: Output) -> None:
     async with open_parts(settings, opener=opener, ask=ask_opener, verb="list") as parts:
+        now, report = parts.clock.now(), await protected_server(parts).last_report()
         extent, catalogue = await recovery_points(parts, output)
+        until = None
+        if extent and usable_snapshots(catalogue.summaries, extent):
+            log = opened_log(parts.stores, parts.keyring, parts.clock, output.note, extent)
+            plan = choose(catalogue.summaries, extent, Latest())
+            until = await last_moment(plan, log, catalogue.summaries, report, now)
     if extent is None and not catalogue.summaries:
         raise NotFound("the stores have no log and no snapshot yet", hint="start `threefold protect` or `threefold up`")
-    output.result(facts(extent, catalogue), snapshots_table(catalogue), describe(extent, catalogue))
+    result = facts(extent, catalogue) | {"until": until}
+    output.result(result, snapshots_table(catalogue), describe(extent, catalogue, until))
 
 
 async def recovery_points(parts: Components, output: Output) -> tuple[Extent | None, Catalogue]:
@@ -69,6 +86,8 @@ def facts(extent: Extent | None, catalogue: Catalogue) -> dict[str, Any]:
                 "postgresql": summary.major,
                 "on": sorted(catalogue.found_on[summary.id]),
                 "part": summary.part,
+                "damaged_pages": list(map(asdict, summary.damaged_pages)),
+                "unusable": _unusable(summary, extent),
             }
             for summary in catalogue.summaries
         ],
@@ -101,15 +120,27 @@ def snapshots_table(catalogue: Catalogue) -> Table:
     return rows
 
 
-def describe(extent: Extent | None, catalogue: Catalogue) -> str:
-    """Describe the range of the log, and which moments can be recovered."""
+def _unusable(summary: Summary, extent: Extent | None) -> str:
+    """Why a snapshot of the newest part of the log is no recovery point."""
+    return why_unusable(summary, extent) if extent and summary.part == extent.part else ""
+
+
+def describe(extent: Extent | None, catalogue: Catalogue, until: datetime | None = None) -> str:
+    """Describe the range of the log, and which moments can be recovered. ``until``: the last one, if it is known."""
     if extent is None:
         return "The stores have no log yet, so nothing can be recovered."
-    log_range = f"The log goes from {extent.start} to {extent.end} on timeline {extent.timeline}, without a gap."
-    summaries = [summary for summary in catalogue.summaries if summary.part == extent.part]
-    earlier = "".join(f"\n{line}" for line in earlier_lines(extent, catalogue.summaries))
-    if not summaries:
-        return f"{log_range} There is no snapshot to start from yet: take one with `threefold snapshot`.{earlier}"
-    first_snapshot = summaries[0]
-    earliest = f"{moment(first_snapshot.stopped)} ({first_snapshot.stop})"
-    return f"{log_range}\nAny moment from {earliest} on can be recovered:\n  threefold recover --to TIME{earlier}"
+    lines = [f"The log goes from {extent.start} to {extent.end} on timeline {extent.timeline}, without a gap."]
+    reasons = {original(each.id): _unusable(each, extent) for each in catalogue.summaries}
+    lines += [f"Snapshot {name} is not usable: {why}." for name, why in reasons.items() if why]
+    lines += [
+        f"[yellow]Snapshot {original(each.id)} has damaged pages:[/] {escape(page_damage.describe(each.damaged_pages))}"
+        for each in catalogue.summaries
+        if each.damaged_pages
+    ]
+    if usable := usable_snapshots(catalogue.summaries, extent):
+        last = moment(until) if until else "the last commit"
+        lines.append(f"Any moment from {moment(usable[0].stopped)} ({usable[0].stop}) to {last} can be recovered:")
+        lines.append("  threefold recover --to TIME")
+    else:
+        lines[-1] += " There is no snapshot to start from yet: take one with `threefold snapshot`."
+    return "\n".join([*lines, *earlier_lines(extent, catalogue.summaries)])

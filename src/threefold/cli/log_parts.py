@@ -7,8 +7,10 @@ from datetime import datetime
 from typing import Any
 
 from threefold.cli.words import moment
+from threefold.quorum.history import EarlierPart
 from threefold.quorum.recovery_reader import Extent
 from threefold.recover.after_upgrade import last_state_command
+from threefold.recover.plan import segment_begin
 from threefold.vault.manifest import Summary
 
 
@@ -31,14 +33,18 @@ def earlier_lines(extent: Extent, summaries: Sequence[Summary]) -> list[str]:
     """One line for each earlier part that still has a snapshot."""
     lines = []
     for part in extent.earlier:
-        snapshots = [summary for summary in summaries if summary.part == part.number]
+        snapshots = [summary for summary in summaries if summary.part == part.number and _within(summary, part)]
         if snapshots:
             since, until = moment(snapshots[0].stopped), moment(datetime.fromisoformat(part.ended))
             major = snapshots[-1].major
             programs = f", with the programs of PostgreSQL {major}" if len(extent.systems) > 1 else ""
             lines.append(
                 f"An earlier part of the log ended {until}, at {part.end}: {part.reason}. Moments from {since} until "
-                f"then can be recovered in the same way{programs}. Its last state:\n"
+                f"its last commit can be recovered in the same way{programs}. Its last state:\n"
                 f"  {last_state_command(snapshots[-1], part.end)}"
             )
     return lines
+
+
+def _within(snapshot: Summary, part: EarlierPart) -> bool:
+    return part.start <= segment_begin(snapshot) and snapshot.stop <= part.end

@@ -64,8 +64,13 @@ def recover(
     tablespace: Annotated[
         list[str] | None,
         typer.Option(
-            help="Restore the tablespace with this OID to another folder. Can be repeated.", metavar="OID=DIR"
+            help="Put the tablespace with this OID, of the snapshot or the log, in another folder. Can be repeated.",
+            metavar="OID=DIR",
         ),
+    ] = None,
+    wal_dir: Annotated[
+        Path | None,
+        typer.Option(help="Put the WAL in this new or empty folder, and make pg_wal a link to it.", metavar="DIR"),
     ] = None,
     setting: Annotated[
         list[str] | None,
@@ -110,6 +115,7 @@ def recover(
             only=from_store,
             snapshot=snapshot,
             tablespaces=tablespace_folders,
+            wal_dir=wal_dir,
             port=port if start else None,
             production=production,
             overrides=overrides,
@@ -128,6 +134,7 @@ async def _recover(
     only: str | None,
     snapshot: str | None,
     tablespaces: dict[int, Path],
+    wal_dir: Path | None,
     port: int | None,
     production: bool,
     overrides: dict[str, str],
@@ -148,6 +155,7 @@ async def _recover(
                 only=only,
                 snapshot=snapshot,
                 tablespaces=tablespaces,
+                wal_dir=wal_dir,
                 start=ServerOptions(parts.binaries, port, settings=overrides) if port is not None else None,
                 protected=protected_server(parts),
                 production=production,
@@ -177,6 +185,9 @@ def facts(done: RecoveryResult) -> dict[str, Any]:
         "pid": done.server.pid if done.server else None,
         "port": done.server.port if done.server else None,
         "slots": [{**asdict(slot), "statement": slot.statement()} for slot in done.slots],
+        "damaged_pages": list(map(asdict, done.plan.snapshot.damaged_pages)) if done.plan else [],
+        "owner": done.owner,
+        "tablespaces": {str(oid): folder for oid, folder in done.tablespaces.items()},
         "notes": list(done.notes),
         **isolation(done.connections),
     }
@@ -217,7 +228,10 @@ def sentence(done: RecoveryResult, port: int | None) -> str:
         else:
             lines.append("It is not protected yet: point \\[system] dsn at it and start `threefold protect`.")
     else:
-        lines.append("PostgreSQL was not started. When you start it on this folder, it replays the log.")
+        lines.append(
+            f"PostgreSQL was not started. When the user {done.owner} starts it on this folder, it replays the log."
+        )
+    lines.append("Files outside the database, such as attachments and keys, are not recovered.")
     return "\n".join(lines)
 
 

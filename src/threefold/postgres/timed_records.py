@@ -1,4 +1,4 @@
-"""Finds the WAL records that have a timestamp: ends of transactions, restore points and checkpoints.
+"""Finds the WAL records that have a timestamp: ends of transactions, PREPARE, restore points and checkpoints.
 
 Layouts, the same in PostgreSQL 15 to 18 (access/xact.h, access/xlog_internal.h, catalog/pg_control.h). A record's main
 data follows its header after an optional origin (3 bytes), an optional top-level transaction id (5 bytes) and the
@@ -6,6 +6,7 @@ data's own length (2 or 5 bytes):
 
     end of a transaction    time i64, in microseconds since 2000, ...
     restore point           the same, then the name, 64 bytes
+    PREPARE TRANSACTION     at 16 the time, as above
     checkpoint              at 24 the next transaction id u64; at 64 its start time i64, in seconds since 1970
 
 Parsing every record takes a minute and a half for a gigabyte, and a bulk load or a new index writes many gigabytes
@@ -24,17 +25,14 @@ from enum import Enum
 from typing import Final
 
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.wal import PAGE_BYTES, Record, first_boundary, records
+from threefold.postgres.record_search import WholeRecord, record_bytes, records_on_page
+from threefold.postgres.wal import PAGE_BYTES, Record
 
 _RM_XLOG, _RM_XACT = 0, 1
 _CHECKPOINTS: Final = {0x00, 0x10}  # XLOG_CHECKPOINT_SHUTDOWN, XLOG_CHECKPOINT_ONLINE
 _RESTORE_POINT: Final = 0x70
-_HEADER_BYTES: Final = 24
-_ORIGIN, _TOPLEVEL, _SHORT, _LONG = 253, 252, 255, 254  # XLR_BLOCK_ID_*
-_CHECKPOINT_TIME_OFFSET: Final = 64
 _CHECKPOINT_NEXT_XID: Final = slice(24, 32)
 _NAME_BYTES: Final = 64
-_DATA_BYTES: Final = 13 + _CHECKPOINT_TIME_OFFSET + _NAME_BYTES  # an upper bound for all of them
 _SHORT_PAGE_HEADER, _LONG_PAGE_HEADER = 24, 40
 _PREVIOUS_HIGH_OFFSET: Final = 12  # in a record's header: the upper half of the LSN of the record before it
 _PREVIOUS_MAX_BYTES: Final = 2 * 2**30  # the largest distance to it: a record and a segment after a switch, 1 GB each
@@ -47,12 +45,15 @@ class TimedKind(Enum):
 
     COMMIT = "commit"
     ABORT = "abort"
+    PREPARE = "prepare"
     RESTORE_POINT = "restore point"
     CHECKPOINT = "checkpoint"
 
 
-_TRANSACTION_ENDS: Final = {
+_TIME_OFFSETS: Final = {TimedKind.CHECKPOINT: 64, TimedKind.PREPARE: 16}
+_OF_TRANSACTIONS: Final = {
     0x00: TimedKind.COMMIT,
+    0x10: TimedKind.PREPARE,
     0x20: TimedKind.ABORT,
     0x30: TimedKind.COMMIT,
     0x40: TimedKind.ABORT,
@@ -61,7 +62,10 @@ _TRANSACTION_ENDS: Final = {
 
 @dataclass(frozen=True, slots=True)
 class TimedRecord:
-    """A WAL record with its timestamp. ``name``: the name of a restore point. ``next_xid``: of a checkpoint."""
+    """A WAL record with its timestamp. ``name``: the name of a restore point. ``next_xid``: of a checkpoint.
+
+    ``shutdown``: the checkpoint of a shutdown, or of a start after a crash.
+    """
 
     kind: TimedKind
     at: datetime
@@ -69,6 +73,8 @@ class TimedRecord:
     end: Lsn
     name: bytes = b""
     next_xid: int = 0
+    xid: int = 0
+    shutdown: bool = False
 
 
 def timed_records(
@@ -81,15 +87,9 @@ def timed_records(
     view = memoryview(data)
     end = start + len(view) if until is None else min(until, start + len(view))
     for page in _pages(view, start, end, segment_size):
-        first = first_boundary(view[page - start :], start=page)
-        if first is None:
-            continue
-        for record in records(view, start=start, at=first, segment_size=segment_size):
-            if record.start >= min(page + PAGE_BYTES, end):
-                break
-            kind = _kind(record)
-            if kind is not None:
-                found = _timed(kind, record, _main_data(view, int(start), record, segment_size))
+        for record in records_on_page(view, page, start=start, segment_size=segment_size):
+            if record.start < end and _kind(record) is not None:
+                found = timed(WholeRecord(record, record_bytes(view, record, start=start, segment_size=segment_size)))
                 if found is not None:
                     yield found
 
@@ -137,13 +137,13 @@ def _header(start: int, end: int) -> re.Pattern[bytes]:
     highs = range(max(start - _PREVIOUS_MAX_BYTES, 0) >> 32, (end >> 32) + 1)
     previous = b"|".join(re.escape(high.to_bytes(4, "little")) for high in highs)
     previous = previous if len(highs) == 1 else b"(?:%b)" % previous  # re is faster with a fixed prefix
-    ends, others = rb"[\x00-\x0f\x20-\x4f\x80-\x8f\xa0-\xcf]\x01", rb"[\x00-\x1f\x70-\x7f]\x00"
+    ends, others = rb"[\x00-\x4f\x80-\xcf]\x01", rb"[\x00-\x1f\x70-\x7f]\x00"
     return re.compile(rb"%b(?:%b|%b)\x00\x00" % (previous, ends, others))
 
 
 def _kind(record: Record) -> TimedKind | None:
     if record.resource_manager == _RM_XACT:
-        return _TRANSACTION_ENDS.get(record.info & 0x70)
+        return _OF_TRANSACTIONS.get(record.info & 0x70)
     if record.resource_manager == _RM_XLOG:
         info = record.info & 0xF0
         return (
@@ -156,33 +156,18 @@ def _kind(record: Record) -> TimedKind | None:
     return None
 
 
-def _timed(kind: TimedKind, record: Record, data: bytes) -> TimedRecord | None:
-    at = _CHECKPOINT_TIME_OFFSET if kind is TimedKind.CHECKPOINT else 0
-    if len(data) < at + 8:
+def timed(whole: WholeRecord) -> TimedRecord | None:
+    """The record with its timestamp; None if it has none."""
+    record, data = whole.record, whole.data
+    kind = _kind(record)
+    if kind is None or len(data) < (at := _TIME_OFFSETS.get(kind, 0)) + 8:
         return None
     number = int.from_bytes(data[at : at + 8], "little", signed=True)
+    checkpoint = kind is TimedKind.CHECKPOINT
     try:
-        time = datetime.fromtimestamp(number, UTC) if at else _EPOCH + timedelta(microseconds=number)
+        time = datetime.fromtimestamp(number, UTC) if checkpoint else _EPOCH + timedelta(microseconds=number)
     except (OverflowError, ValueError, OSError):
         return None
     name = data[8 : 8 + _NAME_BYTES].partition(b"\0")[0] if kind is TimedKind.RESTORE_POINT else b""
-    next_xid = int.from_bytes(data[_CHECKPOINT_NEXT_XID], "little") if kind is TimedKind.CHECKPOINT else 0
-    return TimedRecord(kind, time, record.start, record.end, name, next_xid)
-
-
-def _main_data(view: memoryview, start: int, record: Record, segment_size: int) -> bytes:
-    """The beginning of the record's main data, without the page headers in between."""
-    wanted = min(record.length, _HEADER_BYTES + _DATA_BYTES)
-    at, body = int(record.start), b""
-    while len(body) < wanted:
-        if at % PAGE_BYTES == 0:
-            at += _SHORT_PAGE_HEADER if at % segment_size else _LONG_PAGE_HEADER
-        taken = min(wanted - len(body), PAGE_BYTES - at % PAGE_BYTES)
-        body += view[at - start : at - start + taken]
-        at += taken
-    at = _HEADER_BYTES
-    while at < len(body) and body[at] in {_ORIGIN, _TOPLEVEL}:
-        at += 3 if body[at] == _ORIGIN else 5
-    if at >= len(body) or body[at] not in {_SHORT, _LONG}:
-        return b""
-    return body[at + (2 if body[at] == _SHORT else 5) :]
+    next_xid = int.from_bytes(data[_CHECKPOINT_NEXT_XID], "little") if checkpoint else 0
+    return TimedRecord(kind, time, record.start, record.end, name, next_xid, whole.xid, checkpoint and not record.info)

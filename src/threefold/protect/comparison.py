@@ -20,6 +20,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.postgres.messages import WalData
 from threefold.postgres.replication import Identity, ReplicationLink, StreamEnd
 from threefold.postgres.server_errors import MissingFile
+from threefold.postgres.tablespace_records import same_but_for_tablespaces
 from threefold.postgres.timeline import History, fork_point, lines_before, parse_history
 from threefold.postgres.wal import OtherHistory, first_whole_record_after, segment_no, segment_start
 from threefold.protect.continuity import (
@@ -175,7 +176,8 @@ class Comparison:
             theirs = await self._wal(begin, at, resume.timeline if same_segment else before)
             if theirs is None and same_segment:
                 return wal_removed(at)
-            if theirs is not None and theirs != await ours(begin, at):
+            same = partial(same_but_for_tablespaces, start=begin, segment_size=size)
+            if theirs is not None and not same(theirs, await ours(begin, at)):
                 return wal_diverged(at)
             if same_segment:
                 return None
@@ -309,7 +311,7 @@ async def same_wal(one: str, other: str, clock: Clock, *, end: Lsn, timeline: in
         first, second = [await wal_of_primary(dsn, clock, begin, end, timeline) for dsn in (one, other)]
     except MissingFile:
         return False
-    return first == second
+    return same_but_for_tablespaces(first, second, start=begin, segment_size=segment_bytes)
 
 
 def _async(read: Callable[[Lsn, Lsn], bytes]) -> Callable[[Lsn, Lsn], Awaitable[bytes]]:

@@ -11,6 +11,8 @@ others are lost. Every byte is verified as in a recovery.
     earlier/{part}/         the same for each earlier part of the log (quorum/parts.py) that has a snapshot
     documents/{kind}/{name} drill reports, the plan, incidents and call switches, decrypted
     threefold-eject.json    the progress: another run continues from here and adds new data of the store
+
+The WAL differs from the log in one point: CREATE TABLESPACE has no path (postgres/tablespace_records.py).
 """
 
 from __future__ import annotations
@@ -19,7 +21,7 @@ import asyncio
 import json
 import shutil
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, dataclass, field, replace
+from dataclasses import asdict, astuple, dataclass, field, replace
 from pathlib import Path
 from typing import Any, Final
 
@@ -30,16 +32,23 @@ from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
+from threefold.postgres.record_search import WholeRecord
+from threefold.postgres.timeline import parse_history
+from threefold.postgres.wal import PAGE_BYTES, Record
+from threefold.recover import local_settings
 from threefold.recover.configure import write_files
 from threefold.recover.destination import MARKER, Destination, disk_errors, write_durably
 from threefold.recover.eject_documents import export_documents
 from threefold.recover.eject_readme import SETTINGS, EjectedData, readme, sibling_folder
 from threefold.recover.log import LogOpener, OpenLog, open_quorum_log
 from threefold.recover.plan import choose, segment_begin
+from threefold.recover.recorded_settings import record_at
+from threefold.recover.replay_control import limits_of
 from threefold.recover.restore import restore
 from threefold.recover.settings_files import effective
-from threefold.recover.targets import Immediate
-from threefold.recover.wal_files import WalFiles, write_histories
+from threefold.recover.targets import Immediate, Latest
+from threefold.recover.wal_files import WalFiles, prepared_wal, write_histories
+from threefold.recover.wal_scan import WalScan, between, limits
 from threefold.stores.store import ObjectStore
 from threefold.vault.chunk_store import Vault
 from threefold.vault.chunker import CHUNK_BYTES
@@ -61,6 +70,7 @@ class _State:
     timeline: int = 0
     wal_from: str = ""
     wal_until: str = ""  # complete segments are written up to here
+    found: list[list[Any]] | None = None  # the records of wal_scan.py; None: an earlier release wrote the WAL
 
 
 @dataclass(frozen=True, slots=True)
@@ -178,14 +188,17 @@ async def _export_part(sources: _Sources, to: Path, part: int) -> EjectResult:
         )
     start = min(segment_begin(summary) for summary in done)
     with disk_errors(to):
-        await _export_wal(log, to, state, start, done[0].segment_size, progress)
+        found = await _export_wal(log, to, state, start, done[0].segment_size, progress)
         newest = max(done, key=lambda each: each.stop)
         base = to / "base" / original(newest.id)
-        if not sibling_folder(base, SETTINGS).exists():  # exported by an earlier version
-            await asyncio.to_thread(_write_settings, base, None, progress)
+        history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))
+        manifest = await vault.restorable(newest.id)
+        server = await record_at(vault, manifest, progress, history=history, target=Latest(), end=extent.end)
+        await asyncio.to_thread(_write_settings, base, server, progress)
         written = EjectedData(
             to, store.name, done, skipped, extent.system_identifier, extent.timeline, start, extent.end,
-            port=_port(base), programs=sources.programs(newest.major),
+            port=_port(base), programs=sources.programs(newest.major), found=found,
+            limits=_raised_limits(base, between(found, newest.start, extent.end)),
         )  # fmt: skip
         await asyncio.to_thread(write_durably, to / "README.md", readme(written))
     return EjectResult(
@@ -207,11 +220,12 @@ async def _export_snapshot(vault: Vault, summary: Summary, into: Path, progress:
     into.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     resumed = destination.claim({"what": "being written by threefold eject", "snapshot": summary.id})
     manifest = await vault.restorable(summary.id)
-    fetched = await restore(vault, manifest, destination, progress, resumed=resumed, wal_bytes=0)
+    fetched = await restore(vault, manifest, destination, progress, resumed=resumed, wal_bytes=0, release=False)
     (into / "pg_wal").mkdir(mode=0o700, exist_ok=True)
     if text := await asyncio.to_thread(_backup_manifest, manifest, destination):
         await asyncio.to_thread(write_durably, into / "backup_manifest", text)
     await asyncio.to_thread(_write_settings, into, manifest.server, progress)
+    destination.release()
     (into / MARKER).unlink()  # leave the folder as pg_basebackup writes it
     return fetched
 
@@ -235,29 +249,48 @@ def _crc32c(path: Path) -> int:
     return crc32c
 
 
-async def _export_wal(log: OpenLog, to: Path, state: _State, start: Lsn, segment_size: int, progress: Progress) -> None:
-    """Write the log as WAL files, from the position where an earlier run stopped.
+async def _export_wal(
+    log: OpenLog, to: Path, state: _State, start: Lsn, segment_size: int, progress: Progress
+) -> list[WholeRecord]:
+    """Write the log as WAL files, from the position where an earlier run stopped. Returns the records of wal_scan.py.
 
-    The last segment is always rewritten.
+    The last segment is always rewritten. The scan begins earlier, because a record may reach into it.
     """
     folder = to / "wal"
     folder.mkdir(mode=0o700, exist_ok=True)
     extent, at = log.extent, start
-    if (state.timeline, state.wal_from) == (extent.timeline, str(start)) and state.wal_until:
+    if (
+        (state.timeline, state.wal_from) == (extent.timeline, str(start))
+        and state.wal_until
+        and state.found is not None
+    ):
         at = max(Lsn.parse(state.wal_until), start)
-    state.timeline, state.wal_from = extent.timeline, str(start)
+    state.timeline, state.wal_from, state.wal_until = extent.timeline, str(start), str(at)
     progress.step("eject-wal", "writing the log as WAL files", total=extent.end - at)
     await asyncio.to_thread(write_histories, folder, extent.history_files)
-    files, saved = WalFiles(folder, segment_size, at), at
-    if at < extent.end:
-        async for timeline, position, data in log.read(at, extent.end):
-            await asyncio.to_thread(files.write, timeline, position, data)
-            progress.advance(len(data))
-            whole = Lsn((position + len(data)) // segment_size * segment_size)
-            if whole > saved:
-                saved, state.wal_until = whole, str(whole)
-                await asyncio.to_thread(_save, to, state)
+    files, scan = WalFiles(folder, segment_size, at), WalScan(Lsn(max(start, at - 2 * PAGE_BYTES)), segment_size)
+    scan.found = [_loaded(each) for each in state.found or () if start <= each[0] < scan.end]
+    async for timeline, position, data in prepared_wal(log, scan, extent.end):
+        new = data[max(at - position, 0) :]
+        await asyncio.to_thread(files.write, timeline, max(at, position), new)
+        progress.advance(len(new))
+        whole = Lsn((position + len(data)) // segment_size * segment_size)
+        if whole > Lsn.parse(state.wal_until):
+            state.wal_until, state.found = str(whole), [[*astuple(each.record), each.raw.hex()] for each in scan.found]
+            await asyncio.to_thread(_save, to, state)
     await asyncio.to_thread(files.finish, extent.end)
+    return scan.found
+
+
+def _loaded(saved: Sequence[Any]) -> WholeRecord:
+    start, end, previous, *numbers, raw = saved
+    return WholeRecord(Record(Lsn(start), Lsn(end), Lsn(previous), *numbers), bytes.fromhex(raw))
+
+
+def _raised_limits(base: Path, replayed: Sequence[WholeRecord]) -> dict[str, str]:
+    """The limits that the replay needs, where the exported settings have lower ones."""
+    highest, _ = limits(limits_of((base / "global" / "pg_control").read_bytes()), replayed, 0)
+    return local_settings.limits(effective(sibling_folder(base, SETTINGS)), highest)
 
 
 def _open_folder(to: Path) -> tuple[Path, _State, bool]:
@@ -289,7 +322,7 @@ def _write_settings(base: Path, server: ServerRecord | None, progress: Progress)
         copy = folder / file.relative_to(base)
         copy.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         shutil.copyfile(file, copy)
-    write_files(folder, progress, server)
+    write_files(folder, progress, server, restored=base)
 
 
 def _port(base: Path) -> int:

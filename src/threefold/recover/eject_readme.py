@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import shlex
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.check import setting_line
+from threefold.postgres.record_search import WholeRecord
+from threefold.recover.settings_files import conf_lines
+from threefold.recover.uncommitted import first_records, statement
+from threefold.recover.wal_scan import between, created_tablespaces
 from threefold.vault.manifest import Summary
 from threefold.vault.revisions import original
 
@@ -20,7 +24,10 @@ _SPECIAL: Final = frozenset('"$`\\')
 
 @dataclass(frozen=True, slots=True)
 class EjectedData:
-    """The content of the folder. ``programs``: the local programs of the newest base backup's major version."""
+    """The content of the folder. ``programs``: the local programs of the newest base backup's major version.
+
+    ``found``: the records of wal_scan.py. ``limits``: the settings to raise for the replay.
+    """
 
     to: Path
     store: str
@@ -32,6 +39,8 @@ class EjectedData:
     wal_end: Lsn
     port: int = 5432
     programs: Path | None = None
+    found: Sequence[WholeRecord] = ()
+    limits: Mapping[str, str] = field(default_factory=dict)
 
 
 def sibling_folder(base: Path, kind: str) -> Path:
@@ -51,22 +60,16 @@ def commands(written: EjectedData) -> str:
     program_folders = [f"/usr/lib/postgresql/{major}/bin", f"/usr/pgsql-{major}/bin"]
     if written.programs is not None and str(written.programs) not in program_folders:
         program_folders.insert(0, _quoted(written.programs))
-    spaces = [
-        f'cp -a {sibling_folder(base, TABLESPACES)}/{each.oid} "$PGDATA-{each.oid}" &&\n'
-        f'ln -sfn "$(realpath "$PGDATA-{each.oid}")" "$PGDATA/pg_tblspc/{each.oid}" &&\n'
-        for each in newest.tablespaces
-        if Path(each.location).is_absolute()  # in-place tablespaces are folders in the base backup
-    ]
     # pg_ctl passes its paths to a shell in double quotes, and does not escape special characters.
     data_dir = "recovered" if _SPECIAL.intersection(str(written.to)) else '"$PWD/recovered"'
     return f"""\
 cd {_quoted(written.to)}
 PGDATA={data_dir}
 PATH={":".join(program_folders)}:$PATH
-mkdir -m 700 "$PGDATA" &&
+mkdir -m 700 "$PGDATA" && touch "$PGDATA/recovery.conf" &&
 cp -a {base}/. "$PGDATA" &&
 cp -a {sibling_folder(base, SETTINGS)}/. "$PGDATA" &&
-{"".join(spaces)}touch "$PGDATA/recovery.signal" &&
+{_tablespace_commands(written)}touch "$PGDATA/recovery.signal" &&
 cat >> "$PGDATA/postgresql.auto.conf" <<'END' &&
 {restore_command(written.to / "wal")}
 recovery_target_timeline = 'latest'
@@ -76,9 +79,43 @@ primary_conninfo = ''
 archive_mode = 'off'
 unix_socket_directories = '/tmp'
 unix_socket_permissions = 0700
-END
+{conf_lines(written.limits)}END
+rm "$PGDATA/recovery.conf" &&
 pg_ctl start -w -t 3600 -D "$PGDATA" -l "$PGDATA.log"
 """
+
+
+def _tablespace_commands(written: EjectedData) -> str:
+    """Give each tablespace a new folder. Those in place are folders in the base backup."""
+    newest = _newest(written.snapshots)
+    copies = sibling_folder(Path("base") / original(newest.id), TABLESPACES)
+    filled = [each.oid for each in newest.tablespaces if Path(each.location).is_absolute()]
+    created = [each.oid for each in created_tablespaces(between(written.found, newest.start, written.wal_end))]
+    return "".join(
+        f'mkdir -m 700 "$PGDATA-{oid}" &&\n'
+        + (f'cp -a {copies}/{oid}/. "$PGDATA-{oid}" &&\n' if oid in filled else "")
+        + f'ln -sfn "$(realpath "$PGDATA-{oid}")" "$PGDATA/pg_tblspc/{oid}" &&\n'
+        for oid in dict.fromkeys([*filled, *created])
+    )
+
+
+def _earlier_targets(found: Sequence[WholeRecord]) -> str:
+    """What a recovery to an earlier moment has to know about this WAL."""
+    text = ""
+    if created := created_tablespaces(found):
+        oids = ", ".join(str(each.oid) for each in created)
+        text += f"""
+The WAL creates these tablespaces: {oids}. It names no folders, so that a replay cannot write into those of
+the old server. With an older base backup, add `mkdir` and `ln` as above for each that it lacks.
+"""
+    if statements := first_records(found):
+        rows = "".join(f"    {each.record.start}  {statement(each)!r}\n" for each in statements)
+        text += f"""
+These statements change files before their commit, and `recovery_target_time` stops only at a commit. For the moment
+before one of them, use its position as `recovery_target_lsn`, with `recovery_target_inclusive = off`:
+
+{rows}"""
+    return text
 
 
 def readme(written: EjectedData) -> str:
@@ -109,7 +146,8 @@ root: `chown -R postgres {_quoted(written.to)}`, then `su postgres`.
 {commands(written)}```
 The server listens on port {written.port}; for another one add `-o "-p 5433"` to the last line. The replay is complete
 when `psql -h /tmp -p {written.port} -c "SELECT pg_is_in_recovery()" postgres` answers `f`. Only this user can
-connect there, because `pg_hba.conf` has the old server's rules, which may not require a password.
+connect there, because `pg_hba.conf` has the old server's rules, which may not require a password. With `recovery.conf`,
+an incomplete copy cannot start.
 
 Before you run the commands, you can change:
 - the folder of the database: `PGDATA`;
@@ -117,8 +155,9 @@ Before you run the commands, you can change:
   use the newest base backup that was taken before it;
 - the path of this folder, if you have moved it: in the first line and in `restore_command`;
 - subscriptions, which must not start while the old server runs: add `max_logical_replication_workers = 0`.
-
-`base/ID-{SETTINGS}` has the settings files, without references to the old machine. To check the newest base backup:
+{_earlier_targets(written.found)}
+`base/ID-{SETTINGS}` has the settings files, without references to the old machine. Those of the newest base backup
+are from the end of the WAL, and `documents/settings/` has each change. To check the newest base backup:
 `pg_verifybackup --no-parse-wal --ignore tablespace_map {base}`.
 
 ## Documents

@@ -102,7 +102,7 @@ async def open_quorum_log(
     part: int | None = None,
 ) -> OpenLog:
     """Open the quorum log (quorum/recovery_reader.py)."""
-    return _opened(stores, keyring, clock, note, await read_extent(stores, keyring, clock, note, part=part))
+    return opened_log(stores, keyring, clock, note, await read_extent(stores, keyring, clock, note, part=part))
 
 
 async def open_log_quickly(
@@ -116,7 +116,7 @@ async def open_log_quickly(
 ) -> OpenLog:
     """Open the quorum log during a switch, without waiting for a slow store whose answer could only add warnings."""
     extent = await read_extent(stores, keyring, clock, note, hurried=True, part=part, cache=cache)
-    return _opened(stores, keyring, clock, note, extent)
+    return opened_log(stores, keyring, clock, note, extent)
 
 
 async def open_fenced_log(
@@ -125,12 +125,14 @@ async def open_fenced_log(
     """Open the log that this process has just fenced. Reads only the history files, which ``fenced`` lacks."""
     reader = Reader({name: stores[name] for name in fenced.stores}, clock, note)
     extent = replace(fenced, history_files=await read_histories(reader, keyring, fenced.found))
-    return _opened(stores, keyring, clock, note, extent)
+    return opened_log(stores, keyring, clock, note, extent)
 
 
-def _opened(
+def opened_log(
     stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, note: Callable[[str], None], extent: Extent
 ) -> OpenLog:
+    """The log whose extent was already read."""
+
     def read(start: Lsn, end: Lsn) -> AsyncIterator[tuple[int, Lsn, bytes]]:
         return read_wal(stores, keyring, clock, extent, start=start, end=end, note=note)
 

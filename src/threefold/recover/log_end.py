@@ -1,7 +1,8 @@
 """Checks whether the log reaches a target time, by reading its last commits before the restore.
 
 A recovery to a time ends before the first later commit, and fails if the log has none. An idle database writes no
-commits: its last state is also its state at any later time, as long as the leader was receiving its WAL.
+commits: its last state is also its state at any later time, as long as the leader was receiving its WAL. The leader's
+last beacon says until when, also after a disaster.
 """
 
 from __future__ import annotations
@@ -14,7 +15,7 @@ from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.timed_records import commit_times
 from threefold.recover.log import OpenLog
-from threefold.recover.plan import Plan, checked_end
+from threefold.recover.plan import Plan, checked_end, usable_snapshots
 from threefold.recover.protected_server import FRESH, LeaderReport
 from threefold.recover.targets import Time
 from threefold.vault.manifest import Summary
@@ -30,7 +31,8 @@ async def check_end(
 ) -> Plan:
     """Adapt the plan to the log's end. Raises BadInput where the log does not reach the target time.
 
-    ``report`` is None where ``log`` is an earlier part: the leader writes the newest one.
+    ``report`` is None where ``log`` is an earlier part: the leader writes the newest one. It has to be read before
+    the log, and ``now`` with it.
     """
     if not isinstance(plan.target, Time):
         return plan
@@ -38,8 +40,22 @@ async def check_end(
         newest = await _newest_commit(plan, log)
     except (Damaged, NotFound, Unavailable):
         return plan  # the recovery reads the same bytes and reports the error with more details
-    same_part = [each for each in snapshots if each.part == plan.snapshot.part]
-    return checked_end(plan, newest, complete_until(newest, log.extent.end, same_part, report, now))
+    return checked_end(
+        plan, newest, complete_until(newest, log.extent.end, usable_snapshots(snapshots, log.extent), report, now)
+    )
+
+
+async def last_moment(
+    plan: Plan, log: OpenLog, snapshots: Sequence[Summary], report: LeaderReport | None, now: datetime
+) -> datetime | None:
+    """The last time that `check_end` accepts, also if the leader dies now; None: unknown."""
+    try:
+        newest = await _newest_commit(plan, log)
+    except (Damaged, NotFound, Unavailable):
+        return None
+    return complete_until(
+        newest, log.extent.end, usable_snapshots(snapshots, log.extent), report, report.at if report else now
+    )
 
 
 def complete_until(
@@ -49,7 +65,9 @@ def complete_until(
     known = [each.stopped for each in snapshots if each.stop <= end]
     if newest is not None:
         known.append(newest)
-    if report is not None and report.streaming:
+    if report is not None and report.wal_end is not None and report.wal_end[1] <= end:
+        known.append(report.wal_end[0])
+    if report is not None and report.streaming and (report.settled or end) <= end:
         known.append(now if abs(now - report.at) <= FRESH else report.at)
     return max(known).replace(microsecond=0) + timedelta(seconds=1)
 

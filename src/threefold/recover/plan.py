@@ -2,7 +2,8 @@
 
 A snapshot is usable if the log has all WAL from its start to its stop LSN, and its timeline is the log's newest one or
 an ancestor that was left no earlier than the snapshot's stop. Of the usable snapshots, the newest one at or before the
-target is chosen. For a restore point, whose position is unknown, the oldest one is chosen.
+target is chosen; one with damaged pages only if there is no other, because an earlier one and the log give intact
+pages. For a restore point, whose position is unknown, the oldest one is chosen.
 
 The WAL begins at the start of the segment that contains the snapshot's start, because PostgreSQL first reads that
 segment's first page. Positions are compared as LSNs of one history; times are compared only for a target time.
@@ -22,7 +23,7 @@ from datetime import datetime
 from threefold.kernel.errors import BadInput, NotFound, ThreefoldError
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.time_text import iso
-from threefold.postgres.timeline import History, contains, parse_history, timeline_at
+from threefold.postgres.timeline import contains, parse_history, timeline_at
 from threefold.postgres.wal import segment_no, segment_start
 from threefold.recover.log import LogExtent
 from threefold.recover.targets import Immediate, Latest, Position, RestorePoint, Target, Time
@@ -32,13 +33,17 @@ from threefold.vault.revisions import original
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """Restore ``snapshot``, then replay [start, end) of ``timeline``."""
+    """Restore ``snapshot``, then replay [start, end) of ``timeline``.
+
+    ``idle``: the log is known to be complete up to the target time, although it has no later commit.
+    """
 
     snapshot: Summary
     target: Target
     timeline: int
     start: Lsn
     end: Lsn
+    idle: bool = False
 
     @property
     def wal_bytes(self) -> int:
@@ -55,12 +60,11 @@ def choose(snapshots: Sequence[Summary], extent: LogExtent, target: Target, *, s
             raise BadInput(f"snapshot {snapshot} not found", hint="`threefold list` shows the snapshots")
     if not snapshots:
         raise NotFound("the stores have no snapshot", hint="take one with `threefold snapshot`")
-    unusable = {each.id: why for each in snapshots if (why := _why_unusable(each, extent, history))}
-    usable = sorted((each for each in snapshots if each.id not in unusable), key=lambda each: (each.stop, each.id))
+    usable = usable_snapshots(snapshots, extent)
     if not usable:
         newest = max(snapshots, key=lambda each: each.id)
         raise NotFound(
-            f"snapshot {newest.id} is not usable: {unusable[newest.id]}",
+            f"snapshot {newest.id} is not usable: {why_unusable(newest, extent)}",
             hint="`threefold verify` shows what is missing; another store may have it",
         )
     chosen = _newest_before(usable, extent, target)
@@ -84,13 +88,12 @@ def checked_end(plan: Plan, newest: datetime | None, complete_until: datetime) -
     """The plan for a target time, after the log's end was read. Raises BadInput where the log does not reach the time.
 
     ``newest``: the latest commit in the log. ``complete_until``: the log has all commits up to this time. Between the
-    two, the database was idle. For a target in that range the whole log is replayed: there is no later
-    commit at which the replay could end.
+    two, the database was idle.
     """
     if not isinstance(plan.target, Time) or (newest is not None and newest > plan.target.at):
         return plan
     if plan.target.at <= complete_until:
-        return replace(plan, target=Latest())
+        return replace(plan, idle=True)
     last = f"its last commit was at {iso(newest)}" if newest else f"it has no commit after {iso(plan.snapshot.stopped)}"
     raise BadInput(
         f"the log does not reach {iso(plan.target.at)}: {last}", hint="`--to latest` recovers everything in the log"
@@ -102,8 +105,14 @@ def segment_begin(snapshot: Summary) -> Lsn:
     return segment_start(segment_no(snapshot.start, snapshot.segment_size), snapshot.segment_size)
 
 
-def _why_unusable(snapshot: Summary, extent: LogExtent, history: History) -> str:
+def usable_snapshots(snapshots: Sequence[Summary], extent: LogExtent) -> list[Summary]:
+    """The snapshots from which this log can be replayed, oldest first."""
+    return sorted((each for each in snapshots if not why_unusable(each, extent)), key=lambda each: (each.stop, each.id))
+
+
+def why_unusable(snapshot: Summary, extent: LogExtent) -> str:
     """The reason why a snapshot is not usable; "" if it is."""
+    history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))
     if snapshot.system_identifier != extent.system_identifier:
         return "it belongs to another database cluster than the log"
     if snapshot.part != extent.part:
@@ -120,8 +129,10 @@ def _why_unusable(snapshot: Summary, extent: LogExtent, history: History) -> str
 def _newest_before(usable: Sequence[Summary], extent: LogExtent, target: Target) -> Summary:
     oldest, newest = usable[0], usable[-1]
     match target:
-        case Latest() | Immediate():
+        case Immediate():
             return newest
+        case Latest():
+            before = list(usable)
         case RestorePoint():
             return oldest
         case Position(lsn):
@@ -133,7 +144,7 @@ def _newest_before(usable: Sequence[Summary], extent: LogExtent, target: Target)
     if not before:
         first = oldest.stop if isinstance(target, Position) else iso(oldest.stopped)
         raise _out_of_range_error(f"{target} is before the first recovery point, {first}")
-    return before[-1]
+    return next((each for each in reversed(before) if not each.damaged_pages), before[-1])
 
 
 def _out_of_range_error(message: str) -> ThreefoldError:

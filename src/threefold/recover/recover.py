@@ -7,9 +7,9 @@ epoch, which fences the old primary's log.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import contextmanager
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
+from datetime import datetime
 from pathlib import Path
 from typing import Any
 
@@ -18,30 +18,36 @@ from threefold.kernel.errors import BadInput, Damaged, NotFound, ThreefoldError,
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
-from threefold.postgres.binaries import Binaries
+from threefold.postgres.binaries import Account, Binaries, account
 from threefold.postgres.server import Server
 from threefold.postgres.timeline import parse_history
 from threefold.recover.after_upgrade import check_not_superseded, last_state_command, programs_for, stopped_note
+from threefold.recover.completion import Replay, prepare_replay, unlock
 from threefold.recover.connections import Connections
-from threefold.recover.destination import Destination, disk_errors, write_durably
-from threefold.recover.first_checks import check_first
+from threefold.recover.destination import Destination, disk_errors
+from threefold.recover.first_checks import check_access, check_first, inaccessible_parent
 from threefold.recover.log import LogOpener, OpenLog, open_partial_log, open_quorum_log
 from threefold.recover.log_end import check_end
 from threefold.recover.log_part import part_for
 from threefold.recover.newest_point import find_newest_point, with_newest_point
 from threefold.recover.plan import Plan, choose
-from threefold.recover.protected_server import ProtectedServer
+from threefold.recover.protected_server import LeaderReport, ProtectedServer
+from threefold.recover.recorded_settings import record_at
+from threefold.recover.recording_progress import RecordingProgress
 from threefold.recover.requirements import check_chosen, inspect_features, missing_features
 from threefold.recover.restore import restore
+from threefold.recover.restore_points import find_restore_point
 from threefold.recover.server_files import ServerFiles
 from threefold.recover.start import Promoted, start_and_promote
-from threefold.recover.stop_point import StopPoint, cut, find_stop_point, shown
+from threefold.recover.stop_point import StopPoint, shown
 from threefold.recover.targets import Immediate, Latest, Position, RestorePoint, Target, Time
 from threefold.recover.timelines import restore_command
-from threefold.recover.wal_files import BackgroundWal, isolate_new_tablespaces
+from threefold.recover.wal_files import BackgroundWal, scan_log
+from threefold.recover.wal_scan import created_tablespaces
 from threefold.stores.store import ObjectStore
 from threefold.vault.chunk_store import Vault
 from threefold.vault.manifest import Manifest, Summary
+from threefold.vault.revisions import original
 from threefold.vault.server_record import LogicalSlot, ServerRecord
 
 
@@ -94,6 +100,8 @@ class RecoveryResult:
     slots: Sequence[LogicalSlot] = ()  # of the old server, which PostgreSQL does not recover
     server: Server | None = None
     plan: Plan | None = None
+    owner: str = ""  # of the files
+    tablespaces: Mapping[int, Path] = field(default_factory=dict)
 
 
 async def recover(
@@ -107,6 +115,7 @@ async def recover(
     only: str | None = None,
     snapshot: str | None = None,
     tablespaces: Mapping[int, Path] | None = None,
+    wal_dir: Path | None = None,
     start: ServerOptions | None = None,
     protected: ProtectedServer | None = None,
     production: bool = False,
@@ -122,24 +131,33 @@ async def recover(
     Raises BadInput, Refused, NotFound, Damaged, Unavailable.
     """
     selected = _only(stores, only)
-    progress_log = _RecordingProgress(progress, clock)
+    progress_log = RecordingProgress(progress, clock)
     check_first(into, start.listening if start else None, start.run_as if start else None)
     connections = Connections.of(protected, clock, progress_log, production=production, drill=drill)
     vault = Vault(selected, keyring, clock, note=progress_log.note)
     work = _Work(vault, stores, progress_log, open_log, into, target, connections, protected)
     try:
-        plan, destination, binaries = await work.plan(only, snapshot, start, tablespaces or {})
-        fetched = await work.place(plan, destination, start)
+        plan, destination, binaries = await work.plan(only, snapshot, start, tablespaces or {}, wal_dir)
+        fetched, replay = await work.place(plan, destination)
     except (Damaged, NotFound) as error:
         raise await work.with_what_can_be_had(error, plan_of=work.chosen) from error
     finally:
         connections.end()
 
-    server, promoted = None, None
-    if start and binaries:
-        with progress_log.phase("replay"):
-            server = _server(start, binaries, destination, clock)
-            promoted = await _replay(work, plan, server)
+    destination, stop, owner = replay.destination, replay.stop, account(start.run_as if start else None)
+    server = _server(start, binaries, destination, clock) if start and binaries else None
+    files = work.server_files(plan, replay, start.chosen if start else {})
+    try:
+        if server:
+            with progress_log.phase("replay"):
+                promoted = await _replay(work, plan, replay, files, server)
+        else:
+            promoted = None
+            _leave_to_user(work, destination, files, owner)
+    except BaseException:
+        if (destination.into / "recovery.signal").exists():  # PostgreSQL removes it when it has reached the target
+            destination.withhold()
+        raise
     for slot in work.record.slots if work.record else ():
         progress_log.note(
             f"the logical replication slot {slot.slot_name} is not recovered, because base backups do not contain "
@@ -153,10 +171,10 @@ async def recover(
         into=destination.into,
         system_identifier=plan.snapshot.system_identifier,
         major=plan.snapshot.major,
-        timeline=work.stop.timeline if work.stop else plan.timeline,
+        timeline=stop.timeline,
         wal_start=plan.start,
-        wal_end=work.stop.end if work.stop else plan.end,
-        last_commit=shown(work.stop.last_commit) if work.stop else "",
+        wal_end=stop.end,
+        last_commit=shown(stop.last_commit),
         promoted=promoted,
         bytes_needed=plan.snapshot.size,
         bytes_fetched=fetched,
@@ -167,15 +185,25 @@ async def recover(
         slots=work.record.slots if work.record else (),
         server=server,
         plan=plan,
+        owner=owner.name,
+        tablespaces=destination.tablespaces,
     )
 
 
-async def _replay(work: _Work, plan: Plan, server: Server) -> Promoted:
-    files, stop = work.files, work.stop
-    if files is None or stop is None:
-        raise ValueError("the files have to be placed before the server is started")
+def _leave_to_user(work: _Work, destination: Destination, files: ServerFiles, owner: Account) -> None:
+    with disk_errors(destination.into):
+        files.write(work.record)
+        destination.hand_over(owner)
+        unlock(destination)
+    for closed in dict.fromkeys(filter(None, (inaccessible_parent(owner, root) for root in destination.roots()))):
+        work.progress_log.note(f"the user {owner.name} has no access to {closed}; before the start: chmod o+x {closed}")
+
+
+async def _replay(work: _Work, plan: Plan, replay: Replay, files: ServerFiles, server: Server) -> Promoted:
+    stop = replay.stop
+    await asyncio.to_thread(replay.destination.hand_over, server.account)
     await files.write_for(server, work.record)
-    await asyncio.to_thread(write_durably, files.into / "recovery.signal", "")
+    await asyncio.to_thread(unlock, replay.destination)
     promoted = await start_and_promote(
         server,
         work.vault.clock,
@@ -183,7 +211,6 @@ async def _replay(work: _Work, plan: Plan, server: Server) -> Promoted:
         segment_size=plan.snapshot.segment_size,
         total=stop.end - plan.snapshot.start,
         last_commit=shown(stop.last_commit),
-        outgrown=files.raise_limits_if_needed,
     )
     await files.settle(server)
     await work.connections.separate(server)
@@ -196,7 +223,7 @@ class _Work:
 
     vault: Vault
     all_stores: Mapping[str, ObjectStore]
-    progress_log: _RecordingProgress
+    progress_log: RecordingProgress
     open_log: LogOpener
     into: Path
     target: Target
@@ -208,39 +235,33 @@ class _Work:
     resumed: bool = False
     manifest: Manifest | None = None
     record: ServerRecord | None = None  # of the server from which the snapshot was taken
-    stop: StopPoint | None = None
-    files: ServerFiles | None = None
+    point_at: datetime | None = None  # the time of the restore point
 
     async def plan(
-        self, only: str | None, snapshot: str | None, start: ServerOptions | None, tablespaces: Mapping[int, Path]
+        self,
+        only: str | None,
+        snapshot: str | None,
+        start: ServerOptions | None,
+        tablespaces: Mapping[int, Path],
+        wal_dir: Path | None,
     ) -> tuple[Plan, Destination, Binaries | None]:
         with self.progress_log.phase("plan"):
-            self.progress_log.step("plan", "finding the recovery points", unit="objects")
-            catalogue, opened = await asyncio.gather(self.vault.catalogue(), self._open())
-            self.snapshots = catalogue.summaries
-            for note in catalogue.notes:
-                self.progress_log.note(note)
-            log = opened if not isinstance(opened, ThreefoldError) else await self._open_damaged(opened)
-            self.log = log = await self._part(log, snapshot)
-            plan = self.chosen = choose(catalogue.summaries, log.extent, self.target, snapshot=snapshot)
-            plan = await self._check_end(plan, log, newest=log is opened)
-            if snapshot is None and isinstance(self.target, Latest | Immediate):
-                await check_not_superseded(self.all_stores, self.vault.keyring, plan, self.progress_log.note)
+            plan, log = await self._choose(snapshot)
             if only is not None:
                 self.progress_log.note(_single_store_note(only, log.extent.end))
-            if isinstance(self.target, RestorePoint) and snapshot is None and len(catalogue.summaries) > 1:
-                self.progress_log.note(
-                    f"the position of {self.target} is unknown until the replay, which starts at the oldest usable "
-                    f"snapshot, {plan.snapshot.id}; if the restore point is newer, name a later snapshot with "
-                    "--snapshot to save time"
-                )
             newest_major = max(self.snapshots, key=lambda each: each.part).major
             binaries = programs_for(plan.snapshot, newest_major, start.find_binaries) if start else None
-            destination = Destination.of(self.into, plan.snapshot.tablespaces, tablespaces)
+            destination = await self._destination(plan, log, tablespaces, wal_dir)
             unfinished = destination.check()
             self.manifest = await self.vault.restorable(plan.snapshot.id)
             self.record = self.manifest.server
+            if self.record and self.record.wal_linked and wal_dir is None:
+                self.progress_log.note(
+                    "pg_wal was a link on the old server, and is a plain folder here; to put the WAL on its own "
+                    "volume again, add --wal-dir DIR"
+                )
             if start and binaries:
+                check_access(destination, account(start.run_as))
                 await asyncio.to_thread(self._check_needs, binaries, start.settings)
             if not unfinished:
                 destination.check_room(
@@ -251,51 +272,102 @@ class _Work:
                 self.progress_log.note(f"{self.into} contains an unfinished recovery: continuing it")
         return plan, destination, binaries
 
-    async def place(self, plan: Plan, destination: Destination, start: ServerOptions | None) -> int:
-        """Write all files, so that the server can be started. Returns the bytes fetched for the snapshot."""
-        if self.log is None:
+    async def _choose(self, snapshot: str | None) -> tuple[Plan, OpenLog]:
+        self.progress_log.step("plan", "finding the recovery points", unit="objects")
+        now = self.vault.clock.now()
+        report = await self._report() if isinstance(self.target, Time) else None
+        catalogue, opened = await asyncio.gather(self.vault.catalogue(), self._open())
+        self.snapshots = catalogue.summaries
+        for note in catalogue.notes:
+            self.progress_log.note(note)
+        log = opened if not isinstance(opened, ThreefoldError) else await self._open_damaged(opened)
+        if isinstance(self.target, RestorePoint):
+            snapshot = await self._find_restore_point(self.target, log, snapshot)
+        self.log = log = await self._part(log, snapshot)
+        plan = self.chosen = choose(self.snapshots, log.extent, self.target, snapshot=snapshot)
+        plan = await self._check_end(plan, log, report, now, newest=log is opened)
+        if snapshot is None and isinstance(self.target, Latest | Immediate):
+            await check_not_superseded(self.all_stores, self.vault.keyring, plan, self.progress_log.note)
+        return plan, log
+
+    async def _find_restore_point(self, target: RestorePoint, newest: OpenLog, snapshot: str | None) -> str:
+        """Replace the target by its position. Returns the snapshot to start from."""
+        vault, note = self.vault, self.progress_log.note
+
+        async def open_part(part: int) -> OpenLog:
+            same = part == newest.extent.part
+            return newest if same else await self.open_log(vault.stores, vault.keyring, vault.clock, note, part=part)
+
+        named = [each for each in self.snapshots if snapshot is None or original(each.id) == original(snapshot)]
+        if not named:
+            choose(named, newest.extent, target, snapshot=snapshot)  # raises the error for a missing snapshot
+        point = await find_restore_point(target, named, open_part, self.progress_log, first=snapshot is not None)
+        self.target, self.point_at = Position(point.end), point.at
+        return point.snapshot.id
+
+    async def _destination(
+        self, plan: Plan, log: OpenLog, mapping: Mapping[int, Path], wal_dir: Path | None
+    ) -> Destination:
+        spaces = plan.snapshot.tablespaces
+        if mapping.keys() - {each.oid for each in spaces}:
+            found = await scan_log(log, plan.snapshot, plan.end, self.progress_log, "searching the log for tablespaces")
+            spaces += created_tablespaces(found)
+        return Destination.of(self.into, spaces, mapping, wal_dir)
+
+    async def place(self, plan: Plan, destination: Destination) -> tuple[int, Replay]:
+        """Write the snapshot and the WAL. Returns the bytes fetched for the snapshot, and what will be replayed."""
+        if self.log is None or self.manifest is None:
             raise ValueError("the recovery has to be planned before the files are placed")
         async with BackgroundWal(self.log, plan, destination.into) as wal:
             with self.progress_log.phase("restore"):
                 fetched = await restore(
                     self.vault,
-                    self.manifest or await self.vault.restorable(plan.snapshot.id),
+                    self.manifest,
                     destination,
                     self.progress_log,
                     resumed=self.resumed,
                     wal_bytes=plan.wal_bytes + plan.snapshot.segment_size,
+                    release=False,
                     on_prepared=wal.start,
                 )
             with self.progress_log.phase("wal"), disk_errors(self.into):
-                await wal.finish(self.progress_log)
+                found = await wal.finish(self.progress_log)
         with self.progress_log.phase("wal"), disk_errors(self.into):
-            pg_wal = destination.into / "pg_wal"
-            histories = self.log.extent.history_files
-            history = parse_history(plan.timeline, histories.get(plan.timeline))
-            self.stop = await asyncio.to_thread(find_stop_point, pg_wal, plan, history)
-            await asyncio.to_thread(cut, pg_wal, plan, self.stop)
+            replay = await prepare_replay(destination, plan, self.log.extent, found, self.progress_log)
+            self.record = await self._settings_at(replay.stop, plan, self.manifest, self.log)
             await self.connections.decided()
-            if self.connections.isolated:
-                await asyncio.to_thread(isolate_new_tablespaces, pg_wal, plan.snapshot.segment_size)
-            self.files = ServerFiles(
-                destination.into,
-                self.progress_log,
-                restore_command(snapshot=plan.snapshot.timeline, wanted=self.stop.timeline, known=histories.keys()),
-                start.chosen if start else {},
-                self.connections,
-            )
-            if not start:
-                self.files.write(self.record)
-                write_durably(destination.into / "recovery.signal", "")
-        return fetched
+        return fetched, replay
 
-    async def _check_end(self, plan: Plan, log: OpenLog, *, newest: bool) -> Plan:
+    async def _settings_at(self, stop: StopPoint, plan: Plan, manifest: Manifest, log: OpenLog) -> ServerRecord | None:
+        history = parse_history(plan.timeline, log.extent.history_files.get(plan.timeline))
+        at = self.point_at or stop.last_commit
+        return await record_at(
+            self.vault, manifest, self.progress_log, history=history, target=self.target, end=stop.end, at=at
+        )
+
+    def server_files(self, plan: Plan, replay: Replay, chosen: Mapping[str, str]) -> ServerFiles:
+        known = self.log.extent.history_files.keys() if self.log else ()
+        return ServerFiles(
+            replay.destination.into,
+            self.progress_log,
+            restore_command(snapshot=plan.snapshot.timeline, wanted=replay.stop.timeline, known=known),
+            chosen,
+            self.connections,
+            highest_limits=replay.highest_limits,
+            last_limits=replay.last_limits,
+        )
+
+    async def _report(self) -> LeaderReport | None:
+        return await self.protected.last_report() if self.protected else None
+
+    async def _check_end(
+        self, plan: Plan, log: OpenLog, report: LeaderReport | None, now: datetime, *, newest: bool
+    ) -> Plan:
         """``newest``: ``log`` is the part that the leader writes, and is undamaged."""
-        report = await self.protected.last_report() if self.protected and newest else None
-        if report is not None and report.stopped and isinstance(self.target, Latest):
-            self.progress_log.note(stopped_note(report))
+        if newest and isinstance(self.target, Latest) and (last := await self._report()) and last.stopped:
+            self.progress_log.note(stopped_note(last))
         try:
-            return await check_end(plan, log, self.snapshots, report, self.vault.clock.now())
+            return await check_end(plan, log, self.snapshots, report if newest else None, now)
         except BadInput as error:
             if newest:
                 raise
@@ -401,27 +473,3 @@ def _record(plan: Plan) -> dict[str, Any]:
         "timeline": plan.timeline,
         "wal_end": str(plan.end),
     }
-
-
-class _RecordingProgress:
-    """Forwards the progress to the caller, collects the notes and measures the phases."""
-
-    def __init__(self, progress: Progress, clock: Clock) -> None:
-        self._progress = progress
-        self._clock = clock
-        self.notes: list[str] = []
-        self.seconds: dict[str, float] = {}
-        self.step = progress.step
-        self.advance = progress.advance
-
-    def note(self, text: str) -> None:
-        self.notes.append(text)
-        self._progress.note(text)
-
-    @contextmanager
-    def phase(self, name: str) -> Iterator[None]:
-        began = self._clock.monotonic()
-        try:
-            yield
-        finally:
-            self.seconds[name] = round(self.seconds.get(name, 0.0) + self._clock.monotonic() - began, 3)

@@ -25,6 +25,8 @@ from threefold.recover.patch_writer import write_patches
 from threefold.vault.chunk_store import Vault
 from threefold.vault.chunker import CHUNK_BYTES, ChunkNamer
 from threefold.vault.manifest import File, Manifest
+from threefold.vault.page_damage import describe
+from threefold.vault.revisions import original
 
 
 async def restore(
@@ -36,6 +38,7 @@ async def restore(
     resumed: bool,
     wal_bytes: int,
     sync: bool = True,
+    release: bool = True,
     on_prepared: Callable[[], None] = lambda: None,
 ) -> int:
     """Write all files of the snapshot. Returns the number of bytes fetched, uncompressed.
@@ -43,7 +46,11 @@ async def restore(
     ``wal_bytes``: what the caller will write afterwards; the disk space is checked for both. Raises Damaged, with the
     pack's name, where no store has an intact copy of a chunk. ``sync``: false for a temporary copy.
     ``on_prepared``: called when the folders exist and nothing more is deleted, so that the caller can add files.
+    ``release``: false if the folder needs more files before a server may start; then call `Destination.release`.
     """
+    if damaged := manifest.summary.damaged_pages:
+        name = original(manifest.summary.id)
+        progress.note(f"snapshot {name} has damaged pages, so the result may have them too: {describe(damaged)}")
     files = [(file, path) for file in manifest.files if (path := destination.path(file.path)) is not None]
     with disk_errors(destination.into):
         await asyncio.to_thread(_create_folders, manifest, destination)
@@ -53,7 +60,7 @@ async def restore(
     progress.step("restore-compare", "comparing existing files", total=len(files), unit="files")
     wanted: dict[int, NeededChunk] = {}
     room: dict[Path, int] = dict.fromkeys(destination.roots(), 0)
-    room[destination.into] += wal_bytes
+    room[destination.wal or destination.into] += wal_bytes
     for file, path in files:
         with disk_errors(path):
             lacking = await asyncio.to_thread(_missing_chunks, manifest, file, path, namer) if namer else _all_of(file)
@@ -77,6 +84,8 @@ async def restore(
             vault, files, wanted.values(), progress, sync={*destination.roots(), *folders} if sync else None
         )
         patched = await write_patches(vault, manifest, files, progress, sync=sync)
+        if release and destination.withheld_control.exists():
+            destination.release()
     return patched + sum(chunk.place.size for chunk in wanted.values())
 
 
@@ -114,10 +123,7 @@ def _create_folders(manifest: Manifest, destination: Destination) -> None:
         path = destination.path(directory.path)
         if path is not None and path != destination.into:
             path.mkdir(mode=directory.mode | 0o700, parents=True, exist_ok=True)
-    for oid, folder in destination.tablespaces.items():
-        link = destination.into / "pg_tblspc" / str(oid)
-        link.unlink(missing_ok=True)
-        link.symlink_to(folder)
+    destination.link()
 
 
 def _delete_unknown_files(manifest: Manifest, destination: Destination, files: Sequence[tuple[File, Path]]) -> None:
@@ -127,11 +133,12 @@ def _delete_unknown_files(manifest: Manifest, destination: Destination, files: S
     """
     ours = {path for _, path in files} | {destination.into / MARKER}
     ours |= {path for each in manifest.directories if (path := destination.path(each.path)) is not None}
-    ours |= {destination.into / "pg_tblspc" / str(oid) for oid in destination.tablespaces}
+    ours |= destination.links().keys()
     ours |= {parent for path in ours for parent in path.parents}
-    for root in destination.roots():
+    pg_wal = destination.into / "pg_wal"  # the WAL of an earlier attempt must not be replayed, also behind a link
+    for root in [*destination.roots(), *([pg_wal] if pg_wal.is_symlink() and not destination.wal else [])]:
         for folder, folders, names in os.walk(root):
-            if root != destination.into and Path(folder) == root:
+            if root in destination.tablespaces.values() and Path(folder) == root:
                 folders[:] = [name for name in folders if name.startswith("PG_")]
                 names.clear()
             for name in [*folders, *names]:

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import re
 import shutil
-from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
@@ -19,13 +18,11 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
-from threefold.postgres.control import read_limits
 from threefold.postgres.server import Server
 from threefold.postgres.timeline import History, begins_at, history_name, parse_history
 from threefold.postgres.wal import parse_segment_name
 
 _POLL_S: Final = 0.02
-_LIMITS_CHECK_INTERVAL: Final = 50  # polls
 _PROGRESS_INTERVAL: Final = 10  # polls; listing the processes is slow
 _DISK_FULL_BYTES: Final = 16 * 1024 * 1024  # the next WAL segment needs more
 _SEGMENT: Final = re.compile(r"\b[0-9A-F]{24}\b")
@@ -48,13 +45,11 @@ async def start_and_promote(
     segment_size: int,
     total: int,
     last_commit: str,
-    outgrown: Callable[[Mapping[str, str]], bool],
 ) -> Promoted:
     """Start the server and wait for its promotion. ``total``: the bytes to replay.
 
-    ``outgrown`` gets the limits that the replayed WAL needs. It returns True if it has raised them in the server's
-    files; the server is then restarted. Raises Damaged where the replay fails, Unavailable where the server was killed,
-    and BadInput where it does not start on this machine. The server is stopped in these cases.
+    Raises Damaged where the replay fails, Unavailable where the server was killed, and BadInput where it does not start
+    on this machine. The server is stopped in these cases.
     """
     progress.step("replay", "replaying the log", total=total, unit="bytes")
     first, replayed, polls = None, 0, 0
@@ -62,12 +57,8 @@ async def start_and_promote(
     try:
         while not (server.in_production() and server.ready()):
             polls += 1
-            if server.pid is None or polls % _LIMITS_CHECK_INTERVAL == 0:
-                if outgrown(read_limits(server.data_dir)):
-                    await server.stop()
-                    await server.start(wait=False)
-                elif server.pid is None:
-                    raise recovery_error(server)
+            if server.pid is None:
+                raise recovery_error(server)
             at = _replaying(server, segment_size) if polls % _PROGRESS_INTERVAL == 0 else None
             if at is not None:
                 first = at if first is None else first

@@ -2,8 +2,8 @@
 
 PostgreSQL's recovery_target_time and recovery_target_name would stay in force until a restart after the promotion. So
 the WAL is truncated at the target, and PostgreSQL replays all of it. The rules are PostgreSQL's (xlogrecovery.c,
-recoveryStopsBefore and recoveryStopsAfter). For a time, the replay ends before the first later commit or abort; for a
-restore point, after the first one with that name.
+recoveryStopsBefore and recoveryStopsAfter). For a time, the replay ends before the first later commit or abort, or
+PREPARE TRANSACTION. Statements that cannot be rolled back may move the end further back (uncommitted.py).
 
 Commit times ascend along the WAL, except that concurrent commits may be slightly out of order. So the position is found
 by bisection, and the WAL shortly before it is searched, too. If the primary's clock was set back, the times do not
@@ -13,8 +13,7 @@ ascend; then use an LSN as the target (plan.py).
 from __future__ import annotations
 
 import os
-import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
@@ -22,17 +21,21 @@ from typing import Final
 
 from threefold.kernel.errors import BadInput
 from threefold.kernel.lsn import Lsn
+from threefold.postgres.record_search import HEADER_BYTES, WholeRecord, patches, record_bytes, records_on_page
 from threefold.postgres.timed_records import TimedKind, TimedRecord, may_have_timed, timed_records
 from threefold.postgres.timeline import History, history_name, timeline_at
 from threefold.postgres.wal import PAGE_BYTES, segment_name
 from threefold.recover.plan import Plan
-from threefold.recover.targets import RestorePoint, Time
+from threefold.recover.targets import Position, Time
+from threefold.recover.uncommitted import earlier_end, review, statement
+from threefold.recover.wal_scan import between
 
-_TRANSACTION_ENDS: Final = (TimedKind.COMMIT, TimedKind.ABORT)
+_TRANSACTION_ENDS: Final = (TimedKind.COMMIT, TimedKind.ABORT, TimedKind.PREPARE)
 _WINDOW_BYTES: Final = 64 * 1024
 _TAIL_BYTES: Final = 1024 * 1024  # read after a window, for records that begin in it and end later
 _ORDERED_WINDOWS: Final = 16  # commits that are further apart have ascending times
 _PAGE_HEADER: Final = 24
+_BLOCK_HAS_IMAGE: Final = 0x10
 _LATEST_HINT: Final = "recover --to latest gives everything that is there"
 
 
@@ -40,44 +43,60 @@ _LATEST_HINT: Final = "recover --to latest gives everything that is there"
 class StopPoint:
     """The replay ends with the last complete record before ``end``, on ``timeline``.
 
-    ``last_commit``: the time of the last replayed commit; None: there is none.
+    ``last_commit``: the time of the last replayed commit; None: there is none. ``quiet_from``: no transaction ends from
+    here on. ``skipped``: records that the replay must not apply.
     """
 
     end: Lsn
     timeline: int
     last_commit: datetime | None
+    quiet_from: Lsn
+    skipped: Sequence[WholeRecord] = ()
+    notes: Sequence[str] = ()
 
 
-def find_stop_point(pg_wal: Path, plan: Plan, history: History) -> StopPoint:
+def find_stop_point(
+    pg_wal: Path, plan: Plan, history: History, found: Sequence[WholeRecord], *, log_end: Lsn
+) -> StopPoint:
     """Find the stop point. ``history``: of the plan's timeline; the target may be on one of its ancestors.
 
-    Raises BadInput where the target is not in the log, or where it is before the end of the snapshot.
+    ``found``: see wal_scan.py. Raises BadInput where the target is not in the log, or before the end of the snapshot.
     """
-    wal = _RestoredWal(pg_wal, plan)
-    end: Lsn | None = plan.end
-    if isinstance(plan.target, Time):
-        end = wal.first_after(plan.target.at)
-    elif isinstance(plan.target, RestorePoint):
-        end = wal.restore_point(plan.target.name.encode())
-    if end is None:
+    wal, snapshot, notes = _RestoredWal(pg_wal, plan, plan.end), plan.snapshot, []
+    end = _end_of_target(wal, plan)
+    quiet_from = wal.last_transaction_end(end)
+    earlier = isinstance(plan.target, Time | Position)
+    if earlier and (first := earlier_end(between(found, snapshot.stop, end), quiet_from)):
+        end = first.record.start
+        notes.append(f"the replay ends at {end}, before {statement(first)}, which was not committed at the target")
+    skip_from = snapshot.stop if earlier and end < log_end else None
+    reviewed = review(between(found, snapshot.start, end), _RestoredWal(pg_wal, plan, end), skip_from=skip_from)
+    timeline = plan.timeline if end == plan.end else timeline_at(history, end - 1)
+    return StopPoint(end, timeline, wal.last_commit(end), quiet_from, reviewed.skipped, notes + reviewed.notes)
+
+
+def _end_of_target(wal: _RestoredWal, plan: Plan) -> Lsn:
+    end = wal.first_after(plan.target.at) if isinstance(plan.target, Time) else plan.end
+    if end is None and not plan.idle:
         last = wal.last_commit(plan.end)
         until = f"its last transaction is from {shown(last)}" if last else "it contains no transaction"
         raise BadInput(f"the target is not in the log after this snapshot: {until}", hint=_LATEST_HINT)
-    if end < plan.snapshot.stop:
+    if end is not None and end < plan.snapshot.stop:
         raise BadInput(
             "the target is before the end of the snapshot, when its files are not consistent yet",
             hint="name an earlier snapshot with --snapshot, or a slightly later target",
         )
-    timeline = plan.timeline if end == plan.end else timeline_at(history, end - 1)
-    return StopPoint(end, timeline, wal.last_commit(end))
+    return end or plan.end
 
 
 def cut(pg_wal: Path, plan: Plan, stop: StopPoint) -> None:
-    """Remove the WAL after the stop point. PostgreSQL takes zeros for the end of the WAL.
+    """Replace the skipped records, and remove the WAL after the stop point. PostgreSQL takes zeros for its end.
 
     Later timelines are deleted, too: otherwise PostgreSQL would record the newest of them as the new timeline's parent.
     """
     size, end = plan.snapshot.segment_size, stop.end
+    for each in stop.skipped:
+        _RestoredWal(pg_wal, plan, end).replace(each, each.without_effect())
     for timeline in range(stop.timeline + 1, plan.timeline + 1):
         (pg_wal / history_name(timeline)).unlink(missing_ok=True)
     for number in range(end // size, -(-plan.end // size)):
@@ -95,7 +114,7 @@ def cut(pg_wal: Path, plan: Plan, stop: StopPoint) -> None:
 
 def restored_commits(pg_wal: Path, plan: Plan, start: int, end: int) -> list[TimedRecord]:
     """The commits in the restored WAL that begin in [start, end)."""
-    return _RestoredWal(pg_wal, plan).commits(start, end)
+    return _RestoredWal(pg_wal, plan, plan.end).commits(start, end)
 
 
 def shown(moment: datetime | None) -> str:
@@ -106,14 +125,14 @@ def shown(moment: datetime | None) -> str:
 class _RestoredWal:
     """The segment files in ``pg_wal`` that the replay reads. They are searched in windows of a few pages."""
 
-    def __init__(self, pg_wal: Path, plan: Plan) -> None:
+    def __init__(self, pg_wal: Path, plan: Plan, end: Lsn) -> None:
         # If a segment has files of several timelines, PostgreSQL reads that of the newest one.
         self._segments = {path.name[8:]: path for path in sorted(pg_wal.glob("?" * 24))}
         self._size = plan.snapshot.segment_size
-        self._start, self._end = plan.snapshot.start, plan.end
+        self._start, self._end = plan.snapshot.start, end
 
     def first_after(self, moment: datetime) -> Lsn | None:
-        """The start of the first commit or abort record that is later than ``moment``.
+        """The start of the first commit, abort or PREPARE that is later than ``moment``.
 
         If there is none, but a later checkpoint shows that the log reaches ``moment``, the log's end.
         """
@@ -135,20 +154,33 @@ class _RestoredWal:
                 break
         return None
 
-    def restore_point(self, name: bytes) -> Lsn | None:
-        """The end of the first restore point with that name."""
-        # The main data's header (short, 72 bytes), the time, the name.
-        pattern = re.compile(rb"\xff\x48.{8}" + re.escape(name) + rb"\0", re.DOTALL)
-        for begin in range(self._start // self._size * self._size, self._end, self._size):
-            data = self._read(begin, begin + self._size + 2 * PAGE_BYTES)
-            body = b"".join(data[at + _PAGE_HEADER : at + PAGE_BYTES] for at in range(0, len(data), PAGE_BYTES))
-            for found in pattern.finditer(body):
-                near = begin + found.start() // (PAGE_BYTES - _PAGE_HEADER) * PAGE_BYTES
-                window = max(near - PAGE_BYTES, 0) // _WINDOW_BYTES
-                for record in self._timed(window, window + 2):
-                    if record.kind is TimedKind.RESTORE_POINT and record.name == name:
-                        return record.end
-        return None
+    def last_transaction_end(self, end: Lsn) -> Lsn:
+        """The end of the last commit, abort or PREPARE before ``end``; without one, the start of the replay."""
+        return next((each.end for each in self._backwards(end) if each.kind in _TRANSACTION_ENDS), self._start)
+
+    def commits_after(self, found: WholeRecord) -> bool:
+        for each in self._timed(found.record.start // _WINDOW_BYTES, -(-self._end // _WINDOW_BYTES)):
+            if each.start > found.record.start and (each.xid == found.xid or each.shutdown):
+                return each.kind is TimedKind.COMMIT
+        return False
+
+    def has_image_after(self, found: WholeRecord, page: bytes) -> bool:
+        for begin in range(found.record.start // PAGE_BYTES * PAGE_BYTES, self._end, PAGE_BYTES):
+            data = self._read(begin, begin + 4 * PAGE_BYTES)
+            header = _PAGE_HEADER if (begin + PAGE_BYTES) % self._size else _PAGE_HEADER + 16
+            if page not in data[:PAGE_BYTES] + data[PAGE_BYTES + header : 2 * PAGE_BYTES]:
+                continue
+            for record in records_on_page(data, begin, start=begin, segment_size=self._size):
+                blocks = record_bytes(data, record, start=begin, segment_size=self._size)[HEADER_BYTES:][:32]
+                if record.start > found.record.start and page in blocks and blocks[1] & _BLOCK_HAS_IMAGE:
+                    return True
+        return False
+
+    def replace(self, found: WholeRecord, raw: bytes) -> None:
+        for at, data in patches(found.record, raw, self._size):
+            with self._segments[segment_name(0, at // self._size, self._size)[8:]].open("r+b") as file:
+                os.pwrite(file.fileno(), data, at % self._size)
+                os.fsync(file.fileno())
 
     def last_commit(self, end: Lsn) -> datetime | None:
         """The time of the last commit whose record ends at or before ``end``."""
@@ -177,7 +209,7 @@ class _RestoredWal:
                     yield record
 
     def _read(self, begin: int, until: int) -> bytes:
-        """Read WAL, at most up to the plan's end."""
+        """Read WAL, at most up to the end."""
         data, until = b"", min(until, self._end)
         while begin < until:
             path = self._segments.get(segment_name(0, begin // self._size, self._size)[8:])

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Mapping
+from collections.abc import AsyncIterator, Callable, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import BinaryIO, Final, Self
@@ -17,12 +17,13 @@ from typing import BinaryIO, Final, Self
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress, Progress
-from threefold.postgres.tablespace_records import keep_tablespaces_inside
+from threefold.postgres.record_search import WholeRecord
 from threefold.postgres.timeline import history_name
-from threefold.postgres.wal import PAGE_BYTES, parse_segment_name, segment_name, segment_no
+from threefold.postgres.wal import segment_name, segment_no
 from threefold.recover.destination import sync_folder
 from threefold.recover.log import OpenLog
 from threefold.recover.plan import Plan, segment_begin
+from threefold.recover.wal_scan import Piece, WalScan
 from threefold.vault.manifest import Summary
 
 _ZEROS: Final = bytes(1024 * 1024)
@@ -105,35 +106,39 @@ def write_histories(pg_wal: Path, history_files: Mapping[int, bytes]) -> None:
             os.fsync(file.fileno())
 
 
-def isolate_new_tablespaces(pg_wal: Path, segment_size: int) -> None:
-    """Make the replay create tablespaces inside the copy, and not in the folders of the server that still works."""
-    paths = sorted(pg_wal.glob(_SEGMENTS), key=lambda path: path.name[8:])
-    for place, path in enumerate(paths):
-        parts = list(zip(paths[place : place + 2], (segment_size, PAGE_BYTES), strict=False))  # a record may span both
-        wal = bytearray()
-        for part, size in parts:
-            with part.open("rb") as file:
-                wal += file.read(size)
-        start = parse_segment_name(path.name, segment_size)[1] * segment_size
-        for part, size in parts if keep_tablespaces_inside(wal, start=start, segment_size=segment_size) else ():
-            with part.open("r+b") as file:
-                file.write(wal[:size])
-                file.flush()
-                os.fsync(file.fileno())
-            del wal[:size]
+async def prepared_wal(log: OpenLog, scan: WalScan, end: Lsn) -> AsyncIterator[Piece]:
+    """The log from the scan's start up to ``end``, prepared for a replay. Raises Damaged where there is a gap."""
+    async for timeline, at, data in log.read(scan.end, end):
+        if at != scan.end:
+            raise Damaged(f"the log has a gap from {scan.end} to {at}", hint="`threefold verify` shows the gap")
+        if scan.add(timeline, data):
+            for piece in await asyncio.to_thread(scan.take, last=False):
+                yield piece
+    for piece in await asyncio.to_thread(scan.take, last=True):
+        yield piece
+
+
+async def scan_log(log: OpenLog, snapshot: Summary, end: Lsn, progress: Progress, title: str) -> list[WholeRecord]:
+    """Read the log after a snapshot without writing it. Returns the records of wal_scan.py."""
+    scan = WalScan(segment_begin(snapshot), snapshot.segment_size)
+    progress.step("search-wal", title, total=end - scan.end)
+    async for _, _, data in prepared_wal(log, scan, end):
+        progress.advance(len(data))
+    return scan.found
 
 
 async def place_wal(
     log: OpenLog, snapshot: Summary, into: Path, progress: Progress, *, end: Lsn, newest: int | None = None
-) -> None:
+) -> list[WholeRecord]:
     """Write the log into ``pg_wal``, from the position that the snapshot needs up to ``end``. No server may run there.
 
     ``newest``: the timeline to replay. The history files of later timelines are left out, because PostgreSQL would
-    follow them (timelines.py).
+    follow them (timelines.py). Returns the records of wal_scan.py; new tablespaces need links (`Destination.extended`).
     """
     _announce(progress, snapshot, end)
-    await _place(log, snapshot, into, progress.advance, end=end, newest=newest)
+    found = await _place(log, snapshot, into, progress.advance, end=end, newest=newest)
     await asyncio.to_thread(sync_wal, into / "pg_wal")
+    return found
 
 
 def _announce(progress: Progress, snapshot: Summary, end: Lsn) -> None:
@@ -142,14 +147,14 @@ def _announce(progress: Progress, snapshot: Summary, end: Lsn) -> None:
 
 async def _place(
     log: OpenLog, snapshot: Summary, into: Path, advance: Callable[[int], None], *, end: Lsn, newest: int | None
-) -> None:
+) -> list[WholeRecord]:
     pg_wal, start = into / "pg_wal", segment_begin(snapshot)
     pg_wal.mkdir(mode=0o700, exist_ok=True)
-    files = WalFiles(pg_wal, snapshot.segment_size, start, sync=False)
+    files, scan = WalFiles(pg_wal, snapshot.segment_size, start, sync=False), WalScan(start, snapshot.segment_size)
     run = asyncio.get_running_loop().run_in_executor
     with ThreadPoolExecutor(1, "wal") as thread:  # one thread, so that `close` waits for a cancelled write
         try:
-            async for timeline, at, data in log.read(start, end):
+            async for timeline, at, data in prepared_wal(log, scan, end):
                 await run(thread, files.write, timeline, at, data)
                 advance(len(data))
             await run(thread, files.finish, end)
@@ -158,6 +163,7 @@ async def _place(
     histories = log.extent.history_files
     kept = {number: histories[number] for number in histories if newest is None or number <= newest}
     await asyncio.to_thread(write_histories, pg_wal, kept)
+    return scan.found
 
 
 class BackgroundWal:
@@ -181,18 +187,20 @@ class BackgroundWal:
     def start(self) -> None:
         self._started.set()
 
-    async def finish(self, progress: Progress) -> None:
-        """Report the progress from now on, and wait for the end. Raises what `place_wal` raises."""
+    async def finish(self, progress: Progress) -> list[WholeRecord]:
+        """Report the progress from now on, and wait for the end. Returns and raises what `place_wal` does."""
         self.start()
         self._progress = progress
         _announce(progress, self._plan.snapshot, self._plan.end)
         progress.advance(self._placed)
-        await self._task
+        found = await self._task
         await asyncio.to_thread(sync_wal, self._pg_wal)
+        return found
 
-    async def _run(self, log: OpenLog, into: Path) -> None:
+    async def _run(self, log: OpenLog, into: Path) -> list[WholeRecord]:
         await self._started.wait()
-        await _place(log, self._plan.snapshot, into, self._advance, end=self._plan.end, newest=self._plan.timeline)
+        plan = self._plan
+        return await _place(log, plan.snapshot, into, self._advance, end=plan.end, newest=plan.timeline)
 
     def _advance(self, amount: int) -> None:
         self._placed += amount
