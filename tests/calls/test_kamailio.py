@@ -90,6 +90,25 @@ async def test_probing_does_not_bring_calls_back_and_a_dead_centre_is_shown(tmp_
         assert [await system.place_call(RING_S) for _ in range(4)] == ["second"] * 4
 
 
+@pytest.mark.parametrize(("flags", "after"), [((8, 4), ["AP", "AX"]), ((0, 12), ["AX", "AP"])])
+async def test_each_centre_keeps_its_probing_flag(tmp_path: Path, flags: tuple[int, int], after: list[str]) -> None:
+    async with kamailio(tmp_path) as system:
+        await system.stop()
+        system.configuration = system.configuration.replace('probing_mode", 1)', 'probing_mode", 3)')  # by flag only
+        await system.start()
+        addresses = {"main": system.main.address, "second": system.second.address}
+        lines = (f"1 {address} {flag}\n" for address, flag in zip(addresses.values(), flags, strict=True))
+        (system.folder / "dispatcher.list").write_text("".join(lines))
+        await rpc(system, "dispatcher.reload")
+        host, found = Host(tmp_path, system.settings), []
+        host.stores_are(down=flags[0] == 0)  # the flags are then in the spool
+        for to in ("second",) * 10 + ("main", "second"):
+            assert (await host.switch(to)).ok
+            targets = (await rpc(system, "dispatcher.list"))["RECORDS"][0]["SET"]["TARGETS"]
+            found += [each["DEST"]["FLAGS"] for each in targets if each["DEST"]["URI"] == addresses[to]]
+        assert [found[-2:], found[0]] == [after, after[1]]
+
+
 @pytest.mark.parametrize("how", ["killed", "reloaded"])
 async def test_a_switch_that_kamailio_has_forgotten_is_shown_and_applied_again(tmp_path: Path, how: str) -> None:
     async with kamailio(tmp_path) as system:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Literal, Protocol
 
 from threefold.calls.records import CallRecord, Centre
@@ -13,11 +13,15 @@ State = Literal["active", "inactive", "disabled", "missing"]
 
 @dataclass(frozen=True, slots=True)
 class Destination:
-    """One address of a centre. "inactive" can end by itself, when the address answers a probe; "disabled" cannot."""
+    """One address of a centre. "inactive" can end by itself, when the address answers a probe; "disabled" cannot.
+
+    ``probed``: it has Kamailio's probing flag.
+    """
 
     centre: Centre
     address: str
     state: State
+    probed: bool = field(default=False, compare=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -39,6 +43,12 @@ class Routing:
         if self.receives("main"):
             return "both" if self.receives("second") else "main"
         return "second" if self.receives("second") else "nowhere"
+
+    @property
+    def probing(self) -> dict[str, bool]:
+        """The probing flag by address, where it is known: a switch clears that of an address that it disables."""
+        known = (each for each in self.destinations if each.probed or each.state in {"active", "inactive"})
+        return {each.address.lower(): each.probed for each in known}
 
     def is_set_to(self, centre: Centre) -> bool:
         """Whether the states are those of a switch to this centre, apart from what probing has changed since."""

@@ -3,6 +3,9 @@
 The new centre is activated and read back before the old one is touched, so an interrupted switch never leaves calls
 without a destination. The old centre is *disabled*: an *inactive* one would be activated again by the next probe that
 it answers. Kamailio keeps these states in memory only; see `CallSwitch.reapply`.
+
+Setting a state replaces the probing flag, and "disabled" cannot be set with it. So the log keeps the flags, and an
+address is activated with the flag that it had. A centre that does not answer OPTIONS must not get one.
 """
 
 from __future__ import annotations
@@ -39,10 +42,11 @@ class Kamailio:
     name: str = "Kamailio"
 
     async def routing(self) -> Routing:
-        states = _group_states(await self._call("dispatcher.list"), self.group)
+        states, probed = _group_states(await self._call("dispatcher.list"), self.group)
         named = [(centre, address) for centre, addresses in self.centres.items() for address in addresses]
         destinations = tuple(
-            Destination(centre, address, states.get(address.lower(), "missing")) for centre, address in named
+            Destination(centre, address, states.get(address.lower(), "missing"), address.lower() in probed)
+            for centre, address in named
         )
         known = {address.lower() for _, address in named}
         return Routing(destinations, tuple(key for key in states if key not in known and states[key] == "active"))
@@ -52,12 +56,13 @@ class Kamailio:
         return [*(f"activate {each}" for each in activate), *(f"disable {each}" for each in disable)]
 
     async def switch(self, request: CallRecord) -> str:
-        to = request.to
-        activate, disable = self._changes(await self.routing(), to)
+        to, before = request.to, await self.routing()
+        activate, disable = self._changes(before, to)
+        probing = {**request.probing, **before.probing}
         if not activate and not disable:
             return f"calls already go to the {to} centre"
         for address in activate:
-            await self._call("dispatcher.set_state", "a", self.group, address)
+            await self._call("dispatcher.set_state", "ap" if probing.get(address.lower()) else "a", self.group, address)
         if not (await self.routing()).receives(to):
             raise Unavailable(f"Kamailio did not activate the {to} centre", hint="check that the centre answers")
         for address in disable:
@@ -110,12 +115,14 @@ def _result(method: str, response: Response) -> Any:
     raise Unavailable(f"Kamailio refuses {method}: {message}", hint="check the dispatcher module and its list")
 
 
-def _group_states(listing: Any, group: int) -> dict[str, State]:
-    """The state of each address of the group, in lower case. Raises BadInput if there is no such group."""
+def _group_states(listing: Any, group: int) -> tuple[dict[str, State], set[str]]:
+    """The state of each address of the group, in lower case, and the probed ones. Raises BadInput without the group."""
     try:
         groups = {int(record["SET"]["ID"]): record["SET"]["TARGETS"] for record in listing["RECORDS"]}
         if group in groups:
-            return {each["DEST"]["URI"].lower(): _STATES[each["DEST"]["FLAGS"][0]] for each in groups[group]}
+            flags = {each["DEST"]["URI"].lower(): each["DEST"]["FLAGS"] for each in groups[group]}
+            probed = {address for address, letters in flags.items() if letters[1:2] == "P"}
+            return {address: _STATES[letters[0]] for address, letters in flags.items()}, probed
     except (ValueError, TypeError, LookupError, AttributeError):
         raise Unavailable("cannot read Kamailio's answer to dispatcher.list", hint=_URL_HINT) from None
     raise BadInput(f"Kamailio has no group {group}; it has {', '.join(map(str, sorted(groups)))}", hint=_LIST_HINT)

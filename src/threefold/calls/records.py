@@ -9,7 +9,7 @@ So a switch whose process was killed is in the log too, with the outcome "unknow
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
 from datetime import UTC, datetime, timedelta
 from hashlib import sha256
@@ -30,6 +30,7 @@ class CallRecord:
     """One switch. ``id``: that of its request. ``text``: what happened. ``hint``: what to do if it is not done.
 
     ``logged``: two stores have the record. If not, ``not_logged`` says why, and where it is kept until they have it.
+    ``probing``: `Routing.probing` before the switch, so that a later switch can restore the flags.
     """
 
     id: str
@@ -41,6 +42,7 @@ class CallRecord:
     text: str = "the switch has begun, and its end is not logged"
     hint: str = ""
     seconds: float = 0.0
+    probing: Mapping[str, bool] = field(default_factory=dict, compare=False)
     logged: bool = field(default=True, compare=False)
     not_logged: str = field(default="", compare=False)
 
@@ -63,7 +65,8 @@ def decode(body: bytes, name: str) -> CallRecord:
     try:
         found = json.loads(body)
         texts = {key: found[key] for key in ("id", "to", "by", "reason", "outcome", "text", "hint")}
-        return CallRecord(at=datetime.fromisoformat(found["at"]), seconds=float(found["seconds"]), **texts)
+        at, probing = datetime.fromisoformat(found["at"]), dict(found.get("probing", {}))
+        return CallRecord(at=at, seconds=float(found["seconds"]), probing=probing, **texts)
     except (ValueError, TypeError, LookupError) as error:
         raise Damaged(f"the record {name} of the calls' log is invalid") from error
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import replace
-from typing import Final
+from typing import Final, TypeVar
 
 from threefold.calls import records
 from threefold.calls.connector import Connector, Routing
@@ -21,6 +21,18 @@ MAX_REASON_LENGTH: Final = 2000
 _LOG_BEFORE_S: Final = 4.0  # the longest that the stores can delay a switch
 _LOG_AFTER_S: Final = 8.0
 _RECHECK_S: Final = 300.0
+_FLAGS_S: Final = 2.0  # for reading the probing flags from the telephone system, and from the log
+_FLAG_RECORDS: Final = 8
+_SPOOL_S: Final = 0.1  # enough for the records on this host
+T = TypeVar("T")
+
+
+async def _within(seconds: float, work: Awaitable[T]) -> T | None:
+    """None if it fails or takes longer: calls move anyway."""
+    with suppress(TimeoutError, ThreefoldError):
+        async with asyncio.timeout(seconds):
+            return await work
+    return None
 
 
 class CallSwitch:
@@ -49,21 +61,30 @@ class CallSwitch:
             return await self._switch(CallRecord(request_id, self._clock.now(), to, by, reason[:MAX_REASON_LENGTH]))
 
     async def _switch(self, request: CallRecord) -> CallRecord:
-        began, names = self._clock.monotonic(), self._log.local_names()
-        with suppress(TimeoutError, ThreefoldError):
-            async with asyncio.timeout(_LOG_BEFORE_S):
-                names = await self._log.names()
+        began = self._clock.monotonic()
+        names, routing = await asyncio.gather(
+            _within(_LOG_BEFORE_S, self._log.names()), _within(_FLAGS_S, self.routing())
+        )
+        names = self._log.local_names() if names is None else names
         known = records.name_of_request(request.id, names)
         # An interrupted switch is finished, unless a later one has replaced it.
         if known is not None and (known.endswith(ENDED) or known != names[-1]):
             return await self._earlier(known, request)
         stem = records.stem_of(known) if known else records.new_stem(request.id, request.at, names)
-        with suppress(TimeoutError, ThreefoldError):
-            async with asyncio.timeout(_LOG_BEFORE_S - (self._clock.monotonic() - began)):
-                await self._log.put(stem + BEGUN, request)
-        record = await self._carry_out(request)
+        request = replace(request, probing=routing.probing if routing else {})
+        left_s = _LOG_BEFORE_S - (self._clock.monotonic() - began)
+        _, earlier = await asyncio.gather(
+            _within(left_s, self._log.put(stem + BEGUN, request)),
+            self._earlier_probing(names if routing else [], min(max(left_s, _SPOOL_S), _FLAGS_S)),
+        )
+        record = await self._carry_out(replace(request, probing={**earlier, **request.probing}))
         self._switches, self._checked = self._switches + 1, None
         return await self._keep(stem + ENDED, replace(record, seconds=round(self._clock.monotonic() - began, 3)))
+
+    async def _earlier_probing(self, names: list[str], seconds: float) -> dict[str, bool]:
+        """The newest logged flag of each address. The record of an ended switch includes those before it."""
+        found = await asyncio.gather(*(_within(seconds, self._log.read([name])) for name in names[-_FLAG_RECORDS:]))
+        return dict(flag for each in found for record in each or () for flag in record.probing.items())
 
     async def _earlier(self, name: str, request: CallRecord) -> CallRecord:
         with suppress(ThreefoldError, IndexError):
