@@ -88,6 +88,7 @@ def _tls_context(file: Path) -> ssl.SSLContext:
 class Hook:
     url: str = ""
     status: int = 204
+    answer: bytes = b""
     accepted: list[dict] = field(default_factory=list)
     rejected: list[dict] = field(default_factory=list)
 
@@ -102,6 +103,7 @@ def webhook() -> Iterator[Hook]:
             (hook.accepted if status == 204 else hook.rejected).append(json.loads(body))
             self.send_response_only(status)
             self.end_headers()
+            self.wfile.write(hook.answer)
 
     with ThreadingHTTPServer(("127.0.0.1", 0), Handler) as server:
         hook.url = f"http://127.0.0.1:{server.server_port}/secret-path"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import re
+from dataclasses import replace
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -71,6 +72,50 @@ async def test_a_mass_change_is_mailed_once_while_the_webhook_is_retried(tmp_pat
     assert mail["Subject"] == "[Threefold] crm: mass change in database büro Bcc: x@example.test"
     assert "`undo 2`" in mail.get_content()
     assert [each["event"] for each in hook.accepted] == ["mass_change"]
+
+
+async def _post(folder: Path, url: str, text: str = "", more: str = "") -> str:
+    (channel,) = channels_of(load(_settings(folder, f'webhook = "{url}"\n{more}'))).values()
+    return await deliver(channel, replace(trial_message("crm", "id", "host"), text=text), NOW)
+
+
+async def test_each_chat_service_gets_a_body_that_it_can_show(tmp_path) -> None:
+    text = "one <users/all>\n" + "x" * 5000 + "`undo`"
+    with webhook() as hook:
+        for path, more in (
+            ("/services/T0/B0/key", ""),
+            ("/powerautomate/automations/direct/workflows/6e/triggers/manual/paths/invoke?api-version=1&sig=s", ""),
+            ("/relay", 'webhook_format = "teams"'),
+            ("/v1/spaces/AAAA/messages?key=k&token=t", ""),
+            ("/api/webhooks/123/token", ""),
+            ("/api/webhooks/123/token/slack", ""),
+        ):
+            assert await _post(tmp_path, hook.url + path, text, more) == ""
+    plain, teams, chosen, google, discord, as_slack = hook.accepted
+    assert plain == as_slack == {"event": "test", "system": "crm", "text": text, "id": "id"}
+    assert (teams, teams["type"]) == (chosen | plain, "message")
+    (attachment,) = teams["attachments"]
+    assert attachment["contentType"] == "application/vnd.microsoft.card.adaptive"
+    assert [block["inlines"][0]["text"] for block in attachment["content"]["body"]] == text.splitlines()
+    assert (list(google), "<users/" in google["text"], len(google["text"]) <= 4000) == (["text"], False, True)
+    assert (len(discord["content"]) <= 2000, discord["content"][-6:]) == (True, "`undo`")
+
+
+@pytest.mark.parametrize(
+    ("answer", "reason"),
+    [
+        (b"ok", ""),
+        (b'{"code": 200, "msg": "saved"}', ""),
+        (b'{"errcode": 0, "errmsg": "ok"}', ""),
+        (b'{"errcode": 40008, "errmsg": "invalid message type"}', "error code 40008"),
+        (b'{"code": 19002, "msg": "params error"}', "error code 19002"),
+        (b'{"ok": false}', '"ok": false'),
+    ],
+)
+async def test_a_test_message_fails_for_an_error_in_the_answer(tmp_path, answer: bytes, reason: str) -> None:
+    with webhook() as hook:
+        hook.status, hook.answer = 200, answer
+        assert await _post(tmp_path, hook.url) == (reason and f"HTTP status 200, but the answer has {reason}")
 
 
 def test_check_warns_of_a_receiver_whose_secret_is_missing(tmp_path, monkeypatch) -> None:

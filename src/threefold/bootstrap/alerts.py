@@ -42,7 +42,8 @@ def _webhook(settings: Settings, address: str) -> Webhook:
     except ValueError:
         hint = "store a URL like https://chat.example/hooks/abc there"
         raise BadInput(f"invalid [alerts] webhook: {address} is not an http or https URL", hint=hint) from None
-    return Webhook(url, settings.secret(settings.alerts.secret) if settings.alerts.secret else None)
+    secret = settings.secret(settings.alerts.secret) if settings.alerts.secret else None
+    return Webhook(url, secret, settings.alerts.webhook_format)
 
 
 def _mail_server(settings: Settings) -> MailServer:

@@ -25,6 +25,7 @@ from threefold.monitoring.messages import trial_message
 from threefold.settings.sections import load
 
 app = typer.Typer(no_args_is_help=True)
+_LOOK = "Check that the message is shown: a receiver can accept one and drop it later."
 
 OutputFile = Annotated[
     Path | None, typer.Option("--output", "-o", help="Write or replace this file instead of printing.", metavar="FILE")
@@ -53,6 +54,7 @@ def send_test(config: Config = CONFIG, as_json: Json = False, quiet: Quiet = Fal
             f"{name}: [red]failed:[/] {escape(why)}" if why else f"{name}: [green]accepted[/]"
             for name, why in reasons.items()
         ),
+        *([] if all(reasons.values()) else [_LOOK]),
     )
     if failed := sum(map(bool, reasons.values())):
         raise Unavailable(f"{count(failed, 'receiver')} did not accept the message", hint=f"check [alerts] in {config}")

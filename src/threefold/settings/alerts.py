@@ -47,6 +47,11 @@ class Alerts(Section):
         description="The URL that receives each alert as a POST with JSON. Give a URL that contains a secret by "
         "reference. Absent: no webhook.",
     )
+    webhook_format: Literal["json", "teams", "google-chat", "discord"] | None = Field(
+        default=None,
+        description="The format of the webhook's body: json, teams, google-chat or discord. Absent: recognised by the "
+        "URL's path, else json.",
+    )
     secret: Reference | None = Field(
         default=None, description="The key that signs the webhook's requests, by reference. Absent: no signature."
     )
