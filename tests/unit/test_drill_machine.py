@@ -17,6 +17,7 @@ from threefold.drill.result import Isolation
 from threefold.drill.sandbox import Sandbox
 from threefold.kernel.clock import SystemClock
 from threefold.protect.protection import Assessment, Protection
+from threefold.recover.presence import is_present, present, watching
 
 ATTEMPTS = """
 import asyncio, os, sys
@@ -86,6 +87,18 @@ async def test_scheduled_drills_run_one_at_a_time() -> None:
 
     await asyncio.gather(drill(), drill())
     assert events == [("begins", False), ("ends", False), ("begins", True), ("ends", True)]
+
+
+@pytest.mark.skipif(sys.platform != "linux", reason="needs abstract sockets")
+def test_a_recovery_that_has_ended_is_still_noticed() -> None:
+    system = SystemClock().new_id()
+    with watching("recover", system) as has_begun:
+        with present("recover", f"{system}-other"):
+            assert not has_begun()
+        for _ in range(1000):  # more than the socket's queue holds
+            with present("recover", system):
+                pass
+        assert (is_present("recover", system), has_begun(), has_begun()) == (False, True, True)
 
 
 def test_a_system_with_an_overdue_drill_is_a_warning_and_still_counts_as_protected() -> None:

@@ -8,8 +8,8 @@ recent or changes.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
 from datetime import datetime
 from functools import partial
 from typing import Final
@@ -21,7 +21,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.protect.beacon import SILENCE_S, read_leader
-from threefold.recover.presence import is_present
+from threefold.recover.presence import is_present, watching
 from threefold.recover.protected_server import FRESH
 from threefold.stores.store import ObjectStore
 
@@ -50,8 +50,15 @@ class DisasterWatch:
         self._newest_switch: int | None = None
         self._beacons: dict[str, str] = {}  # the time in each beacon when it was last read
         self._leader_alive_at: float | None = None
+        self._recovery_has_begun: Callable[[], bool] = lambda: False
         signs: list[Sign] = [self._switch, self._recovery, self._leader, *(partial(self._agent, s) for s in sites)]
         self._signs = dict.fromkeys(signs, _POLL_S) | ({incident: _INCIDENT_POLL_S} if incident else {})
+
+    @contextmanager
+    def listening(self) -> Iterator[None]:
+        """In this block, a recovery counts also after its end."""
+        with watching("recover", self._system) as self._recovery_has_begun:
+            yield
 
     async def look(self) -> str:
         """The reason why no drill may start now, or "". What cannot be read is left to the recovery to report."""
@@ -93,7 +100,9 @@ class DisasterWatch:
         return ""
 
     async def _recovery(self) -> str:
-        return "`threefold recover` is running on this machine" if is_present("recover", self._system) else ""
+        if is_present("recover", self._system):
+            return "`threefold recover` is running on this machine"
+        return "`threefold recover` has run on this machine" if self._recovery_has_begun() else ""
 
     async def _agent(self, site: str) -> str:
         agent = await read_agent(self._stores, site, self._keyring)
