@@ -57,13 +57,6 @@ IMPORTS = (
     "import os, encodings.idna, importlib.readers, threefold.cli.drill, threefold.printing.pdf, threefold.telemetry"
 )
 WAITING = "sleep 600 & touch waiting; sleep 600"
-# So small a recovery can end between two checks of the drill.
-PAUSED_RECOVERY = """
-import signal, threefold.cli.recover as verb
-def paused(recover_now=verb.recover_now, **arguments):
-    signal.raise_signal(signal.SIGSTOP)
-    return recover_now(**arguments)
-verb.recover_now = paused"""
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
@@ -128,6 +121,10 @@ async def test_a_drill_needs_no_preparation_and_lists_the_replayed_commits(here)
     assert result["cost"]["disk_bytes"] < result["estimate"]["disk_bytes"]
     assert 10**6 < sum(store["bytes_read"] for store in result["cost"]["stores"]) < result["estimate"]["download_bytes"]
     assert [each["text"].partition(":")[0] for each in result["deviations"]] == ["The application itself"]
+    assert [step["name"] for step in result["steps"] if step["outcome"] != "passed"] == ["application"]
+    assert [each["passed"] for each in result["new_machine"]] == [True, True]
+    page = (Path(result["report"]["folder"]) / "report.html").read_text()
+    assert all(text in page for text in ("Files outside the database", "master key (file:", "with it: S1, S2, S3"))
     assert not await here.primary.sql("SELECT FROM pg_largeobject_metadata")
 
     after = await answer(here, "--dry-run")
@@ -145,6 +142,8 @@ async def test_a_command_gets_the_copy_and_no_secret_and_a_missed_objective_fail
     assert [each["passed"] for each in result["application"]] == [True]
     output = next(step["output"] for step in result["steps"] if step["name"] == "application")
     assert "PGUSER=shop" in output
+    assert result["criteria"]["command"] == check
+    assert "setsid sleep 600" in (Path(result["report"]["folder"]) / "report.html").read_text()
     assert "PGPASSWORD=[password]" in output
     assert not any(secret in json.dumps(result) for secret in (PASSWORD, "the secret of"))
     assert not await here.primary.sql("SELECT FROM orders WHERE customer = 999")
@@ -347,14 +346,12 @@ async def test_a_silent_leader_and_two_lost_stores_are_disasters(here, monkeypat
 
 async def test_a_real_recovery_stops_the_drill(here):
     process = await waiting_drill(here)
-    recovery = start(here, "recover", "--into", str(here.home / "recovered"), first=PAUSED_RECOVERY)
+    process.signal(signal.SIGSTOP)  # the recovery begins and ends between two looks
+    assert await start(here, "recover", "--into", str(here.home / "recovered")).ended() == 0
+    process.signal(signal.SIGCONT)
     result = await finished(process, 3)
-    recovery.signal(signal.SIGCONT)
-    assert (result["outcome"], result["failure"]["reason"]) == (
-        "stopped",
-        "`threefold recover` is running on this machine",
-    )
-    assert await recovery.ended() == 0
+    assert (result["outcome"], result["failure"]["step"]) == ("stopped", "application")
+    assert result["failure"]["reason"] == "`threefold recover` has run on this machine"
     assert_nothing_left(here)
 
 

@@ -13,12 +13,15 @@ from threefold.drill.application import ApplicationCheck, check_command, check_o
 from threefold.drill.copy import PORT, Copy
 from threefold.drill.integrity import check_integrity
 from threefold.drill.isolation import described, disable_connections, prove
+from threefold.drill.new_machine import AccessRules, inspect_needs
+from threefold.drill.result import TableResult
 from threefold.drill.sandbox import Sandbox
 from threefold.drill.workspace import Workspace
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
 from threefold.kernel.progress import NoProgress
 from threefold.postgres.server import Server
+from threefold.vault.server_record import ServerRecord, Setting
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 # The drill's session runs no triggers, so it can insert rows without a parent.
@@ -99,6 +102,36 @@ async def test_a_database_that_the_plan_names_has_to_exist(copy):
     assert (await check_owner(copy, ApplicationCheck("shop"), SystemClock())).passed
     with pytest.raises(NotFound, match="no database shop"):
         await check_owner(copy, ApplicationCheck("shop", database_is_set=True), SystemClock())
+
+
+async def test_without_a_plan_the_owner_uses_the_database_that_has_the_tables(copy):
+    await copy.rows("CREATE DATABASE archive OWNER postgres TEMPLATE template0")
+    await copy.rows("ALTER DATABASE archive SET default_transaction_read_only = on")
+    both, tables = replace(copy, databases=("archive", "postgres")), [TableResult("archive", "orders", 1, "")]
+    chosen, named = [
+        await check_owner(both, ApplicationCheck(name), SystemClock(), tables) for name in ("postgres", "archive")
+    ]
+    assert (chosen.passed, named.passed) == (None, False)
+    assert "in archive: transactions are read-only" in chosen.detail
+
+
+async def test_files_and_extensions_that_no_store_has_are_found(copy, tmp_path):
+    await copy.rows(
+        """CREATE FUNCTION public.price() RETURNS int RETURN 1;
+        UPDATE pg_proc SET probin = '/opt/shop/prices' WHERE proname = 'price';
+        UPDATE pg_extension SET extname = 'absent' WHERE extname = 'plpgsql'""",
+        database="template1",
+    )
+    (copy.server.data_dir / "link").symlink_to(tmp_path)
+    record = ServerRecord(str(tmp_path), settings=[Setting("shared_preload_libraries", "pg_cron, pgaudit")])
+    try:
+        needs = await inspect_needs(copy, AccessRules(), record, ["pg_cron"])
+    finally:
+        (copy.server.data_dir / "link").unlink()
+        await copy.rows("UPDATE pg_extension SET extname = 'plpgsql' WHERE extname = 'absent'", database="template1")
+    assert (needs.configuration_outside, needs.elsewhere) == ([str(tmp_path)], False)
+    assert (needs.libraries_outside, needs.libraries_not_loaded) == (["/opt/shop/prices"], ["pgaudit"])
+    assert needs.extensions_missing == ["absent"]
 
 
 async def test_other_encodings_and_odd_names_are_checked_and_a_closed_database_is_named(copy):

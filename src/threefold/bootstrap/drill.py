@@ -5,19 +5,22 @@ from __future__ import annotations
 import getpass
 import os
 import socket
+from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import Final
+from urllib.parse import urlsplit
 
 from psycopg.conninfo import make_conninfo
 
 from threefold import __version__
 from threefold.bootstrap.components import Components, journal_of
 from threefold.bootstrap.drill_identity import system_id
+from threefold.bootstrap.keys import keyring_from
 from threefold.bootstrap.source import source_config
 from threefold.cost.prices import Prices
-from threefold.drill.application import ApplicationCheck
+from threefold.drill.application import ApplicationCheck, without_credentials
 from threefold.drill.copy import Copy
 from threefold.drill.costs import Tariff
 from threefold.drill.criteria import Terms
@@ -27,7 +30,7 @@ from threefold.drill.sandbox import Sandbox
 from threefold.drill.setup import CrmPart, DrillSetup
 from threefold.drill.workspace import Workspace
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import BadInput
+from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.plan.stored_entries import StoredEntries
 from threefold.plan.stored_plan import StoredPlan
 from threefold.plan.timeline import merged
@@ -88,7 +91,25 @@ def drill_setup(parts: Components, plan: DrillPlan, prices: Prices) -> DrillSetu
         ),
         crm=crm,
         promote_source=partial(_promote, source, parts.clock) if source else None,
+        not_checked=tuple(_kept_here(parts)),
     )
+
+
+def _kept_here(parts: Components) -> Iterator[str]:
+    """What the recovery took from this machine before PostgreSQL started."""
+    settings = parts.settings
+    try:
+        keyring_from(settings)
+        key = f" and the master key ({settings.keys.master})"
+    except ThreefoldError:
+        key = ""  # a passphrase or shares have opened it
+    yield f"This machine has the settings, the stores' credentials{key}. No copy of them elsewhere was checked."
+    hosts = {each.name: urlsplit(each.endpoint or "").hostname or "" for each in settings.store}
+    own = {"localhost", "::1", socket.gethostname().lower()}
+    if local := [
+        name for name, host in hosts.items() if name in parts.stores and (host in own or host.startswith("127."))
+    ]:
+        yield f"These stores have an address of this machine, and may be lost with it: {', '.join(local)}."
 
 
 def disaster_watch(parts: Components) -> DisasterWatch:
@@ -121,6 +142,8 @@ def _terms(plan: DrillPlan) -> Terms:
         owner=plan.owner,
         resolve_days=plan.resolve_days,
         source="" if plan.rto is None and plan.rpo is None else f"the drill plan {plan.name} in the settings",
+        command=without_credentials(plan.command or ""),
+        url=without_credentials(plan.url or ""),
     )
 
 

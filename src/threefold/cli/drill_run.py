@@ -11,6 +11,7 @@ from functools import partial
 from typing import Annotated, Final
 
 import typer
+from rich.markup import escape
 from rich.table import Table
 
 from threefold.bootstrap.components import Components, open_parts
@@ -36,7 +37,7 @@ from threefold.recover.presence import present
 from threefold.settings.drill import DEFAULT_PLAN
 
 _SIGNALS: Final = {signal.SIGINT: "Ctrl-C", signal.SIGTERM: "SIGTERM", signal.SIGHUP: "SIGHUP"}
-_COLOURS: Final = {"passed": "green", "failed": "red", "stopped": "yellow", "skipped": "dim"}
+_COLOURS: Final = {"passed": "green", "failed": "red", "stopped": "yellow", "skipped": "yellow"}
 
 
 @opens_the_stores
@@ -178,7 +179,8 @@ def _steps(result: DrillResult) -> Table:
     rows = words.table("step", "result", "took", title=f"Drill {result.id}")
     rows.columns[2].justify = "right"
     for step in result.steps:
-        rows.add_row(step.title, f"[{_COLOURS[step.outcome]}]{step.outcome}[/]", words.span(step.seconds))
+        colour = "yellow" if step.outcome == "passed" and step.not_passed else _COLOURS[step.outcome]
+        rows.add_row(step.title, f"[{colour}]{step.verdict}[/]", words.span(step.seconds))
     return rows
 
 
@@ -192,4 +194,6 @@ def _summary(result: DrillResult) -> Table:
         rows.add_row("Cost", f"{_money(cost.money, cost.currency)}: {requests}, {read} read")
     first = result.deviations[0] if result.deviations else None
     rows.add_row("Deviations", f"{len(result.deviations)}, for {first.owner}, by {first.due}" if first else "none")
+    if result.outcome == "passed":
+        rows.add_row("Limits", f"{escape(result.not_checked[0])} The report lists the others.")
     return rows

@@ -20,6 +20,7 @@ from threefold.drill.reports.chain import expectation_problems, is_expected
 from threefold.drill.reports.schedule import day_of
 from threefold.drill.reports.signing import PublicKey, Signer, public_keys_in
 from threefold.drill.reports.verification import Selection, Verification, compare_with_stores, select, verify_files
+from threefold.drill.reports.wording import reservation
 from threefold.kernel import secret_file
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, NotFound
@@ -201,7 +202,7 @@ def _facts(found: Verification, limit: str) -> dict[str, Any]:
 def _lines(found: Verification, selection: Selection, limit: str, *, auditor: bool) -> Iterator[str]:
     faulty = {problem.report for problem in found.problems}
     rows = [
-        (name, f"[green]{'valid':<9}[/] {name}  (the drill {report.summary.outcome})")
+        (name, f"[green]{'valid':<9}[/] {name}  (the drill {report.summary.outcome}{reservation(report.summary)})")
         for name, report in found.reports.items()
         if report.summary and name not in faulty and not found.is_duplicate(name)
     ]

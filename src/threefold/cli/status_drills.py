@@ -10,6 +10,7 @@ from rich.markup import escape
 from threefold.bootstrap.reports import schedule_of
 from threefold.cli.status_observe import Observed
 from threefold.drill.reports.schedule import day_of
+from threefold.drill.reports.wording import reservation
 from threefold.monitoring.faults import Finding, of_failed_drill, of_tasks
 from threefold.settings.sections import Settings
 
@@ -31,6 +32,7 @@ def facts(settings: Settings, observed: Observed, now: datetime) -> dict[str, An
     return {
         "drills": {
             "last_passed": passed and passed.began_at,
+            "deviations": passed and passed.deviations,
             "next_due": day_of(schedule_of(settings).due(drills.history, now).next_due),
             "overdue": any(each.fault == "drill" for each in found),
             "failed": drills.history.failed is not None,
@@ -47,4 +49,5 @@ def human(settings: Settings, observed: Observed, now: datetime) -> list[str]:
     history = observed.drills.history
     if history.passed is None:
         return ["No drill has passed yet. To prove the recovery: threefold drill run"]
-    return [f"Last drill passed on {day_of(history.passed.began)}. {schedule_of(settings).due(history, now).text}"]
+    passed = f"Last drill passed on {day_of(history.passed.began)}{reservation(history.passed)}."
+    return [f"{passed} {schedule_of(settings).due(history, now).text}"]

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import asyncio
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -19,16 +19,22 @@ import psycopg
 from threefold.drill.commands import running
 from threefold.drill.copy import Connection, Copy, Login, first_line, rows_of
 from threefold.drill.relay import HOST, Relay
-from threefold.drill.result import Check, Isolation
+from threefold.drill.result import Check, Isolation, TableResult
 from threefold.drill.sandbox import Sandbox
 from threefold.kernel.clock import Clock
 
-_COMMAND: Final = "The application's command logs in, reads and writes"
-_URL: Final = "The test instance logs in, reads and writes"
+_COMMAND: Final = "The application's command logs in and writes"
+_URL: Final = "The test instance logs in and writes"
+_OWNER: Final = "A role logs in, reads and writes"
 _WITHOUT_COPY_S: Final = 5.0
 _RECONNECT_S: Final = 30.0  # for a pool that has just failed to connect
 _RETRY_S: Final = 1.0
 _CAUSE_LINES: Final = 20
+_CREDENTIALS: Final = re.compile(
+    r"""(://)[^/@\s]+(?=@)|((?:pass(?:word|wd|phrase)?|pwd|secret|token|key|sig)=|--(?:password|token|secret)\s+|Bearer\s+)"""
+    r"""(?:'[^']*'|"[^"]*"|[^\s&;'"]+)""",
+    re.IGNORECASE,
+)
 _READABLE: Final = """\
 SELECT c.oid::regclass::text FROM pg_class c WHERE relkind = 'r' AND has_table_privilege(c.oid, 'SELECT')
 AND has_schema_privilege(relnamespace, 'USAGE') ORDER BY c.oid < 16384, relpages DESC LIMIT 1"""
@@ -63,6 +69,11 @@ class ApplicationCheck:
 
     def command_hint(self, sandbox: Sandbox) -> str:
         return _ISOLATED_HINT if self.is_isolated(sandbox) else HINT
+
+
+def without_credentials(text: str) -> str:
+    """A command or a URL for the report, which an auditor reads."""
+    return _CREDENTIALS.sub(lambda found: f"{found[1] or found[2]}[hidden]", text)
 
 
 def with_application(found: Isolation, wanted: ApplicationCheck, sandbox: Sandbox) -> Isolation:
@@ -189,15 +200,27 @@ async def _request(url: str, timeout_s: float) -> tuple[bool, str]:
     return 200 <= status < 300, f"status {status}"
 
 
-async def check_owner(copy: Copy, wanted: ApplicationCheck, clock: Clock) -> Check:
-    """Where no application has written: a role logs in, reads a table, and commits a transaction."""
+async def check_owner(copy: Copy, wanted: ApplicationCheck, clock: Clock, tables: Sequence[TableResult] = ()) -> Check:
+    """Where no application has written: a role logs in, reads a table, and commits a transaction.
+
+    A failure in a database that the drill has chosen is only a deviation: the database may be an archive.
+    """
     database = wanted.database
-    if database not in copy.databases and not wanted.database_is_set:
-        database = copy.superuser.database
-    login, began = await copy.login(database, wanted.user), clock.monotonic()
-    name = "A role logs in, reads and writes"
+    if not wanted.database_is_set and not any(each.database == database for each in tables):
+        fallback = database if database in copy.databases else copy.superuser.database
+        database = max(tables, key=lambda each: each.rows).database if tables else fallback
+    check = await _use_as(await copy.login(database, wanted.user), copy, clock)
+    if check.passed or database == wanted.database:
+        return check
+    return replace(check, passed=None, detail=f"{check.detail}; set `database` and `user` in [[drill.plan]]")
+
+
+async def _use_as(login: Login, copy: Copy, clock: Clock) -> Check:
+    name, database, began = _OWNER, login.database, clock.monotonic()
     try:
         async with await Connection.connect(copy.conninfo(login), autocommit=True) as connection:
+            if await rows_of(connection, "SHOW transaction_read_only") == [("on",)]:  # 15 would write a large object
+                return Check(name, passed=False, detail=f"{login.user} in {database}: transactions are read-only")
             ((table,),) = await rows_of(connection, _READABLE)
             await rows_of(connection, f"SELECT FROM ONLY {table} LIMIT 1")
             # A large object needs no privilege in a schema, and starts no trigger.
@@ -205,7 +228,8 @@ async def check_owner(copy: Copy, wanted: ApplicationCheck, clock: Clock) -> Che
             same = await rows_of(connection, "SELECT lo_get(%s::oid)", written) == [(b"drill",)]
     except psycopg.Error as error:
         return Check(name, passed=False, detail=f"{login.user} in {database}: {first_line(error)}")
-    detail = f"{login.user} read {table} in {database}, wrote a value, and read {'it' if same else 'another one'} back"
+    back = "it" if same else "another one"
+    detail = f"{login.user} read {table} in {database}, wrote a large object, and read {back} back"
     return Check(name, same, detail, clock.monotonic() - began)
 
 

@@ -26,12 +26,12 @@ from threefold.postgres.server import Server
 from threefold.postgres.single_user import SingleUser
 from threefold.recover.destination import write_durably
 from threefold.recover.recover import ServerOptions
+from threefold.vault.server_record import ServerRecord
 
 PORT: Final = 5432  # only part of the socket's name
 Connection = psycopg.AsyncConnection[tuple[Any, ...]]
 
 _FROM_THE_START: Final = {
-    "ssl": "off",
     "logging_collector": "off",
     "log_destination": "stderr",
     "dynamic_shared_memory_type": "mmap",  # in the data folder
@@ -76,13 +76,20 @@ class Login:
     password: str = field(repr=False)
 
 
-def server_options(workspace: Workspace, sandbox: Sandbox, binaries: Binaries) -> ServerOptions:
+def own_settings(record: ServerRecord, major: int) -> dict[str, str]:
+    """The settings in which the copy differs from a real recovery. TLS stays on, so that its files are tried."""
+    settings = _FROM_THE_START | ({"io_method": "worker"} if major >= 18 else {})
+    return settings | ({"ssl": "off"} if record.value("ssl_passphrase_command") else {})  # it may ask a server
+
+
+def server_options(
+    workspace: Workspace, sandbox: Sandbox, binaries: Binaries, settings: Mapping[str, str]
+) -> ServerOptions:
     """Creates the folder for the socket."""
     workspace.sockets.mkdir(mode=0o700)
     if os.geteuid() == 0:
         owner = account()
         os.chown(workspace.sockets, owner.uid, owner.gid)
-    settings = _FROM_THE_START | ({"io_method": "worker"} if binaries.major >= 18 else {})
     return ServerOptions(
         lambda _: binaries, PORT, "", workspace.sockets, None, settings, sandbox.for_server(workspace.path)
     )

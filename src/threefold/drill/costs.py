@@ -33,7 +33,8 @@ class Tariff:
 
     @property
     def basis(self) -> str:
-        return f"The prices are those of the table of {self.prices.dated}, without taxes, free tiers and this machine."
+        table = f"the table of {self.prices.dated}" + (f" ({self.prices.note})" if self.prices.note else "")
+        return f"The prices are those of {table}, without taxes, free tiers and this machine."
 
 
 @dataclass(frozen=True, slots=True)

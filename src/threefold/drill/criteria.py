@@ -13,19 +13,23 @@ from typing import Any, Final
 
 from threefold.drill.result import Criteria, Deviation, DrillResult, Objective, Participant
 
-_CHECKS: Final = (
-    "The newest state is recovered from the stores alone.",
-    "The copy cannot connect to other servers.",
-    "Every table is readable, and no validated foreign key has a row without a parent.",
-    "The application logs in, reads and writes.",
-    "Nothing is left running or stored, except the report.",
-)
+CRITERIA: Final = {  # and the step that checks each
+    "The newest state of the database is recovered from the stores.": "recover",
+    "The copy cannot connect to other servers.": "isolation",
+    "Every table is readable, and no validated foreign key has a row without a parent.": "integrity",
+    "The application logs in to the copy, and commits a write.": "application",
+    "PostgreSQL needs no file of the primary's machine.": "new-machine",
+    "The copy and the drill's processes are removed.": "clean-up",
+}
 RTO, RPO = "Recovery time (RTO)", "Lost changes (RPO)"
 
 
 @dataclass(frozen=True, slots=True)
 class Terms:
-    """A drill plan. ``operator``: who runs the drill. ``source``: where the objectives come from."""
+    """A drill plan. ``operator``: who runs the drill. ``source``: where the objectives come from.
+
+    ``command``, ``url``: as the report shows them.
+    """
 
     name: str
     scenario: str
@@ -39,6 +43,8 @@ class Terms:
     owner: str = ""
     resolve_days: int = 30
     source: str = ""
+    command: str = ""
+    url: str = ""
 
     def completed_by(self, plan: Mapping[str, Any], where: str) -> Terms:
         """Take what the settings leave open from the export of the CRM's plan."""
@@ -64,7 +70,9 @@ class Terms:
             self.rto_seconds,
             self.rpo_seconds or 0.0,
             self.source or "the defaults",
-            _CHECKS,
+            tuple(CRITERIA),
+            self.command,
+            self.url,
         )
         scope = replace(
             result.scope,
@@ -106,7 +114,8 @@ def missed(result: DrillResult) -> list[str]:
 def concluded(result: DrillResult, terms: Terms, now: datetime) -> DrillResult:
     """The result with its objectives and deviations."""
     checks = (*result.isolation.proofs, *result.integrity.checks, *result.application, *result.contact_centre)
-    texts = [f"{each.name}: {each.detail}" for each in (*checks, *result.clean_up) if not each.passed] + missed(result)
+    checks += (*result.new_machine, *result.clean_up)
+    texts = [f"{each.name}: {each.detail}" for each in checks if not each.passed] + missed(result)
     point, failure = result.recovery_point, result.failure
     if point is not None and point.lost_seconds is None:
         texts.append(f"{RPO}: {' '.join(point.notes)}")

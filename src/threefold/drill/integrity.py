@@ -46,7 +46,8 @@ LATERAL (
     JOIN pg_type l ON l.oid = o.oprleft JOIN pg_type r ON r.oid = o.oprright
 ) pairs
 WHERE k.contype = 'f' AND k.conparentid = 0 AND child.relpersistence <> 't' ORDER BY 1, 2"""
-_CLOSED: Final = "SELECT datname FROM pg_database WHERE NOT datallowconn AND NOT datistemplate ORDER BY 1"
+_CLOSED: Final = """\
+SELECT datname FROM pg_database WHERE NOT datallowconn AND NOT datistemplate OR datconnlimit = -2 ORDER BY 1"""
 _FEATURES: Final = """\
 SELECT EXISTS (SELECT FROM pg_available_extensions WHERE name = 'amcheck'), current_setting('data_checksums') = 'on'"""
 
@@ -55,7 +56,7 @@ class _Findings:
     def __init__(self) -> None:
         self.tables: list[TableResult] = []
         self.keys: list[ForeignKeyResult] = []
-        self.unlogged = 0
+        self.unlogged: list[str] = []
         self.unreadable: list[str] = []
         self.unchecked_keys: list[str] = []
 
@@ -73,7 +74,7 @@ async def check_integrity(copy: Copy, progress: Progress) -> Integrity:
     pages = _page_checksums(found, amcheck, enabled=has_checksums)
     checks = (_row_counts(found, copy.databases), _table_checksums(found), pages, amcheck, *_foreign_keys(found))
     if closed := [name for (name,) in await copy.rows(_CLOSED)]:
-        checks += (Check("Databases that accept no connections", None, f"not checked: {_some(closed)}"),)
+        checks += (Check("Databases that accept no connections", None, f"not checked: {some(closed)}"),)
     return Integrity(checks, tuple(found.tables), tuple(found.keys))
 
 
@@ -82,7 +83,7 @@ async def _read_tables(connection: Connection, database: str, found: _Findings, 
     if tables:
         progress.step("tables", f"reading the tables of {database}", total=len(tables), unit="tables")
     for table, unlogged in tables:
-        found.unlogged += unlogged
+        found.unlogged += [f"{table} in {database}"] * unlogged
         try:
             found.tables.append(await _read_table(connection, database, table))
         except psycopg.Error as error:
@@ -123,25 +124,32 @@ async def _amcheck(copy: Copy) -> Check:
         return Check("amcheck", passed=False, detail=error.message)
     if answer != "passed":
         return Check("amcheck", None, answer)
-    return Check("amcheck", passed=True, detail="the tables, the catalogs and the B-tree indexes are consistent")
+    return Check(
+        "amcheck",
+        passed=True,
+        detail="the tables, the catalogs and the B-tree indexes are consistent in "
+        "themselves; other indexes were not checked, and no index was compared with its table",
+    )
 
 
 def _row_counts(found: _Findings, databases: Sequence[str]) -> Check:
     if found.unreadable:
-        return Check("Row counts", passed=False, detail=_some(found.unreadable))
+        return Check("Row counts", passed=False, detail=some(found.unreadable))
     detail = (
         f"rows: {sum(each.rows for each in found.tables):,}; tables: {len(found.tables):,}; databases: {len(databases)}"
     )
     if found.unlogged:
-        detail += f"; unlogged tables, which are empty after every recovery: {found.unlogged}"
+        detail += f"; unlogged tables, which are empty after every recovery: {some(found.unlogged)}"
     return Check("Row counts", passed=True, detail=detail)
 
 
 def _table_checksums(found: _Findings) -> Check:
     if found.unreadable:
         return Check("Table checksums", passed=False, detail="not every table is readable")
+    if not found.tables:
+        return Check("Table checksums", None, "no database has a table")
     if missing := [f"a row of {each.table} is too large" for each in found.tables if not each.checksum]:
-        return Check("Table checksums", None, _some(missing))
+        return Check("Table checksums", None, some(missing))
     return Check("Table checksums", passed=True, detail="every value of every table was read")
 
 
@@ -165,10 +173,10 @@ def _foreign_keys(found: _Findings) -> list[Check]:
 
     problems, tolerated = orphans(validated=True) + found.unchecked_keys, orphans(validated=False)
     fine = f"checked: {len(found.keys):,}; no {'validated key has a ' if tolerated else ''}row without a parent"
-    checks = [Check("Foreign keys", not problems, _some(problems) or fine)]
-    return checks + ([Check("Foreign keys that are NOT VALID", None, _some(tolerated))] if tolerated else [])
+    checks = [Check("Foreign keys", not problems, some(problems) or (fine if found.keys else "no table has one"))]
+    return checks + ([Check("Foreign keys that are NOT VALID", None, some(tolerated))] if tolerated else [])
 
 
-def _some(problems: Sequence[str]) -> str:
+def some(problems: Sequence[str]) -> str:
     more = f"; and {len(problems) - _NAMED} more" if len(problems) > _NAMED else ""
     return "; ".join(problems[:_NAMED]) + more

@@ -27,6 +27,7 @@ from threefold.recover.plan import choose
 from threefold.recover.targets import Latest
 from threefold.stores.store import ObjectStore
 from threefold.vault.chunk_store import Vault
+from threefold.vault.server_record import ServerRecord
 
 ROOM_HINT: Final = f"free disk space, or {WORK_DIR_HINT}"
 _RESERVE_SHARE: Final = 20  # a drill leaves 5 % of the disk free
@@ -43,6 +44,7 @@ class Preparation:
     start: LogAtStart
     binaries: Binaries
     estimate: Estimate
+    record: ServerRecord  # of the primary at the snapshot; empty if the snapshot has none
 
     def check_room(self, folder: Path) -> None:
         reserve = _reserve(folder)
@@ -95,4 +97,6 @@ async def prepare(
         read_bytes_s=bandwidth(records[1:]),
     )
     free = shutil.disk_usage(existing_parent(folder)).free
-    return Preparation(LogAtStart(log, doubt), binaries, estimate(work, tariff, free))
+    return Preparation(
+        LogAtStart(log, doubt), binaries, estimate(work, tariff, free), manifest.server or ServerRecord()
+    )

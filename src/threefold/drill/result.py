@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from typing import Literal
 
 Outcome = Literal["passed", "failed", "stopped"]  # stopped: it gave way to a real disaster
-StepOutcome = Literal["passed", "failed", "stopped", "skipped"]
+StepOutcome = Literal["passed", "failed", "stopped", "skipped"]  # skipped: its subject was not checked
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,6 +41,7 @@ class Criteria:
     """Content 2, fixed at ``set_at``, before the first step. ``source``: where the objectives come from.
 
     ``rto_seconds``, ``rpo_seconds``: None if no objective is set. ``checks``: the other criteria, as sentences.
+    ``command``, ``url``: the plan's checks of the application; "": none.
     """
 
     scenario: str
@@ -49,6 +50,8 @@ class Criteria:
     rpo_seconds: float | None = None
     source: str = ""
     checks: tuple[str, ...] = ()
+    command: str = ""
+    url: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -66,15 +69,26 @@ class Estimate:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """Content 4. ``output``: what the step printed; ``sha256``: of ``output`` in UTF-8."""
+    """Content 4. ``output``: what the step printed; ``sha256``: of ``output`` in UTF-8.
 
-    name: str  # stable: estimate, recover, isolation, recovery-point, integrity, application, contact-centre, clean-up
+    ``not_passed``: the names of its checks that failed or could not be made.
+    """
+
+    name: str  # stable: a key of `step_log.TITLES`
     title: str
     began_at: str
     seconds: float
     outcome: StepOutcome
     output: str
     sha256: str
+    not_passed: tuple[str, ...] = ()
+
+    @property
+    def verdict(self) -> str:
+        """The outcome, for people."""
+        if self.outcome == "passed" and self.not_passed:
+            return "passed in part"
+        return "not checked" if self.outcome == "skipped" else self.outcome
 
 
 @dataclass(frozen=True, slots=True)
@@ -224,7 +238,8 @@ class DrillResult:
     """One drill. ``id``: such as 20261226T031000Z-3fa2; ids sort by the time of the start.
 
     ``recovery_seconds``: the measured RTO, the sum of ``phases``; None if the copy did not get that far.
-    ``contact_centre``: empty for a system without the CRM.
+    ``contact_centre``: empty for a system without the CRM. ``recovery_notes``: what `threefold recover` would tell its
+    operator. ``not_checked``: the limits of the drill, as sentences.
     """
 
     id: str
@@ -248,3 +263,6 @@ class DrillResult:
     cost: Cost | None = None
     deviations: tuple[Deviation, ...] = ()
     objectives: tuple[Objective, ...] = ()
+    new_machine: tuple[Check, ...] = ()
+    recovery_notes: tuple[str, ...] = ()
+    not_checked: tuple[str, ...] = ()

@@ -22,6 +22,7 @@ from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.progress import Progress
 
 _KILLED = "the drill's process was killed, or its machine stopped"
+_NO_START = "install what is missing, or correct the setting on the primary and take a snapshot; run the drill again"
 _AFTERWARDS = "see `threefold status`; run the drill again when the system is protected, and an incident is resolved"
 
 
@@ -74,10 +75,11 @@ class Drill:
         """Raises Refused, and leaves nothing, during a disaster and where the disk is too small."""
         workspace = self._setup.workspace
         try:
-            if reason := await self._setup.watch.look():
-                raise Refused(f"no drill starts during a disaster: {reason}", hint=_AFTERWARDS)
-            self._recording = True
-            outcome, failure = await self._supervised()
+            with self._setup.watch.listening():
+                if reason := await self._setup.watch.look():
+                    raise Refused(f"no drill starts during a disaster: {reason}", hint=_AFTERWARDS)
+                self._recording = True
+                outcome, failure = await self._supervised()
         except BaseException:
             workspace.clean()
             raise
@@ -146,6 +148,8 @@ class Drill:
 
 
 def _failure(step: str, error: BaseException) -> Failure:
+    if isinstance(error, ThreefoldError) and "--set" in error.hint:  # an option of `threefold recover`
+        return Failure(step, error.message, _NO_START)
     if isinstance(error, ThreefoldError):
         return Failure(step, error.message, error.hint)
     if isinstance(error, psycopg.Error):

@@ -42,7 +42,10 @@ class CrmPart(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class DrillSetup:
-    """``promote_source``: opens the copy of a managed database for writes; None for other systems."""
+    """``promote_source``: opens the copy of a managed database for writes; None for other systems.
+
+    ``not_checked``: the limits that follow from the settings, as sentences.
+    """
 
     stores: Mapping[str, ObservedStore]
     keyring: Keyring
@@ -57,3 +60,4 @@ class DrillSetup:
     application: ApplicationCheck
     crm: CrmPart | None = None
     promote_source: Callable[[Copy], Awaitable[Promotion]] | None = None
+    not_checked: tuple[str, ...] = ()

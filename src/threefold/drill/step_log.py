@@ -19,10 +19,11 @@ TITLES: Final = {
     "integrity": "Check the data",
     "application": "Let the application log in, read and write",
     "contact-centre": "Check the contact centre's plan",
+    "new-machine": "Check what a new machine would lack",
     "objectives": "Compare the results with the objectives",
     "clean-up": "Clean up",
 }
-_MARKS: Final = {True: "passed", False: "not passed", None: "open"}
+_MARKS: Final = {True: "passed", False: "not passed", None: "not checked"}
 
 
 @dataclass
@@ -31,6 +32,8 @@ class _Current:
     began_at: str
     began: float
     lines: list[str] = field(default_factory=list)
+    checks: list[Check] = field(default_factory=list)
+    subject_checked: bool = True
 
 
 class StepLog:
@@ -55,6 +58,11 @@ class StepLog:
         if outcome != "passed":
             self._show_failure()
 
+    def not_checked(self) -> None:
+        """The current step cannot pass, because it has not checked its subject."""
+        if self._current is not None:
+            self._current.subject_checked = False
+
     def unfinished(self, outcome: StepOutcome) -> list[Step]:
         """The current step, as if it ended now."""
         if (step := self._current) is None:
@@ -62,7 +70,10 @@ class StepLog:
         printed = "".join(f"{line}\n" for line in step.lines).encode(errors="backslashreplace")
         seconds = round(self._clock.monotonic() - step.began, 3)
         digest = sha256(printed).hexdigest()
-        return [Step(step.name, TITLES[step.name], step.began_at, seconds, outcome, printed.decode(), digest)]
+        rest = tuple(each.name for each in step.checks if not each.passed)
+        if outcome == "passed" and (not step.subject_checked or {each.passed for each in step.checks} == {None}):
+            outcome = "skipped"
+        return [Step(step.name, TITLES[step.name], step.began_at, seconds, outcome, printed.decode(), digest, rest)]
 
     def step(self, name: str, text: str, *, total: int | None = None, unit: str = "bytes") -> None:
         self.record(text)
@@ -73,6 +84,8 @@ class StepLog:
         self._shown.note(text)
 
     def checked(self, *checks: Check) -> None:
+        if self._current is not None:
+            self._current.checks += checks
         for each in checks:
             self.note(f"{_MARKS[each.passed]}: {each.name}: {each.detail}")
 

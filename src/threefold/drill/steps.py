@@ -9,10 +9,11 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from threefold.drill import application, isolation
-from threefold.drill.copy import Copy, server_options
+from threefold.drill import application, isolation, new_machine
+from threefold.drill.copy import Copy, own_settings, server_options
 from threefold.drill.criteria import missed, objectives_of
 from threefold.drill.integrity import check_integrity
+from threefold.drill.limits import general_limits, machine_limits
 from threefold.drill.preparation import Preparation, prepare
 from threefold.drill.recovery_point import recovery_point
 from threefold.drill.result import Check, DrillResult, Estimate, Phase
@@ -30,7 +31,7 @@ _PHASES: Final = {
     "wal": "Fetch the log",
     "replay": "Replay, start and promote",
     "promote": "Promote the managed database's copy",
-    "application": "The application logs in, reads and writes",
+    "application": "Log in, read and write",
 }
 _MANAGED: Final = "the database is a copy of a managed one, and the stores do not show how far behind it was"
 _NO_CHECK: Final = Check("The application itself", None, "no check is set up; add `command` or `url` to [[drill.plan]]")
@@ -48,7 +49,8 @@ class Steps:
         on_begin: Callable[[], None],
         announce: Callable[[Estimate], None],
     ) -> None:
-        self.result = setup.terms.applied_to(result)
+        limits = (*general_limits(setup.application, has_crm=setup.crm is not None), *setup.not_checked)
+        self.result = setup.terms.applied_to(replace(result, not_checked=limits))
         self.current = "estimate"
         self.recovered: RecoveryResult | None = None
         self.has_room = asyncio.Event()
@@ -66,6 +68,7 @@ class Steps:
         if recovered.server is None or recovered.promoted is None or recovered.plan is None:
             raise Unavailable("the recovery has not started the copy")
         with self._step("isolation"):
+            rules = new_machine.AccessRules.of(recovered.into)
             copy = await self._isolate(recovered, recovered.server)
         with self._step("recovery-point"):
             start = replace(prepared.start, doubt=_MANAGED) if self._setup.promote_source else prepared.start
@@ -75,6 +78,8 @@ class Steps:
             self._log.note(f"the log ended at {point.confirmed_end}; the copy has replayed it to {point.replayed_to}")
             for note in point.notes:
                 self._log.note(note)
+            if point.lost_count is None:
+                self._log.not_checked()
         with self._step("integrity"):
             self._add(integrity=await check_integrity(copy, self._log))
             self._require(
@@ -87,9 +92,11 @@ class Steps:
         if crm is not None:
             with self._step("contact-centre"):
                 await self._check_contact_centre(copy, crm)
+        with self._step("new-machine"):
+            await self._check_needs(copy, rules, prepared, recovered)
         with self._step("objectives"):
             for each in objectives_of(self.result):
-                self._log.note(f"{each.name}: {each.result}; objective: {each.target}")
+                self._log.checked(Check(each.name, each.met, f"{each.result}; objective: {each.target}"))
             if reasons := missed(self.result):
                 raise ThreefoldError(reasons[0], hint="see the phases and the lost commits in part 5 of the report")
 
@@ -123,6 +130,7 @@ class Steps:
         setup = self._setup
         if closed := Server(prepared.binaries, setup.workspace.data, 0).why_unreachable():
             raise BadInput(f"PostgreSQL's user cannot reach the copy: {closed}", hint=WORK_DIR_HINT)
+        settings = own_settings(prepared.record, prepared.binaries.major)
         recovered = await recover(
             stores=setup.stores,
             keyring=setup.keyring,
@@ -130,11 +138,13 @@ class Steps:
             progress=_WithoutAdvice(self._log),
             target=Latest(),
             into=setup.workspace.data,
-            start=server_options(setup.workspace, setup.sandbox, prepared.binaries),
+            start=server_options(setup.workspace, setup.sandbox, prepared.binaries, settings),
             drill=True,
         )
         for name, seconds in recovered.seconds.items():
             self._add_phase(name, seconds)
+        isolated = {each.sentence for each in (*recovered.connections.disabled, *recovered.connections.named)}
+        self._add(recovery_notes=tuple(each for each in recovered.notes if each not in isolated))
         return recovered
 
     async def _isolate(self, recovered: RecoveryResult, server: Server) -> Copy:
@@ -155,18 +165,21 @@ class Steps:
         if setup.promote_source is not None:
             await self._promote_source(copy)
         if wanted.url:  # first, because the other checks change passwords
+            self._log.note(f"URL: {setup.terms.url}")
             self._used(await application.check_url(copy, wanted, clock, self._log.note))
         if crm is not None:
             self._used(*await crm.check_application(copy, self._log.record))
         elif setup.crm is not None:
             self._used(Check("The CRM", None, f"its database {setup.crm.database} is not on the protected server"))
         if wanted.command:
+            self._log.note(f"command: {setup.terms.command}")
             check = await application.check_command(copy, wanted, setup.sandbox, clock, self._log.record)
             self._used(check, hint=wanted.command_hint(setup.sandbox))
-            if check.passed is None:
-                self._used(await application.check_owner(copy, wanted, clock))
-        if not (crm or wanted.command or wanted.url):
-            self._used(await application.check_owner(copy, wanted, clock), _NO_CHECK)
+        if not any(each.passed for each in self.result.application):
+            self._log.not_checked()
+            self._used(await application.check_owner(copy, wanted, clock, self.result.integrity.tables))
+            if not wanted.command:
+                self._used(_NO_CHECK)
         self._add_phase("application", sum(each.seconds or 0.0 for each in self.result.application))
         self._add(recovery_seconds=round(sum(each.seconds for each in self.result.phases), 3))
 
@@ -196,6 +209,19 @@ class Steps:
         self._add(contact_centre=checks)
         self._log.checked(*checks)
 
+    async def _check_needs(
+        self, copy: Copy, rules: new_machine.AccessRules, prepared: Preparation, recovered: RecoveryResult
+    ) -> None:
+        record, own = prepared.record, own_settings(prepared.record, prepared.binaries.major)
+        disabled = [each.name for each in recovered.connections.disabled]
+        needs = await new_machine.inspect_needs(copy, rules, record, disabled)
+        replaced = [name for name, value in own.items() if record.value(name) not in {None, value}]
+        checks = new_machine.new_machine_checks(needs)
+        self._add(new_machine=checks, not_checked=(*self.result.not_checked, *machine_limits(needs, replaced)))
+        for note in self.result.recovery_notes:
+            self._log.note(f"the recovery reported: {note}")
+        self._require(checks, new_machine.HINT)
+
     @contextmanager
     def _step(self, name: str) -> Iterator[None]:
         self.current = name
@@ -217,7 +243,7 @@ class Steps:
 
 
 class _WithoutAdvice:
-    """The progress of the recovery. Its notes advise the operator of a lasting server, so they go only to the log."""
+    """The progress of the recovery. Its notes are shown later, without those about enabling connections again."""
 
     def __init__(self, log: StepLog) -> None:
         self.step = log.step

@@ -6,6 +6,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from threefold.drill.criteria import CRITERIA
 from threefold.drill.reports.summary import Link, Summary
 from threefold.drill.reports.wording import UNKNOWN, moment, money, number, seconds, trend
 from threefold.drill.result import Check, DrillResult, Write
@@ -69,6 +70,8 @@ def _result(result: DrillResult) -> Iterator[Block]:
         ("Recovery time", seconds(result.recovery_seconds) + (f" (objective: at most {seconds(rto)})" if rto else "")),
         ("Lost writes", number(point.lost_count if point else None)),
         ("Deviations", str(len(result.deviations))),
+        ("Steps not checked", _bullets([step.title for step in result.steps if step.outcome == "skipped"])),
+        ("Limits of this drill", _bullets(result.not_checked)),
     )
 
 
@@ -100,13 +103,17 @@ def _criteria(result: DrillResult) -> Iterator[Block]:
         ("Recovery time (RTO)", "not set" if criteria.rto_seconds is None else seconds(criteria.rto_seconds)),
         ("Recovery point (RPO)", "not set" if criteria.rpo_seconds is None else seconds(criteria.rpo_seconds)),
         ("Objectives from", criteria.source),
-        ("Criteria", _bullets(criteria.checks)),
+        ("Application's command", _shortened(criteria.command)),
+        ("Test instance", criteria.url),
     )
+    verdicts = {step.name: step.verdict for step in result.steps}
+    rows = [(each, verdicts.get(CRITERIA.get(each, ""), "not checked")) for each in criteria.checks]
+    yield from _table(("Criterion", "Result of its step"), rows)
 
 
 def _steps(result: DrillResult) -> Iterator[Block]:
     rows = [
-        (moment(step.began_at, "%H:%M:%S"), step.title, seconds(step.seconds), step.outcome, step.sha256)
+        (moment(step.began_at, "%H:%M:%S"), step.title, seconds(step.seconds), step.verdict, step.sha256)
         for step in result.steps
     ]
     yield from _table(("Began (UTC)", "Step", "Duration", "Outcome", "SHA-256 of its output"), rows)
@@ -149,6 +156,10 @@ def _integrity(result: DrillResult) -> Iterator[Block]:
     yield from _checks(integrity.checks)
     yield Subheading("Application")
     yield from _checks(result.application, "No application check was run.")
+    yield Subheading("On a new machine")
+    yield from _checks(result.new_machine)
+    if result.recovery_notes:
+        yield _facts(("The recovery reported", _bullets(result.recovery_notes)))
     if violated := [each for each in integrity.foreign_keys if each.orphans]:
         yield Subheading("Foreign keys with rows that lack their parent")
         mark = {True: "", False: " (NOT VALID)"}

@@ -38,6 +38,12 @@ def money(amount: float, currency: str) -> str:
     return f"less than 0.01 {currency}" if 0 < amount < 0.005 else f"{amount:,.2f} {currency}"
 
 
+def reservation(summary: Summary) -> str:
+    """Follows "passed": the deviations include all that could not be checked."""
+    count = summary.deviations if summary.outcome == "passed" else 0
+    return f", with {count} deviation{'s' * (count > 1)}" if count else ""
+
+
 def trend(recovery_seconds: float | None, earlier: Sequence[Summary]) -> str:
     """Compares a recovery time with that of the newest passed drill in ``earlier``. Empty if either is unknown."""
     before = next((each for each in reversed(earlier) if each.outcome == "passed"), None)

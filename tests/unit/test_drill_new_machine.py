@@ -1,0 +1,83 @@
+"""What a drill says about a new machine, and about the checks that it has not made."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from threefold.drill.application import ApplicationCheck, without_credentials
+from threefold.drill.limits import general_limits
+from threefold.drill.new_machine import AccessRules, Needs, new_machine_checks
+from threefold.drill.result import Check
+from threefold.drill.step_log import StepLog
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.progress import NoProgress
+
+ONLY_TLS = AccessRules(("local all all peer", "hostssl all all all md5", "hostnossl all all all reject"))
+OWN_KEY = {"ssl_key_file": "/etc/shop/server.key"}
+
+
+def test_included_access_rules_are_followed_until_they_leave_the_folder(tmp_path: Path) -> None:
+    data = tmp_path / "data"
+    (data / "rules").mkdir(parents=True)
+    for name in ("the admins", "linked", "maps", "unused"):
+        (tmp_path / name).touch()
+    (data / "link").symlink_to(tmp_path / "linked")
+    (data / "pg_hba.conf").write_text(f"include_dir rules\ninclude pg_hba.conf\n# include {tmp_path}/unused\n")
+    (data / "rules/a.conf").write_text('hostssl @../link ada,@"../../the admins" \\\n all md5\ninclude_if_exists /no')
+    (data / "pg_ident.conf").write_text(f"include {tmp_path}/maps\nmap ada@{tmp_path}/unused ada\n")
+    rules = AccessRules.of(data)
+    assert (sorted(Path(each).name for each in rules.outside), rules.need_tls) == (["link", "maps", "the admins"], True)
+
+
+@pytest.mark.parametrize(
+    ("facts", "results"),
+    [
+        ({}, [True, True]),
+        ({"configuration_outside": ["/srv/wal"]}, [False, True]),
+        ({"rules": AccessRules(outside=("/etc/admins",)), "elsewhere": True}, [None, True]),
+        ({"tls_outside": {}, "rules": ONLY_TLS}, [True, True, True]),
+        ({"tls_outside": OWN_KEY}, [True, None, True]),
+        ({"tls_outside": OWN_KEY, "rules": ONLY_TLS}, [True, False, True]),
+        ({"tls_outside": OWN_KEY, "rules": ONLY_TLS, "elsewhere": True}, [True, None, True]),
+        ({"tls_outside": {"ssl_key_file": "/etc/ssl/private/ssl-cert-snakeoil.key"}, "rules": ONLY_TLS}, [True, True]),
+        ({"had_tls": True}, [True, None, True]),
+        ({"had_tls": True, "rules": ONLY_TLS}, [True, False, True]),
+        ({"had_tls": True, "rules": ONLY_TLS, "key_has_passphrase": True}, [True, None, True]),
+        ({"libraries_outside": ["/opt/shop/prices.so"]}, [True, None]),
+        ({"libraries_not_loaded": ["pgaudit"]}, [True, None]),
+        ({"extensions_missing": ["postgis"]}, [True, False]),
+    ],
+)
+def test_the_drill_fails_where_a_new_machine_would(facts: dict, results: list[bool | None]) -> None:
+    assert [each.passed for each in new_machine_checks(replace(Needs(AccessRules()), **facts))] == results
+
+
+@pytest.mark.parametrize(
+    ("results", "verdict"),
+    [((), "passed"), ((True, None), "passed in part"), ((True, False), "passed in part"), ((None,), "not checked")],
+)
+def test_a_step_passes_only_as_far_as_its_checks(results: tuple[bool | None, ...], verdict: str) -> None:
+    log = StepLog(NoProgress(), SystemClock(), lambda: None)
+    log.begin("isolation")
+    log.checked(*(Check("A check", each) for each in results))
+    log.end("passed")
+    assert log.steps[0].verdict == verdict
+
+
+def test_the_report_says_that_a_command_may_have_read_productions_files() -> None:
+    plain, with_command = (
+        next(general_limits(ApplicationCheck("shop", command=command), has_crm=False)) for command in (None, "true")
+    )
+    assert "Files outside the database" in plain
+    assert with_command == f"{plain} The command may have read production's files."
+
+
+def test_the_report_names_a_command_without_its_credentials() -> None:
+    command = "API_KEY='a b' ./check --password c --url https://u:d@shop/test?token=e&page=1 -H 'Bearer f'"
+    assert without_credentials(command) == (
+        "API_KEY=[hidden] ./check --password [hidden] --url https://[hidden]@shop/test?token=[hidden]&page=1 "
+        "-H 'Bearer [hidden]'"
+    )
