@@ -1,8 +1,8 @@
 """The body of an alert in the format of its receiver. Pure.
 
 A workflow of Microsoft Teams accepts any JSON with status 202, and shows only the Adaptive Cards in `attachments`.
-Discord needs `content`. Both get these in addition to the usual fields, which a workflow of the user may read. Google Chat
-rejects a body with a field that it does not know.
+Discord needs `content`. Both also get the usual fields, which a workflow of the user may read. Google Chat rejects a
+body with a field that it does not know.
 """
 
 from __future__ import annotations
