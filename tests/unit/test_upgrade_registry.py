@@ -6,6 +6,7 @@ import asyncio
 import itertools
 import os
 import socket
+import subprocess
 from dataclasses import replace
 from datetime import timedelta
 from typing import Any
@@ -24,7 +25,7 @@ from threefold.protect.succession import part_for_successor
 from threefold.quorum.upgrade_notice import KEY, Successor, UpgradeNotice, read_notice, write_notice
 from threefold.stores.memory import MemoryStore
 from threefold.stores.store import Unknown
-from threefold.upgrade import liveness, registry
+from threefold.upgrade import liveness, registration, registry
 from threefold.upgrade.registration import register
 from threefold.upgrade.registry import Registry
 
@@ -95,9 +96,10 @@ async def test_a_process_is_not_forgotten_while_its_beacon_changes(
 ) -> None:
     monkeypatch.setattr(liveness, "_POLL_S", 0.01)
     monkeypatch.setattr(liveness, "_WATCHED_PERIODS", 0.1)
+    monkeypatch.setattr(registration, "_runs", lambda _: False)  # as in another container with the same host name
     await register(role, system.stores, KEYRING, CLOCK)
     host = socket.gethostname()
-    system.older(role)  # of a lost site
+    system.older(role, days=1)  # of a lost site
 
     async def beat() -> None:
         for number in itertools.count():
@@ -115,8 +117,37 @@ async def test_a_process_is_not_forgotten_while_its_beacon_changes(
     assert await system.registry().processes() == []
 
 
+@pytest.mark.parametrize("role", sorted(traffic.PERMANENT_VERBS))
+async def test_a_service_of_this_host_is_forgotten_only_after_its_end(
+    system: _System, monkeypatch: pytest.MonkeyPatch, role: str
+) -> None:
+    service, name = subprocess.Popen(["cat"], stdin=subprocess.PIPE), f"{role}@{socket.gethostname()}"
+    with service:
+        with monkeypatch.context() as patched:
+            process = psutil.Process(service.pid)
+            patched.setattr(psutil, "Process", lambda: process)
+            await register(role, system.stores, KEYRING, CLOCK)
+        with pytest.raises(Refused, match="it is running"):
+            await system.registry().forget(name)
+        assert [each.running for each in await system.registry().processes(watch=True)] == [True]
+        service.kill()
+        os.waitid(os.P_PID, service.pid, os.WEXITED | os.WNOWAIT)  # it stays a zombie
+        await system.registry().forget(name)
+
+
+async def test_a_service_that_may_run_on_another_host_is_forgotten_only_by_force(system: _System) -> None:
+    system.older("crm")
+    system.older("commands")
+    with pytest.raises(Refused, match="may still be running") as refused:
+        await system.registry().forget("crm@h")
+    assert "on h, or here in 15 min; if that host is lost, add --force" in refused.value.hint
+    await system.registry().forget("crm@h", force=True)
+    await system.registry().forget("commands@h")
+    assert await system.registry().processes() == []
+
+
 async def test_a_sentinel_is_recognised_by_the_name_of_its_host(system: _System) -> None:
-    system.older("sentinel")
+    system.older("sentinel", days=1)
     await register("sentinel", system.stores, KEYRING, CLOCK)
     system.put(DocumentFormat("beacon", marked=True), "beacons/sentinel-h", {"beat": 1})
     forgetting = asyncio.create_task(system.registry().forget("sentinel@h"))

@@ -1,4 +1,4 @@
-"""Finds the known processes that visibly run: their beacon changes while it is watched. No clocks are compared.
+"""Finds the known processes that visibly run: this host has the process, or its beacon changes while it is watched.
 
 The leader's and an agent's beacon name the host and the process id. A sentinel's beacon has only the sentinel's name,
 by default that of its host. Sentinels with other names are recognised if as many run as are registered. The other
@@ -22,7 +22,7 @@ from threefold.stores.beacons import decode_copies, list_beacons
 from threefold.stores.fan_out import answers_before_deadline
 from threefold.stores.store import ObjectStore
 from threefold.upgrade.processes import KnownProcess
-from threefold.upgrade.registration import pid_of
+from threefold.upgrade.registration import pid_of, runs_here
 
 _BEACON: Final = DocumentFormat("beacon")
 _PREFIXES: Final = {"protect": beacon.LEADER, "standby": agent_beacon.PREFIX, "sentinel": monitor_report.PREFIX}
@@ -48,7 +48,8 @@ class Liveness:
 
     async def running(self, processes: Sequence[KnownProcess]) -> set[KnownProcess]:
         """Those of ``processes`` that run. Takes up to five seconds if one of them has a beacon that stays the same."""
-        roles = {each.role for each in processes} & _PREFIXES.keys()
+        running = {each for each in processes if runs_here(each)}
+        roles = {each.role for each in processes if each not in running} & _PREFIXES.keys()
         listed = await list_beacons(self._stores, "") if roles else []
         found = await asyncio.gather(
             *(
@@ -58,7 +59,7 @@ class Liveness:
                 if key.startswith(_PREFIXES[role]) and not key.startswith(f"{monitor_report.PREFIX}agent-")
             )
         )
-        running = {each for _, writers in filter(None, found) for each in writers}
+        running.update(each for _, writers in filter(None, found) for each in writers)
         if sum(role == "sentinel" for role, _ in filter(None, found)) >= len(self._sentinels):
             running.update(self._sentinels)
         return running & set(processes)

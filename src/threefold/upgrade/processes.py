@@ -18,7 +18,7 @@ class KnownProcess:
     """A process that registered, or one of an earlier build: that has no ``version`` and no ``features``.
 
     ``role``: its verb. ``keys``: the beacons that show it. ``seen``: when it last wrote, ISO 8601; "": unknown.
-    ``running``: its beacon was seen to change (liveness.py).
+    ``running``: it was seen to run (liveness.py).
     """
 
     name: str

@@ -97,6 +97,18 @@ def pid_of(service: KnownProcess) -> str:
     return service.keys[0].rsplit("-", 2)[1]
 
 
+def runs_here(service: KnownProcess) -> bool | None:
+    """Whether a registered service of this host runs. None for any other process."""
+    if not is_service(service) or service.host != socket.gethostname():
+        return None
+    return _runs("-".join(service.keys[0].rsplit("-", 2)[1:]))
+
+
+def is_service(process: KnownProcess) -> bool:
+    """Whether the process repeats its registration while it runs."""
+    return bool(process.version) and process.role != COMMANDS
+
+
 async def _keep_registered(role: str, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> None:
     """Repeat the registration: a store may have been replaced, or an operator may have removed it by mistake."""
     while True:
@@ -114,7 +126,8 @@ def _run_id(process: psutil.Process) -> str:
 
 def _runs(run_id: str) -> bool:
     try:
-        return _run_id(psutil.Process(int(run_id.partition("-")[0]))) == run_id
+        process = psutil.Process(int(run_id.partition("-")[0]))
+        return _run_id(process) == run_id and process.status() != psutil.STATUS_ZOMBIE
     except psutil.NoSuchProcess:
         return False
     except (psutil.Error, ValueError):

@@ -15,6 +15,7 @@ that it does not know.
 from __future__ import annotations
 
 import asyncio
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from datetime import datetime, timedelta
@@ -41,6 +42,7 @@ from threefold.upgrade.processes import COMMANDS, EARLIER_BUILDS, LEADER, KnownP
 _BEACON: Final = DocumentFormat("beacon")
 _TIMEOUT_S: Final = 5.0
 _SERVICE_SILENCE: Final = timedelta(seconds=1800)  # a service saves its request counts every ten minutes
+_REGISTRATION_SILENCE: Final = timedelta(minutes=15)  # a service registers every ten minutes
 _COMMAND_SILENCE: Final = timedelta(days=35)  # longer than the period of a monthly job
 _FIRST_REVIEW_S: Final = 3600.0
 _REVIEW_INTERVAL_S: Final = 24 * 3600.0
@@ -72,8 +74,11 @@ class Registry:
             return error.message
         return why_held_back((each for each in found if not (takes_over and each.name == LEADER)), feature)
 
-    async def forget(self, name: str) -> list[str]:
-        """Remove a retired process. Returns the stores that still show it. Raises NotFound, Refused, Unavailable."""
+    async def forget(self, name: str, *, force: bool = False) -> list[str]:
+        """Remove a retired process. Returns the stores that still show it. Raises NotFound, Refused, Unavailable.
+
+        ``force``: without checking whether it runs.
+        """
         found = await self._all()
         named = [each for each in found if each.name == name]
         keys = [key for each in named for key in each.keys]
@@ -84,8 +89,8 @@ class Registry:
                 "cannot remove the leader: other DRaaS servers and agents need its beacon",
                 hint="start this version's `threefold protect` in its place",
             )
-        if name != EARLIER_BUILDS and await Liveness(self._stores, self._keyring, self._clock, found).running(named):
-            raise Refused(f"cannot remove {name}: it is running", hint="stop it first, or restart it with this version")
+        if name != EARLIER_BUILDS and not force:
+            await self._require_stopped(named, found)
         if name == EARLIER_BUILDS:
             done = set(self._stores).intersection(*await asyncio.gather(*map(self._clear_counts, keys)))
         else:
@@ -93,6 +98,21 @@ class Registry:
         if len(done) < QUORUM:
             raise Unavailable(f"fewer than two stores removed {name}", hint="see `threefold store status`")
         return [] if name == EARLIER_BUILDS else sorted(self._stores.keys() - done)
+
+    async def _require_stopped(self, named: Sequence[KnownProcess], found: Sequence[KnownProcess]) -> None:
+        """Raises Refused if one of the processes of a name runs, or may run on another host."""
+        name = named[0].name
+        if await Liveness(self._stores, self._keyring, self._clock, found).running(named):
+            raise Refused(f"cannot remove {name}: it is running", hint="stop it first, or restart it with this version")
+        elsewhere = [each for each in named if registration.is_service(each) and registration.runs_here(each) is None]
+        age = min((self._age(each.seen) for each in elsewhere), default=_REGISTRATION_SILENCE)
+        if age < _REGISTRATION_SILENCE:
+            minutes = math.ceil((_REGISTRATION_SILENCE - age) / timedelta(minutes=1))
+            raise Refused(
+                f"cannot remove {name}: it has registered recently, and may still be running",
+                hint=f"stop it, then run this on {named[0].host}, or here in {minutes} min; if that host is lost, "
+                "add --force",
+            )
 
     async def review(self, report: Report) -> None:
         """Each day, delete expired registrations and warn of features that are held back. Runs until cancelled."""
