@@ -165,6 +165,8 @@ def test_up_starts_and_stops_all_processes(place: Path) -> None:
     """Also opens the wrapped master key with the passphrase after the master key was erased."""
     made = last_line(threefold("init", "crm", "--json", cwd=place))
     home = place / "crm"
+    for empty in ("run", "log"):  # as after a copy that skips empty folders
+        (home / empty).rmdir()
     up = subprocess.Popen(
         [sys.executable, "-m", "threefold", "up", str(home), "--json"], stdout=subprocess.PIPE, text=True
     )
@@ -181,6 +183,12 @@ def test_up_starts_and_stops_all_processes(place: Path) -> None:
         second = threefold("up", str(home))
         assert second.returncode == 3
         assert "is already running" in second.stderr
+
+        (home / "run").rename(place / "run")
+        within = time.monotonic() + 60
+        while len(list(home.glob("run/*.pid"))) < 9:
+            assert time.monotonic() < within
+            time.sleep(0.1)
 
         _lose_stores(Home.at(home), "S3")
         _lose_stores(Home.at(home), "S1", "S2", "S3")

@@ -77,6 +77,22 @@ def test_problems_with_secrets_and_folders_are_reported_together(home: Home) -> 
         assert part in texts
 
 
+def test_a_missing_wrapped_key_and_a_dangling_link_are_reported_before_the_start(home: Home) -> None:
+    (home.folder / "keys/master.wrapped").unlink()
+    (home.folder / "run").rmdir()
+    (home.folder / "run").symlink_to("elsewhere/run")
+    link, key = obstacles(home)
+    assert ("run cannot be written" in link.text, "master.wrapped" in key.text) == (True, True)
+
+
+def test_an_empty_folder_of_a_store_is_a_lost_disk(home: Home) -> None:
+    home.storage("S2").rename(home.folder / "lost")
+    home.storage("S2").mkdir()
+    with pytest.raises(BadInput, match="S2 is missing or empty"):
+        Home.at(home.folder)
+    assert obstacles(Home.at(home.folder, new_store="S2"), new_store="S2") == []
+
+
 def test_duplicate_and_invalid_addresses_are_reported() -> None:
     found = port_obstacles([Listener("S1", "127.0.0.1:9101", "a"), Listener("the CRM", "127.0.0.1:9101", "b")])
     assert [each.text for each in found] == ["S1 and the CRM have the same address, 127.0.0.1:9101"]

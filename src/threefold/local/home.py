@@ -53,9 +53,9 @@ class Home:
         if new_store is not None and new_store not in names:
             raise BadInput(f"there is no store {new_store}", hint=f"the settings name {', '.join(names)}")
         for store in home.settings.store:
-            if store.endpoint is None or (store.name != new_store and not home.storage(store.name).is_dir()):
+            if store.endpoint is None or (store.name != new_store and not home.has_storage(store.name)):
                 raise BadInput(
-                    f"`threefold up` cannot run store {store.name}: {home.storage(store.name)} is missing",
+                    f"`threefold up` cannot run store {store.name}: {home.storage(store.name)} is missing or empty",
                     hint=f"if it lost its disk, `threefold up {shlex.quote(str(folder))} --new-store {store.name}` "
                     "creates it again and fills it; for stores elsewhere use `threefold protect` instead of `up`",
                 )
@@ -80,6 +80,15 @@ class Home:
 
     def storage(self, name: str) -> Path:
         return self.folder / "storage" / name
+
+    def has_storage(self, name: str) -> bool:
+        """False for an empty folder too, such as the mount point of a lost disk."""
+        try:
+            return any(self.storage(name).iterdir())
+        except PermissionError:
+            return True  # survey.py reports the permissions
+        except OSError:
+            return False
 
     def secret(self, name: str) -> str:
         """The content of a file in secrets/."""
@@ -112,14 +121,17 @@ class Home:
     # --- processes ---
 
     def log_file(self, name: str) -> Path:
+        """Creates the folder if it is missing."""
+        (self.folder / "log").mkdir(exist_ok=True)
         return self.folder / "log" / f"{name}.log"
 
     def pid_file(self, name: str) -> Path:
         return self.folder / "run" / f"{name}.pid"
 
     def note_process(self, name: str, pid: int) -> None:
-        """Write the process id to run/, for users and scripts. Threefold itself does not depend on it."""
+        """Write the process id to run/, for users, scripts and `threefold down`."""
         file = self.pid_file(name)
+        file.parent.mkdir(exist_ok=True)
         draft = file.with_suffix(".new")
         draft.write_text(f"{pid}\n")
         draft.replace(file)  # atomic: a reader finds the old id or the new one

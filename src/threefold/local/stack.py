@@ -104,7 +104,7 @@ class Stack:
     async def _start_store_again(self, store: Store) -> Child:
         """Raises BadInput if the data is gone: the server would create an empty folder, which would hide the loss."""
         folder = self.home.storage(store.name)
-        if not folder.is_dir() or not any(folder.iterdir()):
+        if not self.home.has_storage(store.name):
             up = f"threefold up {shlex.quote(str(self.home.folder))} --new-store {store.name}"
             raise BadInput(f"{folder} is missing or empty", hint=f"stop `threefold up`, then: {up}")
         try:
@@ -324,6 +324,7 @@ class Stack:
                     return f"{name} ended with code {task.result()}: {self.children[name].last_line}"
                 if self.primary.pid is None:
                     return f"PostgreSQL ended: {self.primary.server.log_tail()}"
+                self._restore_pid_files()
         finally:
             for task in watched:
                 task.cancel()
@@ -370,6 +371,14 @@ class Stack:
     def _note(self, name: str, pid: int) -> None:
         self._noted.add(name)
         self.home.note_process(name, pid)
+
+    def _restore_pid_files(self) -> None:
+        """Write the files in run/ that were deleted: if this process is killed, its watcher needs them."""
+        running = {name: child.pid for name, child in self.children.items() if child.running}
+        for name, pid in {**running, PRIMARY: self.primary.pid}.items():
+            with suppress(OSError):  # no reason to stop the servers
+                if pid is not None and not self.home.pid_file(name).exists():
+                    self._note(name, pid)
 
     def _refuse_if_running(self) -> None:
         # After a reboot, an old id may belong to this command, its shell or its watcher, which all name the folder.

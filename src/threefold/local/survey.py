@@ -72,7 +72,7 @@ def _folders(home: Home, new_store: str | None) -> Iterator[Obstacle]:
     needed += [home.settings.path(home.settings.crm.erasures).parent] if home.settings.crm else []
     for folder in needed:
         # A missing folder will be created, so the nearest existing parent has to be writable.
-        place = next(each for each in (folder, *folder.parents) if each.exists())
+        place = next(each for each in (folder, *folder.parents) if os.path.lexists(each))
         if not place.is_dir() or not os.access(place, os.W_OK | os.X_OK):
             yield Obstacle(
                 f"{place} cannot be written", f"check the owner and the permissions: ls -ld {_quoted(place)}"
@@ -84,7 +84,7 @@ def _files(home: Home) -> Iterator[Obstacle]:
     references = [each for store in settings.store for each in (store.access_key_id, store.secret_access_key)]
     references += [settings.system.password, settings.crm.password if settings.crm else None]
     references.append(settings.records_token if RECORDS in records_commands(settings) else None)
-    references.append(f"file:secrets/{SUPERUSER}.password")
+    references += [f"file:secrets/{SUPERUSER}.password", settings.keys.wrapped]
     if not any(os.environ.get(name) for name in ("THREEFOLD_PASSPHRASE", "THREEFOLD_SHARE_FILES")):
         references.append(settings.keys.master)
     for reference in dict.fromkeys(filter(None, references)):
