@@ -10,7 +10,8 @@ from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.protect.log_init import open_or_create_log
 from threefold.quorum import object_keys
-from threefold.quorum.history import encode_start
+from threefold.quorum.history import Span, encode_start
+from threefold.quorum.log_walk import IncompleteStore
 from threefold.quorum.membership import INITIAL_MEMBERSHIP, Membership
 from threefold.quorum.objects import Codec, Header, ObjectKind
 from threefold.quorum.recovery_reader import read_extent
@@ -59,6 +60,20 @@ async def test_the_partial_log_ends_before_the_damage(
     partial = await read_partial_log(stores, keyring, CLOCK, [], lambda _: None)
     assert partial is not None
     assert partial.end == BEGIN + 100 * (DAMAGED_SLOT - 1)
+
+
+async def test_a_gap_on_the_only_store_that_is_read_is_not_reported_as_damage() -> None:
+    keyring = Keyring(OLD)
+    stores = _stores(keyring, INITIAL_MEMBERSHIP, ("S4",))
+    end = Lsn(BEGIN + 500)
+    start = Header(ObjectKind.START, 2, 0, WRITER, 1, end, end)
+    history = encode_start((Span(1, 5, 1, Lsn(BEGIN), end),), b"")
+    stores["S4"].objects[object_keys.epoch_key(2)] = b'{"writer": "w"}'
+    stores["S4"].objects[object_keys.slot_key(2, 0)] = Codec(keyring, 7).encode(start, history).body
+    del stores["S4"].objects[object_keys.slot_key(1, DAMAGED_SLOT)]
+    with pytest.raises(IncompleteStore, match="S4 does not have the whole log") as error:
+        await read_extent(stores, keyring, CLOCK)
+    assert "threefold store repair S4" in error.value.hint
 
 
 class _StoreWithoutLists(MemoryStore):

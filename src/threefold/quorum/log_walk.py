@@ -101,6 +101,10 @@ def check_membership(scope: Scope, head: SlotView) -> None:
             raise MembershipChangedError(found)
 
 
+class IncompleteStore(Damaged):
+    """The only store that is read lacks a part of the log. Other stores may have it."""
+
+
 class _TrimmedError(Exception):
     """A required slot has no undamaged entry. Usually it was put into a newer segment and trimmed during the walk.
 
@@ -178,13 +182,14 @@ def walk(
             _cache_settled(scope, segment, path)
             return _log_state(history, head, segment, path, scope.decisive)
         unexplained = unexplained + 1 if again == segment else 0
+        error = Damaged(damage, hint=DAMAGED_LOG_HINT) if damage else None
         if missing and scope.thorough and unexplained >= _MAX_SEGMENT_CHECKS:
-            damage = f"{missing} is required, and missing on all stores that answer"
+            error = _missing_error(scope, missing)
         if again == segment:
-            if damage and up_to_damage:
-                return _cut(history, start, segment, path, damage)
-            if damage:
-                raise Damaged(damage, hint=DAMAGED_LOG_HINT)
+            if error and up_to_damage:
+                return _cut(history, start, segment, path, error.message)
+            if error:
+                raise error
             yield Pause(RETRY_PAUSE_S)
         segment = again
 
@@ -207,13 +212,22 @@ def walk_earlier(scope: Scope, part: EarlierPart) -> Procedure[LogState]:
             if trimmed.damage and again == segment:
                 raise Damaged(trimmed.damage, hint=DAMAGED_LOG_HINT) from None
             if scope.thorough and missing_since >= _MAX_SEGMENT_CHECKS:
-                message = f"{trimmed.missing} is required, and missing on all stores that answer"
-                raise Damaged(message, hint=DAMAGED_LOG_HINT) from None
+                raise _missing_error(scope, trimmed.missing) from None
             if again == segment:
                 yield Pause(RETRY_PAUSE_S)
             segment = again
         else:
             return LogState(part.spans, timeline, part.end, segment, tuple(path.recent), (), tuple(path.damaged))
+
+
+def _missing_error(scope: Scope, key: str) -> Damaged:
+    if scope.decisive >= QUORUM:
+        return Damaged(f"{key} is required, and missing on all stores that answer", hint=DAMAGED_LOG_HINT)
+    store = scope.stores[0]
+    return IncompleteStore(
+        f"{store} does not have the whole log: it lacks {key}, which the other stores may have",
+        hint=f"use another store, or first fill this one: threefold store repair {store}",
+    )
 
 
 def _newest(
