@@ -88,6 +88,7 @@ async def test_store_is_replaced_while_clients_commit(old_store_down: bool) -> N
             clients.times.clear()
             replaced = await result(env, "store", "replace", "S3")
             assert replaced["stores"] == ["S1", "S2", "S4"]
+            await env.done("eject", "--store", "S4", "--to", env.home / "export")
             await protecting.wait_for_output(MOVED)
             await clients.progress(100)
             assert max(took for _, took in clients.times) < PAUSE_MAX_S

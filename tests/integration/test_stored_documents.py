@@ -54,7 +54,6 @@ async def test_documents_outlive_the_released_tools_a_lost_store_and_a_replaceme
         )
         await env.protect()
         await this.run("store", "replace", "S3")
-        await env.whole()  # S4 is read alone below, and its copy of the newest entries may arrive last
         for name in ("S1", "S3"):
             env.stores[name].kill()
         async with env.parts() as parts:

@@ -17,7 +17,7 @@ from threefold.failover.switching.steps import Switches
 from threefold.kernel.errors import Damaged, Fenced, Refused, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.quorum import leader_change, object_keys, read_procedure, start, store_status, trim
+from threefold.quorum import deferred_entries, leader_change, object_keys, read_procedure, start, store_status, trim
 from threefold.quorum.appender import Appender, Encode, Encoded
 from threefold.quorum.entry_cache import EntryCache
 from threefold.quorum.history import History as Spans
@@ -127,6 +127,7 @@ class Leader(Client):
         self.epoch = 0
         self.appender: Appender | None = None
         self._found: LogState | None = None
+        self.first_deferred = ""
         self._reported = 0
         self._trimming = False
         self._trimmed: tuple[int, int] | None = None
@@ -179,6 +180,7 @@ class Leader(Client):
         resumed = yield from leader_change.resume(scope, found, first)
         self.world.note(f"{self.name} leads epoch {self.epoch} on {primary.timeline} from {int(first.header.end)}")
         self._found = found
+        self.first_deferred = deferred_entries.first_deferred_key(first.header, resumed.recent, scope.segment_bytes)
         self.membership = scope.membership
         self.appender = Appender(scope, first, resumed.recent, resumed.begin, run.limits)
         if run.plan.batches:

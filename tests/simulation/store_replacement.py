@@ -19,7 +19,7 @@ from typing import TYPE_CHECKING
 from tests.simulation.checker import Violation
 from tests.simulation.world import STORES, SimStore, run_immediately
 from threefold.kernel.errors import Refused, ThreefoldError
-from threefold.quorum import object_keys, read_procedure
+from threefold.quorum import deferred_entries, object_keys, read_procedure
 from threefold.quorum.check import entry_filter, fits_slot
 from threefold.quorum.membership import INITIAL_MEMBERSHIP, ConfiguredStores, Membership, MembershipChangedError
 from threefold.quorum.objects import SEAL_BYTES
@@ -155,7 +155,7 @@ class Operator:
         )
 
     def copy(self, leader: Leader, sources: list[SimStore], target: SimStore) -> None:
-        """Copies all objects that count, like protect/fill.py, but in one step."""
+        """Copies the objects that count, like protect/fill.py, but in one step. Deferred entries never follow."""
         codec, now = self._run.codec, self._world.now
         counts = entry_filter(leader.spans, leader.epoch, lambda: leader.appender.settled_slot)
         for source in sources:
@@ -165,6 +165,9 @@ class Operator:
                     or key.startswith(f"{object_keys.BUNDLES}/")
                     or len(target.objects.get(key, b"")) > SEAL_BYTES
                 ):
+                    continue
+                sizes = [len(each.objects.get(key, b"")) for each in sources]
+                if deferred_entries.is_deferred(key, sizes, leader.first_deferred):
                     continue
                 if key.startswith(f"{object_keys.LOG}/") and not fits_slot(codec.open(body), counts):
                     continue

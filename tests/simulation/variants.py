@@ -67,6 +67,9 @@ VARIANTS: dict[str, Variant] = {
     "fills the new store before the old three are fenced": Variant(
         store_replacement.fills_before_the_old_three_are_fenced, "replacing", known_seed=10
     ),
+    "defers entries that one remaining store lacks": Variant(
+        store_replacement.defers_entries_that_one_store_lacks, "replacing", known_seed=78
+    ),
     "seals on two of the new three": Variant(
         store_replacement.seals_on_two_of_the_new_three, "replacing", known_seed=15
     ),

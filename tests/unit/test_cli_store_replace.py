@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 from typing import Any, cast
 
 import pytest
@@ -16,6 +17,7 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
+from threefold.protect.beacon import StoreLine
 from threefold.protect.store_replacement import change_membership
 from threefold.quorum import object_keys
 from threefold.quorum.announcements import newest_announcement
@@ -112,3 +114,19 @@ async def test_without_a_quorum_the_command_fails(monkeypatch: pytest.MonkeyPatc
     stores["S1"].silent = stores["S2"].silent = True
     with pytest.raises(Unavailable):
         await _abandon(stores, monkeypatch)
+
+
+async def test_the_command_waits_until_the_new_store_is_complete(monkeypatch: pytest.MonkeyPatch) -> None:
+    stores = await _log()
+    await change_membership(stores, KEYRING, CLOCK, INITIAL_MEMBERSHIP, JOINT)
+    await change_membership(stores, KEYRING, CLOCK, JOINT, JOINT.completed())
+    states = ["joining", "behind", "voting"]
+
+    async def read_leader(*_: Any) -> SimpleNamespace:
+        return SimpleNamespace(epoch=4, beat=1, stores=[StoreLine("S4", states.pop(0), 0, 0, 0.0, 0.0, "")])
+
+    monkeypatch.setattr(store_replace, "read_leader", read_leader)
+    monkeypatch.setattr(store_replace, "_POLL_INTERVAL_S", 0.0)
+    parts = Components(*cast("Any", (None, CLOCK, stores, None, KEYRING, None, JOINT.completed(), stores)))
+    await store_replace._ReplacementMonitor(parts, NAMED, Output(True, False).progress()).wait()
+    assert states == []

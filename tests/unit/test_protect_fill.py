@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import pytest
+
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.protect.fill import fill
 from threefold.quorum import object_keys
+from threefold.quorum.builder import SettledWal
 from threefold.quorum.check import entry_filter
+from threefold.quorum.deferred_entries import first_deferred_key
 from threefold.quorum.history import Span
 from threefold.quorum.objects import Codec, Header, LogObject, ObjectKind
 from threefold.stores.memory import MemoryStore
+from threefold.stores.store import CreateResult, Unknown
 
 _KEYRING = Keyring(bytes(32))
 _CODEC = Codec(_KEYRING, 7)
@@ -38,3 +43,44 @@ async def test_valid_entries_have_priority_over_seals_and_after_the_end_only_sea
         object_keys.slot_key(1, last): _entry(1, last).body,
         object_keys.slot_key(1, last + 1): _seal(1, last + 1).body,
     }
+
+
+def _store(name: str, *objects: LogObject) -> MemoryStore:
+    store = MemoryStore(name)
+    store.objects |= {object_keys.slot_key(*each.position): each.body for each in objects}
+    return store
+
+
+async def test_a_pass_does_not_follow_the_entries_that_are_written_meanwhile() -> None:
+    sources = [_store(name, _entry(1, 1)) for name in ("S1", "S2")]
+
+    class Target(MemoryStore):
+        async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
+            for source in sources:
+                source.objects[object_keys.slot_key(1, 2)] = _entry(1, 2).body
+            return await super().create(key, body)
+
+    done = await fill(Target("S3"), sources, _KEYRING, _CODEC, lambda *_: True)
+    assert (done.complete, done.objects) == (True, 1)
+
+
+async def test_only_the_newest_entries_that_both_sources_hold_are_deferred() -> None:
+    first = _store("S1", _entry(1, 1), _entry(1, 2), _entry(1, 3), _seal(1, 4), _entry(2, 1))
+    second, joining = _store("S2", _entry(1, 1), _entry(1, 2), _entry(1, 4), _entry(2, 1)), MemoryStore("S4")
+    done = await fill(
+        joining, [first, second], _KEYRING, _CODEC, lambda *_: True, first_deferred=object_keys.slot_key(1, 2)
+    )
+    assert done.complete
+    assert joining.objects == _store("S4", _entry(1, 1), _entry(1, 3), _entry(1, 4)).objects
+
+
+@pytest.mark.parametrize(
+    ("timeline", "end", "first"), [(1, 56, (1, 1)), (1, 72, (1, 3)), (1, 64, (2, 0)), (2, 72, (2, 0))]
+)
+def test_no_entry_is_deferred_that_an_earlier_leader_could_trim(
+    timeline: int, end: int, first: tuple[int, int]
+) -> None:
+    """Segments have 64 bytes, and the entries 8 each, from LSN 48 on."""
+    recent = [SettledWal(1, Lsn(at), bytes(8), 1, slot) for slot, at in enumerate(range(48, end, 8), 1)]
+    start = Header(ObjectKind.START, 2, 0, "0a" * 16, timeline, Lsn(end), Lsn(end))
+    assert first_deferred_key(start, recent, 64) == object_keys.slot_key(*first)

@@ -19,7 +19,7 @@ from threefold.cli.words import size, span
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.progress import Progress
 from threefold.kernel.wrapped_keys import Opener
-from threefold.protect.beacon import SILENCE_S, read_leader
+from threefold.protect.beacon import SILENCE_S, LeaderStatus, StoreLine, read_leader
 from threefold.protect.fill import AHEAD
 from threefold.protect.store_replacement import change_membership, membership_in_log
 from threefold.quorum import object_keys
@@ -101,7 +101,7 @@ async def _follow(settings: Settings, named: ConfiguredStores, output: Output, o
 
 @dataclass(slots=True)
 class _ReplacementMonitor:
-    """Polls the stores and shows the progress until the new three stores vote."""
+    """Polls the stores and shows the progress until the new three stores vote and the new one is complete."""
 
     parts: Components
     named: ConfiguredStores
@@ -116,23 +116,23 @@ class _ReplacementMonitor:
         parts, polls, last_beat, beat_changed = self.parts, 0, (0, 0), self.parts.clock.monotonic()
         while True:
             membership = await _announced_membership(parts)
-            match stage(self.named, membership):
-                case "replaced":
-                    return membership
-                case "abandoned":
-                    raise Refused(
-                        f"replacing {self.named.leaving} by {self.named.joining} was abandoned",
-                        hint=f"remove {self.named.joining} from the settings; another attempt needs an empty bucket",
-                    )
+            reached = stage(self.named, membership)
+            if reached == "abandoned":
+                raise Refused(
+                    f"replacing {self.named.leaving} by {self.named.joining} was abandoned",
+                    hint=f"remove {self.named.joining} from the settings; another attempt needs an empty bucket",
+                )
             leader = await read_leader(parts.all_stores, parts.keyring)
             now = parts.clock.monotonic()
             if leader is not None and (leader.epoch, leader.beat) != last_beat:
                 last_beat, beat_changed = (leader.epoch, leader.beat), now
             line = next((each for each in leader.stores if each.name == self.named.joining), None) if leader else None
+            if reached == "replaced" and line is not None and line.state == "voting":
+                return membership
             if now - beat_changed > SILENCE_S:
                 self._note_once("no DRaaS server is running: start `threefold protect` with these settings")
-            elif line is not None:
-                self._note_once(f"{line.name} {line.reason}")
+            elif leader is not None and line is not None:
+                self._note_once(_waits_for(line, leader) if reached == "replaced" else f"{line.name} {line.reason}")
             elif leader is not None and now - beat_changed > 1 and polls > _POLLS_PER_COUNT:
                 self._note_once("the DRaaS server runs with older settings: restart `threefold protect` with these")
             if polls % _POLLS_PER_COUNT == 0:
@@ -159,6 +159,13 @@ class _ReplacementMonitor:
         if text != self.last_note:
             self.last_note = text
             self.progress.note(text)
+
+
+def _waits_for(new: StoreLine, leader: LeaderStatus) -> str:
+    """Why the new store is not complete, although it votes."""
+    if silent := [line.name for line in leader.stores if line.state == "silent"]:
+        return f"{new.name} votes, but cannot be completed without an answer from {' and '.join(silent)}"
+    return f"{new.name} votes, and is getting the newest entries of the log"
 
 
 async def _announced_membership(parts: Components) -> Membership:

@@ -32,6 +32,7 @@ from threefold.protect.stream import STATUS_PERIOD_S, Stream
 from threefold.quorum import object_keys
 from threefold.quorum.appender import Appender
 from threefold.quorum.check import entry_filter
+from threefold.quorum.deferred_entries import first_deferred_key
 from threefold.quorum.driver import Driver
 from threefold.quorum.leader_change import Resumed
 from threefold.quorum.log_writer import LogWriter
@@ -105,7 +106,9 @@ class Leader:
         self._lost: dict[str, str] = {}
         self._refused: set[str] = set()  # stores that this epoch does not try to admit again
         self._process = psutil.Process(os.getpid())
-        self._joining = self._joining_store()
+        self._joining = self._joining_store(leadership)
+        # The store that has joined, until it has the entries that were deferred.
+        self._joined = {deps.named.joining} if deps.named else set()
         self._writes = StoreWrites(deps.clock.monotonic())
         self._watch = self._primary_watch()
 
@@ -116,13 +119,13 @@ class Leader:
         sync = deps.durability.max_lag is None
         return PrimaryWatch(primary, deps, sync=sync, system_identifier=self.system_identifier)
 
-    def _joining_store(self) -> JoiningStore | None:
+    def _joining_store(self, leadership: Leadership) -> JoiningStore | None:
         """The store that joins to replace another one, if the settings ask for a replacement."""
         deps = self._deps
         after = deps.named.following(deps.membership) if deps.named else None
         if after is None:
             return None
-        joint = deps.membership if deps.membership.is_joint else after
+        joint, scope = deps.membership if deps.membership.is_joint else after, leadership.scope
         return JoiningStore(
             name=joint.joining,
             target=deps.all_stores[joint.joining],
@@ -131,9 +134,10 @@ class Leader:
             membership=joint,
             log=self._log.format,
             keyring=deps.keyring,
-            codec=self._leadership.scope.codec.fork(),
+            codec=scope.codec.fork(),
             clock=deps.clock,
             report=deps.report,
+            first_deferred=first_deferred_key(leadership.first.header, leadership.resumed.recent, scope.segment_bytes),
         )
 
     def _settled(self, lsn: Lsn) -> None:
@@ -323,7 +327,7 @@ class Leader:
                         self._away.add(name)
                 elif (
                     queue.missing > self._filled_missing[name]
-                    or name in self._away
+                    or name in self._away | self._joined
                     or rounds == 1
                     or rounds % _SWEEP_EVERY == 0
                 ):
@@ -331,6 +335,7 @@ class Leader:
                     if await self._fill(name):
                         self._filled_missing[name], self._filled_bytes[name] = missing, dropped_bytes
                         self._away.discard(name)
+                        self._joined.discard(name)
                         self._trimmed = None  # the store still has entries that were trimmed while it was away
             if self._joining is not None:
                 await self._move(self._joining)
@@ -489,5 +494,5 @@ class Leader:
         if queue.failures or refusal:
             return "silent"
         if queue.missing <= self._filled_missing[name]:
-            return "voting"
+            return "behind" if name in self._joined else "voting"
         return "filling" if name == self._filling else "behind"

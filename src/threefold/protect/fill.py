@@ -10,7 +10,7 @@ The notice of an upgrade is the one exception: it is a beacon, and a newer one r
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from dataclasses import dataclass
 
 from threefold.kernel import sealed_document
@@ -19,12 +19,13 @@ from threefold.kernel.keys import Keyring
 from threefold.protect.fill_documents import DocumentRule
 from threefold.quorum import object_keys
 from threefold.quorum.check import EntryFilter, check_log_object, fits_slot
+from threefold.quorum.deferred_entries import is_deferred
 from threefold.quorum.documents import open_document
 from threefold.quorum.objects import Codec, LogObject, ObjectKind
 from threefold.quorum.obsolete_keys import obsolete_keys_on
 from threefold.quorum.upgrade_notice import copy_notice
 from threefold.stores.confirm import Stored, create_confirmed
-from threefold.stores.store import ObjectStore, Unknown, list_keys
+from threefold.stores.store import ObjectStore, Unknown, list_keys, list_pages
 from threefold.vault.check import check_object
 from threefold.vault.delete_intents import read_marks
 
@@ -66,8 +67,12 @@ async def fill(
     *,
     prefixes: Sequence[str] = _PREFIXES,
     documents: DocumentRule = _ALL_DOCUMENTS,
+    first_deferred: str = "",
 ) -> FillResult:
-    """Copy what the sources have and ``target`` lacks. ``counts(epoch, slot)`` says whether an entry counts."""
+    """Copy what the sources have and ``target`` lacks. ``counts(epoch, slot)`` says whether an entry counts.
+
+    ``first_deferred``: for a joining store, the slot from which on entries may be left out (deferred_entries.py).
+    """
     answering = list(sources)
     pass_ = _Pass(target, keyring, codec, counts, progress, lambda key: documents.copy_of(key, answering, keyring))
     # First, because its readers count the answer of a store that is still being filled.
@@ -75,23 +80,40 @@ async def fill(
     # Objects that were replaced or are being pruned must not be copied back from a store that still has them.
     replaced = await obsolete_keys_on([target, *sources], keyring) if "keys" in prefixes else frozenset[str]()
     for prefix in prefixes:
+        # All sources are listed once, and before the target: a pass must not follow what the leader writes meanwhile.
+        listings = await asyncio.gather(*(_list_sizes(source, prefix) for source in answering))
         have = await list_keys(target, prefix)
         if have is None:
             pass_.complete = False
             break
-        for source in list(answering):
-            wanted = await list_keys(source, prefix)
-            if wanted is None:
+        have |= _deferred([sizes or {} for sizes in listings], first_deferred) if first_deferred else set()
+        for source, sizes in zip(list(answering), listings, strict=True):
+            if sizes is None:
                 pass_.complete = False
                 answering.remove(source)  # waiting for it again would delay the other sources
                 continue
-            wanted -= have | replaced
+            wanted = sizes.keys() - have - replaced
             if wanted and prefix in _PRUNED:
                 wanted -= (await read_marks([target, *sources], keyring)).intent_keys()
             have |= await pass_.copy(source, sorted(wanted), prefix)
             if pass_.target_fails:
                 return FillResult(pass_.objects, pass_.bytes, complete=False)
     return FillResult(pass_.objects, pass_.bytes, pass_.complete, tuple(sorted(pass_.damaged)))
+
+
+async def _list_sizes(store: ObjectStore, prefix: str) -> dict[str, int] | None:
+    """The size of each object under ``prefix``; None if the store does not return all pages."""
+    sizes: dict[str, int] = {}
+    async for page in list_pages(store, prefix):
+        if isinstance(page, Unknown):
+            return None
+        sizes.update((listed.key, listed.size) for listed in page.objects)
+    return sizes
+
+
+def _deferred(listings: Sequence[Mapping[str, int]], first_key: str) -> set[str]:
+    keys = {key for sizes in listings for key in sizes}
+    return {key for key in keys if is_deferred(key, (sizes.get(key, 0) for sizes in listings), first_key)}
 
 
 class _Pass:

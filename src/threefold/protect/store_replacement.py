@@ -8,6 +8,7 @@ The order of the steps is the safety argument (docs/adr/0009-replace-a-store.md)
 3. A leader of the middle copies once more. Only this pass counts, because now nothing can settle that the two stores do
    not hold.
 4. The new store gets its ``format`` object, and another epoch ends the middle.
+5. The next leader copies the newest entries, which both passes leave out (quorum/deferred_entries.py).
 
 If the process is killed at any step, the next DRaaS server with the same settings continues from what the stores hold.
 
@@ -107,6 +108,7 @@ class JoiningStore:
     codec: Codec
     clock: Clock
     report: Report
+    first_deferred: str = ""  # the slot from which on the store gets entries when it votes
     copied: int = 0  # bytes, in this epoch
     reason: str = "waits to be filled"
     refused: bool = False  # not tried again in this epoch
@@ -123,7 +125,7 @@ class JoiningStore:
         return await self._copy(AHEAD, counts) and await self._verify() and await self._journals_agree()
 
     async def last(self, counts: EntryFilter) -> bool:
-        """In the middle membership: copy everything that the two other stores hold, then write the format object.
+        """In the middle membership: copy what the two other stores hold, then write the format object.
 
         The store may vote from the next epoch on. This pass has to be short, because commits need both other stores
         until it ends; so the data of the first pass is not read back again.
@@ -187,8 +189,10 @@ class JoiningStore:
             self.copied += size
 
         rule = DocumentRule(settled_only=True) if prefixes == AHEAD else DocumentRule(leaving=self.leaving)
-        codec = self.codec.fork()
-        done = await fill(self.target, sources, self.keyring, codec, counts, passed, prefixes=prefixes, documents=rule)
+        done = await fill(
+            self.target, sources, self.keyring, self.codec.fork(), counts, passed,
+            prefixes=prefixes, documents=rule, first_deferred=self.first_deferred,
+        )  # fmt: skip
         if done.damaged:
             keys_damaged = ", ".join(done.damaged[:3])
             self._set_reason(f"damaged on both stores that stay: {keys_damaged}; run `threefold store scrub`")

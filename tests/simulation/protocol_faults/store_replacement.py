@@ -10,7 +10,7 @@ from unittest.mock import patch
 from tests.simulation.leader import Leader
 from tests.simulation.protocol_faults.patching import patched
 from tests.simulation.store_replacement import Operator
-from threefold.quorum import read_procedure, start, takeover
+from threefold.quorum import deferred_entries, read_procedure, start, takeover
 from threefold.quorum.membership import ConfiguredStores
 
 
@@ -30,6 +30,10 @@ def fills_before_the_old_three_are_fenced() -> Any:
         return copy_ahead
 
     return patched(Operator, "copy", make)
+
+
+def defers_entries_that_one_store_lacks() -> Any:
+    return patch.object(deferred_entries, "QUORUM", 1)
 
 
 def _unchecked() -> Any:
