@@ -13,7 +13,7 @@ from threefold.cli import upgrade_view
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
-from threefold.postgres.binaries import MAJORS
+from threefold.kernel.postgres_versions import MAJORS
 from threefold.protect.commit_wait import Effect
 from threefold.quorum.upgrade_notice import UpgradeNotice, write_notice
 from threefold.upgrade import rules
@@ -97,15 +97,16 @@ def finish(
 def forget(
     given: KeyOptions,
     name: Annotated[str, typer.Argument(help="The name that `threefold upgrade check` shows.", metavar="PROCESS")],
+    force: Annotated[bool, typer.Option("--force", help="Do not check whether it runs: for a lost host.")] = False,
 ) -> None:
     """Remove a retired process, so that it holds no new format back.
 
-    Stop it first. A leader, agent or sentinel that is seen to run is refused. Any other service that still runs
-    registers again within ten minutes.
+    Stop it first. A service that runs is refused, and so is one that has registered from another host within the
+    last 15 minutes.
 
     [bold]Example:[/] threefold upgrade forget sentinel@office
     """
-    execute(_forget(given, name), given.output)
+    execute(_forget(given, name, force=force), given.output)
 
 
 def _supported(major: int | None) -> int:
@@ -221,9 +222,9 @@ async def _finish(given: KeyOptions, *, force: bool) -> None:
     given.output.result({"finished": finished, "version": seen.primary and seen.primary.version}, text)
 
 
-async def _forget(given: KeyOptions, name: str) -> None:
+async def _forget(given: KeyOptions, name: str, *, force: bool) -> None:
     async with _open(given) as parts:
-        left = await parts.registry.forget(name)
+        left = await parts.registry.forget(name, force=force)
     for store in left:
         given.output.warn(f"{store} did not remove it: run this again when {store} answers")
     given.output.result({"forgotten": name, "left_on": left}, f"{name} is removed from the processes.")
