@@ -117,7 +117,7 @@ class Leader:
         if primary is None:
             return None
         sync = deps.durability.max_lag is None
-        return PrimaryWatch(primary, deps, sync=sync, system_identifier=self.system_identifier)
+        return PrimaryWatch(primary, deps, sync=sync, system_identifier=self.system_identifier, line=self.line)
 
     def _joining_store(self, leadership: Leadership) -> JoiningStore | None:
         """The store that joins to replace another one, if the settings ask for a replacement."""
