@@ -14,7 +14,7 @@ from hypothesis import HealthCheck, settings
 
 from tests import certificates, key_derivation
 
-pytest_plugins = ["tests.time_limit"]
+pytest_plugins = ["tests.ci_rules", "tests.time_limit"]
 
 _IN_MEMORY = "/dev/shm"
 _ROOM = 6 * 2**30

@@ -1,8 +1,4 @@
-"""The exception for violated guarantees, such as lost data.
-
-.ci/run and tests/scenarios/conftest.py repeat tests that failed because of a time limit, but never after this
-exception.
-"""
+"""The exception for violated guarantees, such as lost data."""
 
 from __future__ import annotations
 

@@ -63,6 +63,13 @@ class Failed(AssertionError):
     """A process has failed. The message contains its output."""
 
 
+class TimedOut(Failed):
+    """A process or a site did not reach a state in time. CI repeats such a test once (ci_rules.py).
+
+    A wait for data, such as a row or a message, never raises it: what does not arrive may be lost.
+    """
+
+
 class Process:
     """A Python process. ``output``: its output on stdout and stderr.
 
@@ -117,7 +124,9 @@ class Process:
         self._process.wait(10)
 
     async def ended(self, within: float = HANG_S) -> int:
-        await until(lambda: self.code is not None, f"an end of {self._log.name}", within, lambda: self.output)
+        await until(
+            lambda: self.code is not None, f"an end of {self._log.name}", within, lambda: self.output, raises=TimedOut
+        )
         assert self.code is not None
         return self.code
 
@@ -127,7 +136,7 @@ class Process:
                 raise Failed(f"ended with {self.code} without printing {text!r}: {self.output[-2000:]}")
             return text in self.output
 
-        await until(printed, f"{text!r} in {self._log.name}", within, lambda: self.output)
+        await until(printed, f"{text!r} in {self._log.name}", within, lambda: self.output, raises=TimedOut)
 
 
 def _interpreter(arguments: Sequence[str | Path], log: Path, environment: Mapping[str, str]) -> subprocess.Popen[bytes]:
@@ -147,6 +156,8 @@ async def until(
     what: str,
     within: float = HANG_S,
     output: Callable[[], str] = lambda: "",
+    *,
+    raises: type[Failed] = Failed,
 ) -> None:
     end = asyncio.get_running_loop().time() + within
     while True:
@@ -154,7 +165,7 @@ async def until(
         if answer if isinstance(answer, bool) else await answer:
             return
         if asyncio.get_running_loop().time() > end:
-            raise Failed(f"no {what} within {within} s: {output()[-3000:]}")
+            raise raises(f"no {what} within {within} s: {output()[-3000:]}")
         await asyncio.sleep(0.05)
 
 

@@ -26,7 +26,7 @@ from typing import Any
 from tests.commit_clients import CommitClients, commit_clients
 from tests.invariant import check_invariant
 from tests.pg import PASSWORD, SUPERUSER, Cluster, cluster, folder
-from tests.processes import HANG_S, VERB, Failed, Process, Storage, until
+from tests.processes import HANG_S, VERB, Failed, Process, Storage, TimedOut, until
 from threefold.bootstrap.components import Components, open_parts
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.server import Server
@@ -304,7 +304,7 @@ provider = "own-{name}"
     async def sync(self) -> None:
         """Enables synchronous commits on a recovered primary, once its new DRaaS server streams."""
         await self.primary.set(synchronous_standby_names=SYNC)
-        await until(self._is_sync, "synchronous standby")
+        await until(self._is_sync, "synchronous standby", raises=TimedOut)
 
     async def _is_sync(self) -> bool:
         rows = await self.primary.sql("SELECT sync_state FROM pg_stat_replication WHERE application_name = 'threefold'")

@@ -21,6 +21,7 @@ import psycopg
 
 from tests.pg import Cluster, folder
 from tests.ports import free_port
+from tests.processes import TimedOut
 from tests.protect_process import HANG_S, VERB, Failed, Process, Site, site, until
 from threefold.bootstrap.components import journal_of
 from threefold.failover.agent_beacon import AgentStatus, read_agent
@@ -107,7 +108,9 @@ strict = {str(self.strict).lower()}
             beats.add(status.beat)
             return len(beats) > 1
 
-        await until(fine, f"a standby at {site}", within, lambda: process.output if process is not None else "")
+        await until(
+            fine, f"a standby at {site}", within, lambda: process.output if process is not None else "", raises=TimedOut
+        )
         return seen[-1]
 
     async def status(self, site: str = AWAY) -> AgentStatus | None:
@@ -129,7 +132,7 @@ strict = {str(self.strict).lower()}
             found[:] = [each for each in switches if each.number == number]
             return any(step.kind == kind for each in found for step in each.steps)
 
-        await until(there, f"{kind} of switch {number}", within, self.output)
+        await until(there, f"{kind} of switch {number}", within, self.output, raises=TimedOut)
         return found[0]
 
     def output(self) -> str:
@@ -156,7 +159,7 @@ strict = {str(self.strict).lower()}
                 return False
             return True
 
-        await until(confirmed, f"a commit at {site}", within, self.output)
+        await until(confirmed, f"a commit at {site}", within, self.output, raises=TimedOut)
         return loop.time()
 
     def move_to(self, site: str) -> None:

@@ -24,7 +24,7 @@ import psycopg
 
 from tests.docs.pages import blocks, code_in, commands, table_rows
 from tests.pg import PASSWORD, SUPERUSER, folder
-from tests.processes import Failed, Process, until
+from tests.processes import Failed, Process, TimedOut, until
 from tests.scenarios.netns import entered
 from tests.scenarios.network import Network
 from tests.scenarios.testbed import PORT, TIMEOUT_FACTOR, free_shared_memory
@@ -142,11 +142,11 @@ class PageTestbed:
 
     async def until(self, done: Callable[[], bool | Awaitable[bool]], what: str) -> None:
         try:
-            await until(done, what, _TIMEOUT_S)
+            await until(done, what, _TIMEOUT_S, raises=TimedOut)
         except Failed as failed:
             shown = [each for each in self._processes[:-1] if each.code is None] + self._processes[-1:]
             output = "\n".join(f"--- {each.name}\n{each.output[-2000:]}" for each in shown)
-            raise Failed(f"{failed}\n{output}\nblocked by the firewall: {self.net.blocked()}") from None
+            raise type(failed)(f"{failed}\n{output}\nblocked by the firewall: {self.net.blocked()}") from None
 
     def close(self) -> None:
         for host in self.addresses:

@@ -32,6 +32,7 @@ from psycopg.conninfo import make_conninfo
 
 from tests.invariant import InvariantViolation
 from tests.pg import PASSWORD, QUICK, SUPERUSER, folder
+from tests.processes import TimedOut
 from tests.protect_process import MASTER, SYNC, VERB, Failed, Process, until
 from tests.scenarios import clients
 from tests.scenarios.checker import Content, Ledger, check
@@ -249,11 +250,11 @@ allow_http = true
         return self.ledger().acks_since(since, address)[0].at
 
     async def until(self, done: Callable[[], bool], what: str, within: float) -> None:
-        """Waits for a condition. Raises Failed with the last output of all parts."""
+        """Waits for a state of the sites, never for data. Raises TimedOut with the last output of all parts."""
         try:
-            await until(done, what, within * TIMEOUT_FACTOR)
+            await until(done, what, within * TIMEOUT_FACTOR, raises=TimedOut)
         except Failed as failed:
-            raise Failed(f"{failed}\n{self.output()}") from None
+            raise type(failed)(f"{failed}\n{self.output()}") from None
 
     def output(self) -> str:
         """Returns the last output of all parts, and the observations."""
