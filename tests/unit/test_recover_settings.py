@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import socket
 from pathlib import Path
 
 import pytest
@@ -9,6 +10,7 @@ from tests.pg import BOTH, binaries
 from tests.recovery import RecordedProgress
 
 from threefold.postgres.check import rejected_settings
+from threefold.postgres.server import Server
 from threefold.recover import local_settings, server_files
 from threefold.recover.configure import take_out, write_files
 from threefold.recover.overrides import PROMOTED
@@ -274,6 +276,28 @@ def test_a_limit_that_was_lowered_later_is_raised_for_the_replay_only(
     assert [effective(tmp_path)[name] for name in last] == ["200", "30"]
     (tmp_path / PROMOTED).replace(tmp_path / "postgresql.auto.conf")
     assert [effective(tmp_path)[name] for name in last] == ["50", "20"]
+
+
+async def test_a_folder_that_the_user_starts_is_adapted_to_this_machine(tmp_path: Path) -> None:
+    conf = "shared_preload_libraries = 'absent'\nunix_socket_directories = '/absent'\nssl = on\n"
+    conf += "unix_socket_group = absent\n"
+    with socket.create_server(("127.0.0.1", 0)) as taken:
+        _folder(
+            tmp_path, {"postgresql.conf": f"{conf}listen_addresses = '127.0.0.1'\nport = {taken.getsockname()[1]}\n"}
+        )
+        notes = RecordedProgress()
+        await server_files.ServerFiles(tmp_path, notes, "false").write_for_user(Server(binaries(15), tmp_path, 0), None)
+    found = effective(tmp_path)
+    assert (found["shared_preload_libraries"], found["ssl"]) == ("", "off")
+    assert found["unix_socket_directories"] in {"/var/run/postgresql", "/tmp"}
+    assert [each.split()[0] for each in notes.output] == [
+        "ssl",
+        "unix_socket_group",
+        "unix_socket_permissions",
+        "shared_preload_libraries",
+        "unix_socket_directories",
+        "port",
+    ]
 
 
 def test_changed_addresses_are_listed() -> None:

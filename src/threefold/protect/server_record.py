@@ -40,7 +40,7 @@ _PROCESSOR: Final = re.compile(r" on (\w+)-")
 _SETTINGS: Final = """\
 SELECT name, CASE WHEN name ~ '^(archive_command|tcp_.*)$' THEN reset_val ELSE current_setting(name, true) END AS value,
        coalesce(sourcefile, '') AS file,
-       boot_val, source IN ('user', 'database', 'database user', 'session', 'client') AS of_session
+       boot_val, source IN ('global', 'user', 'database', 'database user', 'session', 'client') AS of_session
   FROM pg_settings
  WHERE source NOT IN ('default', 'override') AND context <> 'internal' AND name <> 'application_name'
  ORDER BY name"""
@@ -48,7 +48,10 @@ _CUSTOM: Final = """\
 SELECT DISTINCT ON (lower(name)) name, current_setting(name, true) AS value, sourcefile AS file FROM pg_file_settings
  WHERE strpos(name, '.') > 0 AND lower(name) NOT IN (SELECT lower(name) FROM pg_settings)
  ORDER BY lower(name), seqno DESC"""
-_NAMES: Final = "SELECT lower(name) AS name, pending_restart FROM pg_settings ORDER BY 1"
+# PostgreSQL also marks a setting of the command line for which a file has another value.
+_NAMES: Final = """\
+SELECT lower(name) AS name, pending_restart AND source <> 'command line' AS pending_restart
+  FROM pg_settings ORDER BY 1"""
 _LOADED: Final = "SELECT extract(epoch FROM pg_conf_load_time()) AS loaded, current_user::text AS role, version()"
 _POSITION: Final = """\
 SELECT pg_current_wal_lsn()::text AS lsn, left(pg_walfile_name(pg_current_wal_lsn()), 8) AS timeline, system_identifier

@@ -116,6 +116,8 @@ def _set(into: Path, settings: list[Setting], server: ServerRecord) -> None:
     added: dict[Path, dict[str, str]] = {conf: {}, auto_conf: {}}
     for each in settings:
         name, altered = each.name.lower(), server.in_folder(each.file) == AUTO_CONF
+        if not each.file and (in_conf | in_auto).get(name) == each.value:
+            continue
         # The command line overrides postgresql.auto.conf.
         if not altered and name in in_auto and (server.replaces_files or not each.file):
             _comment_out([auto_conf], name)

@@ -25,6 +25,7 @@ _TLS_FILES: Final = {
     "ssl_dh_params_file": "",
     "krb_server_keyfile": "",
 }
+DEFAULT_ADDRESSES: Final = {"listen_addresses": "localhost", "port": "5432"}
 _LOOPBACK: Final = frozenset({"localhost", "127.0.0.1", "::1"})
 _BUFFERS_SHARE: Final = 4  # a quarter of the memory, as PostgreSQL's documentation advises for a server of its own
 _MEMORY_SHARE: Final = 0.8  # of the machine's memory; more cannot be shared memory
@@ -50,6 +51,7 @@ class MachineChecks:
     readable: Callable[[str], bool]  # a relative path is in the data folder
     writable: Callable[[str], bool]  # a folder
     has_library: Callable[[str], bool]
+    has_group: Callable[[str], bool] = lambda _: True
 
 
 def paths(settings: Mapping[str, str], machine: MachineChecks) -> Iterator[SettingChange]:
@@ -66,6 +68,9 @@ def paths(settings: Mapping[str, str], machine: MachineChecks) -> Iterator[Setti
         file = settings.get(name, "")
         if file and not machine.readable(file.removeprefix("FILE:")):
             yield SettingChange(name, "", f"cannot read {file} on this machine{effect}")
+    if (group := settings.get("unix_socket_group", "")) and not machine.has_group(group):
+        yield SettingChange("unix_socket_group", "", f"this machine has no group {group}")
+        yield SettingChange("unix_socket_permissions", "0700", "the group of PostgreSQL's user must not get its access")
     folder = settings.get("log_directory", "log")
     if _is_absolute(folder) and not machine.writable(folder):
         yield SettingChange("log_directory", "log", f"cannot write to {folder} on this machine")
@@ -87,14 +92,15 @@ def libraries(settings: Mapping[str, str], machine: MachineChecks) -> Iterator[S
 
 def addresses(settings: Mapping[str, str], here: Mapping[str, str]) -> Iterator[SettingChange]:
     """How the port and the addresses ``here`` differ from the old server's."""
-    old, new = settings.get("listen_addresses", "localhost"), here["listen_addresses"]
+    settings = DEFAULT_ADDRESSES | dict(settings)
+    old, new = settings["listen_addresses"], here["listen_addresses"]
     if set(setting_list(old)) - _LOOPBACK - set(setting_list(new)) and new != "*":
         option = shlex.quote(f"listen_addresses={old}")
         why = (
             f"the old server listened on {old}. To admit other machines: --set {option}, with this machine's addresses"
         )
         yield SettingChange("listen_addresses", new, f"{why}; or change it with ALTER SYSTEM, and restart")
-    if (port := settings.get("port", "5432")) != here["port"]:
+    if (port := settings["port"]) != here["port"]:
         yield SettingChange("port", here["port"], f"the old server had {port}; --port {port} keeps it")
 
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import grp
 import os
 import subprocess
 from contextlib import suppress
@@ -38,7 +39,15 @@ def inspect_machine(binaries: Binaries, account: Account, data_dir: Path) -> Mac
         ),
         writable=lambda path: Path(path).is_dir() and _has_permission(account, "-w", path),
         has_library=has_library,
+        has_group=_has_group,
     )
+
+
+def _has_group(name: str) -> bool:
+    try:
+        return name.isdecimal() or bool(grp.getgrnam(name))
+    except KeyError:
+        return False
 
 
 def existing_files(data_dir: Path) -> MachineChecks:

@@ -12,13 +12,16 @@ import contextlib
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Final
 
-from threefold.kernel.errors import Damaged
+from threefold.kernel.errors import BadInput, Damaged
 from threefold.kernel.progress import Progress
+from threefold.kernel.sql_text import setting_list
 from threefold.postgres.check import rejected_settings
 from threefold.postgres.control import read_limits
 from threefold.postgres.server import Server
 from threefold.recover import local_settings, overrides
+from threefold.recover.addresses import check_addresses
 from threefold.recover.configure import AUTO_CONF, take_out, update_files, write_files
 from threefold.recover.connections import Connections
 from threefold.recover.destination import write_durably
@@ -26,7 +29,9 @@ from threefold.recover.isolation import DECIDED, PRELOADED
 from threefold.recover.machine import existing_files, free_huge_bytes, inspect_machine, memory_bytes, usable_for_sockets
 from threefold.recover.settings_files import effective, trusts_local_users
 from threefold.recover.standby_settings import NOT_IN_FILES
-from threefold.vault.server_record import ServerRecord
+from threefold.vault.server_record import CONF, ServerRecord
+
+_SOCKETS: Final = "unix_socket_directories"
 
 
 @dataclass
@@ -48,14 +53,35 @@ class ServerFiles:
     last_limits: Mapping[str, str] = field(default_factory=dict)
 
     def write(self, record: ServerRecord | None) -> None:
-        """Write the old server's settings, for a server that the user starts."""
+        """Write the settings for a server that the user starts, on a machine without PostgreSQL's programs."""
         write_files(self.into, self.progress, record)
         missing = local_settings.paths(effective(self.into), existing_files(self.into))
         self.start_overrides |= _reported(missing, self.progress, self.chosen)
+        self._leave_to_user()
+
+    async def write_for_user(self, server: Server, record: ServerRecord | None) -> None:
+        """As `write`, and adapted to the programs of ``server``. The old port and addresses remain."""
+        write_files(self.into, self.progress, record)
+        self.start_overrides |= await adapt_file_settings(self.into, server, self.progress, self.chosen)
+        self._keep_addresses(server, effective(self.into), recorded=record is not None)
+        self._leave_to_user()
+
+    def _leave_to_user(self) -> None:
         self._connect(started=False)
         with contextlib.suppress(Damaged):  # PostgreSQL reports a control file that it cannot read
             self._set_limits()
         self._write()
+
+    def _keep_addresses(self, server: Server, settings: Mapping[str, str], *, recorded: bool) -> None:
+        """Replace socket folders that this machine lacks, and report addresses on which the server cannot listen."""
+        old = settings.get(_SOCKETS)
+        if old and (folders := socket_folders(self.into, server, self.progress, recorded=recorded)) != old:
+            self.start_overrides[_SOCKETS] = folders
+        listening = {name: settings.get(name, value) for name, value in local_settings.DEFAULT_ADDRESSES.items()}
+        try:
+            check_addresses(listening, server.account)
+        except BadInput as error:
+            self.progress.note(f"{error.message}: before the start, change port or listen_addresses in {CONF}")
 
     async def write_for(self, server: Server, record: ServerRecord | None) -> None:
         """Write the settings for ``server``. Report and replace those that this machine does not support.
@@ -65,9 +91,10 @@ class ServerFiles:
         write_files(self.into, self.progress, record)
         _reported(local_settings.addresses(effective(self.into), server.addresses), self.progress, self.chosen)
         self.start_overrides |= server.addresses
-        if "unix_socket_directories" not in self.chosen:
-            folders = socket_folders(self.into, server, self.progress, recorded=record is not None)
-            self.start_overrides["unix_socket_directories"] = folders
+        if _SOCKETS not in self.chosen:
+            self.start_overrides[_SOCKETS] = socket_folders(
+                self.into, server, self.progress, recorded=record is not None
+            )
         self.start_overrides |= await adapt_file_settings(self.into, server, self.progress, self.chosen)
         self._connect(started=True)
         self._set_limits()
@@ -83,21 +110,12 @@ class ServerFiles:
         for limits in (first, self.highest_limits):
             self._raise(limits, permanently=False)
 
-    def raise_limits_if_needed(self, limits: Mapping[str, str]) -> bool:
-        """Whether the replay needs higher limits than the files have. If so, write them again with these limits."""
-        if not self._raise(limits, permanently=True):
-            return False
-        self._write()
-        return True
-
-    def _raise(self, limits: Mapping[str, str], *, permanently: bool) -> bool:
-        """Raise the limits that are too low; those of the user only for the replay. Returns whether any was."""
+    def _raise(self, limits: Mapping[str, str], *, permanently: bool) -> None:
+        """Raise the limits that are too low; those of the user only for the replay."""
         settings = effective(self.into) | self.start_overrides | dict(self.chosen) | self.raised
-        missing = local_settings.limits(settings, limits)
-        for name, value in missing.items():
-            stays = permanently and name not in self.chosen and name not in self.raised
+        for name, value in local_settings.limits(settings, limits).items():
+            stays = permanently and name not in self.chosen
             (self.start_overrides if stays else self.raised)[name] = value
-        return bool(missing)
 
     async def settle(self, server: Server) -> None:
         """Put the final settings in force after the promotion."""
@@ -143,6 +161,8 @@ def socket_folders(into: Path, server: Server, progress: Progress, *, recorded: 
     found = local_settings.sockets(settings, lambda folder: usable_for_sockets(folder, server.port, server.account))
     exposed = local_settings.is_exposed(settings, found, recorded=recorded)
     if not exposed or not trusts_local_users((into / "pg_hba.conf").read_text(errors="surrogateescape")):
+        if set(setting_list(old := settings.get(_SOCKETS, ""))) - set(setting_list(found)):
+            progress.note(str(local_settings.SettingChange(_SOCKETS, found, f"cannot create a socket in all of {old}")))
         return found
     progress.note(
         "the server has no Unix socket: pg_hba.conf lets local users in without a password (trust), and the "
@@ -169,10 +189,13 @@ async def carry_over(
 
 
 async def adapt_standby_files(into: Path, server: Server, progress: Progress, chosen: Mapping[str, str]) -> None:
-    """Adapt a standby's files to this machine, and remove settings that are only for a recovery."""
+    """Adapt a standby's files to this machine, and remove settings that are only for a recovery.
+
+    PostgreSQL computes its memory only while the server is stopped: call this again before a restart.
+    """
     for name in NOT_IN_FILES:
         take_out(into, name, progress, "it would keep the standby from following")
-    for fitted in (adapt_file_settings, adapt_memory_settings):
+    for fitted in (adapt_file_settings, adapt_memory_settings) if server.pid is None else (adapt_file_settings,):
         changes = await fitted(into, server, progress, chosen)
         if changes:
             path = into / AUTO_CONF
