@@ -31,13 +31,15 @@ class Table:
     partitioned: bool
     has_parent: bool
     unlogged: bool
-    has_key: bool  # its replica identity is an index
+    has_key: bool  # its replica identity is an index, and logical replication sends all columns of that
     full_identity: bool
+    full_obstacle: str  # why REPLICA IDENTITY FULL would make updates fail; "" if it would not
     owned: bool
     readable: bool
     hides_rows: bool  # by row-level security, from this role
     replica_trigger: bool
     published: bool
+    filtered: bool  # the publication was altered, and omits some of its changes
     shape: str  # changes with the table's name, its columns, their types and its membership in the publication
     storage: list[str]  # its file, and the versions of its columns: ALTER TYPE ... USING changes both
     columns: list[Column]
@@ -51,6 +53,27 @@ class Table:
         """Whether rows may have changed in a way that logical replication does not send."""
         return self.shape != shape or all(new != old for new, old in zip(self.storage, storage, strict=True))
 
+
+# These expressions are about the table `c`.
+_INDEX_IS_GENERATED: Final = """EXISTS (SELECT FROM pg_attribute
+  WHERE attrelid = c.oid AND attgenerated <> '' AND attnum = ANY ((i.indkey::int2[])[0:i.indnkeyatts - 1]))"""
+_HAS_KEY: Final = f"""EXISTS (SELECT FROM pg_index i WHERE i.indrelid = c.oid AND i.indisvalid AND i.indimmediate
+  AND CASE c.relreplident WHEN 'd' THEN i.indisprimary WHEN 'i' THEN i.indisreplident END
+  AND NOT {_INDEX_IS_GENERATED})"""
+# The copy's worker finds rows by the primary key, even with a full identity. The source rejects an UPDATE if a
+# publication's column list, or since version 18 its lack of generated columns, omits a part of the identity.
+_FULL_OBSTACLE: Final = f"""CASE
+  WHEN EXISTS (SELECT FROM pg_index i WHERE i.indrelid = c.oid AND i.indisprimary AND {_INDEX_IS_GENERATED})
+    THEN 'its primary key has a generated column'
+  WHEN current_setting('server_version_num')::int >= 180000
+    AND EXISTS (SELECT FROM pg_attribute WHERE attrelid = c.oid AND attgenerated <> '' AND NOT attisdropped)
+    THEN 'it has a generated column'
+  WHEN EXISTS (SELECT FROM pg_publication_rel JOIN pg_publication o ON o.oid = prpubid
+    WHERE prattrs IS NOT NULL AND (pubupdate OR pubdelete)
+    AND (prrelid = c.oid OR (pubviaroot AND prrelid IN (SELECT relid FROM pg_partition_ancestors(c.oid)))))
+    THEN 'a publication lists its columns'
+  ELSE '' END"""
+_OMITS_ACTIONS: Final = "NOT (pubinsert AND pubupdate AND pubdelete AND pubtruncate)"
 
 # A change of an enum or a composite type changes stored values, also within arrays, domains and other composite types.
 # The version of a table's row type shows a rename that was undone, during which rows may have gone to another table.
@@ -67,13 +90,14 @@ types AS MATERIALIZED (
 SELECT c.oid, n.nspname, c.relname, format('%I.%I', n.nspname, c.relname) AS name, c.relowner::regrole::text AS owner,
   c.relkind = 'p' AS partitioned, EXISTS (SELECT FROM pg_inherits WHERE inhrelid = c.oid) AS has_parent,
   c.relpersistence = 'u' AS unlogged,
-  EXISTS (SELECT FROM pg_index i WHERE i.indrelid = c.oid AND i.indisvalid AND i.indimmediate
-    AND CASE c.relreplident WHEN 'd' THEN i.indisprimary WHEN 'i' THEN i.indisreplident END) AS has_key,
-  c.relreplident = 'f' AS full_identity, pg_has_role(c.relowner, 'USAGE') AS owned,
+  {has_key} AS has_key, c.relreplident = 'f' AS full_identity, {full_obstacle} AS full_obstacle,
+  pg_has_role(c.relowner, 'USAGE') AS owned,
   (has_table_privilege(c.oid, 'SELECT') AND has_schema_privilege(n.oid, 'USAGE')) IS NOT FALSE AS readable,
   row_security_active(c.oid) AS hides_rows,
   EXISTS (SELECT FROM pg_trigger WHERE tgrelid = c.oid AND tgenabled IN ('A', 'R')) AS replica_trigger,
-  p.oid IS NOT NULL AS published, hashtextextended(
+  p.oid IS NOT NULL AS published, p.prqual IS NOT NULL OR p.prattrs IS NOT NULL
+    OR EXISTS (SELECT FROM pg_publication WHERE pubname = {publication} AND {omits_actions}) AS filtered,
+  hashtextextended(
     (n.nspname, c.relname, (SELECT xmin FROM pg_type WHERE oid = c.reltype), p.oid, a.shape)::text, 0)::text AS shape,
   ARRAY[c.relfilenode::text, coalesce(a.versions, '')] AS storage, coalesce(a.columns, '[]') AS columns
 FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
@@ -128,6 +152,7 @@ _WHOLE: Final = (
     "pg_foreign_server",
     "pg_foreign_table",
     "pg_ts_config_map",
+    f"pg_publication WHERE {_OMITS_ACTIONS}",
     "pg_description WHERE objoid >= 16384",
     "pg_database WHERE datname = current_database()",
     "pg_depend WHERE classid = 'pg_class'::regclass AND objid IN (SELECT oid FROM relations WHERE relkind = 'S')",
@@ -148,8 +173,25 @@ async def table(session: Session, config: SourceConfig, oid: int) -> Table | Non
 
 
 async def _tables(session: Session, config: SourceConfig, condition: str) -> list[Table]:
-    query = _TABLES.format(publication=literal(config.publication), schemas=config.schemas, condition=condition)
+    query = _TABLES.format(
+        publication=literal(config.publication),
+        schemas=config.schemas,
+        condition=condition,
+        has_key=_HAS_KEY,
+        full_obstacle=_FULL_OBSTACLE,
+        omits_actions=_OMITS_ACTIONS,
+    )
     return [Table(*row._replace(columns=[Column(*each) for each in row.columns])) for row in await session.rows(query)]
+
+
+async def lacks_identity(source: Session, config: SourceConfig) -> bool:
+    """Whether a published table has no usable replica identity. Cheap enough to ask twice a second."""
+    query = (
+        "SELECT true FROM pg_publication p JOIN pg_publication_rel r ON r.prpubid = p.oid "
+        f"JOIN pg_class c ON c.oid = r.prrelid WHERE p.pubname = {literal(config.publication)} "
+        f"AND CASE c.relreplident WHEN 'f' THEN {_FULL_OBSTACLE} <> '' ELSE NOT {_HAS_KEY} END LIMIT 1"
+    )
+    return bool(await source.value(query))
 
 
 async def fingerprint(source: Session, config: SourceConfig) -> str:

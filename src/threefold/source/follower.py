@@ -16,7 +16,7 @@ from typing import Any, Final
 import psycopg
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import Fenced, Refused, Unavailable
+from threefold.kernel.errors import Damaged, Fenced, Refused, Unavailable
 from threefold.kernel.progress import Progress
 from threefold.kernel.report import Level, Report
 from threefold.source import catalog, sequences
@@ -33,9 +33,10 @@ from threefold.source.stream import SlotLost, StreamKeeper
 from threefold.source.subscription import Subscription
 
 _RETRY_S: Final = 2.0
+_IDENTITY_POLL_S: Final = 0.5
 _REFUSED_INTERVALS: Final = 6  # between attempts at something that needs a person
 _LOG_AGAIN_S: Final = 300.0
-_FAILURES: Final = (Unavailable, Refused, psycopg.Error)
+_FAILURES: Final = (Unavailable, Refused, Damaged, psycopg.Error)
 _CONCURRENT_MIGRATION: Final = (psycopg.errors.LockNotAvailable, psycopg.errors.UndefinedTable)
 
 
@@ -201,12 +202,10 @@ class Follower:
             await self._clock.sleep(min(self._config.interval_s, _RETRY_S))
             with suppress(Unavailable, psycopg.Error):  # the other loops meet and log the same errors
                 async with on_source(self._config) as source:
-                    publication, handled = Publication(source, self._config), ""
                     while True:
-                        fingerprint = await catalog.fingerprint(source, self._config)
-                        if fingerprint != handled and await publication.update(self._report):
-                            handled = fingerprint
-                        await self._clock.sleep(self._config.interval_s)
+                        if await catalog.lacks_identity(source, self._config):
+                            await Publication(source, self._config).update(self._report)
+                        await self._clock.sleep(min(self._config.interval_s, _IDENTITY_POLL_S))
 
     async def _repeat(self, step: Callable[[], Awaitable[float]]) -> None:
         while True:

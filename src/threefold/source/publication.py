@@ -74,16 +74,12 @@ class Publication:
         if not self.copies(table):
             return f"ALTER PUBLICATION {self._name} DROP TABLE ONLY {table.name}" if table.published else ""
         statements = []
-        needs_full = not table.has_key or (self._config.replica_identity == "all" and self._allows_full(table))
+        needs_full = not table.has_key or (self._config.replica_identity == "all" and not table.full_obstacle)
         if needs_full and not table.full_identity:
             statements.append(f"ALTER TABLE ONLY {table.name} REPLICA IDENTITY FULL")
         if not table.published:
             statements.append(f"ALTER PUBLICATION {self._name} ADD TABLE ONLY {table.name}")
         return "; ".join(statements)
-
-    def _allows_full(self, table: Table) -> bool:
-        """Since version 18, an UPDATE fails if the identity has a generated column that is not published."""
-        return self._source.info.server_version < 180000 or not any(each.generated for each in table.columns)
 
     def _obstacle(self, table: Table) -> SourceFinding | None:
         role = identifier(self._source.info.user)
@@ -96,9 +92,12 @@ class Publication:
         elif table.replica_trigger:
             reason = "a trigger with ENABLE ALWAYS or ENABLE REPLICA would also run on the copy"
             remedy = f"run ALTER TABLE {table.name} ENABLE TRIGGER USER"
-        elif not table.has_key and not self._allows_full(table):
-            reason = "it has a generated column, and no key as its replica identity"
-            remedy = "give it a primary key and REPLICA IDENTITY DEFAULT"
+        elif table.filtered:
+            reason = f"the publication {self._name} omits some of its changes"
+            remedy = f"run ALTER PUBLICATION {self._name} SET (publish = 'insert, update, delete, truncate')"
+        elif not table.has_key and table.full_obstacle:
+            reason = f"{table.full_obstacle}, and its replica identity is not a key of ordinary columns"
+            remedy = "give it such a primary key and REPLICA IDENTITY DEFAULT, or use REPLICA IDENTITY USING INDEX"
         elif not (table.has_key or table.full_identity) and self._config.replica_identity == "keep":
             reason, remedy = "it has no key", f"run ALTER TABLE {table.name} REPLICA IDENTITY FULL"
         else:

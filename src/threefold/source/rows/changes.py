@@ -46,9 +46,7 @@ class ChangeTarget:
             names, values = ", ".join(map(identifier, change.new)), ", ".join(map(_value, change.new.values()))
             row = f"({names}) OVERRIDING SYSTEM VALUE VALUES ({values})" if names else "DEFAULT VALUES"
             return f"INSERT INTO {self.name} {row}"
-        # A table without a key may have equal rows, and each change is about one of them.
-        matches = " AND ".join(self._matches(*each) for each in change.key.items()) or "true"
-        where = f"WHERE ctid = (SELECT ctid FROM ONLY {self.name} WHERE {matches} LIMIT 1)"
+        where = self._where(change)
         if change.action == "delete":
             return f"DELETE FROM ONLY {self.name} {where}"
         assignments = ", ".join(
@@ -64,13 +62,27 @@ class ChangeTarget:
         )
         return checks + (f"UPDATE ONLY {self.name} SET {assignments} {where}" if assignments else "")
 
+    def _where(self, change: RowChange) -> str:
+        """Makes the statement fail unless the key identifies the row. The stream omits generated columns of a key."""
+        matches = [self._matches(*each) for each in change.key.items()]
+        if not change.has_old_row:  # a subquery fails if it has two rows
+            condition = " AND ".join(matches) or "1 / 0 = 0"
+            return f"WHERE ctid = (SELECT ctid FROM ONLY {self.name} WHERE {condition})"
+        # Any one of identical rows will do. For an operator, 1.0 also equals 1.00.
+        matches += [_same_text(name, value) for name, value in change.key.items() if name in self.equality]
+        return f"WHERE ctid = (SELECT ctid FROM ONLY {self.name} WHERE {' AND '.join(matches) or 'true'} LIMIT 1)"
+
     def _matches(self, column: str, value: str | None) -> str:
-        name = identifier(column)
-        if value is None:
-            return f"num_nulls({name}) = 1"
-        if column in self.equality:
-            return f"{name} {self.equality[column]} {literal(value)}"
-        return f'num_nulls({name}) = 0 AND concat({name}) COLLATE "C" = {literal(value)}'  # json has no equality
+        if value is not None and column in self.equality:
+            return f"{identifier(column)} {self.equality[column]} {literal(value)}"
+        return _same_text(column, value)  # json has no equality
+
+
+def _same_text(column: str, value: str | None) -> str:
+    name = identifier(column)
+    if value is None:
+        return f"num_nulls({name}) = 1"
+    return f'num_nulls({name}) = 0 AND concat({name}) COLLATE "C" = {literal(value)}'
 
 
 async def target_of(copy: Session, oid: int) -> ChangeTarget:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from dataclasses import dataclass
-from io import BytesIO
 
+from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
 
 Values = dict[str, str | None]
@@ -26,6 +26,7 @@ class SentTable:
     schema: str
     name: str
     columns: tuple[SentColumn, ...]
+    full_identity: bool
 
     @property
     def column_names(self) -> list[str]:
@@ -41,6 +42,10 @@ class RowChange:
     key: Values
     new: Values
 
+    @property
+    def has_old_row(self) -> bool:
+        return self.table.full_identity and len(self.key) == len(self.table.columns)
+
 
 @dataclass(frozen=True, slots=True)
 class SentCommit:
@@ -50,19 +55,52 @@ class SentCommit:
 Message = SentTable | RowChange | SentCommit
 
 
-class _Reader(BytesIO):
+def _invalid(reason: str) -> Damaged:
+    return Damaged(f"invalid pgoutput message: {reason}", hint="`threefold source init --again` makes a new copy")
+
+
+def _text(data: bytes) -> str:
+    if 0 in data:
+        raise _invalid("a text contains a zero byte")
+    try:
+        return data.decode()
+    except UnicodeDecodeError:
+        raise _invalid("a text is not UTF-8") from None
+
+
+class _Reader:
+    def __init__(self, data: bytes) -> None:
+        self._data = data
+        self._at = 0
+
+    @property
+    def at_end(self) -> bool:
+        return self._at == len(self._data)
+
+    def read(self, size: int) -> bytes:
+        if not 0 <= size <= len(self._data) - self._at:
+            raise _invalid("it ends too early")
+        self._at += size
+        return self._data[self._at - size : self._at]
+
     def number(self, size: int, *, signed: bool = False) -> int:
         return int.from_bytes(self.read(size), signed=signed)
 
     def name(self) -> str:
-        return self.read(self.getvalue().index(0, self.tell()) - self.tell() + 1)[:-1].decode()
+        name = self.read(self._data.find(0, self._at) - self._at)
+        self.read(1)
+        return _text(name)
 
     def values(self, table: SentTable) -> Values:
+        if self.number(2) != len(table.columns):
+            raise _invalid("a row has another number of columns than its table")
         found: Values = {}
-        for column in table.columns[: self.number(2)]:
+        for column in table.columns:
             kind = self.read(1)
+            if kind not in {b"n", b"t", b"u"}:
+                raise _invalid(f"unknown kind of value {kind!r}")
             if kind != b"u":
-                found[column.name] = None if kind == b"n" else self.read(self.number(4)).decode()
+                found[column.name] = None if kind == b"n" else _text(self.read(self.number(4)))
         return found
 
 
@@ -71,38 +109,56 @@ class Decoder:
         self._tables: dict[int, SentTable] = {}
 
     def decode(self, data: bytes) -> list[Message]:
+        """Raises Damaged."""
+        if data[:1] in {b"B", b"O", b"Y"}:  # begin, origin, type
+            return []
         reader = _Reader(data)
-        match reader.read(1):
+        messages = self._messages(reader)
+        if not reader.at_end:
+            raise _invalid("data follows its end")
+        return messages
+
+    def _messages(self, reader: _Reader) -> list[Message]:
+        match kind := reader.read(1):
             case b"R":
                 return [self._table(reader)]
             case b"I":
-                return [self._change(reader, "insert")]
+                return [self._change(reader, "insert", {b"N"})]
             case b"U":
-                return [self._change(reader, "update")]
+                return [self._change(reader, "update", {b"N", b"KN", b"ON"})]
             case b"D":
-                return [self._change(reader, "delete")]
+                return [self._change(reader, "delete", {b"K", b"O"})]
             case b"T":
                 count, _options = reader.number(4), reader.number(1)
-                return [RowChange(self._tables[reader.number(4)], "truncate", {}, {}) for _ in range(count)]
+                return [RowChange(self._described(reader), "truncate", {}, {}) for _ in range(count)]
             case b"C":
-                reader.read(9)  # flags, and the start of the commit record
-                return [SentCommit(Lsn(reader.number(8)))]
-            case _:  # begin, origin, type
-                return []
+                _flags, _start, end, _time = (reader.number(size) for size in (1, 8, 8, 8))
+                return [SentCommit(Lsn(end))]
+            case _:
+                raise _invalid(f"unknown type {kind!r}")
 
     def _table(self, reader: _Reader) -> SentTable:
-        oid, schema, name, _identity = reader.number(4), reader.name(), reader.name(), reader.read(1)
+        oid, schema, name, identity = reader.number(4), reader.name(), reader.name(), reader.read(1)
         columns = tuple(
             SentColumn(bool(reader.number(1)), reader.name(), reader.number(4), reader.number(4, signed=True))
             for _ in range(reader.number(2))
         )
-        self._tables[oid] = SentTable(oid, schema, name, columns)
+        self._tables[oid] = SentTable(oid, schema, name, columns, full_identity=identity == b"f")
         return self._tables[oid]
 
-    def _change(self, reader: _Reader, action: str) -> RowChange:
-        table = self._tables[reader.number(4)]
-        tuples = {kind: reader.values(table) for kind in iter(lambda: reader.read(1), b"")}
-        new = tuples.get(b"N", {})
-        old = tuples.get(b"K") or tuples.get(b"O") or new
-        key = {each.name: old[each.name] for each in table.columns if each.is_key and each.name in old}
-        return RowChange(table, action, key, new)
+    def _described(self, reader: _Reader) -> SentTable:
+        if (oid := reader.number(4)) not in self._tables:
+            raise _invalid(f"table {oid} was not described")
+        return self._tables[oid]
+
+    def _change(self, reader: _Reader, action: str, layouts: set[bytes]) -> RowChange:
+        """``layouts``: the rows that the action may have. K: the old key, O: the old row, N: the new row."""
+        table, layout = self._described(reader), b""
+        rows: list[Values] = []
+        while layout not in layouts:
+            layout += reader.read(1)
+            if not any(each.startswith(layout) for each in layouts):
+                raise _invalid(f"unexpected rows {layout!r} for the action {action}")
+            rows.append(reader.values(table))
+        key = {each.name: rows[0][each.name] for each in table.columns if each.is_key and each.name in rows[0]}
+        return RowChange(table, action, key, {} if action == "delete" else rows[-1])
