@@ -15,9 +15,12 @@ import difflib
 import json
 import os
 import re
+import shutil
+import subprocess
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
+from pathlib import Path
 from typing import Any
 
 import psycopg
@@ -174,6 +177,22 @@ interval = "{interval}"
         await self.until_condition(
             lambda seen: not seen.faults_of_copy and seen.facts.complete_at >= now, "following copy"
         )
+
+    async def image_of_source(self) -> Path:
+        """Copies the source's data folder, with its slots, between a stop and a start."""
+        server = self.source.server
+        image = server.data_dir.with_name("image")
+        await server.stop()
+        await asyncio.to_thread(subprocess.run, ["cp", "-a", server.data_dir, image], check=True)
+        await server.start()
+        return image
+
+    async def replace_source(self, image: Path) -> None:
+        server = self.source.server
+        await server.stop("immediate")
+        shutil.rmtree(server.data_dir)
+        image.rename(server.data_dir)
+        await server.start()
 
     async def make_synchronous(self) -> None:
         await self.source.set(synchronous_standby_names=STANDBY_NAME)

@@ -10,7 +10,7 @@ from contextlib import suppress
 import psutil
 import psycopg
 import pytest
-from tests.managed import TIMEOUT_S, ManagedSite, as_application, managed_site
+from tests.managed import APP_PASSWORD, TIMEOUT_S, ManagedSite, as_application, managed_site
 from tests.processes import until
 
 pytestmark = pytest.mark.long
@@ -235,7 +235,10 @@ async def test_a_planned_move_to_the_copy() -> None:
         assert await managed.follower.ended() == 4
         query = "SELECT item, nextval('invoice'), current_setting('search_path') FROM orders"
         assert await as_application(managed.site.primary, query) == [("last", 71001, '"Other one", public')]
+        assert await managed.on_copy("SELECT to_regnamespace('threefold_source')") == [(None,)]
+        managed.site.primary.run("pg_dump", managed.site.primary.dsn(user="shop", password=APP_PASSWORD, dbname="shop"))
         assert (await managed.result("source", "promote"))["already"]
+        assert (await managed.result("source", "status"))["state"] == "promoted"
         assert "was promoted" in (await managed.result("source", "init", "--again", code=3))["error"]
 
         await managed.result("source", "remove")

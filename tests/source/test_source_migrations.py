@@ -37,6 +37,7 @@ async def test_each_release_is_followed(major: int, synchronous: bool) -> None:
                 await managed.check_equal(written=_WRITTEN)
         await managed.check_equal()
         assert "new copy" not in managed.follower.output
+        assert "comparing all tables" not in managed.follower.output
         assert "a table differs" not in managed.follower.output
         assert await managed.on_copy("TABLE threefold_source.unapplied") == []
 
@@ -194,6 +195,7 @@ async def test_properties_that_the_dump_has_no_object_for(major: int) -> None:
             "ALTER OPERATOR CLASS o USING hash OWNER TO shop; ALTER OPERATOR FAMILY o USING hash OWNER TO shop",
             dbname="shop",
         )
+        assert "schema" not in str(await managed.result("source", "check"))
         await managed.follow()
         await managed.check_equal()
         creates_roles = "SELECT rolname FROM pg_roles WHERE rolcreaterole AND NOT rolsuper"

@@ -26,7 +26,7 @@ from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.progress import NoProgress
 from threefold.monitoring.endpoint import serve_metrics
 from threefold.postgres.conninfo import checked_conninfo
-from threefold.source import operations, preflight, promotion
+from threefold.source import operations, preflight, promotion, rehearsal
 from threefold.source.assessment import assess_copy
 from threefold.source.follower import CopyPromoted, Follower
 from threefold.source.observation import observe
@@ -49,7 +49,10 @@ def check(config: Config = CONFIG, as_json: Json = False, quiet: Quiet = False) 
     """
     output = Output(as_json, quiet)
     found = settings(config, output)
-    findings = _execute(preflight.check(source_config(found), pg_dump_finder(found), SystemClock()), output)
+    source, finder, clock = source_config(found), pg_dump_finder(found), SystemClock()
+    findings = _execute(preflight.check(source, finder, clock), output)
+    findings += _execute(rehearsal.rehearse(source, finder, clock), output)
+    findings.sort(key=lambda each: not each.blocks)
     problems = sum(each.blocks for each in findings)
     output.result(
         {"ready": not problems, "findings": [asdict(each) for each in findings]},

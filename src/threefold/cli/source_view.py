@@ -39,6 +39,7 @@ def status_facts(condition: CopyCondition) -> dict[str, Any]:
         "lag_bytes": facts.lag_bytes,
         "complete_at": time_of(facts.complete_at),
         "slot": facts.state.slot if facts.state else None,
+        "failover_slot": bool(facts.slot.failover) if facts.slot else None,
         "slot_retained_bytes": facts.retained_bytes,
         "tables": len(facts.tables),
         "pending_tables": facts.pending,

@@ -6,8 +6,11 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
+from threefold.kernel.errors import Refused
 from threefold.protect.protection import Assessment, Protection, Reason
 from threefold.source.config import SourceConfig
+from threefold.source.continuity import WENT_BACK
+from threefold.source.identity import OTHER_SYSTEM, OTHER_SYSTEM_HINT
 from threefold.source.maintenance import problem_hint
 from threefold.source.observation import CopyFacts
 
@@ -19,6 +22,7 @@ WITHOUT_STORES: Final = Reason(
 RECOVERED: Final = "this copy was recovered or upgraded, so it does not follow the source"
 RECOVERED_HINT: Final = "to work with it: `threefold source promote`; to follow again: `threefold source init --again`"
 RESTARTED: Final = "the copy's server has restarted, and lacks confirmed changes if its disk went back in time"
+INTERRUPTED: Final = "the stream of changes was interrupted, and the slot may have skipped some"
 _RUN: Final = "threefold source run"
 _SEE_LOG: Final = "if this lasts, see the log of `threefold source run`"
 _GRAVEST: Final = (Protection.UNPROTECTED, Protection.UNKNOWN, Protection.DEGRADED)
@@ -62,6 +66,13 @@ class CopyCondition:
         return Assessment(reasons[0].protection if reasons else of_copy.protection, protected, tuple(reasons))
 
 
+def promoted_refusal(config: SourceConfig) -> Refused:
+    return Refused(
+        f"database {config.database} was promoted, and may have data that the source lacks",
+        hint="rename or drop it, or set another `database` in [source]",
+    )
+
+
 def unknown(reason: str) -> CopyCondition:
     fault = Reason(Protection.UNKNOWN, f"the state of the copy is unknown: {reason}", "threefold source check")
     return CopyCondition(CopyFacts(error=reason), (fault,))
@@ -80,6 +91,25 @@ def assess_copy(facts: CopyFacts, config: SourceConfig) -> CopyCondition:
     return CopyCondition(facts, tuple(faults))
 
 
+def _breaks(facts: CopyFacts, config: SourceConfig) -> Iterator[tuple[str, str]]:
+    """Why the source may not continue where the copy has stopped."""
+    record, now = facts.state.source if facts.state else None, facts.identity
+    if record is None:
+        return
+    if now and not now.continues(record.identity):
+        yield OTHER_SYSTEM, OTHER_SYSTEM_HINT
+    elif record.went_back:
+        hint = (
+            f"`{_RUN}` makes a new copy unless the source's synchronous_standby_names lists {config.standby_name}; "
+            "to work with this copy instead: `threefold source promote --force`"
+        )
+        yield WENT_BACK, hint
+    elif now and now != record.identity:
+        yield "the source has restarted or failed over, and may have gone back in time", _SEE_LOG
+    elif record.interrupted:
+        yield INTERRUPTED, _SEE_LOG
+
+
 def _losses(facts: CopyFacts, config: SourceConfig) -> Iterator[tuple[str, str]]:
     """Why the copy lacks data, or soon will, with hints."""
     if facts.state is None:
@@ -94,6 +124,7 @@ def _losses(facts: CopyFacts, config: SourceConfig) -> Iterator[tuple[str, str]]
         yield "`threefold source run` is not running, so the copy misses schema changes", _RUN
     if facts.state.restarted:
         yield RESTARTED, _SEE_LOG
+    yield from _breaks(facts, config)
     if facts.state.problem:
         database = config.new_database if facts.building else config.database
         yield facts.state.problem, problem_hint(facts.state.statement, database)

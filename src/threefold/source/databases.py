@@ -16,12 +16,14 @@ from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.sql_text import identifier, literal
 from threefold.source import state
 from threefold.source.config import SourceConfig
+from threefold.source.identity import identify
 from threefold.source.session import Session, is_transient, message_of, on_copy
 from threefold.source.state import CopyState
 from threefold.source.subscription import Subscription, drop_slot, refuse_if_synchronous
 
 _LOCK_CLASS: Final = 0x33666F6C
-_LOCALE: Final = """
+LOCALE_HINT: Final = "install the source's locale on the host of the copy, and restart its PostgreSQL"
+LOCALE: Final = """
 SELECT pg_encoding_to_char(encoding) AS encoding, datcollate, datctype, j ->> 'datlocprovider' AS provider,
   coalesce(j ->> 'datlocale', j ->> 'daticulocale') AS locale
 FROM pg_database d, to_jsonb(d) j WHERE datname = current_database()"""
@@ -77,11 +79,11 @@ class CopyDatabases:
                 raise
             raise Refused(
                 f"cannot create the copy's database: {message_of(error)}",
-                hint="install the source's locale on the host of the copy, and restart its PostgreSQL",
+                hint=LOCALE_HINT,
             ) from None
         await self.control.rows(f"ALTER DATABASE {identifier(name)} SET default_transaction_read_only = on")
         async with on_copy(self.config, name) as copy:
-            await state.create(copy, f"{self.config.publication}_{self.clock.new_id()[:8]}")
+            await state.create(copy, f"{self.config.publication}_{self.clock.new_id()[:8]}", await identify(source))
 
     async def complete(self) -> None:
         """Give the new copy its name. Its subscription must be stopped."""
@@ -115,7 +117,7 @@ class CopyDatabases:
 
 
 async def _locale(source: Session) -> str:
-    row = await source.row(_LOCALE)
+    row = await source.row(LOCALE)
     options = f"ENCODING {literal(row.encoding)} LC_COLLATE {literal(row.datcollate)} LC_CTYPE {literal(row.datctype)}"
     provider = {"i": "icu", "b": "builtin"}.get(row.provider)
     return f"{options} LOCALE_PROVIDER {f'{provider} {provider}_locale {literal(row.locale)}' if provider else 'libc'}"

@@ -8,6 +8,7 @@ copy's database: after a lost connection, as after a crash, the work begins agai
 from __future__ import annotations
 
 import asyncio
+from collections import defaultdict
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from pathlib import Path
@@ -20,16 +21,19 @@ from threefold.kernel.errors import Damaged, Fenced, Refused, Unavailable
 from threefold.kernel.progress import Progress
 from threefold.kernel.report import Level, Report
 from threefold.source import catalog, sequences
-from threefold.source.assessment import RECOVERED, RECOVERED_HINT
+from threefold.source.assessment import RECOVERED, RECOVERED_HINT, promoted_refusal
 from threefold.source.config import SourceConfig
+from threefold.source.continuity import CannotContinue, Received
 from threefold.source.databases import CopyDatabases
+from threefold.source.identity import OTHER_SYSTEM, OTHER_SYSTEM_HINT, identify
 from threefold.source.maintenance import CopyComplete, Maintenance
 from threefold.source.measurement import Measurement
 from threefold.source.publication import Publication
 from threefold.source.rows.table_check import TableCheck
 from threefold.source.schema.sync import SchemaSync
 from threefold.source.session import Session, message_of, on_copy, on_source
-from threefold.source.stream import SlotLost, StreamKeeper
+from threefold.source.state import CopyState
+from threefold.source.stream import StreamKeeper
 from threefold.source.subscription import Subscription
 
 _RETRY_S: Final = 2.0
@@ -64,6 +68,7 @@ class Follower:
         self._once = False
         self._sessions: list[Session] = []
         self._logged_at: dict[str, float] = {}
+        self._received: defaultdict[str, Received] = defaultdict(Received)  # by slot
 
     async def initialise(self, *, again: bool) -> None:
         """Make a copy, or continue an unfinished one. ``again``: replace an existing one."""
@@ -73,10 +78,7 @@ class Follower:
             await databases.lock()
             current, new = await databases.state(config.database), await databases.state(config.new_database)
             if current and current.promoted:
-                raise Refused(
-                    f"database {config.database} was promoted, and may have data that the source lacks",
-                    hint="rename or drop it, or set another `database` in [source]",
-                )
+                raise promoted_refusal(config)
             if again or not (current or new):
                 await Publication(source, config).create()
                 await databases.begin(source)
@@ -108,27 +110,32 @@ class Follower:
     async def _follow(self, databases: CopyDatabases) -> bool:
         """Returns when the copy's database changes. True: `initialise` is done."""
         config = self._config
-        name, slot = await self._choose(databases)
+        name, chosen = await self._choose(databases)
         try:
-            await self._work(databases, name, slot)
-        except SlotLost:
-            async with on_source(config) as source:
-                await self._check_source(source)
-                await databases.begin(source)
-                self._report("the replication slot is lost: making a new copy", level="warning", slot=slot)
+            await self._work(databases, name, chosen.slot)
+        except CannotContinue as reason:
+            await self._begin_again(databases, chosen, str(reason))
         except CopyComplete:
             if databases.control.closed:  # by the cancellation of a measurement; the lock has to be taken again
                 return False
-            async with on_copy(config, name) as copy:
-                await Subscription(copy, config, slot, self._clock).stop()
+            async with on_source(config) as source, on_copy(config, name) as copy:
+                await self._keeper(source, copy, chosen.slot).pause()
             await databases.complete()
             self._report("the copy is complete", database=config.database)
         else:
             return True
         return False
 
-    async def _choose(self, databases: CopyDatabases) -> tuple[str, str]:
-        """The database to work on, and its slot."""
+    async def _begin_again(self, databases: CopyDatabases, chosen: CopyState, reason: str) -> None:
+        async with on_source(self._config) as source:
+            await self._check_source(source, chosen)
+            await databases.begin(source)
+        now = f"{self._clock.now():%Y-%m-%dT%H:%M:%SZ}"
+        hint = f"for rows that only the previous copy has: `threefold recover --to {now} --into DIR`"
+        self._report(f"{reason}: making a new copy", level="warning", slot=chosen.slot, hint=hint)
+
+    async def _choose(self, databases: CopyDatabases) -> tuple[str, CopyState]:
+        """The database to work on, and its state."""
         config = self._config
         current, new = await databases.state(config.database), await databases.state(config.new_database)
         if current and current.promoted:
@@ -141,18 +148,23 @@ class Follower:
             raise Fenced(RECOVERED, hint=RECOVERED_HINT)
         await databases.drop(config.old_database)
         async with on_source(config) as source:
-            await self._check_source(source)
+            await self._check_source(source, chosen)
             if new:
                 await databases.disconnect(config.database, source)
-        return config.new_database if new else config.database, chosen.slot
+        return config.new_database if new else config.database, chosen
 
-    async def _check_source(self, source: Session) -> None:
+    async def _check_source(self, source: Session, chosen: CopyState) -> None:
         """A copy must not be replaced by that of an empty or another database."""
         if not await Publication(source, self._config).exists():
             raise Refused(
                 f"the source has no publication {self._config.publication}, so it may be another database",
-                hint="check dsn in [source]; `threefold source init --again` replaces the copy",
+                hint=OTHER_SYSTEM_HINT,
             )
+        if chosen.source and not (await identify(source)).continues(chosen.source.identity):
+            raise Refused(OTHER_SYSTEM, hint=OTHER_SYSTEM_HINT)
+
+    def _keeper(self, source: Session, copy: Session, slot: str) -> StreamKeeper:
+        return StreamKeeper(source, copy, self._config, slot, self._received[slot], self._clock, self._report)
 
     async def _work(self, databases: CopyDatabases, name: str, slot: str) -> None:
         config, clock, report = self._config, self._clock, self._report
@@ -168,7 +180,7 @@ class Follower:
                 self._sessions += pair
                 return pair
 
-            keeper = StreamKeeper(*await connect(), config, slot, clock, report)
+            keeper = self._keeper(*await connect(), slot)
             both = await connect()
             tables = TableCheck(*both, config, slot, clock, report, self._progress, self.measurement.count_difference)
             maintenance = Maintenance(SchemaSync(*both, config, pg_dump, report), tables, keeper)
@@ -181,18 +193,17 @@ class Follower:
             await _until_first(
                 self._repeat(keeper.step),
                 self._repeat(maintenance.step),
-                self._repeat(lambda: self._measure(databases, keeper, *measuring)),
-                self._repeat(lambda: self._save(slot, *saving)),
+                self._repeat(lambda: self._measure(databases, *measuring)),
+                self._repeat(lambda: self._save(keeper, slot, *saving)),
             )
 
-    async def _measure(self, databases: CopyDatabases, keeper: StreamKeeper, source: Session, copy: Session) -> float:
-        facts = await self.measurement.take(databases, source, copy)
-        if facts.slot is not None and facts.slot.sync_state in {"sync", "quorum"}:
-            keeper.synchronous = True
+    async def _measure(self, databases: CopyDatabases, source: Session, copy: Session) -> float:
+        await self.measurement.take(databases, source, copy)
         return self._config.interval_s
 
-    async def _save(self, slot: str, source: Session, copy: Session) -> float:
-        await sequences.copy_values(source, copy, self._config)
+    async def _save(self, keeper: StreamKeeper, slot: str, source: Session, copy: Session) -> float:
+        if keeper.checked:
+            await sequences.copy_values(source, copy, self._config)
         await self.measurement.save(copy, await Subscription(copy, self._config, slot, self._clock).position())
         return self._config.interval_s
 

@@ -48,7 +48,7 @@ class Measurement:
     def count_difference(self) -> None:
         self._differences += 1
 
-    async def take(self, databases: CopyDatabases, source: Session, copy: Session) -> CopyFacts:
+    async def take(self, databases: CopyDatabases, source: Session, copy: Session) -> None:
         facts = CopyFacts()
         await read_copy(facts, databases, copy)
         await read_source(facts, source, self._config, self._clock)
@@ -60,7 +60,6 @@ class Measurement:
         if facts.complete_at is not None:
             await publish_complete_at(databases.control, facts.complete_at)
         self._condition, self._measured_at = assess_copy(facts, self._config), self._clock.monotonic()
-        return facts
 
     async def save(self, copy: Session, position: int) -> None:
         """Record for a recovery up to when the copy is complete, unless the subscription's position is the same."""

@@ -15,6 +15,7 @@ from threefold.protect.active_site import APPLICATION_NAME
 from threefold.source import catalog, standbys, state
 from threefold.source.config import SourceConfig
 from threefold.source.databases import CopyDatabases
+from threefold.source.identity import SourceIdentity, identify
 from threefold.source.publication import Publication, SourceFinding
 from threefold.source.session import APPLICATION, Session, message_of, on_copy, on_source
 from threefold.source.state import CopyState, TrackedTable
@@ -47,6 +48,7 @@ class CopyFacts:
     waits_for_stores: bool = False  # the copy's server; otherwise it confirms changes that only its disk has
     tables: list[TrackedTable] = field(default_factory=list)  # whose rows are copied
     complete_at: float | None = None
+    identity: SourceIdentity | None = None  # of the database that answers now
     slot: Any = None  # from `slot_status`
     synchronous: bool = False  # every commit of the source needs this copy's confirmation
     schema_current: bool = False
@@ -68,7 +70,7 @@ class CopyFacts:
 
     @property
     def pending(self) -> dict[str, str]:
-        return {each.name: each.pending for each in self.tables if each.pending}
+        return {each.name: each.pending_text for each in self.tables if each.pending}
 
     @property
     def compared_s(self) -> float | None:
@@ -110,6 +112,7 @@ async def read_copy(facts: CopyFacts, databases: CopyDatabases, copy: Session) -
     facts.complete_at = float(published) if published else found.complete_at
     status = await Subscription(copy, config, found.slot, databases.clock).status()
     facts.streaming = status is not None and status.streaming and status.waits
+    facts.state = await state.read(copy)  # an interruption is recorded before the worker starts
     facts.waits_for_stores = await standbys.is_required(copy, APPLICATION_NAME)
     facts.tables = [each for each in await state.tables(copy) if each.copied]
     facts.error, facts.copy_answered = "the source did not answer in time", True
@@ -118,6 +121,7 @@ async def read_copy(facts: CopyFacts, databases: CopyDatabases, copy: Session) -
 async def read_source(facts: CopyFacts, source: Session, config: SourceConfig, clock: Clock) -> None:
     if facts.state is None:
         return
+    facts.identity = await identify(source)
     first = slot = await slot_status(source, facts.state.slot)
     for _ in range(_CONFIRM_POLLS):
         if slot is not None and slot.confirmed < first.flushed and facts.streaming:

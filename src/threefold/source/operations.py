@@ -13,7 +13,7 @@ from threefold.kernel.sql_text import identifier
 from threefold.source import catalog, state
 from threefold.source.config import SourceConfig
 from threefold.source.databases import CopyDatabases
-from threefold.source.publication import Publication
+from threefold.source.publication import Publication, wants
 from threefold.source.rows.compare import TableComparison
 from threefold.source.rows.table_check import TableCheck
 from threefold.source.session import on_copy, on_source
@@ -32,7 +32,7 @@ async def compare_all(
     if found is None or found.promoted or found.recovered:
         raise NotFound("no complete copy follows the source", hint="see `threefold source status`")
     async with on_source(config) as source, on_copy(config, config.database) as copy:
-        names = [each.name for each in await catalog.tables(source, config) if Publication(source, config).wants(each)]
+        names = [each.name for each in await catalog.tables(source, config) if wants(each, config)]
         check = TableCheck(source, copy, config, found.slot, clock, discard_event, progress)
         progress.step("compare", "comparing row counts and checksums", total=len(names), unit="tables")
         results: dict[str, TableComparison] = {}

@@ -31,7 +31,12 @@ SELECT current_setting('server_version_num')::int / 10000 AS major, current_sett
   pg_has_role('pg_read_all_stats', 'USAGE') AS reads_statistics,
   current_setting('max_replication_slots')::int - (SELECT count(*) FROM pg_replication_slots) AS free_slots,
   current_setting('max_slot_wal_keep_size') = '-1' AS keeps_all_wal,
+  current_setting('synchronized_standby_slots', true) = ''
+    AND EXISTS (SELECT FROM pg_replication_slots WHERE slot_type = 'physical') AS outruns_standbys,
   current_setting('max_logical_replication_workers')::int AS workers"""
+_FOREIGN_KEYS: Final = """
+SELECT format('%I of %s', conname, conrelid::regclass) AS name, conrelid AS child, confrelid AS parent
+FROM pg_constraint WHERE contype = 'f' ORDER BY 1"""
 
 
 async def check(config: SourceConfig, find_pg_dump: Callable[[int], Path], clock: Clock) -> list[SourceFinding]:
@@ -76,6 +81,9 @@ def _of_servers(source: Session, theirs: Any, ours: Any) -> Iterator[SourceFindi
     if theirs.keeps_all_wal:
         text = "while the copy is away, its slot can fill the source's disk"
         yield SourceFinding(text, "set max_slot_wal_keep_size on the source", blocks=False)
+    if theirs.outruns_standbys:
+        text = "the copy can get ahead of the source's standbys, and is then made again after a fail-over"
+        yield SourceFinding(text, "set synchronized_standby_slots on the source", blocks=False)
     if not source.pgconn.used_password:
         text = "the source asks for no password, so a restarted or recovered copy can use the slot by itself"
         yield SourceFinding(text, f"require a password for {role}", blocks=False)
@@ -108,12 +116,16 @@ async def _of_content(
 ) -> AsyncIterator[SourceFinding]:
     copied = list(filter(Publication(source, config).copies, tables))
     of_extensions = await source.rows("SELECT unnest(extconfig)::regclass::text FROM pg_extension")
+    empty = {each.oid for each in tables if config.excludes(each.schema, each.bare_name)}
     groups = {
         ("tables without a key use REPLICA IDENTITY FULL", "add a primary key: each update scans the copy's table"): [
             each.name for each in copied if not each.has_key
         ],
         ("unlogged tables stay empty", "ALTER TABLE ... SET LOGGED"): [each.name for each in tables if each.unlogged],
         ("excluded tables get no rows", ""): [e.name for e in tables if config.excludes(e.schema, e.bare_name)],
+        ("foreign keys refer to tables that get no rows", "fill those tables after a promotion"): [
+            each.name for each in await source.rows(_FOREIGN_KEYS) if each.parent in empty and each.child not in empty
+        ],
         ("tables of extensions get no rows", ""): [name for (name,) in of_extensions],
         ("extensions are left out", "install those that the application needs on the copy's server"): (
             await omitted_extensions(source, control, config)

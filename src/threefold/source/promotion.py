@@ -12,12 +12,13 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import NotFound, Refused
 from threefold.kernel.sql_text import identifier
 from threefold.protect.protection import Protection
-from threefold.source import sequences, state
-from threefold.source.assessment import RESTARTED, assess_copy
+from threefold.source import catalog, sequences, state
+from threefold.source.assessment import INTERRUPTED, RESTARTED, assess_copy
 from threefold.source.config import SourceConfig
 from threefold.source.databases import CopyDatabases
 from threefold.source.liveness import source_answers
 from threefold.source.observation import observe
+from threefold.source.publication import wants
 from threefold.source.schema import roles
 from threefold.source.session import Session, on_copy, on_source
 from threefold.source.state import CopyState
@@ -48,6 +49,9 @@ async def promote(config: SourceConfig, clock: Clock, *, planned: bool, force: b
                 hint="name the recovered server with --host and --port",
             )
         if found.promoted:
+            async with on_copy(config, config.database) as copy, copy.transaction():
+                await copy.rows("SET synchronous_commit = local")
+                await state.replace_by_comment(copy, found)  # an earlier release kept the state's tables
             return Promotion(config.database, found.complete_at, already=True)
         if planned:
             found = replace(found, complete_at=await _take_last_changes(config, clock, found))
@@ -94,20 +98,28 @@ async def _stop_following(databases: CopyDatabases) -> None:
 
 async def _open_for_writes(copy: Session, config: SourceConfig, found: CopyState) -> Promotion:
     await copy.rows("SET synchronous_commit = local; SET row_security = on")
-    warnings = await _incomplete(copy, found) + await _refresh_views(copy)
+    warnings = await _incomplete(copy, config, found) + await _refresh_views(copy)
     async with copy.transaction():
         count, unchecked = await sequences.advance(copy, config)
         if unchecked:
             warnings.append(f"only sequence_margin protects these sequences from reuse: {', '.join(unchecked)}")
         names = await roles.set_passwords(copy, config)
         await copy.rows(f"ALTER DATABASE {identifier(config.database)} RESET default_transaction_read_only")
-        await state.update(copy, promoted=True)
+        await state.replace_by_comment(copy, found)
     return Promotion(config.database, found.complete_at, sequences=count, roles=names, warnings=warnings)
 
 
-async def _incomplete(copy: Session, found: CopyState) -> list[str]:
+async def _incomplete(copy: Session, config: SourceConfig, found: CopyState) -> list[str]:
     tables = await state.tables(copy)
-    warnings = [f"table {each.name} may lack changes: {each.pending}" for each in tables if each.pending]
+    warnings = [f"table {each.name} may lack changes: {each.pending_text}" for each in tables if each.pending]
+    wanted = {each.oid for each in await catalog.tables(copy, config) if wants(each, config)}
+    warnings += [
+        f"table {each.name} lacks changes: it could not be copied"
+        for each in tables
+        if each.local_oid in wanted and not each.copied
+    ]
+    if found.source and found.source.interrupted:
+        warnings.append(INTERRUPTED)
     if found.restarted and not found.recovered:
         warnings.append(RESTARTED)
     if found.problem or not found.fingerprint:

@@ -27,6 +27,11 @@ class SourceFinding:
     blocks: bool = True
 
 
+def wants(table: Table, config: SourceConfig) -> bool:
+    """Whether the table's rows belong in the copy. Partitions are published, not their parents."""
+    return not (table.partitioned or table.unlogged or config.excludes(table.schema, table.bare_name))
+
+
 class Publication:
     def __init__(self, source: Session, config: SourceConfig) -> None:
         self._source = source
@@ -41,16 +46,12 @@ class Publication:
         if not await self.exists():
             await self._source.rows(f"CREATE PUBLICATION {self._name}")
 
-    def wants(self, table: Table) -> bool:
-        """Whether the table's rows belong in the copy. Partitions are published, not their parents."""
-        return not (table.partitioned or table.unlogged or self._config.excludes(table.schema, table.bare_name))
-
     def copies(self, table: Table) -> bool:
-        return self.wants(table) and self._obstacle(table) is None
+        return wants(table, self._config) and self._obstacle(table) is None
 
     async def gaps(self, tables: list[Table]) -> list[SourceFinding]:
         """The data that cannot be copied, and that the settings do not exclude."""
-        found = [obstacle for table in tables if self.wants(table) and (obstacle := self._obstacle(table))]
+        found = [obstacle for table in tables if wants(table, self._config) and (obstacle := self._obstacle(table))]
         large_objects = await self._source.value("SELECT EXISTS (SELECT FROM pg_largeobject_metadata)")
         if large_objects and not self._config.exclude_large_objects:
             hint = "store them in bytea columns, or set exclude_large_objects = true in [source]"
@@ -59,20 +60,34 @@ class Publication:
 
     async def update(self, report: Report, *, add: frozenset[int] = frozenset()) -> bool:
         """Keep the published tables writable, and publish those in ``add``. False: a table was locked."""
+        tables = [
+            each for each in await catalog.tables(self._source, self._config) if each.published or each.oid in add
+        ]
+        statements = [*filter(None, map(self._statement, tables)), *map(self._drop, await self._in_excluded_schemas())]
         complete = True
-        for table in await catalog.tables(self._source, self._config):
-            if (table.published or table.oid in add) and (statement := self._statement(table)):
-                try:
-                    await self._source.rows(statement)
-                except psycopg.errors.LockNotAvailable:
-                    complete = False
-                else:
-                    report("source changed", statement=statement)
+        for statement in statements:
+            try:
+                await self._source.rows(statement)
+            except psycopg.errors.LockNotAvailable:
+                complete = False
+            else:
+                report("source changed", statement=statement)
         return complete
+
+    async def _in_excluded_schemas(self) -> list[str]:
+        rows = await self._source.rows(
+            "SELECT c.oid::regclass::text FROM pg_publication p JOIN pg_publication_rel r ON r.prpubid = p.oid "
+            f"JOIN pg_class c ON c.oid = r.prrelid WHERE p.pubname = {literal(self._config.publication)} "
+            f"AND c.relnamespace NOT IN {self._config.schemas}"
+        )
+        return [name for (name,) in rows]
+
+    def _drop(self, name: str) -> str:
+        return f"ALTER PUBLICATION {self._name} DROP TABLE ONLY {name}"
 
     def _statement(self, table: Table) -> str:
         if not self.copies(table):
-            return f"ALTER PUBLICATION {self._name} DROP TABLE ONLY {table.name}" if table.published else ""
+            return self._drop(table.name) if table.published else ""
         statements = []
         needs_full = not table.has_key or (self._config.replica_identity == "all" and not table.full_obstacle)
         if needs_full and not table.full_identity:

@@ -1,18 +1,23 @@
-"""The state of a copy. It is kept in the copy's database, so it commits with the data and is recovered with it."""
+"""The state of a copy. It is kept in the copy's database, so it commits with the data and is recovered with it.
+
+A promoted database has only a comment instead: the application's roles could neither dump nor restore these tables.
+"""
 
 from __future__ import annotations
 
 import json
-from dataclasses import dataclass
+import re
+from dataclasses import asdict, dataclass
 from typing import Any, Final
 
-from threefold.kernel.sql_text import literal
+from threefold.kernel.sql_text import identifier, literal
+from threefold.source.identity import SourceIdentity
 from threefold.source.session import Session
 
 # The reasons for which a table is pending: its rows may differ from those of the source.
 NOT_LOADED: Final = "not loaded"
 MIGRATED: Final = "changed by a migration"
-UNVERIFIED: Final = "not compared since the restart of the copy's server"
+UNVERIFIED: Final = "not compared since the restart of the copy's server"  # stored for every kind of interruption
 DIFFERS: Final = "differs from the source"
 
 # Every recovery and every promoted standby has a new timeline.
@@ -24,7 +29,7 @@ CREATE TABLE threefold_source.state (
   slot text PRIMARY KEY, server text NOT NULL, started_at timestamptz NOT NULL DEFAULT pg_postmaster_start_time(),
   promoted bool NOT NULL DEFAULT false,
   fingerprint text NOT NULL DEFAULT '', equivalents jsonb NOT NULL DEFAULT '{}',
-  problem text NOT NULL DEFAULT '', statement text NOT NULL DEFAULT '', complete_at float8);
+  problem text NOT NULL DEFAULT '', statement text NOT NULL DEFAULT '', complete_at float8, source jsonb);
 CREATE TABLE threefold_source.tables (
   source_oid oid PRIMARY KEY, local_oid oid NOT NULL, columns jsonb NOT NULL, shape text NOT NULL,
   storage text[] NOT NULL, copied bool NOT NULL, pending text NOT NULL, version bigint NOT NULL DEFAULT 0,
@@ -33,18 +38,35 @@ CREATE TABLE threefold_source.unapplied (
   id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, source_oid oid NOT NULL, name text NOT NULL,
   change jsonb NOT NULL);
 """
+# The database's owner can create a schema of this name after a promotion.
+_EXISTS: Final = """SELECT to_regclass('threefold_source.state') IS NOT NULL
+FROM pg_namespace JOIN pg_roles r ON r.oid = nspowner WHERE nspname = 'threefold_source' AND rolsuper"""
+_PROMOTED: Final = re.compile(r"promoted by threefold source \(slot (\w+), complete at (\d+\.?\d*|None)\)")
+# The roles that may read every table of the application, as pg_dump requires.
+_READERS: Final = """SELECT r.oid::regrole::text FROM pg_roles r WHERE NOT rolsuper AND rolname !~ '^pg_' AND (
+  SELECT bool_and(has_table_privilege(r.oid, local_oid, 'SELECT')) FROM threefold_source.tables)"""
+
+
+@dataclass(frozen=True, slots=True)
+class SourceRecord:
+    """What `continuity.py` last found out about the source."""
+
+    identity: SourceIdentity
+    interrupted: bool = False  # the slot may have skipped changes, and the tables are not marked yet
+    went_back: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class CopyState:
     slot: str  # also the name of the subscription; each new copy has another
     recovered: bool  # this is not the server on which the copy was made
-    restarted: bool  # and `record_restart` has not run since: the server may have started from an older disk
+    restarted: bool  # and `record_checked` has not run since: the server may have started from an older disk
     promoted: bool
     fingerprint: str  # of the source's schema when the copy last had the same
     problem: str  # why `statement` of a schema change fails
     statement: str
     complete_at: float | None  # the stores had all commits up to this time of the source's clock
+    source: SourceRecord | None  # None: the copy was made by a release that did not record it
 
 
 @dataclass(frozen=True, slots=True)
@@ -62,20 +84,52 @@ class TrackedTable:
     version: int  # counts how often the table became pending
     compared_s: float | None  # seconds since its rows were equal to the source's
 
+    @property
+    def pending_text(self) -> str:
+        return "not compared since a restart or an interruption" if self.pending == UNVERIFIED else self.pending
 
-async def create(copy: Session, slot: str) -> None:
-    await copy.rows(f"{_TABLES} INSERT INTO threefold_source.state VALUES ({literal(slot)}, {_SERVER})")
+
+async def create(copy: Session, slot: str, source: SourceIdentity) -> None:
+    values = f"{literal(slot)}, {_SERVER}, {literal(json.dumps(asdict(SourceRecord(source))))}"
+    await copy.rows(f"{_TABLES} INSERT INTO threefold_source.state (slot, server, source) VALUES ({values})")
 
 
 async def read(copy: Session) -> CopyState | None:
     """None: the database is not a copy."""
-    if await copy.value("SELECT to_regclass('threefold_source.state')") is None:
-        return None
-    columns = (
-        f"slot, server <> {_SERVER} AS recovered, started_at <> pg_postmaster_start_time() AS restarted, "
-        "promoted, fingerprint, problem, statement, complete_at"
+    if not await copy.value(_EXISTS):
+        return await _read_promoted(copy)
+    row = await copy.row(
+        f"SELECT slot, server <> {_SERVER} AS recovered, started_at <> pg_postmaster_start_time() AS restarted, "
+        "promoted, fingerprint, problem, statement, complete_at, to_jsonb(s) -> 'source' AS source "
+        "FROM threefold_source.state s"
     )
-    return CopyState(*await copy.row(f"SELECT {columns} FROM threefold_source.state"))
+    if kept := row.source:
+        record = SourceRecord(SourceIdentity(**kept["identity"]), kept["interrupted"], kept["went_back"])
+        row = row._replace(source=record)
+    return CopyState(*row)
+
+
+async def _read_promoted(copy: Session) -> CopyState | None:
+    query = "SELECT shobj_description(oid, 'pg_database') FROM pg_database WHERE datname = current_database()"
+    if not (found := _PROMOTED.search(await copy.value(query) or "")):
+        return None
+    return CopyState(found[1], True, False, True, "", "", "", None if found[2] == "None" else float(found[2]), None)
+
+
+async def replace_by_comment(copy: Session, found: CopyState) -> None:
+    """Mark the database as promoted, within the caller's transaction. Only unapplied changes stay, if there are any."""
+    if not await copy.value(_EXISTS):
+        return
+    comment = f"promoted by threefold source (slot {found.slot}, complete at {found.complete_at})"
+    await copy.rows(f"COMMENT ON DATABASE {identifier(copy.info.dbname)} IS {literal(comment)}")
+    if not await copy.value("SELECT EXISTS (TABLE threefold_source.unapplied)"):
+        await copy.rows("DROP SCHEMA threefold_source CASCADE")
+        return
+    for (role,) in await copy.rows(_READERS):
+        await copy.rows(f"GRANT USAGE ON SCHEMA threefold_source TO {role}")
+        await copy.rows(f"GRANT SELECT ON threefold_source.unapplied TO {role}")
+    await copy.rows("ALTER TABLE threefold_source.unapplied ALTER id DROP IDENTITY")
+    await copy.rows("DROP TABLE threefold_source.state, threefold_source.tables")
 
 
 async def update(copy: Session, **values: Any) -> None:
@@ -104,13 +158,26 @@ async def mark_pending(copy: Session, local_oid: int, reason: str) -> None:
     )
 
 
-async def record_restart(copy: Session, *, verified: bool) -> None:
-    """``verified``: the copy is known to have all that it confirmed. Otherwise every table becomes pending."""
+async def mark_unverified(copy: Session) -> bool:
+    """Make every table pending. Returns whether one was not."""
+    had_equal = await copy.value("SELECT true FROM threefold_source.tables WHERE copied AND pending = ''")
     await copy.rows(
-        "WITH restart AS (UPDATE threefold_source.state SET started_at = pg_postmaster_start_time()) "
         "UPDATE threefold_source.tables SET version = version + 1, "
-        f"pending = coalesce(nullif(pending, ''), {literal(UNVERIFIED)}) WHERE copied AND NOT {verified}"
+        f"pending = coalesce(nullif(pending, ''), {literal(UNVERIFIED)}) WHERE copied"
     )
+    return bool(had_equal)
+
+
+async def record_source(copy: Session, record: SourceRecord) -> None:
+    if not await copy.value("SELECT to_jsonb(s) ? 'source' FROM threefold_source.state s"):
+        await copy.rows("ALTER TABLE threefold_source.state ADD source jsonb")
+    await update(copy, source=asdict(record))
+
+
+async def record_checked(copy: Session, record: SourceRecord) -> None:
+    """The tables that a restart of either server may have affected are pending."""
+    await record_source(copy, record)
+    await update(copy, started_at=await copy.value("SELECT pg_postmaster_start_time()::text"))
 
 
 async def is_unchanged(copy: Session, table: TrackedTable) -> bool:

@@ -25,7 +25,7 @@ from threefold.kernel.sql_text import identifier, literal
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.source import standbys, state
 from threefold.source.config import SourceConfig
-from threefold.source.session import Session
+from threefold.source.session import Session, on_source
 
 _POLL_S: Final = 0.05
 _MAX_POLL_S: Final = 1.0
@@ -51,6 +51,7 @@ class Subscription:
             "s.subenabled AND w.received_lsn IS NOT NULL AS streaming, s.subsynccommit = 'on' AS waits, "
             "EXISTS (SELECT FROM pg_stat_activity a WHERE a.pid = w.pid AND wait_event = 'SyncRep') "
             f"AND w.last_msg_receipt_time < now() - interval '{_MAX_WAIT_S} s' AS blocked, "
+            "(w.received_lsn - '0/0')::bigint AS received, "
             "coalesce(o.remote_lsn, '0/0')::text AS position FROM pg_subscription s "
             "LEFT JOIN pg_stat_subscription w ON w.subid = s.oid AND w.relid IS NULL "
             "LEFT JOIN pg_replication_origin_status o ON o.external_id = 'pg_' || s.oid "
@@ -158,15 +159,22 @@ class Subscription:
 
 
 async def slot_status(source: Session, slot: str) -> Any:
-    """None if the source has dropped or invalidated the slot. Positions are integers."""
+    """None if the source has dropped or invalidated the slot. Positions are integers. ``failover``: None before 17."""
     return await source.row(
         "SELECT s.active_pid, (s.confirmed_flush_lsn - '0/0')::bigint AS confirmed, "
         "(pg_current_wal_flush_lsn() - '0/0')::bigint AS flushed, "
         "(pg_current_wal_flush_lsn() - s.restart_lsn)::bigint AS retained, r.sync_state, r.application_name, "
-        "extract(epoch FROM statement_timestamp())::float8 AS clock "
+        "extract(epoch FROM statement_timestamp())::float8 AS clock, (to_jsonb(s) -> 'failover')::bool AS failover "
         "FROM pg_replication_slots s LEFT JOIN pg_stat_replication r ON r.pid = s.active_pid "
-        f"WHERE s.slot_name = {literal(slot)} AND s.wal_status <> 'lost' AND s.confirmed_flush_lsn IS NOT NULL"
+        f"WHERE s.slot_name = {literal(slot)} AND s.wal_status <> 'lost' AND s.confirmed_flush_lsn IS NOT NULL "
+        "AND s.database = current_database() AND s.plugin = 'pgoutput'"
     )
+
+
+async def enable_failover(config: SourceConfig, slot: str) -> None:
+    """Let the source's standbys keep a copy of the slot, which must not be in use."""
+    async with on_source(config, replication="database") as source:
+        await source.rows(f"ALTER_REPLICATION_SLOT {identifier(slot)} (FAILOVER true)")
 
 
 async def refuse_if_synchronous(source: Session, config: SourceConfig) -> None:

@@ -18,9 +18,7 @@ async def peek(
 
     With ``table_oid``, the server omits the rows of other tables.
     """
-    options = f"'proto_version', '1', 'publication_names', {literal(publication)}"
-    bounds = f"{'NULL' if up_to is None else literal(str(up_to))}, {limit or 'NULL'}"
-    query = f"SELECT data FROM pg_logical_slot_peek_binary_changes({literal(slot)}, {bounds}, {options})"
+    query = f"SELECT data FROM {_messages(slot, publication, up_to, limit)}"
     if table_oid:
         query += f" WHERE substr(data, 1, 1) IN ('R', 'T') OR substr(data, 2, 4) = oidsend({table_oid})"
     decoder = Decoder()
@@ -29,6 +27,18 @@ async def peek(
         async for (data,) in stream.rows():
             for message in decoder.decode(bytes(data)):
                 yield message
+
+
+async def has_commit(source: Session, slot: str, publication: str, end: Lsn) -> bool:
+    """Whether the slot has a published transaction that ends at this position."""
+    query = f"SELECT true FROM {_messages(slot, publication, end, 0)} WHERE lsn = '{end}' AND substr(data, 1, 1) = 'C'"
+    return bool(await source.value(query))
+
+
+def _messages(slot: str, publication: str, up_to: Lsn | None, limit: int) -> str:
+    options = f"'proto_version', '1', 'publication_names', {literal(publication)}"
+    bounds = f"{'NULL' if up_to is None else literal(str(up_to))}, {limit or 'NULL'}"
+    return f"pg_logical_slot_peek_binary_changes({literal(slot)}, {bounds}, {options})"
 
 
 @dataclass(frozen=True, slots=True)

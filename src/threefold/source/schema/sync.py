@@ -109,10 +109,12 @@ def _tracking(table: Table, local: Table, before: state.TrackedTable | None, *, 
         pending = ""
     elif before is None or not before.copied or before.local_oid != local.oid:
         pending = state.NOT_LOADED
+    elif before.pending in {"", state.UNVERIFIED} and table.migrated_since(before.shape, before.storage):
+        pending = state.MIGRATED
     else:
-        pending = before.pending or (state.MIGRATED if table.migrated_since(before.shape, before.storage) else "")
+        pending = before.pending
     storage = f"ARRAY[{', '.join(map(literal, table.storage))}]"
-    values = f"{local.oid}, {literal(json.dumps(columns))}, '{table.shape}', {storage}, {copied}, '{pending}'"
+    values = f"{local.oid}, {literal(json.dumps(columns))}, '{table.shape}', {storage}, {copied}, {literal(pending)}"
     return [
         (
             f"INSERT INTO threefold_source.tables AS t VALUES ({table.oid}, {values}) ON CONFLICT (source_oid) "
