@@ -134,6 +134,9 @@ async def _of_content(
             each.name for each in await sequences.read(source, config) if not each.readable
         ],
     }
+    if config.replica_identity != "all" and any(not each.full_identity and each.has_key for each in copied):
+        text = "a migration that drops a table's key cannot update or delete its rows until it has a new one"
+        yield SourceFinding(text, 'set replica_identity = "all" in [source], which writes more WAL', blocks=False)
     for (text, hint), names in groups.items():
         for note in _note(text, names, hint):
             yield note

@@ -38,9 +38,10 @@ CREATE TABLE threefold_source.unapplied (
   id bigint GENERATED ALWAYS AS IDENTITY PRIMARY KEY, source_oid oid NOT NULL, name text NOT NULL,
   change jsonb NOT NULL);
 """
-# The database's owner can create a schema of this name after a promotion.
+# The database's owner can create a schema of this name after a promotion, which a superuser must not read.
 _EXISTS: Final = """SELECT to_regclass('threefold_source.state') IS NOT NULL
-FROM pg_namespace JOIN pg_roles r ON r.oid = nspowner WHERE nspname = 'threefold_source' AND rolsuper"""
+FROM pg_namespace JOIN pg_roles r ON r.oid = nspowner WHERE nspname = 'threefold_source' AND (rolsuper OR EXISTS (
+  SELECT FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE datname = current_database()))"""
 _PROMOTED: Final = re.compile(r"promoted by threefold source \(slot (\w+), complete at (\d+\.?\d*|None)\)")
 # The roles that may read every table of the application, as pg_dump requires.
 _READERS: Final = """SELECT r.oid::regrole::text FROM pg_roles r WHERE NOT rolsuper AND rolname !~ '^pg_' AND (
