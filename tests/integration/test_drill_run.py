@@ -282,6 +282,24 @@ async def test_without_a_sandbox_the_drill_says_so_and_leaves_productions_tables
     assert "this machine cannot restrict it" in result["isolation"]["not_covered"][-1]
 
 
+async def test_a_certificate_of_production_fails_the_drill_where_all_clients_need_it():
+    async with site(15) as here:
+        data = here.primary.server.data_dir
+        pem = here.home / "server.pem"
+        self_signed = "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=db -keyout $0 -out $0 && chmod 600 $0"
+        assert await (await asyncio.create_subprocess_exec("sh", "-c", self_signed, pem)).wait() == 0
+        os.chown(pem, here.primary.server.account.uid, -1)
+        for name, value in (("ssl_cert_file", pem), ("ssl_key_file", pem), ("ssl", "on")):
+            await here.primary.sql(f"ALTER SYSTEM SET {name} = '{value}'")
+        (data / "pg_hba.conf").write_text((data / "pg_hba.conf").read_text().replace("\nhost ", "\nhostssl "))
+        await here.primary.sql("SELECT pg_reload_conf()")
+        await here.protect()
+        await here.done("snapshot")
+        configure(here)
+        failure = (await drill(here, 1))["failure"]
+    assert (failure["step"], str(pem) in failure["reason"]) == ("new-machine", True), failure
+
+
 async def test_commits_after_the_replays_end_are_listed_as_lost(here, tmp_path):
     ((kept,),) = await here.primary.sql("SELECT pg_current_wal_insert_lsn()::text")
     for _ in range(3):

@@ -101,8 +101,10 @@ def stand_in(folder: Path):
 
 async def test_a_drill_reaches_nothing_and_the_same_database_without_the_isolation_reaches_everything():
     sandbox = Sandbox.of_this_machine()
-    if not (binaries(15).bin_dir.parent / "lib/pg_cron.so").exists() or not sandbox.seccomp:
-        pytest.skip("needs pg_cron and seccomp")
+    if not sandbox.seccomp:
+        pytest.skip("needs seccomp")
+    if not (binaries(15).bin_dir.parent / "lib/pg_cron.so").exists():
+        pytest.skip("needs pg_cron")
     settings = {"shared_preload_libraries": "pg_cron", "cron.use_background_workers": "on"}
     async with site(15, settings=settings) as here:
         with stand_in(here.home / "production") as (ports, counts):

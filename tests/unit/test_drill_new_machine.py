@@ -14,22 +14,26 @@ from threefold.drill.result import Check
 from threefold.drill.step_log import StepLog
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.progress import NoProgress
+from threefold.recover.access_rules import write_access_rules
 
-ONLY_TLS = AccessRules(("local all all peer", "hostssl all all all md5", "hostnossl all all all reject"))
+ONLY_TLS = AccessRules(need_tls=True)
 OWN_KEY = {"ssl_key_file": "/etc/shop/server.key"}
 
 
-def test_included_access_rules_are_followed_until_they_leave_the_folder(tmp_path: Path) -> None:
-    data = tmp_path / "data"
-    (data / "rules").mkdir(parents=True)
-    for name in ("the admins", "linked", "maps", "unused"):
-        (tmp_path / name).touch()
-    (data / "link").symlink_to(tmp_path / "linked")
-    (data / "pg_hba.conf").write_text(f"include_dir rules\ninclude pg_hba.conf\n# include {tmp_path}/unused\n")
-    (data / "rules/a.conf").write_text('hostssl @../link ada,@"../../the admins" \\\n all md5\ninclude_if_exists /no')
-    (data / "pg_ident.conf").write_text(f"include {tmp_path}/maps\nmap ada@{tmp_path}/unused ada\n")
-    rules = AccessRules.of(data)
-    assert (sorted(Path(each).name for each in rules.outside), rules.need_tls) == (["link", "maps", "the admins"], True)
+@pytest.mark.parametrize(
+    ("text", "rules"),
+    [
+        ("local all all peer\nhostssl all all \\\n all md5 # host\nhostnossl all all all reject", ONLY_TLS),
+        ("hostssl all all all md5\nhost shop shop 10.0.0.0/8 md5", AccessRules()),
+        ("hostssl all all all md5\ninclude pg_ident.conf", AccessRules()),
+        ("hostssl all @/etc/hostname all md5", AccessRules(known=False)),
+    ],
+)
+def test_the_recovered_access_rules_are_judged(tmp_path: Path, text: str, rules: AccessRules) -> None:
+    (tmp_path / "pg_hba.conf").write_text(text)
+    (tmp_path / "pg_ident.conf").touch()
+    write_access_rules(tmp_path, NoProgress(), None, tmp_path)
+    assert AccessRules.of(tmp_path) == rules
 
 
 @pytest.mark.parametrize(
@@ -37,7 +41,8 @@ def test_included_access_rules_are_followed_until_they_leave_the_folder(tmp_path
     [
         ({}, [True, True]),
         ({"configuration_outside": ["/srv/wal"]}, [False, True]),
-        ({"rules": AccessRules(outside=("/etc/admins",)), "elsewhere": True}, [None, True]),
+        ({"configuration_outside": ["/srv/wal"], "elsewhere": True}, [None, True]),
+        ({"rules": AccessRules(known=False)}, [None, True]),
         ({"tls_outside": {}, "rules": ONLY_TLS}, [True, True, True]),
         ({"tls_outside": OWN_KEY}, [True, None, True]),
         ({"tls_outside": OWN_KEY, "rules": ONLY_TLS}, [True, False, True]),

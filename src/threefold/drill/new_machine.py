@@ -1,14 +1,12 @@
 """Finds what the copy took from the drill's machine, and what a recovery on a new machine would therefore lack.
 
-On the primary's machine, a recovered server finds the primary's certificates, libraries and included files. No store
+On the primary's machine, a recovered server finds the primary's certificates, libraries and folders. No store
 has them. The drill fails where a new machine would give a server that does not start, lacks an extension, or admits no
 client. The other findings are deviations.
 """
 
 from __future__ import annotations
 
-import os
-import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -29,8 +27,7 @@ _CERTIFICATE: Final = ("ssl_cert_file", "ssl_key_file")
 _TLS_FILES: Final = (*_CERTIFICATE, "ssl_ca_file", "ssl_crl_file", "ssl_crl_dir", "ssl_dh_params_file")
 _SEARCH_PATHS: Final = ("dynamic_library_path", "extension_control_path")
 _ON_EVERY_DEBIAN: Final = "ssl-cert-snakeoil"  # the package ssl-cert creates it on each machine
-# hba.c: a directive at the start of a line, or @FILE in place of a name. Quotes around the @ make it a name.
-_INCLUDE: Final = re.compile(r'^\s*include(?:_if_exists|_dir)?\s+("[^"]+"|\S+)\s*$|(?:^|[\s,])@("[^"]+"|[^\s,]+)')
+_UNKNOWN_RULES: Final = "rules are unknown"  # in the heading that recover/access_rules.py writes
 _SETTINGS: Final = "SELECT name, setting FROM pg_settings"
 _CONFIGURATION: Final = """\
 SELECT sourcefile FROM pg_file_settings
@@ -43,36 +40,18 @@ SELECT unnest(ARRAY[datcollate, datctype]) FROM pg_database EXCEPT VALUES ('C'),
 
 @dataclass(frozen=True, slots=True)
 class AccessRules:
-    """The recovered rules. ``outside``: the files that they include from outside the data folder."""
+    """``known``: they are the primary's. ``need_tls``: each rule that admits a client over the network requires TLS."""
 
-    lines: tuple[str, ...] = ()
-    outside: tuple[str, ...] = ()
+    known: bool = True
+    need_tls: bool = False
 
     @classmethod
     def of(cls, data: Path) -> AccessRules:
         """Call it before the drill replaces pg_hba.conf."""
-        lines: list[str] = []
-        outside, files = [], [data / "pg_hba.conf", data / "pg_ident.conf"]
-        for file in files:  # it grows
-            if not _is_inside(file, data):
-                outside += [str(file)] * file.exists()
-            elif file.is_dir():
-                files += sorted(set(file.glob("*.conf")) - set(files))
-            elif file.exists():
-                text = file.read_text(errors="backslashreplace").replace("\\\n", "")
-                own = [line.partition("#")[0] for line in text.splitlines()]
-                names = ((found[1] or found[2]).strip('"') for line in own for found in _INCLUDE.finditer(line))
-                files += sorted({Path(os.path.normpath(file.parent / name)) for name in names} - set(files))
-                lines += own
-        return cls(tuple(lines), tuple(outside))
-
-    @property
-    def need_tls(self) -> bool:
-        """Whether every rule that admits a client over the network requires TLS."""
-        rules = (line.split() for line in self.lines)
-        return {rule[0] for rule in rules if rule and rule[0].startswith("host") and "reject" not in rule} == {
-            "hostssl"
-        }
+        text = (data / "pg_hba.conf").read_text(errors="replace")
+        rules = (line.partition("#")[0].split() for line in text.replace("\\\n", "").splitlines())
+        kinds = {rule[0] for rule in rules if rule and rule[0] != "local" and "reject" not in rule}
+        return cls(_UNKNOWN_RULES not in text.partition("\n")[0], kinds == {"hostssl"})
 
 
 @dataclass(frozen=True, slots=True)
@@ -148,10 +127,12 @@ def new_machine_checks(needs: Needs) -> tuple[Check, ...]:
 
 def _configuration(needs: Needs) -> Check:
     name = "Folders and configuration on a new machine"
-    if outside := [*needs.configuration_outside, *needs.rules.outside]:
+    if outside := needs.configuration_outside:
         detail = f"the copy used {some(outside)} of this machine, which no store has"
         return Check(name, None if needs.elsewhere else False, detail)
-    return Check(name, passed=True, detail="no link, setting file or included access rule leads out of the copy")
+    if not needs.rules.known:
+        return Check(name, None, "no store has the primary's access rules; the recovery's notes say how to record them")
+    return Check(name, passed=True, detail="the access rules are recovered, and no link or setting file leads outside")
 
 
 def _tls(needs: Needs) -> Iterator[Check]:
@@ -161,7 +142,7 @@ def _tls(needs: Needs) -> Iterator[Check]:
         if needs.had_tls and needs.key_has_passphrase:
             yield Check(name, None, "the key needs ssl_passphrase_command, which a drill does not run")
         elif needs.had_tls:
-            detail = f"TLS was on at the snapshot, and is off on this machine{locked_out}"
+            detail = f"TLS was on at the primary, and is off on this machine{locked_out}"
             yield Check(name, False if locked_out else None, detail)
     elif own := {setting: path for setting, path in outside.items() if _ON_EVERY_DEBIAN not in path}:
         files = " and ".join(own.values())
@@ -177,7 +158,7 @@ def _software(needs: Needs) -> Check:
     name = "Extensions and libraries"
     if needs.extensions_missing:
         return Check(name, passed=False, detail=f"this machine lacks the extensions {some(needs.extensions_missing)}")
-    doubts = [f"{each} was preloaded at the snapshot, and is not in the copy" for each in needs.libraries_not_loaded]
+    doubts = [f"{each} was preloaded on the primary, and is not in the copy" for each in needs.libraries_not_loaded]
     doubts += [f"{each} is outside PostgreSQL's installation, and no store has it" for each in needs.libraries_outside]
     if doubts:
         return Check(name, None, some(doubts))

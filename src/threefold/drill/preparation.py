@@ -18,12 +18,15 @@ from threefold.drill.workspace import WORK_DIR_HINT
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused
 from threefold.kernel.keys import Keyring
+from threefold.kernel.progress import NoProgress
 from threefold.kernel.size_text import size
 from threefold.postgres.binaries import Binaries
+from threefold.postgres.timeline import parse_history
 from threefold.protect.beacon import read_leader
 from threefold.recover.destination import existing_parent
 from threefold.recover.log import open_quorum_log
 from threefold.recover.plan import choose
+from threefold.recover.recorded_settings import record_at
 from threefold.recover.targets import Latest
 from threefold.stores.store import ObjectStore
 from threefold.vault.chunk_store import Vault
@@ -44,7 +47,7 @@ class Preparation:
     start: LogAtStart
     binaries: Binaries
     estimate: Estimate
-    record: ServerRecord  # of the primary at the snapshot; empty if the snapshot has none
+    record: ServerRecord  # the primary's newest settings; empty if the stores have none
 
     def check_room(self, folder: Path) -> None:
         reserve = _reserve(folder)
@@ -86,6 +89,8 @@ async def prepare(
     plan = choose(catalogue.summaries, log.extent, Latest())
     binaries = await asyncio.to_thread(find_binaries, plan.snapshot.major)
     manifest = await vault.restorable(plan.snapshot.id)
+    history = parse_history(plan.timeline, log.extent.history_files.get(plan.timeline))
+    record = await record_at(vault, manifest, NoProgress(), history=history, target=Latest(), end=plan.end)
     records = await asyncio.gather(*(read_record(stores, verb, keyring) for verb in ("drill", "recover", "snapshot")))
     work = Workload(
         database_bytes=plan.snapshot.size,
@@ -97,6 +102,4 @@ async def prepare(
         read_bytes_s=bandwidth(records[1:]),
     )
     free = shutil.disk_usage(existing_parent(folder)).free
-    return Preparation(
-        LogAtStart(log, doubt), binaries, estimate(work, tariff, free), manifest.server or ServerRecord()
-    )
+    return Preparation(LogAtStart(log, doubt), binaries, estimate(work, tariff, free), record or ServerRecord())

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -24,6 +24,7 @@ from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.postgres.server import Server
 from threefold.recover.recover import RecoveryResult, recover
 from threefold.recover.targets import Latest
+from threefold.vault.server_record import ServerRecord
 
 _PHASES: Final = {
     "plan": "Find the recovery point",
@@ -34,6 +35,7 @@ _PHASES: Final = {
     "application": "Log in, read and write",
 }
 _MANAGED: Final = "the database is a copy of a managed one, and the stores do not show how far behind it was"
+_OWN_ADDRESSES: Final = ("port is ", "listen_addresses is ")  # notes that apply only to the copy
 _NO_CHECK: Final = Check("The application itself", None, "no check is set up; add `command` or `url` to [[drill.plan]]")
 
 
@@ -63,13 +65,16 @@ class Steps:
     async def run(self) -> None:
         """Raises the error of the step that fails, which stays `current`."""
         prepared = await self.estimate()
+        own = own_settings(prepared.record, prepared.binaries.major)
         with self._step("recover"):
-            recovered = self.recovered = await self._recover(prepared)
+            recovered = self.recovered = await self._recover(prepared, own)
         if recovered.server is None or recovered.promoted is None or recovered.plan is None:
             raise Unavailable("the recovery has not started the copy")
         with self._step("isolation"):
             rules = new_machine.AccessRules.of(recovered.into)
             copy = await self._isolate(recovered, recovered.server)
+            disabled = [each.name for each in recovered.connections.disabled]
+            needs = await new_machine.inspect_needs(copy, rules, prepared.record, disabled)  # before amcheck
         with self._step("recovery-point"):
             start = replace(prepared.start, doubt=_MANAGED) if self._setup.promote_source else prepared.start
             pg_wal = recovered.into / "pg_wal"
@@ -93,7 +98,7 @@ class Steps:
             with self._step("contact-centre"):
                 await self._check_contact_centre(copy, crm)
         with self._step("new-machine"):
-            await self._check_needs(copy, rules, prepared, recovered)
+            self._check_needs(needs, prepared.record, own)
         with self._step("objectives"):
             for each in objectives_of(self.result):
                 self._log.checked(Check(each.name, each.met, f"{each.result}; objective: {each.target}"))
@@ -126,11 +131,10 @@ class Steps:
         self.has_room.set()
         return prepared
 
-    async def _recover(self, prepared: Preparation) -> RecoveryResult:
+    async def _recover(self, prepared: Preparation, settings: Mapping[str, str]) -> RecoveryResult:
         setup = self._setup
         if closed := Server(prepared.binaries, setup.workspace.data, 0).why_unreachable():
             raise BadInput(f"PostgreSQL's user cannot reach the copy: {closed}", hint=WORK_DIR_HINT)
-        settings = own_settings(prepared.record, prepared.binaries.major)
         recovered = await recover(
             stores=setup.stores,
             keyring=setup.keyring,
@@ -144,7 +148,8 @@ class Steps:
         for name, seconds in recovered.seconds.items():
             self._add_phase(name, seconds)
         isolated = {each.sentence for each in (*recovered.connections.disabled, *recovered.connections.named)}
-        self._add(recovery_notes=tuple(each for each in recovered.notes if each not in isolated))
+        notes = (each for each in recovered.notes if each not in isolated and not each.startswith(_OWN_ADDRESSES))
+        self._add(recovery_notes=tuple(each for each in notes if str(setup.workspace.path) not in each))
         return recovered
 
     async def _isolate(self, recovered: RecoveryResult, server: Server) -> Copy:
@@ -209,12 +214,7 @@ class Steps:
         self._add(contact_centre=checks)
         self._log.checked(*checks)
 
-    async def _check_needs(
-        self, copy: Copy, rules: new_machine.AccessRules, prepared: Preparation, recovered: RecoveryResult
-    ) -> None:
-        record, own = prepared.record, own_settings(prepared.record, prepared.binaries.major)
-        disabled = [each.name for each in recovered.connections.disabled]
-        needs = await new_machine.inspect_needs(copy, rules, record, disabled)
+    def _check_needs(self, needs: new_machine.Needs, record: ServerRecord, own: Mapping[str, str]) -> None:
         replaced = [name for name, value in own.items() if record.value(name) not in {None, value}]
         checks = new_machine.new_machine_checks(needs)
         self._add(new_machine=checks, not_checked=(*self.result.not_checked, *machine_limits(needs, replaced)))
@@ -243,7 +243,7 @@ class Steps:
 
 
 class _WithoutAdvice:
-    """The progress of the recovery. Its notes are shown later, without those about enabling connections again."""
+    """The progress of the recovery. Its notes are shown later, without those that apply only to the copy."""
 
     def __init__(self, log: StepLog) -> None:
         self.step = log.step
