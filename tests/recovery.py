@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import shutil
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
@@ -265,3 +266,13 @@ async def fill_table(primary: Cluster, rows: int = 2000) -> None:
 
 
 COUNT = "SELECT count(*), sum(hashtext(name || note)) FROM customer"
+
+
+async def new_tablespace(primary: Cluster, name: str) -> int:
+    """Creates a tablespace in the cluster's folder, with the table in_NAME of 100 rows. Returns its OID."""
+    volume, owner = primary.folder / name, primary.server.account
+    volume.mkdir(mode=0o700)
+    os.chown(volume, owner.uid, owner.gid)
+    await primary.sql(f"CREATE TABLESPACE {name} LOCATION '{volume}'")
+    await primary.sql(f"CREATE TABLE in_{name} TABLESPACE {name} AS SELECT generate_series(1, 100) AS id")
+    return (await primary.sql("SELECT oid FROM pg_tablespace WHERE spcname = %s", [name]))[0][0]

@@ -12,7 +12,7 @@ import psycopg
 import pytest
 from tests.pg import BOTH_AT_NIGHT, PASSWORD, SUPERUSER, folder
 from tests.protect_process import Site, commit_clients, site, until
-from tests.recovery import COUNT, fill_table
+from tests.recovery import COUNT, fill_table, new_tablespace
 
 from threefold.recover.eject import STATE
 
@@ -56,10 +56,14 @@ async def test_stock_postgresql_recovers_from_ejected_files(major: int) -> None:
             async with commit_clients(env) as clients:
                 await clients.progress(30)
             await fill_table(env.primary, 500)
+            oid = await new_tablespace(env.primary, "fast")
+            await env.primary.sql("SELECT pg_switch_wal()")  # a later run does not read this segment again
+            await fill_table(env.primary, 2000)
             expected = await env.primary.sql(COUNT)
             await env.whole()
             protecting.kill()
             env.destroy_primary()
+            shutil.rmtree(env.primary.folder / "fast", ignore_errors=True)
             for name in ("S1", "S3"):
                 env.stores[name].kill()  # one store is sufficient
             first = await env.done("eject", "--store", "S2", "--to", ejected)
@@ -89,6 +93,8 @@ async def test_stock_postgresql_recovers_from_ejected_files(major: int) -> None:
                 await until(lambda: _promoted(port), "promotion", 30)
                 assert await _query(port, COUNT) == expected
                 await _query(port, "INSERT INTO customer (name, note) VALUES ('after', 'the disaster') RETURNING id")
+                assert await _query(port, "SELECT count(*) FROM in_fast") == [(100,)]
+                assert list((ejected / f"recovered-{oid}").glob("PG_*/*/*"))
                 assert len(checks) == 2
                 for check in checks:
                     result = _run_shell(env, path, check.replace("psql ", f"psql -U {SUPERUSER} -At "))

@@ -12,6 +12,7 @@ import psycopg
 import pytest
 from tests.pg import Cluster
 from tests.protect_process import Site, commit_clients, site, until
+from tests.recovery import new_tablespace
 
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.server import Server
@@ -29,6 +30,8 @@ async def test_recovered_primary_continues_the_log_and_the_old_one_does_not(mega
             await env.done("snapshot")
             await clients.progress(100)
             clients.pause()
+            await new_tablespace(old, "fast")  # the recovery rewrites its record, which is no other history
+            await env.whole()
             old.server.kill()
             shutil.copytree(old.server.data_dir, copy, symlinks=True)
             for process in env.processes:
@@ -37,6 +40,7 @@ async def test_recovered_primary_continues_the_log_and_the_old_one_does_not(mega
             await clients.check_commits()
             for timeline in range(2, 2 + times):
                 protecting = await env.protect()
+                assert "new part" not in protecting.output
                 await env.sync()
                 clients.resume()
                 await clients.progress(100)

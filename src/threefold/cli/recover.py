@@ -157,6 +157,7 @@ async def _recover(
                 tablespaces=tablespaces,
                 wal_dir=wal_dir,
                 start=ServerOptions(parts.binaries, port, settings=overrides) if port is not None else None,
+                find_binaries=parts.binaries,
                 protected=protected_server(parts),
                 production=production,
             )

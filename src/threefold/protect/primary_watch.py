@@ -228,7 +228,7 @@ class PrimaryWatch:
     """Queries the primary every second while the leader runs, and has its settings stored when they change."""
 
     def __init__(
-        self, primary: PrimaryAddress, deps: WatchDeps, *, sync: bool, system_identifier: int, line: int = 1
+        self, primary: PrimaryAddress, deps: WatchDeps, *, sync: bool, system_identifier: int, line: int
     ) -> None:
         self._link = PrimaryLink(primary, deps.clock, f"{primary.application_name} watch")
         self._us = primary.application_name

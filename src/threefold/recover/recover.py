@@ -117,6 +117,7 @@ async def recover(
     tablespaces: Mapping[int, Path] | None = None,
     wal_dir: Path | None = None,
     start: ServerOptions | None = None,
+    find_binaries: Callable[[int], Binaries] | None = None,
     protected: ProtectedServer | None = None,
     production: bool = False,
     drill: bool = False,
@@ -127,6 +128,7 @@ async def recover(
     ``only``: read only this store; a note says what that cannot prove. To continue an interrupted recovery, call this
     again with the same ``into``. ``protected``: how to reach the original server. While that works, the result is an
     isolated copy (connections.py), unless ``production`` is set. That of a ``drill`` always is.
+    ``find_binaries``: without ``start``, the programs to which the settings are adapted.
 
     Raises BadInput, Refused, NotFound, Damaged, Unavailable.
     """
@@ -153,7 +155,7 @@ async def recover(
                 promoted = await _replay(work, plan, replay, files, server)
         else:
             promoted = None
-            _leave_to_user(work, destination, files, owner)
+            await _leave_to_user(work, destination, files, _installed(find_binaries, plan), owner)
     except BaseException:
         if (destination.into / "recovery.signal").exists():  # PostgreSQL removes it when it has reached the target
             destination.withhold()
@@ -190,10 +192,23 @@ async def recover(
     )
 
 
-def _leave_to_user(work: _Work, destination: Destination, files: ServerFiles, owner: Account) -> None:
+def _installed(find_binaries: Callable[[int], Binaries] | None, plan: Plan) -> Binaries | None:
+    """Without a start, the programs are optional: the folder may be meant for another machine."""
+    try:
+        return find_binaries(plan.snapshot.major) if find_binaries else None
+    except (NotFound, BadInput):
+        return None
+
+
+async def _leave_to_user(
+    work: _Work, destination: Destination, files: ServerFiles, binaries: Binaries | None, owner: Account
+) -> None:
     with disk_errors(destination.into):
-        files.write(work.record)
-        destination.hand_over(owner)
+        if binaries:
+            await files.write_for_user(Server(binaries, destination.into, 0), work.record)
+        else:
+            files.write(work.record)
+        await asyncio.to_thread(destination.hand_over, owner)
         unlock(destination)
     for closed in dict.fromkeys(filter(None, (inaccessible_parent(owner, root) for root in destination.roots()))):
         work.progress_log.note(f"the user {owner.name} has no access to {closed}; before the start: chmod o+x {closed}")
