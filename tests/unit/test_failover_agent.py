@@ -24,6 +24,8 @@ class _StandbyCopy:
 
     async def follow(self, following: str | None) -> None: ...
 
+    async def keep_replaying(self, position: object) -> None: ...
+
     async def position(self) -> SimpleNamespace:
         return SimpleNamespace(streaming=True)
 

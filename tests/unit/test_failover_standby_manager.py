@@ -31,6 +31,8 @@ class _Standby:
 
     async def follow(self, following: str | None) -> None: ...
 
+    async def keep_replaying(self, position: object) -> None: ...
+
     async def position(self) -> SimpleNamespace:
         if not self.answers:
             self._clock.seconds += 5

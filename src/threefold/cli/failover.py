@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Annotated, Any
 
 import typer
@@ -12,6 +13,7 @@ from threefold.bootstrap.failover import data_dir_of, lock_data_dir, site_of, st
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.options import DryRun, KeyOptions, Reason, opens_the_stores
 from threefold.cli.output import Output
+from threefold.cli.switch_waits import WaitNotes
 from threefold.cli.words import span
 from threefold.failover.agent_beacon import wait_for_agent
 from threefold.failover.switching import switch as procedure
@@ -26,8 +28,6 @@ from threefold.quorum.upgrade_notice import read_notice
 from threefold.settings.sections import Settings, Site
 
 _POLL_S = 0.1
-# A running agent begins a switch within a fraction of a second.
-_AGENT_TIMEOUT_S = 15.0
 
 _STEP_TEXTS = {
     StepKind.ORDERED: "ordered",
@@ -161,6 +161,7 @@ async def _execute_switch(
             operations = switch_operations(
                 parts, site, standby_manager, journal, progress, telemetry.report, on_step=print_steps
             )
+            operations = replace(operations, held_up=WaitNotes(parts, output).note)
             print_steps(switch)
             switch = await procedure.to_serving(operations, switch)
             return switch if until is StepKind.SERVING else await procedure.to_protected(operations, switch)
@@ -172,24 +173,19 @@ async def _execute_switch(
 
 async def _follow(parts: Components, journal: SwitchJournal, switch: Switch, output: Output, until: StepKind) -> Switch:
     """Show the switch's progress while an agent carries it out."""
-    print_steps = _StepPrinter(output)
-    waiting_since = parts.clock.monotonic()
+    print_steps, waits = _StepPrinter(output), WaitNotes(parts, output)
     while True:
         print_steps(switch)
         if switch.abandoned:
             raise _abandoned_error(switch)
         if switch.step(until) is not None:
             return switch
-        if len(switch.steps) == 1 and parts.clock.monotonic() - waiting_since > _AGENT_TIMEOUT_S:
-            waiting_since = parts.clock.monotonic()
-            output.note(
-                f"the agent at {switch.target} has not started the switch yet: check its log, or cancel with --abandon"
-            )
+        await waits.observe(switch)
         await parts.clock.sleep(_POLL_S)
         try:
             switches = await journal.read()
         except Unavailable as error:
-            output.note(error.message)
+            waits.note(error.message, error.hint)
             continue
         switch = next(each for each in switches.all if each.number == switch.number)
 

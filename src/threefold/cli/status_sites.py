@@ -7,6 +7,7 @@ from dataclasses import asdict, dataclass
 from datetime import datetime
 from typing import Any
 
+from rich.markup import escape
 from rich.table import Table
 
 from threefold.bootstrap.components import Components, journal_of
@@ -138,7 +139,7 @@ def human(sites: Sites) -> list[Table | str]:
         if sites.ages[name] >= SILENCE_S:
             continue
         if agent.action == "ask":
-            lines.append(f"[red]{name} asks for a decision:[/] {agent.advice}")
+            lines.append(f"[red]{name} asks for a decision:[/] {escape(agent.advice)}")
         if agent.verdict not in {"", "healthy"} and agent.evidence:
             lines.append("\n".join([f"Evidence at {name}:", *(f"  - {fact}" for fact in agent.evidence)]))
     if sites.former is not None:
@@ -173,13 +174,14 @@ def _agents_table(sites: Sites) -> Table:
             role = f"[red]silent for {span(age)}[/]"
         position = agent.position
         copy = agent.copy_why if agent.role != "active" and not agent.copy_ready else ""
-        if position and agent.role == "standby":
+        if "replayed" in position and agent.role == "standby":
             replay_age_s = position.get("replay_age_s")
             source = "streams" if position.get("streaming") else "fed from the stores"
+            source = source if agent.copy_ready else "does not replay"
             copy = f"{position.get('replayed')}, {source}" + (
                 f", {span(replay_age_s)} old" if replay_age_s is not None else ""
             )
-        rows.add_row(name, role, copy, agent.sentence if age < SILENCE_S else "")
+        rows.add_row(name, role, escape(copy), agent.sentence if age < SILENCE_S else "")
     return rows
 
 
@@ -187,7 +189,7 @@ def _deficiency_lines(sites: Sites) -> list[str]:
     deficiency = _reported_deficiency(sites)
     if not deficiency:
         return []
-    lacks = [f"{lack['text']} ({span(float(lack['since_s']))})" for lack in deficiency.get("lacks", ())]
+    lacks = [f"{escape(lack['text'])} ({span(float(lack['since_s']))})" for lack in deficiency.get("lacks", ())]
     count, total = int(deficiency.get("count", 0)), float(deficiency.get("total_s", 0.0))
     history = f"; {count} time{'s' if count != 1 else ''} so far, {span(total)} in total" if count else ""
     return [f"[red]Deficient:[/] {'; '.join(lacks)}{history}"] if lacks else []

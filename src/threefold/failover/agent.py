@@ -13,7 +13,7 @@ import asyncio
 import os
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from datetime import datetime
 from typing import Any, Final
 
@@ -297,13 +297,14 @@ class Agent:
 
     async def _switch(self, switch: Switch) -> None:
         self.sight.role = "switching"
+        hands = replace(self._deps.hands, held_up=self._deps.standby_manager.held_up)
         try:
             if switch.step(StepKind.SERVING) is None:
-                switch = await procedure.to_serving(self._deps.hands, switch)
+                switch = await procedure.to_serving(hands, switch)
                 await self._read()
             self.sight.role = "active"
             await self._deps.standby_manager.serve(start=True)
-            await procedure.to_protected(self._deps.hands, switch)
+            await procedure.to_protected(hands, switch)
         except AbandonedError as abandoned:
             self._deps.report("switch abandoned", level="warning", switch=switch.number, why=str(abandoned))
         await self._read()
@@ -439,16 +440,7 @@ class Agent:
         means, sight = self._deps, self.sight
         self._beat += 1
         newest = sight.switches.newest if sight.switches else None
-        verdict, position = sight.verdict, means.standby_manager.position
-        seen: dict[str, Any] = {}
-        if position is not None:
-            seen = {
-                "received": str(position.received) if position.received is not None else None,
-                "replayed": str(position.replayed),
-                "timeline": position.timeline,
-                "streaming": position.streaming,
-                "replay_age_s": position.replay_age_s,
-            }
+        verdict = sight.verdict
         return AgentStatus(
             site=means.place.site,
             run=self._run_id,
@@ -467,7 +459,7 @@ class Agent:
             target=newest.target if newest else "",
             copy_ready=means.standby_manager.copy.ready and sight.role == "standby",
             copy_why=means.standby_manager.copy.why,
-            position=seen,
+            position=means.standby_manager.facts(),
             verdict=verdict.kind.value if verdict else "",
             sentence=verdict.sentence if verdict else "",
             evidence=list(verdict.evidence) if verdict else [],

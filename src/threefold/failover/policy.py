@@ -46,6 +46,7 @@ class StandbyReadiness:
 
     ready: bool
     why: str = ""
+    hint: str = ""
 
 
 @dataclass(frozen=True, slots=True)

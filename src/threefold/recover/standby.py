@@ -20,25 +20,25 @@ from pathlib import Path
 from typing import Final
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import BadInput, NotFound, Refused, Unavailable
+from threefold.kernel.errors import NotFound, Refused, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
 from threefold.postgres.binaries import Binaries, major_of
 from threefold.postgres.control import read_control, system_identifier_of
-from threefold.postgres.server import Server
 from threefold.postgres.timeline import begins_at, history_name, parse_history, timeline_at
 from threefold.postgres.wal import segment_no, segment_start
 from threefold.quorum.recovery_reader import Extent
-from threefold.recover import overrides
-from threefold.recover.configure import AUTO_CONF, write_files
+from threefold.recover.configure import write_files
 from threefold.recover.destination import MARKER, disk_errors, write_durably
 from threefold.recover.feed import FeedResult, ForeignCopy, PgWal, WalWriter, put_histories, taken_timelines
 from threefold.recover.log import LogOpener, OpenLog, open_fenced_log, open_log_quickly
 from threefold.recover.rejoin import why_rebuild_needed
 from threefold.recover.server_files import adapt_standby_files
 from threefold.recover.standby_copy import CopyDeps, Prepared, make_copy, newest_record, read_marker
-from threefold.recover.standby_folder import allow_login, port_of_running, update_marker
+from threefold.recover.standby_folder import allow_login, update_marker
+from threefold.recover.standby_replay import STALL_S
+from threefold.recover.standby_server import POLL_S, StandbyServer
 from threefold.recover.standby_settings import (
     SYNCHRONOUS_STANDBY_NAMES,
     FolderAction,
@@ -48,20 +48,16 @@ from threefold.recover.standby_settings import (
     max_ahead_bytes,
     standby_overrides,
 )
-from threefold.recover.standby_status import StandbyPosition, StandbyQueries
-from threefold.recover.start import Promoted, wait_until_open
-from threefold.recover.upstream import own_conninfo, primary_conninfo
+from threefold.recover.standby_status import StandbyPosition
+from threefold.recover.start import Promoted
 from threefold.stores.store import ObjectStore
 
 __all__ = ["FeedResult", "ForeignCopy", "Prepared", "Promoted", "Standby", "StandbyPosition"]
 
-_POLL_S: Final = 0.01
-_OPEN_TIMEOUT_S: Final = 600.0
-_REPLAY_TIMEOUT_S: Final = 60.0
 _TIMELINE_LOOKUP_TIMEOUT_S: Final = 60.0
 
 
-class Standby:
+class Standby(StandbyServer):
     """Manages one data folder. Only one coroutine at a time may use it, but `position` may be called concurrently."""
 
     def __init__(
@@ -86,48 +82,14 @@ class Standby:
 
         ``settings`` override the settings in all files.
         """
-        self.site = site
-        self.data_dir = data_dir.absolute()
-        self._clock = clock
-        self._progress = progress
+        super().__init__(
+            site, data_dir, host, port, login, find_binaries, clock, progress, run_as, socket_dir, settings
+        )
         self._deps = CopyDeps(stores, keyring, clock, progress, find_binaries, open_log)
-        self.port = port
-        self._host, self._socket_dir, self._run_as = host, socket_dir, run_as
-        self._login = login
-        self._local_conninfo = own_conninfo(login, host=host, port=port, socket_dir=socket_dir)
-        self._queries = StandbyQueries(self._local_conninfo, clock)
-        # A data_directory in the restored postgresql.conf would make the server open another database.
-        self._settings = {"data_directory": str(self.data_dir), "external_pid_file": "", **(settings or {})}
-        self._server: Server | None = None
-        self._follow: str | None = None
-        self._receiver_off = False  # no walreceiver runs, and PostgreSQL starts none
         self._fed: tuple[int | None, ...] = ()  # the state of the server and of the log at the last `feed`
+        self._fed_at = 0.0
+        self._last_record_end: Lsn | None = None  # of the log at the last `feed`
         self._replayed_timeline = 0  # reached by `complete`; the timeline that PostgreSQL reports lags behind
-
-    @property
-    def server(self) -> Server:
-        """Raises NotFound before there is a data folder."""
-        major = major_of(self.data_dir)  # an upgrade changes it
-        if self._server is None or major not in {None, self._server.binaries.major}:
-            if major is None:
-                raise NotFound(f"{self.data_dir} has no PostgreSQL data folder", hint="prepare it first")
-            self._server = Server(
-                self._deps.find_binaries(major),
-                self.data_dir,
-                self.port,
-                self._host,
-                socket_dir=self._socket_dir,
-                run_as=self._run_as,
-                settings=self._settings,
-                clock=self._clock,
-                from_files=True,
-            )
-        return self._server
-
-    @property
-    def conninfo(self) -> str:
-        """The standby's connection string for this machine. It contains the password."""
-        return self._local_conninfo
 
     # --- the folder ---
 
@@ -150,6 +112,7 @@ class Standby:
         await asyncio.to_thread(self.data_dir.mkdir, mode=0o700, parents=True, exist_ok=True)
         made = await make_copy(self._deps, self.data_dir, rebuild=replace)
         self._server = None  # the major version may have changed
+        self._forget_replay()
         await adapt_standby_files(self.data_dir, self.server, self._progress, self._settings)
         allow_login(self.data_dir, self._login)
         return made
@@ -186,53 +149,6 @@ class Standby:
         await adapt_standby_files(self.data_dir, self.server, self._progress, self._settings)
         return Prepared("kept")
 
-    # --- running ---
-
-    async def start(self, follow: str | None) -> None:
-        """Run as a hot standby that follows ``follow``; None: no primary. A server that runs already is reused.
-
-        Returns when the standby accepts read-only connections. Raises Refused for a folder without a standby. Raises
-        Damaged, BadInput or Unavailable, with PostgreSQL's message, where the server ends instead.
-        """
-        if not (self.data_dir / "standby.signal").exists():
-            raise Refused(
-                f"{self.data_dir} is not the data folder of a standby",
-                hint="if it was promoted, it is the primary now; otherwise prepare it first",
-            )
-        self._follow = follow
-        self._receiver_off = False
-        await self._write_settings()
-        port = port_of_running(self.server)
-        if port is not None and port != self.port:
-            await self.stop()
-        if self.server.pid is None:
-            await self._run()
-        else:
-            self.server.reload()
-            await wait_until_open(self.server, self._clock, _OPEN_TIMEOUT_S, _POLL_S)
-
-    async def follow(self, conninfo: str | None) -> None:
-        """Follow another primary. None: follow no primary, which ends the walreceiver."""
-        self._follow = conninfo
-        self._receiver_off = False
-        await self._write_settings()
-        if self._server is not None and self.server.pid is not None:
-            self.server.reload()
-
-    async def position(self) -> StandbyPosition:
-        """The standby's position. Raises Unavailable where it does not run or does not accept connections yet."""
-        return await self._queries.position()
-
-    async def stop(self) -> None:
-        """Stop the server. Does nothing where none runs."""
-        await self._queries.close()
-        if major_of(self.data_dir) is not None:
-            await self.server.stop()
-
-    async def close(self) -> None:
-        """Close the connection to the standby. PostgreSQL keeps running."""
-        await self._queries.close()
-
     # --- applying the log ---
 
     async def feed(self) -> FeedResult:
@@ -247,6 +163,7 @@ class Standby:
         log = await self._open_log()
         state = (self.server.pid, position.replayed, log.extent.part, log.extent.timeline, log.extent.end)
         if state == self._fed:
+            await self._require_replayed(log, position.replayed)
             return FeedResult(log.extent.end, 0)  # a switch that is ordered now would wait for the repetition
         await self._stop_receiving()
         try:
@@ -254,7 +171,7 @@ class Standby:
         finally:
             if self._follow:
                 await self.follow(self._follow)
-        self._fed = state
+        self._fed, self._fed_at, self._last_record_end = state, self._clock.monotonic(), None
         return FeedResult(log.extent.end, written)
 
     async def complete(self, end: Lsn, timeline: int, fenced: Extent | None = None) -> None:
@@ -296,11 +213,12 @@ class Standby:
             last_commit = commit_time
             await server.promote()
             while not (position := await self.position()).primary:
-                await self._clock.sleep(_POLL_S)
+                await self._clock.sleep(POLL_S)
         control = await read_control(server.binaries, self.data_dir)
         kept = kept_when_promoted(standby_overrides(control.limits, control.segment_size, follow=""), settings)
         self._write_overrides(kept)
         server.reload()
+        self._forget_replay()
         path = self.data_dir / "pg_wal" / history_name(position.timeline)
         history = parse_history(position.timeline, path.read_bytes() if path.exists() else None)
         return Promoted(position.timeline, begins_at(history), last_commit)
@@ -335,50 +253,14 @@ class Standby:
 
     # --- steps ---
 
-    async def _ensure_replaying(self) -> StandbyPosition:
-        """Make sure that the standby runs and replays WAL; returns its position.
-
-        PostgreSQL pauses the replay if a limit such as max_connections was raised on the primary. The control file has
-        the new limits, so the standby is restarted with them.
-        """
-        if self.server.pid is None:
-            await self._run()
-        position = await self.position()
-        if position.primary:
-            raise Refused(f"{self.data_dir} is not a standby: it was promoted", hint="it takes writes already")
-        if position.paused:
-            self._progress.note("restarting the standby, because the primary's limits were raised")
-            await self.stop()
-            await self._run()
-            position = await self.position()
-        return position
-
-    async def _run(self, *, write: bool = True) -> None:
-        if write and (self.data_dir / "standby.signal").exists():
-            await self._write_settings()
-        await self.server.start(wait=False)
-        await wait_until_open(self.server, self._clock, _OPEN_TIMEOUT_S, _POLL_S)
-
-    async def _stop_receiving(self, *, cancel_queries: bool = False, followed: bool = True) -> None:
-        """End the walreceiver, and keep PostgreSQL from starting another one.
-
-        ``followed``: False if an earlier reload has removed the primary; the check then needs no new connection.
-        """
-        if self._receiver_off and not cancel_queries:
+    async def _require_replayed(self, log: OpenLog, replayed: Lsn) -> None:
+        """Raises NotReplaying if PostgreSQL still waits for WAL that the last `feed` has written."""
+        if replayed >= log.extent.end or self._clock.monotonic() - self._fed_at < STALL_S:
             return
-        control = await read_control(self.server.binaries, self.data_dir)
-        self._write_overrides(
-            standby_overrides(control.limits, control.segment_size, follow="", cancel_queries=cancel_queries)
-        )
-        self.server.reload()
-        until = self._clock.monotonic() + _REPLAY_TIMEOUT_S
-        absent = 0
-        # Check twice: PostgreSQL may have been about to start one when it read the new settings.
-        while (absent := 0 if await self._queries.receiving(reconnect=followed and not absent) else absent + 1) < 2:
-            if self._clock.monotonic() > until:
-                raise Unavailable("the standby's walreceiver did not stop", hint="see the standby's log")
-            await self._clock.sleep(_POLL_S)
-        self._receiver_off = True
+        if self._last_record_end is None:
+            self._last_record_end = await asyncio.to_thread(self._files(log).last_record_end, replayed, log.extent.end)
+        if replayed < self._last_record_end:
+            raise self._not_replaying(f"the replay stays at {replayed}, before the log's end: {self.server.log_tail()}")
 
     async def _write_wal(self, log: OpenLog, end: Lsn) -> int:
         """Write the log below ``end`` into pg_wal, a limited distance ahead of the replay.
@@ -427,18 +309,6 @@ class Standby:
             update_marker(self.data_dir, part=log.extent.part)
         return written
 
-    async def _wait_until_replayed(self, target: Lsn) -> None:
-        at, since = Lsn(0), self._clock.monotonic()
-        while (position := await self._ensure_replaying()).replayed < target:
-            if position.replayed > at:
-                at, since = position.replayed, self._clock.monotonic()
-            elif self._clock.monotonic() - since > _REPLAY_TIMEOUT_S:
-                raise Unavailable(
-                    f"the standby stopped replaying at {position.replayed}, before {target}",
-                    hint=f"see the standby's log: {self.server.log_file}",
-                )
-            await self._clock.sleep(_POLL_S)
-
     # --- helpers ---
 
     def _inspect(self) -> FolderState:
@@ -464,27 +334,3 @@ class Standby:
         extent = log.extent
         history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))
         return PgWal(self.data_dir / "pg_wal", extent.segment_size, history, self.server.account)
-
-    async def _write_settings(self) -> None:
-        control = await read_control(self.server.binaries, self.data_dir)
-        passfile = self.data_dir.with_name(f"{self.data_dir.name}.pgpass")
-        follow = (
-            primary_conninfo(self._follow, site=self.site, passfile=passfile, owner=self.server.account)
-            if self._follow
-            else ""
-        )
-        for name, minimum in control.limits.items():
-            if int(self._settings.get(name, minimum)) < int(minimum):
-                raise BadInput(
-                    f"{name} is {self._settings[name]} on the standby, but {minimum} on the primary: it must not be "
-                    "lower",
-                    hint=f"remove {name} from the standby's own settings",
-                )
-        self._write_overrides(standby_overrides(control.limits, control.segment_size, follow=follow))
-
-    def _write_overrides(self, settings: Mapping[str, str]) -> None:
-        path = self.data_dir / AUTO_CONF
-        before = path.read_text(errors="surrogateescape") if path.exists() else ""
-        after = overrides.with_standby(before, {**self.server.addresses, **settings})
-        if after != before:
-            write_durably(path, after)

@@ -19,6 +19,7 @@ from threefold.postgres.server_errors import one_line
 from threefold.recover.standby_settings import age
 
 _TIMEOUT_S: Final = 5.0
+_WAITS_FOR_WAL: Final = frozenset({"RecoveryWalStream", "RecoveryRetrieveRetryInterval"})
 _POSITION: Final = """
 SELECT NOT pg_is_in_recovery(),
        pg_last_wal_receive_lsn()::text,
@@ -28,7 +29,8 @@ SELECT NOT pg_is_in_recovery(),
        (SELECT greatest(c.timeline_id, r.min_recovery_end_timeline)
           FROM pg_control_checkpoint() c, pg_control_recovery() r),
        CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_walfile_name(pg_current_wal_lsn()) END,
-       w.pid IS NOT NULL, w.status, w.received_tli, w.latest_end_lsn::text
+       w.pid IS NOT NULL, w.status, w.received_tli, w.latest_end_lsn::text,
+       (SELECT coalesce(wait_event, '') FROM pg_stat_activity WHERE backend_type = 'startup' LIMIT 1)
   FROM (SELECT) once LEFT JOIN pg_stat_wal_receiver w ON true
 """
 
@@ -40,7 +42,9 @@ class StandbyPosition:
     ``received``: None if it has received nothing since PostgreSQL started.
     ``replay_age_s``: the maximum age of the data that it serves; None: unknown.
     ``primary``: it was promoted; ``replayed`` is then its write position.
-    ``paused``: it does not replay, because a limit such as max_connections is lower than the primary's.
+    ``paused``: it does not replay, because a limit such as max_connections is lower than the primary's, or after
+    pg_wal_replay_pause().
+    ``wait_event``: that of the startup process; "": it works; None: unknown.
     """
 
     received: Lsn | None
@@ -50,6 +54,11 @@ class StandbyPosition:
     replay_age_s: float | None
     primary: bool = False
     paused: bool = False
+    wait_event: str | None = None
+
+    @property
+    def waits_for_wal(self) -> bool:
+        return self.wait_event in _WAITS_FOR_WAL
 
 
 class StandbyQueries:
@@ -66,7 +75,7 @@ class StandbyQueries:
 
         Raises Unavailable while the standby accepts no connections, BadInput without permission.
         """
-        (row,) = await self.rows(_POSITION)
+        ((*row, wait_event),) = await self.rows(_POSITION)
         primary, received, replayed, paused, last_commit_s_ago, timeline, writing, receives, status, tli, newest = row
         if receives and status is None:
             raise BadInput(
@@ -89,6 +98,7 @@ class StandbyQueries:
             replay_age_s=age(caught_up_s_ago=caught_up_ago, last_commit_s_ago=commit_ago),
             primary=primary,
             paused=paused,
+            wait_event=wait_event,
         )
 
     async def receiving(self, *, reconnect: bool) -> bool:

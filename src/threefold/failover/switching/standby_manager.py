@@ -7,7 +7,8 @@ that from the journal and calls the matching method.
 from __future__ import annotations
 
 import asyncio
-from typing import Final
+from math import inf
+from typing import Any, Final
 
 from threefold.failover.policy import StandbyReadiness
 from threefold.kernel.clock import Clock
@@ -19,6 +20,7 @@ from threefold.postgres.server import Server
 from threefold.postgres.wal import segment_name
 from threefold.quorum.entry_cache import EntryCache
 from threefold.recover.standby import ForeignCopy, Standby, StandbyPosition
+from threefold.recover.standby_replay import NotReplaying, ReplayFails
 
 _FEED_INTERVAL_S: Final = 1.0
 # A standby that has neither streamed nor read the log for this long may be unable to reach the log's end: not ready.
@@ -26,6 +28,7 @@ _STALE_S: Final = 30.0
 # A standby whose PostgreSQL has answered no query for this long is not ready. One query takes up to 5 s.
 _SILENT_S: Final = 9.0
 _FRESH_S: Final = 5.0
+_REBUILD_INTERVAL_S: Final = 3600.0  # after a failing replay, which may fail again from the snapshot
 _MAX_SURPLUS_BYTES: Final = 64 * 2**20
 
 
@@ -57,7 +60,8 @@ class StandbyManager:
         self._fed_at: float | None = None
         self._silent_since: float | None = None  # when the first unanswered query was sent
         self._last_logged = ""
-        self.copy = StandbyReadiness(ready=False, why="it is not prepared yet")
+        self._rebuilt_at = -inf
+        self.copy = StandbyReadiness(ready=False, why="")
         self.position: StandbyPosition | None = None
         self.working = ""  # the long operation in progress, or ""
 
@@ -85,18 +89,38 @@ class StandbyManager:
     async def _keep(self, follow: str | None) -> None:
         server = await self._prepare()
         if server.pid is None:
-            await self._standby.start(follow)
-            self._following = follow
+            await self._start(follow)
         elif follow != self._following:
             await self._standby.follow(follow)
             self._following = follow
         position = self.position = await self._read_position()
+        await self._standby.keep_replaying(position)
         now = self._clock.monotonic()
         if not position.streaming and (self._fed_at is None or now - self._fed_at > _FEED_INTERVAL_S):
             await self._feed()
         if position.streaming:
             self._fed_at = now
         self.copy, self._last_logged = StandbyReadiness(ready=True), ""
+
+    async def _start(self, follow: str | None) -> None:
+        self._following = follow
+        if self.copy.ready or not self.copy.why:
+            self.held_up("its PostgreSQL is starting")
+        try:
+            await self._standby.start(follow)
+        except ReplayFails as error:
+            if self._clock.monotonic() - self._rebuilt_at < _REBUILD_INTERVAL_S:
+                raise
+            await self._rebuild_after(error)
+            self._rebuilt_at = self._clock.monotonic()
+            await self._standby.start(follow)
+        self.held_up("")
+
+    async def _rebuild_after(self, error: ThreefoldError) -> None:
+        self._report("rebuilding the standby", level="warning", reason=error.message)
+        self.held_up(f"it is being rebuilt: {error.message}")
+        self._prepared, self._rebuild = False, True
+        await self._prepare()
 
     async def _read_position(self) -> StandbyPosition:
         sent_at = self._clock.monotonic()
@@ -111,23 +135,45 @@ class StandbyManager:
     async def _prepare(self) -> Server:
         if not self._prepared:
             self.working = "preparing"
+            if not self.copy.why:
+                self.held_up("it is being restored from the stores")
             try:
                 done = await self._standby.prepare(rebuild=self._rebuild)
             finally:
                 self.working = ""
+            self.held_up("")
             self._report("copy prepared", how=done.how, snapshot=done.snapshot, fetched=done.bytes_fetched)
             self._prepared, self._rebuild, self.had_copy = True, False, True
         return self._standby.server
 
     def failed(self, error: ThreefoldError) -> None:
         """Record that the last operation on the standby failed."""
-        self.copy = StandbyReadiness(ready=False, why=error.message)
+        self.held_up(error.message, error.hint)
+
+    def held_up(self, why: str, hint: str = "") -> None:
+        """Record what the standby, or a switch to it, waits for. The beacon publishes it."""
+        self.copy = StandbyReadiness(ready=False, why=why, hint=hint)
+
+    def facts(self) -> dict[str, Any]:
+        """The standby's position for the beacon, also during a switch, and the hint for its fault."""
+        position = self._standby.last_position if self._prepared else None
+        facts: dict[str, Any] = {"hint": self.copy.hint} if self.copy.hint else {}
+        if position is None or position.primary:
+            return facts
+        return facts | {
+            "received": str(position.received) if position.received is not None else None,
+            "replayed": str(position.replayed),
+            "timeline": position.timeline,
+            "streaming": position.streaming,
+            "replay_age_s": position.replay_age_s,
+        }
 
     def _not_ready(self, error: ThreefoldError) -> None:
         now = self._clock.monotonic()
         silent = self._silent_since is not None and now - self._silent_since > _SILENT_S
-        if silent or self._fed_at is None or now - self._fed_at > _STALE_S:
-            self.copy = StandbyReadiness(ready=False, why=error.message)
+        stale = self._fed_at is None or now - self._fed_at > _STALE_S
+        if silent or stale or isinstance(error, NotReplaying) or not self.copy.ready:
+            self.failed(error)
         if error.message != self._last_logged:
             self._last_logged = error.message
             self._report("the standby does not keep up", level="warning", reason=error.message, hint=error.hint)
@@ -139,11 +185,11 @@ class StandbyManager:
         async with self._lock:
             server = await self._prepare()
             if server.pid is None:
-                await self._standby.start(None)
-                self._following = None
+                await self._start(None)
             await self._stop_streaming()
             if not self._is_fresh:
                 await self._feed()
+            self.held_up("")
             return self._standby
 
     async def _feed(self) -> None:
@@ -151,10 +197,7 @@ class StandbyManager:
         try:
             await self._standby.feed()
         except (ForeignCopy, NotFound) as error:
-            self._report("rebuilding the standby", level="warning", reason=error.message)
-            self.copy = StandbyReadiness(ready=False, why=f"it is being rebuilt: {error.message}")
-            self._prepared, self._rebuild = False, True
-            await self._prepare()
+            await self._rebuild_after(error)
             await self._standby.start(self._following)
             await self._standby.feed()
         self._fed_at = self._clock.monotonic()
@@ -210,6 +253,8 @@ class StandbyManager:
             if server.pid is None and start:
                 self._report("starting the PostgreSQL that serves", level="warning", data_dir=str(server.data_dir))
                 await server.start(as_before=True)
+            if server.pid is not None:
+                self.held_up("")
             return server.pid is not None
 
     # --- a planned switch to another site ---

@@ -53,6 +53,7 @@ SYNCHRONOUS: Final = "ANY 1 (threefold)"
 STOP_TIMEOUT_S: Final = 60.0
 _POLL_S: Final = 0.1
 _RETRY_S: Final = 1.0
+_LEADER_START_S: Final = 3.0
 
 
 class StandbyCopy(Protocol):
@@ -82,6 +83,7 @@ class SwitchDeps:
     snapshot: Callable[[], Awaitable[str]]  # takes a snapshot of this site's PostgreSQL and returns its id
     cache: EntryCache  # the entries of the log that were read before the switch
     on_step: Callable[[Switch], None] = field(default=lambda _: None)  # after each step
+    held_up: Callable[[str, str], None] = field(default=lambda *_: None)  # why it waits, and a hint; "": it goes on
 
 
 class AbandonedError(Exception):
@@ -131,7 +133,7 @@ async def to_protected(deps: SwitchDeps, switch: Switch) -> Switch:
             snapshot = await deps.snapshot()
             break
         except ThreefoldError as error:
-            deps.report("cannot take a snapshot yet", level="warning", reason=error.message, hint=error.hint)
+            _held_up(deps, "cannot take a snapshot yet", error)
             await deps.clock.sleep(_RETRY_S)
             await deps.journal.propose(switch, StepKind.SERVING)  # raises Refused if a later switch has taken over
     return await _step(deps, switch, StepKind.PROTECTED, epoch=epoch, snapshot=snapshot)
@@ -146,7 +148,7 @@ async def _prepare(deps: SwitchDeps) -> StandbyCopy:
         try:
             return await deps.ready()
         except Unavailable as error:
-            deps.report("the standby is not ready yet", level="warning", reason=error.message)
+            _held_up(deps, "the standby is not ready yet", error)
             await deps.clock.sleep(_RETRY_S)
 
 
@@ -183,7 +185,7 @@ async def _fenced(deps: SwitchDeps, switch: Switch) -> tuple[Switch, Extent | No
             surplus = partial(_surplus, deps, switch)
             log = await set_fence(deps.stores, deps.keyring, deps.clock, surplus, deps.cache)
         except (Unavailable, Fenced) as error:
-            deps.report("the log is not fenced yet", level="warning", reason=error.message)
+            _held_up(deps, "the log is not fenced yet", error)
             await deps.clock.sleep(_POLL_S)
             switch = await _refresh(deps, switch)
             _raise_if_abandoned(switch)
@@ -288,7 +290,7 @@ async def _completed(deps: SwitchDeps, switch: Switch, copy: StandbyCopy, log: E
             await copy.complete(end, timeline, log)
         except (Unavailable, Fenced) as error:
             log = None  # other stores may answer by the next attempt
-            deps.report("the standby is not complete yet", level="warning", reason=error.message)
+            _held_up(deps, "the standby is not complete yet", error)
             if switch.planned and deps.clock.monotonic() > until:
                 # Only the source can serve now: let it continue.
                 why = f"the standby cannot reach the log's end: {error.message}"
@@ -319,10 +321,13 @@ async def _streaming(deps: SwitchDeps, switch: Switch) -> int:
     while True:
         leader = await read_leader(deps.stores, deps.keyring)
         if leader is not None and leader.timeline == timeline and leader.state == "streaming":
+            deps.held_up("", "")
             return leader.epoch
         if not logged and deps.clock.monotonic() - began > READ_TIMEOUT_S:
             logged = True
             deps.report("no DRaaS server protects this site yet: start `threefold protect`", level="error")
+        if deps.clock.monotonic() - began > _LEADER_START_S:
+            deps.held_up("no DRaaS server protects the new primary yet", "start `threefold protect`, or see its log")
         await deps.clock.sleep(_POLL_S)
         with suppress(Unavailable):
             await deps.journal.propose(switch, StepKind.SERVING)  # raises Refused if a later switch has taken over
@@ -338,13 +343,19 @@ async def _step(deps: SwitchDeps, switch: Switch, kind: StepKind, **facts: Any) 
             switch = await deps.journal.propose(switch, kind, **facts)
             break
         except Unavailable as error:
-            deps.report(f"{kind.value} is not decided yet", level="warning", reason=error.message)
+            _held_up(deps, f"{kind.value} is not decided yet", error)
             await deps.clock.sleep(_POLL_S)
     _raise_if_abandoned(switch)
     last = switch.last
+    deps.held_up("", "")
     deps.report(f"switch: {kind.value}", switch=switch.number, seconds=last.seconds, **dict(last.facts))
     deps.on_step(switch)
     return switch
+
+
+def _held_up(deps: SwitchDeps, what: str, error: ThreefoldError) -> None:
+    deps.report(what, level="warning", reason=error.message, hint=error.hint)
+    deps.held_up(f"{what}: {error.message}", error.hint)
 
 
 async def _refresh(deps: SwitchDeps, switch: Switch) -> Switch:
