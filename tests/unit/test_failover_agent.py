@@ -26,6 +26,8 @@ class _StandbyCopy:
 
     async def keep_replaying(self, position: object) -> None: ...
 
+    async def tidy(self) -> None: ...
+
     async def position(self) -> SimpleNamespace:
         return SimpleNamespace(streaming=True)
 

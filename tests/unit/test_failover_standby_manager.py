@@ -33,6 +33,8 @@ class _Standby:
 
     async def keep_replaying(self, position: object) -> None: ...
 
+    async def tidy(self) -> None: ...
+
     async def position(self) -> SimpleNamespace:
         if not self.answers:
             self._clock.seconds += 5

@@ -197,6 +197,11 @@ def primary_of(settings: Settings, dsn: str | None = None) -> PrimaryAddress:
     return PrimaryAddress(dsn=conninfo_of(settings, dsn or settings.system.dsn), slot=slot)
 
 
+def warm_site(settings: Settings) -> str:
+    """The site at which the settings ask for a running standby; "" if there is none."""
+    return settings.sites()[1].name if settings.recovery.standby == "warm" else ""
+
+
 def agent_lock(data_dir: Path) -> Path:
     """The lock file that the agent of this data folder holds."""
     return data_dir.with_name(f"{data_dir.name}.agent.lock")

@@ -7,13 +7,14 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontextmanager, nullcontext
 
 from threefold.bootstrap.alerts import channels_of, check_secrets
-from threefold.bootstrap.components import Components, primary_of
+from threefold.bootstrap.components import Components, primary_of, warm_site
 from threefold.bootstrap.reports import schedule_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.monitoring.condition import WorkFailure
 from threefold.monitoring.endpoint import Endpoint, serve_metrics
 from threefold.monitoring.notifier import Notifier
+from threefold.monitoring.site_faults import SiteFaults
 from threefold.monitoring.source_fault import SourceFault
 from threefold.monitoring.stored_facts import StoreAccess
 from threefold.monitoring.system_monitor import MonitorLimits, SystemMonitor
@@ -116,6 +117,14 @@ def _source_fault(settings: Settings) -> SourceFault | None:
     return SourceFault(measure, 3 * settings.source.interval.total_seconds())
 
 
+def _site_faults(settings: Settings) -> SiteFaults:
+    names = [site.name for site in settings.sites()]
+    interval_s = settings.alerts.refresh.total_seconds()
+    return SiteFaults(
+        names, lambda site: primary_of(settings, _dsn(settings, site)).dsn, warm_site(settings), interval_s
+    )
+
+
 def _configure(monitor: SystemMonitor, settings: Settings) -> None:
     alerts = settings.alerts
     max_ages = {
@@ -128,6 +137,7 @@ def _configure(monitor: SystemMonitor, settings: Settings) -> None:
     monitor.limits = MonitorLimits(delay_s, refresh_s, max_ages_s, schedule_of(settings))
     monitor.notifier.channels = channels_of(settings) if alerts.faults else {}
     monitor.source = _source_fault(settings) if monitor.notifier.channels else None
+    monitor.sites = _site_faults(settings) if monitor.notifier.channels else None
     try:
         if alerts.faults:
             check_secrets(settings)

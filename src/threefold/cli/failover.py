@@ -6,6 +6,7 @@ from dataclasses import replace
 from typing import Annotated, Any
 
 import typer
+from rich.markup import escape
 
 from threefold import telemetry
 from threefold.bootstrap.components import Components, journal_of, open_parts
@@ -219,14 +220,23 @@ def _abandoned_error(switch: Switch) -> Refused:
 
 
 def _print_result(output: Output, switch: Switch) -> None:
+    serving = switch.step(StepKind.SERVING)
+    differences = list(serving.facts.get("differences", ())) if serving else []
     facts = {
         "switch": switch.number,
         "active": switch.target,
         "dsn": switch.dsn,
         "steps": [step_facts(step) for step in switch.steps],
+        "differences": differences,
     }
     last = switch.last
-    output.result(facts, f"[bold]{switch.target}[/] is the active site, {last.kind.value} after {span(last.seconds)}.")
+    headline = f"[bold]{switch.target}[/] is the active site, {last.kind.value} after {span(last.seconds)}."
+    output.result(facts, *_difference_lines(switch.target, differences), headline)
+
+
+def _difference_lines(site: str, differences: list[str]) -> list[str]:
+    heading = [f"The server at {site} differs from the one that it replaces:"] if differences else []
+    return [*heading, *(f"  - {escape(each)}" for each in differences)]
 
 
 def _print_plan(output: Output, facts: dict[str, Any]) -> None:
@@ -235,9 +245,13 @@ def _print_plan(output: Output, facts: dict[str, Any]) -> None:
     lines.append(f"Failure detector: {facts['detector']['sentence'] or 'no diagnosis yet'}")
     lines.append(f"Data loss: {facts['lost']}. Not confirmed yet: {facts['unconfirmed_bytes'] or 0} bytes.")
     lines.append(f"Expected duration: {facts['expected']}.")
+    if facts["not_ready"]:
+        lines.append(f"[yellow]The standby is not ready:[/] {escape(facts['not_ready'])}")
+    lines += _difference_lines(facts["to"], facts["differences"])
     if facts["refused"]:
         lines.append(
-            f"[yellow]The switch would be refused now:[/] {facts['refused']['error']}\n  {facts['refused']['hint']}"
+            f"[yellow]The switch would be refused now:[/] {escape(facts['refused']['error'])}\n  "
+            f"{facts['refused']['hint']}"
         )
     output.result(facts, *lines)
 

@@ -84,6 +84,11 @@ def _summary(plan: Installation, create: str, remove: str) -> Iterator[str]:
         yield f"{create:<10} the user {plan.runtime.user}"
     yield from (f"{create:<10} {path}{'/' if is_folder else ''}" for path, is_folder in plan.new_paths.items())
     yield ""
+    for service in (each for each in plan.services if each.socket_dirs):
+        yield (
+            f"After a switch, the PostgreSQL of {service.name} can write only to the unit's ReadWritePaths=. Add the "
+            f"folders of archive_command and of new tablespaces:  systemctl edit {service.name}"
+        )
     if any(service.schedule is None for service in plan.services):
         yield f"For Prometheus, list in file_sd_configs:  {plan.runtime.targets_dir}/*.json"
 

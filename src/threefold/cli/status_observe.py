@@ -4,13 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Coroutine, Mapping
+from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from threefold.bootstrap.components import Components, named_stores, open_stores, primary_of
+from threefold.bootstrap.components import Components, named_stores, open_stores, primary_of, warm_site
 from threefold.bootstrap.keys import load_keyring
 from threefold.cli import status_damage, status_sites
 from threefold.cli.common import ask_opener
@@ -24,6 +24,8 @@ from threefold.failover.switching.steps import Switches
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.wrapped_keys import Opener
+from threefold.monitoring.faults import Finding
+from threefold.monitoring.site_faults import of_archiver, of_standbys
 from threefold.monitoring.stored_facts import Drills, StoreAccess, read_drills
 from threefold.protect.beacon import LEADER, LeaderStatus, decode_each
 from threefold.protect.damaged_pages import KnownDamage, read_damage
@@ -70,6 +72,7 @@ class Observed:
     held_back: Reason | None = None  # why no DRaaS server can lead
     drills: Drills | None = None
     damage: KnownDamage | None = None
+    faults: tuple[Finding, ...] = ()  # of the standbys and the archiver
 
     def assessment(self) -> Assessment:
         pending = self.leader is not None and self.leader.snapshot_pending
@@ -84,6 +87,10 @@ class Observed:
         if self.held_back is not None:
             of_server = Assessment(Protection.UNPROTECTED, False, (self.held_back, *of_server.reasons))
         of_server = status_damage.added_to(of_server, self.damage, SystemClock().now())
+        if self.faults:  # commits still wait for the stores
+            reasons = (Reason(Protection.DEGRADED, each.text, each.hint) for each in self.faults)
+            state = Protection.DEGRADED if of_server.protection is Protection.PROTECTED else of_server.protection
+            of_server = Assessment(state, of_server.protected, (*of_server.reasons, *reasons))
         return self.source.added_to(of_server) if self.source else of_server
 
 
@@ -157,6 +164,7 @@ class StatusQueries:
             source.cancel()
             source = asyncio.create_task(self._query_source(dsn))
         primary = await queries[dsn]
+        archiver = await self._before_deadline(self._query_archiver(dsn, primary), list[Finding]())
         seen = leader_seen(leader, primary, self._clock.now())
         leads = seen is not None and seen.lives and seen.state != "between-epochs"
         could_lead = (
@@ -174,6 +182,7 @@ class StatusQueries:
             held_back=await self._before_deadline(self._held_back(dsn), None) if could_lead else None,
             drills=await self._before_deadline(drills, None) if drills else None,
             damage=await self._before_deadline(damage, None),
+            faults=tuple(each for each in (*self._of_standbys(sites), *archiver) if each.present),
         )
 
     async def recovery_points(self, *, extend_deadline: bool) -> tuple[Extent | None, Catalogue]:
@@ -266,6 +275,16 @@ class StatusQueries:
                 link.close()
         except ThreefoldError as error:
             return error
+
+    def _of_standbys(self, sites: Sites) -> Iterator[Finding]:
+        if sites.active is not None:
+            warm = warm_site(self._settings)
+            yield from of_standbys(sites.agents, self._clock.now(), active=sites.active.site, warm=warm)
+
+    async def _query_archiver(self, dsn: str, primary: PrimaryAnswer | ThreefoldError) -> list[Finding]:
+        if isinstance(primary, ThreefoldError):
+            return []
+        return await of_archiver(primary_of(self._settings, dsn).dsn, _COPY_TIMEOUT_S)
 
     async def _query_source(self, dsn: str) -> CopyCondition | None:
         if self._settings.source is None:

@@ -14,7 +14,7 @@ from threefold.monitoring.faults import Finding
 from threefold.monitoring.stored_facts import StoreAccess
 from threefold.postgres.sql import read_only_session
 
-_INTERVAL_S: Final = 20.0
+_MAX_INTERVAL_S: Final = 20.0
 _MAX_BEACON_AGE_S: Final = 5 * SILENCE_S  # by the clocks of two machines
 _MAX_ARCHIVE_WAIT_S: Final = 300
 _ARCHIVER: Final = """
@@ -73,10 +73,11 @@ class SiteFaults:
     ``sites``: the primary's first. ``conninfo``: returns that of a site's PostgreSQL.
     """
 
-    def __init__(self, sites: Sequence[str], conninfo: Callable[[str], str], *, warm: str) -> None:
+    def __init__(self, sites: Sequence[str], conninfo: Callable[[str], str], warm: str, interval_s: float) -> None:
         self.findings: list[Finding] = []
         self._sites = sites
         self._warm = warm
+        self._interval_s = min(interval_s, _MAX_INTERVAL_S)
         self._conninfo = conninfo
 
     async def run(self, led_site: Callable[[], str | None], access: StoreAccess) -> None:
@@ -87,8 +88,8 @@ class SiteFaults:
                 with suppress(ThreefoldError):
                     findings = [] if site is None else await self._measure(site, access)
                 # One measurement may fall into a restart.
-                self.findings = [replace(each, min_delay_s=1.5 * _INTERVAL_S * each.present) for each in findings]
-                await access.clock.sleep(_INTERVAL_S)
+                self.findings = [replace(each, min_delay_s=1.5 * self._interval_s * each.present) for each in findings]
+                await access.clock.sleep(self._interval_s)
         finally:
             self.findings = []
 

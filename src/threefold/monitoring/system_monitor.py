@@ -21,6 +21,7 @@ from threefold.kernel.report import Report
 from threefold.monitoring import faults, system_metrics
 from threefold.monitoring.condition import Condition, WorkFailure, condition_of
 from threefold.monitoring.notifier import Notifier
+from threefold.monitoring.site_faults import SiteFaults
 from threefold.monitoring.slow_facts import SHORT_INTERVAL_S, SlowFacts, read_slot_bytes
 from threefold.monitoring.source_fault import SourceFault
 from threefold.monitoring.stored_facts import StoreAccess
@@ -51,6 +52,7 @@ class SystemMonitor:
         self.limits = MonitorLimits()
         self.notifier = notifier
         self.source: SourceFault | None = None
+        self.sites: SiteFaults | None = None
         self._clock = clock
         self._report = report
         self._access: StoreAccess | None = None
@@ -69,6 +71,8 @@ class SystemMonitor:
         refresh = {"the ages for the metrics": partial(self._refresh_facts, access, primary)}
         if self.source is not None:
             refresh["the state of the copy"] = partial(self.source.run, self._led_site, self._clock)
+        if self.sites is not None:
+            refresh["the state of the sites"] = partial(self.sites.run, self._led_site, access)
         try:
             async with background_tasks(refresh, self._clock, self._report):
                 yield
@@ -137,6 +141,7 @@ class SystemMonitor:
             yield from faults.of_damage(self._facts.damage.value)
             yield from faults.of_upgrade(self._facts.upgrade_age_s(), self.limits.max_ages_s.get("upgrade", 0.0))
             yield from self.source.findings if self.source else ()
+            yield from self.sites.findings if self.sites else ()
 
     def _max_ages_s(self) -> Mapping[str, float]:
         schedule, drills = self.limits.drills, self._facts.drills.value

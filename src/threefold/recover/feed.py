@@ -23,8 +23,11 @@ from threefold.kernel.errors import Damaged, Refused, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import Account
+from threefold.postgres.record_search import WholeRecord, find_records
+from threefold.postgres.tablespace_records import CREATE_TABLESPACE
+from threefold.recover.standby_tablespaces import with_forms
 from threefold.postgres.timeline import History, history_name, parse_history, timeline_at
-from threefold.postgres.wal import last_whole_record_end, segment_name, segment_no, segment_start
+from threefold.postgres.wal import PAGE_BYTES, last_whole_record_end, segment_name, segment_no, segment_start
 from threefold.quorum import object_keys
 from threefold.quorum.driver import Driver
 from threefold.quorum.majority import QUORUM
@@ -111,6 +114,21 @@ class PgWal:
         start = segment_start(segment_no(max(after - 1, 0), self.size), self.size)
         data = self.read(start, end)
         return last_whole_record_end(data, start=start, segment_size=self.size, at=after) or after
+
+    def tablespace_records(self, start: int, end: int) -> list[WholeRecord]:
+        """The records of CREATE TABLESPACE that may reach into [start, end). They may differ from the log's."""
+        for page in (max(start // PAGE_BYTES - 1, 0) * PAGE_BYTES, start // PAGE_BYTES * PAGE_BYTES):
+            if wal := self.read(Lsn(page), Lsn(end + PAGE_BYTES)):
+                return list(find_records(wal, (CREATE_TABLESPACE,), start=page, segment_size=self.size))
+        return []
+
+    def comparable(self, at: int, logged: bytes) -> bytes:
+        """Bytes of the log, with CREATE TABLESPACE as these files have it (standby_tablespaces.py)."""
+        return with_forms(logged, at, self.tablespace_records(at, at + len(logged)), self.size)
+
+    def read_original(self, start: Lsn, end: Lsn) -> bytes:
+        """Like `read`, with CREATE TABLESPACE as the primary wrote it."""
+        return with_forms(self.read(start, end), start, self.tablespace_records(start, end), self.size, original=True)
 
     def new(self) -> BinaryIO:
         return _new(self.folder, self._owner)
@@ -233,6 +251,9 @@ class WalWriter:
             if self._whole is None:
                 self._whole = self._files.whole_until(self._replayed)
             if at + differs < self._whole:
+                data = self._files.comparable(at, data)
+                differs = first_difference(have, data)
+            if differs is not None and at + differs < self._whole:
                 raise ForeignCopy(
                     f"the standby's WAL differs from the log at {Lsn(at + differs)}, and it may have replayed it",
                     hint=_REBUILD_HINT,

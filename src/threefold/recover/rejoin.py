@@ -43,7 +43,7 @@ async def why_rebuild_needed(control: Control, log: OpenLog, pg_wal: Path, owner
     begin = max(start, extent.start)
     if begin < last.end:
         logged = b"".join([part async for _, _, part in log.read(begin, last.end)])
-        at = first_difference(logged, data[begin - start : last.end - start])
+        at = first_difference(files.comparable(begin, logged), data[begin - start : last.end - start])
         if at is not None:
             return f"it differs from the log at {Lsn(begin + at)}"
     return ""

@@ -20,7 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import NotFound, Refused, Unavailable
+from threefold.kernel.errors import NotFound, Refused, ThreefoldError, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
@@ -30,12 +30,23 @@ from threefold.postgres.timeline import begins_at, history_name, parse_history, 
 from threefold.postgres.wal import segment_no, segment_start
 from threefold.quorum.recovery_reader import Extent
 from threefold.recover.configure import write_files
-from threefold.recover.destination import MARKER, disk_errors, write_durably
+from threefold.recover.destination import MARKER, disk_errors, read_marker, write_durably
+from threefold.recover.recorded_settings import record_after
+from threefold.recover.standby_differences import (
+    SOCKETS,
+    differences,
+    keeping_notes,
+    own_paths_changed,
+    own_settings,
+    primary_settings,
+)
+from threefold.recover.standby_tablespaces import NewTablespaces, own_folder, remove_links
+from threefold.vault.server_record import ServerRecord
 from threefold.recover.feed import FeedResult, ForeignCopy, PgWal, WalWriter, put_histories, taken_timelines
 from threefold.recover.log import LogOpener, OpenLog, open_fenced_log, open_log_quickly
 from threefold.recover.rejoin import why_rebuild_needed
-from threefold.recover.server_files import adapt_standby_files
-from threefold.recover.standby_copy import CopyDeps, Prepared, make_copy, newest_record, read_marker
+from threefold.recover.server_files import adapt_standby_files, carry_over
+from threefold.recover.standby_copy import CopyDeps, Prepared, make_copy, newest_record
 from threefold.recover.standby_folder import allow_login, update_marker
 from threefold.recover.standby_replay import STALL_S
 from threefold.recover.standby_server import POLL_S, StandbyServer
@@ -55,6 +66,7 @@ from threefold.stores.store import ObjectStore
 __all__ = ["FeedResult", "ForeignCopy", "Prepared", "Promoted", "Standby", "StandbyPosition"]
 
 _TIMELINE_LOOKUP_TIMEOUT_S: Final = 60.0
+_SETTINGS_TIMEOUT_S: Final = 5.0
 
 
 class Standby(StandbyServer):
@@ -102,6 +114,8 @@ class Standby(StandbyServer):
         found = self._inspect()
         match choose_action(found, rebuild=rebuild):
             case FolderAction.KEEP:
+                if (found.marker or {}).get("adapted") is False:
+                    await self._adapt()
                 return Prepared("kept")
             case FolderAction.RESTORE:
                 replace = False
@@ -113,8 +127,7 @@ class Standby(StandbyServer):
         made = await make_copy(self._deps, self.data_dir, rebuild=replace)
         self._server = None  # the major version may have changed
         self._forget_replay()
-        await adapt_standby_files(self.data_dir, self.server, self._progress, self._settings)
-        allow_login(self.data_dir, self._login)
+        await self._adapt()
         return made
 
     async def demote(self) -> Prepared:
@@ -140,14 +153,85 @@ class Standby(StandbyServer):
             return Prepared(made.how, made.snapshot, made.bytes_needed, made.bytes_fetched, why)
         record = None if (self.data_dir / "postgresql.conf").exists() else await newest_record(self._deps)
         with disk_errors(self.data_dir):
+            update_marker(self.data_dir, foreign="", adapted=False, notes=[])
             if record is not None:
-                write_files(self.data_dir, self._progress, record)
+                with keeping_notes(self.data_dir, self._progress) as notes:
+                    write_files(self.data_dir, notes, record)
+            update_marker(self.data_dir, own_settings=own_settings(self.data_dir))
             self._write_overrides(standby_overrides(control.limits, control.segment_size, follow=""))
-            allow_login(self.data_dir, self._login)
-            update_marker(self.data_dir, foreign="")
             write_durably(self.data_dir / "standby.signal", "")
-        await adapt_standby_files(self.data_dir, self.server, self._progress, self._settings)
+        self._forget_replay()
+        await self._adapt()
         return Prepared("kept")
+
+    async def _adapt(self) -> None:
+        with disk_errors(self.data_dir):
+            with keeping_notes(self.data_dir, self._progress) as notes:
+                await adapt_standby_files(self.data_dir, self.server, notes, self._settings)
+            allow_login(self.data_dir, self._login)
+            update_marker(self.data_dir, adapted=True)
+
+    # --- keeping up with the primary's machine ---
+
+    async def tidy(self) -> None:
+        """Adopt the primary's newer settings, and give up the folders of dropped tablespaces. May restart the server.
+
+        The primary may use such a folder again, if it is not one that was created for this standby.
+        """
+        dropped = await self._dropped_tablespaces()
+        if foreign := [oid for oid, folder in dropped.items() if folder.parent != own_folder(self.data_dir)]:
+            await self.stop()
+            with disk_errors(self.data_dir):
+                remove_links(self.data_dir, foreign)
+            await self._run()
+        await self._adopt(await self._newer_settings(None))
+
+    async def _newer_settings(self, log: OpenLog | None) -> ServerRecord | ThreefoldError | None:
+        deps, known = self._deps, (read_marker(self.data_dir) or {}).get("settings", "")
+        try:
+            async with asyncio.timeout(_SETTINGS_TIMEOUT_S):
+                extent = (log or await self._open_log()).extent
+                return await record_after(deps.stores, deps.keyring, deps.clock, extent, known)
+        except TimeoutError:
+            return Unavailable("the stores did not answer in time")
+        except ThreefoldError as error:
+            return error
+
+    async def _adopt(self, record: ServerRecord | ThreefoldError | None) -> bool:
+        """Put the primary's newer settings in force. Returns whether the server was restarted.
+
+        An error is listed among the `differences`: outdated settings must not prevent a switch.
+        """
+        trouble, restart = record if isinstance(record, ThreefoldError) else None, False
+        if isinstance(record, ServerRecord):
+            at_start = await self._queries.rows("SELECT lower(name) FROM pg_settings WHERE context = 'postmaster'")
+            try:
+                restart = not (await self._carry_over(record)).isdisjoint(name for (name,) in at_start)
+            except ThreefoldError as error:
+                trouble = error
+        if restart:
+            self._progress.note("restarting the standby with the primary's new settings")
+            await self.stop()
+            await self._adapt()
+            await self._run()
+        outdated = [f"its settings and access rules may be outdated: {trouble.message}"] if trouble else []
+        self.differences = outdated + await asyncio.to_thread(differences, self.server)
+        return restart
+
+    async def _carry_over(self, record: ServerRecord) -> set[str]:
+        """Returns the names of the settings that have changed."""
+        before = primary_settings(self.data_dir)
+        with disk_errors(self.data_dir):
+            try:
+                with keeping_notes(self.data_dir, self._progress) as notes:
+                    changed = await carry_over(self.data_dir, self.server, notes, record, self._settings)
+            finally:
+                allow_login(self.data_dir, self._login)
+            update_marker(self.data_dir, settings=record.document, recorded=True)
+            if own_paths_changed(self.data_dir, before):
+                changed.add(SOCKETS)  # they are chosen at a start
+        self.server.reload()
+        return changed
 
     # --- applying the log ---
 
@@ -188,9 +272,16 @@ class Standby(StandbyServer):
         files = self._files(log)
         if timeline_at(files.history, end - 1) != timeline:
             raise Refused(f"the log is on timeline {timeline_at(files.history, end - 1)} below {end}, not {timeline}")
-        if await self._write_wal(log, end):
-            self.server.reload()  # wakes the replay before wal_retrieve_retry_interval ends
-        await self._wait_until_replayed(await asyncio.to_thread(files.last_record_end, began.replayed, end))
+        newer = asyncio.create_task(self._newer_settings(log))
+        try:
+            if await self._write_wal(log, end):
+                self.server.reload()  # wakes the replay before wal_retrieve_retry_interval ends
+            last = await asyncio.to_thread(files.last_record_end, began.replayed, end)
+            await self._wait_until_replayed(last)
+            if await self._adopt(await newer):
+                await self._wait_until_replayed(last)
+        finally:
+            newer.cancel()
         self._replayed_timeline = timeline
 
     async def promote(self, *, settings: Mapping[str, str]) -> Promoted:
@@ -218,6 +309,9 @@ class Standby(StandbyServer):
         kept = kept_when_promoted(standby_overrides(control.limits, control.segment_size, follow=""), settings)
         self._write_overrides(kept)
         server.reload()
+        with disk_errors(self.data_dir):
+            remove_links(self.data_dir, await self._dropped_tablespaces())
+        self.differences = self.differences or await asyncio.to_thread(differences, server)
         self._forget_replay()
         path = self.data_dir / "pg_wal" / history_name(position.timeline)
         history = parse_history(position.timeline, path.read_bytes() if path.exists() else None)
@@ -239,13 +333,16 @@ class Standby(StandbyServer):
             control.limits, control.segment_size, follow="", timeline=target, cancel_queries=True
         )
         self._write_overrides({**recovery_settings, **settings})
-        ((active,),) = await self._queries.rows("SHOW synchronous_standby_names")
+        ((active, redo),) = await self._queries.rows(
+            "SELECT current_setting('synchronous_standby_names'), redo_lsn::text FROM pg_control_checkpoint()"
+        )
         requested = settings.get("synchronous_standby_names", SYNCHRONOUS_STANDBY_NAMES)
-        if not taken and requested in {"", active}:
+        if not taken and requested in {"", active} and self._tablespace_at < Lsn.parse(redo):
             self.server.reload()
             return
         # Restart instead of a reload. A reload would change synchronous_standby_names some time after the promotion,
         # and a running server that follows the latest timeline would switch to the ones of these .history files.
+        # Streaming may have restored the original of a CREATE TABLESPACE, which a crash recovery would replay.
         await self.stop()
         await asyncio.to_thread(put_histories, self.data_dir / "pg_wal", taken, self.server.account)
         await self._run(write=False)
@@ -285,7 +382,7 @@ class Standby(StandbyServer):
                     hint="it is rebuilt from a snapshot",
                 )
             start = max(start, log.extent.start)
-            written = 0
+            written, tablespaces = 0, NewTablespaces(max(replayed - 1, self._tablespace_at), size)
             self._progress.step("feed", "copying the log to the standby", total=max(end - start, 0))
             while start < end:
                 stop = Lsn(min(end, segment_start(segment_no(start, size), size) + max_ahead_bytes(size)))
@@ -293,12 +390,16 @@ class Standby(StandbyServer):
                 try:
                     with disk_errors(pg_wal):
                         async for _, at, data in log.read(start, stop):
+                            if await asyncio.to_thread(tablespaces.completed_by, at, data):
+                                await self.stop()  # the next start rewrites the record
                             await asyncio.to_thread(writer.put, at, data)
                             self._progress.advance(len(data))
                         await asyncio.to_thread(writer.finish)
                 finally:
                     writer.abandon()
                 written += writer.written
+                if self.server.pid is None:
+                    await self._run()
                 if stop < end:
                     await self._wait_until_replayed(Lsn(max(stop - max_ahead_bytes(size) // 2, 0)))
                 start = stop

@@ -4,7 +4,7 @@ In both cases the newest snapshot is written into the folder, and only the chunk
 The folder of a former primary has nearly all chunks already, so rebuilding it costs only the changes.
 
 An interrupted call is continued by the next one. The marker file is written first, and the folder has no control file
-until it is complete, so that no server can start on a mixture of old and new files.
+until it is complete and has standby.signal, so that no server can start on a mixture of files, or as a primary.
 """
 
 from __future__ import annotations
@@ -26,9 +26,13 @@ from threefold.postgres.binaries import Binaries, major_of
 from threefold.postgres.control import read_control
 from threefold.recover import overrides
 from threefold.recover.configure import configure
-from threefold.recover.destination import MARKER, Destination, disk_errors
+from threefold.recover.destination import Destination, disk_errors, read_marker
 from threefold.recover.log import LogExtent, LogOpener
 from threefold.recover.plan import choose, segment_begin
+from threefold.postgres.timeline import parse_history
+from threefold.recover.recorded_settings import record_at
+from threefold.recover.standby_differences import Notes, own_settings
+from threefold.recover.standby_tablespaces import delete_unused, folders_for, set_writable
 from threefold.recover.restore import restore
 from threefold.recover.standby_settings import max_ahead_bytes, standby_overrides
 from threefold.recover.targets import Latest
@@ -84,39 +88,48 @@ async def make_copy(deps: CopyDeps, into: Path, *, rebuild: bool) -> Prepared:
     binaries = deps.find_binaries(snapshot.major)
     if rebuild:
         await _same_system(deps, into, log.extent)
-    destination = Destination.of(
-        into, snapshot.tablespaces, _tablespace_folders(into, {each.oid for each in snapshot.tablespaces})
-    )
-    record = {
+    folders = folders_for(into, [each.oid for each in snapshot.tablespaces])
+    destination = Destination.of(into, snapshot.tablespaces, folders)
+    was_primary = rebuild and not (into / "standby.signal").exists()
+    record: dict[str, Any] = {
         "what": "a warm standby, created by threefold standby; an unfinished one is continued automatically",
         "standby": True,
         "snapshot": snapshot.id,
         "system_identifier": snapshot.system_identifier,
         "part": snapshot.part,
+        "own_settings": own_settings(into) if was_primary else (read_marker(into) or {}).get("own_settings", {}),
     }
     resumed = destination.claim(record, rebuild=rebuild)
     if resumed:
         with disk_errors(into):
-            _invalidate(into)
+            set_writable(into, writable=True)
+            delete_unused(into, folders.values())
     manifest = await vault.restorable(snapshot.id)
 
     # The rest of the log follows during the replay, because it may be larger than the disk.
     size = snapshot.segment_size
     begin = segment_begin(snapshot)
     end = min(log.extent.end, Lsn((snapshot.stop // size + 1) * size + max_ahead_bytes(size)))
-    fetched = await restore(vault, manifest, destination, progress, resumed=resumed, wal_bytes=end - begin + size)
+    fetched = await restore(
+        vault, manifest, destination, progress, resumed=resumed, wal_bytes=end - begin + size, release=False
+    )
+    notes, extent = Notes(progress), log.extent
+    history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))
+    # The notes of `record_at` are about a moment. A standby gets newer settings later (`Standby.adopt_settings`).
+    server = await record_at(vault, manifest, progress, history=history, target=Latest(), end=extent.end)
     with disk_errors(into):
         await place_wal(log, snapshot, into, progress, end=end)
-        limits = (await read_control(binaries, into)).limits
-        settings = standby_overrides(limits, size, follow="")
+        settings = standby_overrides({}, size, follow="")
         configure(
             into,
             lambda before: overrides.with_standby(before, settings),
-            progress,
+            notes,
             signal="standby.signal",
-            server=manifest.server,
+            server=server,
         )
-        destination.mark({**record, "finished": True, "finished_at": deps.clock.now().isoformat()})
+        destination.release()
+        record |= {"notes": notes.texts, "recorded": server is not None, "settings": server.document if server else ""}
+        destination.mark({**record, "finished": True, "adapted": False, "finished_at": deps.clock.now().isoformat()})
     return Prepared("rebuilt" if rebuild else "restored", snapshot.id, snapshot.size, fetched)
 
 
@@ -125,16 +138,6 @@ async def newest_record(deps: CopyDeps) -> ServerRecord | None:
     vault = Vault(deps.stores, deps.keyring, deps.clock, note=deps.progress.note)
     summaries = sorted((await vault.catalogue()).summaries, key=lambda each: each.started)
     return (await vault.restorable(summaries[-1].id)).server if summaries else None
-
-
-def read_marker(into: Path) -> dict[str, Any] | None:
-    try:
-        record = json.loads((into / MARKER).read_text())
-    except (FileNotFoundError, NotADirectoryError):
-        return None
-    except ValueError:
-        return {}  # not written by this program, which replaces the marker atomically
-    return record if isinstance(record, dict) else {}
 
 
 async def _same_system(deps: CopyDeps, into: Path, extent: LogExtent) -> None:
@@ -151,25 +154,3 @@ async def _same_system(deps: CopyDeps, into: Path, extent: LogExtent) -> None:
             f"{into} contains database system {control.system_identifier}, but the log belongs to {expected}",
             hint="name another folder for the standby; nothing was changed",
         )
-
-
-def _tablespace_folders(into: Path, wanted: set[int]) -> dict[int, Path]:
-    """The folders of the existing database's tablespaces, which are used again."""
-    links = (into / "pg_tblspc").glob("*")
-    return {
-        int(link.name): link.readlink()
-        for link in links
-        if link.is_symlink() and link.name.isdigit() and int(link.name) in wanted
-    }
-
-
-def _invalidate(into: Path) -> None:
-    """Delete the control file, so that no server can start here, and the old WAL, which must not be replayed."""
-    (into / "global" / "pg_control").unlink(missing_ok=True)
-    pg_wal = into / "pg_wal"  # may be a link to another folder, which only this database uses
-    if pg_wal.is_dir():
-        for path in pg_wal.iterdir():
-            if path.is_dir() and not path.is_symlink():
-                shutil.rmtree(path)
-            else:
-                path.unlink()

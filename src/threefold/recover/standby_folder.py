@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import json
 from pathlib import Path
+from typing import Final
 
 from threefold.postgres.server import Server
-from threefold.recover.destination import MARKER, write_durably
-from threefold.recover.standby_copy import read_marker
+from threefold.recover.destination import MARKER, read_marker, write_durably
 from threefold.recover.upstream import hba_lines
+
+_OWN_RULES: Final = "# By threefold standby, for its own role from this machine:\n"
 
 
 def allow_login(data_dir: Path, login: str) -> None:
@@ -16,10 +18,14 @@ def allow_login(data_dir: Path, login: str) -> None:
     path, lines = data_dir / "pg_hba.conf", hba_lines(login)
     before = path.read_text(errors="surrogateescape") if path.exists() else ""
     if lines not in before:
-        write_durably(path, f"# By threefold standby, for its own role from this machine:\n{lines}{before}")
+        write_durably(path, f"{_OWN_RULES}{lines}{before}")
 
 
-def update_marker(data_dir: Path, **changed: str | int) -> None:
+def has_own_rules(data_dir: Path) -> bool:
+    return _OWN_RULES in (data_dir / "pg_hba.conf").read_text(errors="surrogateescape")
+
+
+def update_marker(data_dir: Path, **changed: object) -> None:
     record = {**(read_marker(data_dir) or {}), "standby": True, "finished": True, **changed}
     write_durably(data_dir / MARKER, f"{json.dumps(record, indent=1)}\n")
 

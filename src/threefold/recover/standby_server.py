@@ -19,10 +19,18 @@ from threefold.postgres.control import read_control, read_limits
 from threefold.postgres.server import Server
 from threefold.recover import local_settings, overrides
 from threefold.recover.configure import AUTO_CONF
-from threefold.recover.destination import disk_errors, write_durably
-from threefold.recover.standby_folder import port_of_running
+from threefold.recover.destination import disk_errors, read_marker, write_durably
+from threefold.recover.standby_folder import port_of_running, update_marker
 from threefold.recover.standby_replay import STALL_S, NotReplaying, ReplayFails, ReplayWatch
-from threefold.recover.standby_settings import standby_overrides
+from threefold.recover.standby_settings import standby_overrides, with_larger_wal_keep_size
+from threefold.recover.standby_differences import (
+    SOCKETS,
+    differences,
+    fit_to_machine,
+    local_overrides,
+    primary_settings,
+)
+from threefold.recover.standby_tablespaces import place_tablespaces, set_writable, without_files
 from threefold.recover.standby_status import StandbyPosition, StandbyQueries
 from threefold.recover.start import recovery_error, wait_until_open
 from threefold.recover.upstream import own_conninfo, primary_conninfo
@@ -76,6 +84,7 @@ class StandbyServer:
         self._started: _Start | None = None  # None: this process has stopped the server, or has not started it
         self._watch = ReplayWatch()
         self._resumed_at = clock.monotonic()
+        self.differences: list[str] = []  # from the primary, as sentences
         self.last_position: StandbyPosition | None = None
 
     @property
@@ -203,12 +212,16 @@ class StandbyServer:
             with disk_errors(self.data_dir):
                 before, self._started = self._started, None
                 repaired = before is not None and read_limits(self.data_dir) != before.limits
+                if is_standby := (self.data_dir / "standby.signal").exists():
+                    repaired |= await self._place_tablespaces()
                 if before is not None and not repaired:
                     error = self._watch.ended(self._why_ended(before))
                     if attempted or isinstance(error, ReplayFails):
                         raise error
-                if write and (self.data_dir / "standby.signal").exists():
+                if write and is_standby:
+                    await asyncio.to_thread(fit_to_machine, self.server)
                     await self._write_settings()
+                    self.differences = await asyncio.to_thread(differences, self.server)
                 self._started, attempted = _Start(read_limits(self.data_dir), self._control_written_ns()), True
                 await self.server.start(wait=False)
             try:
@@ -219,6 +232,24 @@ class StandbyServer:
             else:
                 self._watch.started(self._clock.monotonic())
                 return
+
+    async def _place_tablespaces(self) -> bool:
+        """Returns whether the WAL had a new tablespace. The marker keeps the position of the last one."""
+        size = (await read_control(self.server.binaries, self.data_dir)).segment_size
+        newest, changed = await asyncio.to_thread(place_tablespaces, self.data_dir, size, self.server.account)
+        if newest > self._tablespace_at:
+            update_marker(self.data_dir, tablespace_at=int(newest))
+        return changed
+
+    @property
+    def _tablespace_at(self) -> int:
+        return int((read_marker(self.data_dir) or {}).get("tablespace_at", 0))
+
+    async def _dropped_tablespaces(self) -> dict[int, Path]:
+        """The links that the catalog lacks, and whose folders have no files."""
+        empty = without_files(self.data_dir)
+        known = {oid for (oid,) in await self._queries.rows("SELECT oid FROM pg_tablespace")} if empty else set()
+        return {oid: folder for oid, folder in empty.items() if oid not in known}
 
     def _forget_replay(self) -> None:
         """For a folder that was rebuilt or promoted."""
@@ -287,8 +318,9 @@ class StandbyServer:
         control = await read_control(self.server.binaries, self.data_dir)
         passfile = self.data_dir.with_name(f"{self.data_dir.name}.pgpass")
         follow = ""
-        if self._follow:
-            with disk_errors(self.data_dir):
+        with disk_errors(self.data_dir):
+            set_writable(self.data_dir, writable=False)
+            if self._follow and not self._receiver_off:
                 follow = primary_conninfo(self._follow, site=self.site, passfile=passfile, owner=self.server.account)
         for name, minimum in control.limits.items():
             if int(self._settings.get(name, minimum)) < int(minimum):
@@ -302,7 +334,9 @@ class StandbyServer:
     def _write_overrides(self, settings: Mapping[str, str]) -> None:
         path = self.data_dir / AUTO_CONF
         before = path.read_text(errors="surrogateescape") if path.exists() else ""
-        after = overrides.with_standby(before, {**self.server.addresses, **settings})
+        address = {name: value for name, value in self.server.addresses.items() if name != SOCKETS}
+        settings = with_larger_wal_keep_size(settings, primary_settings(self.data_dir))
+        after = overrides.with_standby(before, {**address, **local_overrides(self.data_dir), **settings})
         if after != before:
             with disk_errors(self.data_dir):
                 write_durably(path, after)

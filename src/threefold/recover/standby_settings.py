@@ -13,6 +13,7 @@ truncated record, zeros, or the old content of a recycled segment file. The log'
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from enum import Enum
@@ -27,6 +28,7 @@ SYNCHRONOUS_STANDBY_NAMES: Final = "ANY 1 (threefold)"
 MB: Final = 1024 * 1024
 _MIN_WAL_KEEP_MB: Final = 256
 _MIN_AHEAD_BYTES: Final = 256 * MB
+_MEGABYTES: Final = {"B": 2**-20, "kB": 2**-10, "": 1, "MB": 1, "GB": 2**10, "TB": 2**20}
 LATEST: Final = "latest"
 # A standby needs the defaults of these settings. An override would need a restart to be removed after the promotion.
 NOT_IN_FILES: Final = (
@@ -66,7 +68,8 @@ def standby_overrides(
     synchronous_standby_names is set from the start, although only a primary uses it. If it were changed at the
     promotion, it would take effect a moment later, and a commit could return before the stores have it. Archiving is
     not changed: PostgreSQL archives nothing on a standby and begins when it is promoted. wal_keep_size keeps the WAL
-    that a promoted server still has to send until the DRaaS server has a slot there.
+    that a promoted server still has to send until the DRaaS server has a slot there. recovery_end_command is for a
+    promotion by hand (standby_tablespaces.py).
     """
     delay = "0" if cancel_queries else "5s"
     return {
@@ -74,7 +77,7 @@ def standby_overrides(
         "primary_conninfo": follow,
         "primary_slot_name": "",
         "archive_cleanup_command": "",
-        "recovery_end_command": "",
+        "recovery_end_command": "" if cancel_queries else "chmod u+w pg_tblspc",
         "restore_command": "",
         **({} if timeline == LATEST else {"recovery_target_timeline": timeline}),
         "recovery_min_apply_delay": "0",
@@ -90,7 +93,19 @@ def standby_overrides(
 
 def kept_when_promoted(settings: Mapping[str, str], wanted: Mapping[str, str]) -> dict[str, str]:
     """The overrides that remain after the promotion; ``wanted`` takes precedence."""
-    return {**{name: value for name, value in settings.items() if name not in _STANDBY_ONLY}, **wanted}
+    kept = {name: value for name, value in settings.items() if name not in _STANDBY_ONLY}
+    return {**kept, "recovery_end_command": "", **wanted}
+
+
+def with_larger_wal_keep_size(settings: Mapping[str, str], primary: Mapping[str, str]) -> dict[str, str]:
+    """The overrides, but with the primary's wal_keep_size if that is larger: its other standbys may rely on it."""
+    sizes = [each["wal_keep_size"] for each in (settings, primary) if "wal_keep_size" in each]
+    return {**settings, "wal_keep_size": max(sizes, key=_megabytes)}
+
+
+def _megabytes(size: str) -> float:
+    found = re.fullmatch(r"\s*(\d+(?:\.\d*)?)\s*([kMGT]?B|)\s*", size)
+    return float(found[1]) * _MEGABYTES[found[2]] if found else 0.0
 
 
 def max_ahead_bytes(segment_size: int) -> int:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 from typing import Final
@@ -39,6 +40,7 @@ _SCHEDULES: Final = {
     Role.SCRUB: Schedule("*-*-01 08:00", spread="1d", retry="1d"),
     Role.DRILL: Schedule("*-*-* 01:00", spread="3h", retry=None),  # the command decides when to try again
 }
+_SOCKET_DIRS: Final = (Path("/run/postgresql"), Path("/tmp"))  # noqa: S108 - Debian's default and PostgreSQL's own
 _SLOW_WATCHDOG_S: Final = 300  # these processes delete and scan large folders between two iterations of the event loop
 
 
@@ -133,7 +135,10 @@ def _source(service: Service, system: SystemSettings, settings: Settings) -> Ser
 
 
 def _standby(service: Service, system: SystemSettings, settings: Settings, site: Site) -> Service:
-    """The server's log, its tablespaces and the agent's lock are next to the data folder."""
+    """The server's log, its tablespaces and the agent's lock are next to the data folder.
+
+    A former primary also has the folders that its links lead to.
+    """
     section = settings.system if site == settings.sites()[0] else settings.recovery
     data_dir = system.path(section.data_dir or data_dir_of(settings, site))  # the second raises the error
     if system.file.parent.resolve().is_relative_to(data_dir.parent.resolve()):
@@ -142,8 +147,16 @@ def _standby(service: Service, system: SystemSettings, settings: Settings, site:
             hint=f'in {system.file}, set data_dir = "/var/lib/threefold/{system.name}/{data_dir.name}", and move an '
             "existing folder there",
         )
+    linked = []
+    with suppress(PermissionError):
+        linked = [link.resolve() for link in (data_dir / "pg_wal", *data_dir.glob("pg_tblspc/*")) if link.is_symlink()]
     return replace(
-        service, folders=(data_dir.parent,), data_dirs=(data_dir,), starts_postgres=True, watchdog_s=_SLOW_WATCHDOG_S
+        service,
+        folders=(data_dir.parent,),
+        data_dirs=(data_dir, *(each for each in linked if not each.is_relative_to(data_dir.parent.resolve()))),
+        socket_dirs=_SOCKET_DIRS,
+        starts_postgres=True,
+        watchdog_s=_SLOW_WATCHDOG_S,
     )
 
 

@@ -83,6 +83,7 @@ class Service:
     folders: tuple[Path, ...] = ()
     files: tuple[Path, ...] = ()
     data_dirs: tuple[Path, ...] = ()  # of PostgreSQL: never created by the installation
+    socket_dirs: tuple[Path, ...] = ()  # where its PostgreSQL may create a socket, if they exist
     schedule: Schedule | None = None
     watchdog_s: int = 60
     starts_postgres: bool = False
@@ -129,7 +130,7 @@ def _service(service: Service, runtime: Runtime) -> Iterator[str]:
     yield from (f"Environment={_word(f'{name}={value}')}" for name, value in environment.items())
     for path in service.environment_files:  # a pattern, without quotes
         yield "EnvironmentFile=-" + _literal(glob.escape(str(path)).replace("\\", "\\\\"))
-    yield from (f"ReadWritePaths={_word(f'-{path}')}" for path in writable)
+    yield from (f"ReadWritePaths={_word(f'-{path}')}" for path in (*writable, *service.socket_dirs))
     yield from _SANDBOX
     if service.port and service.port < 1024:
         yield from ("CapabilityBoundingSet=CAP_NET_BIND_SERVICE", "AmbientCapabilities=CAP_NET_BIND_SERVICE")

@@ -17,7 +17,8 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.report import Report
 from threefold.postgres.control import read_control, system_identifier_of
 from threefold.postgres.server import Server
-from threefold.postgres.wal import segment_name
+from threefold.postgres.timeline import History
+from threefold.recover.feed import PgWal
 from threefold.quorum.entry_cache import EntryCache
 from threefold.recover.standby import ForeignCopy, Standby, StandbyPosition
 from threefold.recover.standby_replay import NotReplaying, ReplayFails
@@ -28,6 +29,7 @@ _STALE_S: Final = 30.0
 # A standby whose PostgreSQL has answered no query for this long is not ready. One query takes up to 5 s.
 _SILENT_S: Final = 9.0
 _FRESH_S: Final = 5.0
+_TIDY_INTERVAL_S: Final = 30.0
 _REBUILD_INTERVAL_S: Final = 3600.0  # after a failing replay, which may fail again from the snapshot
 _MAX_SURPLUS_BYTES: Final = 64 * 2**20
 
@@ -60,7 +62,7 @@ class StandbyManager:
         self._fed_at: float | None = None
         self._silent_since: float | None = None  # when the first unanswered query was sent
         self._last_logged = ""
-        self._rebuilt_at = -inf
+        self._rebuilt_at = self._tidied_at = -inf
         self.copy = StandbyReadiness(ready=False, why="")
         self.position: StandbyPosition | None = None
         self.working = ""  # the long operation in progress, or ""
@@ -101,6 +103,9 @@ class StandbyManager:
         if position.streaming:
             self._fed_at = now
         self.copy, self._last_logged = StandbyReadiness(ready=True), ""
+        if position.streaming and now - self._tidied_at > _TIDY_INTERVAL_S:
+            self._tidied_at = now
+            await self._standby.tidy()
 
     async def _start(self, follow: str | None) -> None:
         self._following = follow
@@ -166,6 +171,7 @@ class StandbyManager:
             "timeline": position.timeline,
             "streaming": position.streaming,
             "replay_age_s": position.replay_age_s,
+            "differences": self._standby.differences,
         }
 
     def _not_ready(self, error: ThreefoldError) -> None:
@@ -279,15 +285,9 @@ class StandbyManager:
 
 def _read_wal(server: Server, timeline: int, start: Lsn, end: Lsn) -> bytes:
     """The bytes [start, end) of the server's pg_wal."""
-    folder, found, at = server.data_dir / "pg_wal", bytearray(), int(start)
+    folder = server.data_dir / "pg_wal"
     size = next(path.stat().st_size for path in folder.iterdir() if len(path.name) == 24 and path.is_file())
-    while at < end:
-        number, offset = divmod(at, size)
-        with (folder / segment_name(timeline, number, size)).open("rb") as file:
-            file.seek(offset)
-            part = file.read(min(size - offset, end - at))
-        if not part:
-            raise Unavailable(f"the standby's WAL ends at {Lsn(at)}, before {end}")
-        found += part
-        at += len(part)
-    return bytes(found)
+    found = PgWal(folder, size, History(timeline), server.account).read_original(start, end)
+    if start + len(found) < end:
+        raise Unavailable(f"the standby's WAL ends at {Lsn(start + len(found))}, before {end}")
+    return found

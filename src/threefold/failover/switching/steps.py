@@ -45,7 +45,7 @@ class StepKind(StrEnum):
     STOPPED = "stopped"  # lsn: the checkpoint of the source's clean shutdown
     FENCED = "fenced"  # epoch, end, timeline: no lower epoch can extend the log
     PROMOTING = "promoting"  # dsn: by which other sites reach the PostgreSQL that is about to serve
-    SERVING = "serving"  # timeline, at, dsn
+    SERVING = "serving"  # timeline, at, dsn, differences: how the new primary differs from the old one
     PROTECTED = "protected"  # epoch, snapshot
     ABANDONED = "abandoned"  # why
 

@@ -59,6 +59,8 @@ _LEADER_START_S: Final = 3.0
 class StandbyCopy(Protocol):
     """The methods of the standby (recover/standby.py) that a switch needs."""
 
+    differences: list[str]
+
     async def complete(self, end: Lsn, timeline: int, fenced: Extent | None = None) -> None: ...
     async def promote(self, *, settings: Mapping[str, str]) -> Promoted: ...
 
@@ -310,7 +312,14 @@ async def _serving(deps: SwitchDeps, switch: Switch) -> Switch:
     settings = {"synchronous_standby_names": SYNCHRONOUS if deps.strict else ""}
     promoted = await copy.promote(settings=settings)
     return await _step(
-        deps, switch, StepKind.SERVING, timeline=promoted.timeline, at=promoted.at, dsn=deps.dsn, site=deps.site
+        deps,
+        switch,
+        StepKind.SERVING,
+        timeline=promoted.timeline,
+        at=promoted.at,
+        dsn=deps.dsn,
+        site=deps.site,
+        differences=copy.differences,
     )
 
 

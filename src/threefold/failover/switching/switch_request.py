@@ -78,7 +78,7 @@ def check_request(request: SwitchRequest, *, forced: bool) -> None:
     if request.planned and request.target is not None and not request.target.copy_ready:
         raise Refused(
             f"the standby at {request.to} is not ready: {request.target.copy_why or 'it is being prepared'}",
-            hint="wait until `threefold status` shows that it follows",
+            hint=str(request.target.position.get("hint") or "wait until `threefold status` shows that it follows"),
         )
     if request.planned and bytes_behind(request) > _MAX_BEHIND_BYTES:
         raise Refused(
@@ -145,7 +145,9 @@ def describe(request: SwitchRequest, now: datetime, *, forced: bool) -> dict[str
         "lost": "nothing that was confirmed" + _async_loss(leader),
         "unconfirmed_bytes": waiting,
         "copy": dict(target.position) if target else None,
+        "differences": list(target.position.get("differences", ())) if target else [],
         "expected": _WARM_DURATION if target is not None and target.copy_ready else _COLD_DURATION,
+        "not_ready": target.copy_why if target is not None and not target.copy_ready else "",
         "leader_heard": leader.at if leader is not None else None,
         "at": now.isoformat(timespec="seconds"),
         "refused": {"error": refused.message, "hint": refused.hint} if refused else None,
