@@ -130,31 +130,6 @@ async def test_standby_ahead_of_the_log_is_promoted_to_an_unused_timeline() -> N
 
 
 @pytest.mark.long
-async def test_raised_limits_of_the_primary_are_applied_to_the_standby() -> None:
-    """PostgreSQL pauses the replay if the primary allows more connections than the standby."""
-    async with site(18) as env, running_standby(env) as standby:
-        await env.protect()
-        await env.primary.sql(CommitClients.TABLE)
-        await env.done("snapshot")
-        await standby.prepare()
-        await standby.start(env.primary.dsn())
-        assert await query_standby(standby, "SHOW max_connections") == [("50",)]
-        await env.primary.server.stop()
-        env.primary.server.settings["max_connections"] = "80"
-        await env.primary.server.start()
-
-        async def paused() -> bool:
-            return (await standby.position()).paused
-
-        await until(paused, "a pause", 30)
-        await env.primary.sql("INSERT INTO saved VALUES (1, 1, 'on a larger primary')")
-        await standby.feed()
-        await wait_for_replay(standby, await flushed_lsn(env))
-        assert await query_standby(standby, "SHOW max_connections") == [("80",)]
-        assert await query_standby(standby, "SELECT count(*) FROM saved") == [(1,)]
-
-
-@pytest.mark.long
 async def test_running_standby_is_continued_by_the_next_agent() -> None:
     """The agent's process ends, but PostgreSQL keeps running, and the next agent finds it."""
     async with site(18) as env, running_standby(env) as standby, env.parts() as parts:

@@ -3,8 +3,10 @@
 from __future__ import annotations
 
 import asyncio
+import os
 import shutil
 import signal
+import struct
 from collections.abc import Iterator
 from pathlib import Path
 
@@ -15,10 +17,13 @@ from tests.warm_standby import fence_log, flushed_lsn, query_standby, running_st
 
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import account
+from threefold.postgres.record_search import WholeRecord, find_records
+from threefold.postgres.tablespace_records import CREATE_TABLESPACE, tablespace_oid
 from threefold.postgres.timeline import History
-from threefold.postgres.wal import first_boundary, records, segment_name
+from threefold.postgres.wal import PAGE_BYTES, first_boundary, records, segment_name
 from threefold.recover.feed import ForeignCopy, PgWal, WalWriter
 from threefold.recover.standby import Standby
+from threefold.recover.standby_tablespaces import NewTablespaces, links, place_tablespaces, set_writable
 
 pytestmark = pytest.mark.long
 
@@ -245,3 +250,41 @@ def test_replayed_wal_is_never_overwritten(wal: Path, tmp_path: Path) -> None:
     other[received + 5 - start] ^= 1
     _write_log(path.parent, replayed=replayed, start=start, log=bytes(other))
     assert path.read_bytes() == other[:MB]
+
+
+async def test_create_tablespace_is_rewritten_also_across_two_segments(tmp_path: Path) -> None:
+    async with cluster(18, wal_segment_size=MB, settings={"wal_keep_size": "100MB"}) as primary:
+        place, owner, data_dir = primary.folder / "volume", primary.server.account, tmp_path / "data"
+        place.mkdir()
+        os.chown(place, owner.uid, owner.gid)
+        await primary.sql(f"CREATE TABLESPACE fast LOCATION '{place}'")
+        await primary.server.stop()
+        (segment,) = (
+            each for each in (primary.server.data_dir / "pg_wal").glob("0*") if b"/volume" in each.read_bytes()
+        )
+        real, start = segment.read_bytes(), _start(segment.name)
+    (create,) = find_records(real, [CREATE_TABLESPACE], start=start, segment_size=MB)
+    # The record again, with its header at the end of one segment and its path in the next one.
+    filler, page = create.raw[:16] + bytes(8), 2 * MB - PAGE_BYTES
+    filler = (PAGE_BYTES - 48).to_bytes(4, "little") + filler[4:] + bytes(PAGE_BYTES - 72)
+    filler = WholeRecord(create.record, filler).without_effect()
+    first = real[:2] + struct.pack("<HIQI4x", 0, 1, page, 0) + filler + create.raw[:24]
+    second = real[:2] + struct.pack("<HIQI20x", 3, 1, 2 * MB, len(create.raw) - 24) + create.raw[24:]
+    log = (bytes(MB - PAGE_BYTES) + first + second).ljust(2 * MB, b"\0")
+    for name in ("pg_wal", "pg_tblspc"):
+        (data_dir / name).mkdir(parents=True)
+    for number in (1, 2):
+        (data_dir / "pg_wal" / segment_name(1, number, MB)).write_bytes(log[(number - 1) * MB : number * MB])
+    foreign = tmp_path / "data-tablespaces" / str(tablespace_oid(create)) / "PG_18"
+    foreign.mkdir(parents=True)
+
+    watch = NewTablespaces(0, MB)
+    assert [watch.completed_by(MB + at, log[at : at + MB]) for at in (0, MB)] == [False, True]
+    assert place_tablespaces(data_dir, MB, owner) == (2 * MB - 24, True)
+    assert place_tablespaces(data_dir, MB, owner) == (2 * MB - 24, False)
+    assert [each.name for each in links(data_dir).values()] == [f"{foreign.parent.name}-2"]
+    files = PgWal(data_dir / "pg_wal", MB, History(1), owner)
+    assert b"/volume" in files.read(Lsn(MB), Lsn(3 * MB)) != log
+    assert files.read_original(Lsn(2 * MB), Lsn(3 * MB)) == log[MB:]
+    assert _write_log(files.folder, replayed=Lsn(2 * MB + 1000), start=Lsn(2 * MB), log=log[MB:]) == 0
+    set_writable(data_dir, writable=True)

@@ -25,7 +25,6 @@ from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import Account
 from threefold.postgres.record_search import WholeRecord, find_records
 from threefold.postgres.tablespace_records import CREATE_TABLESPACE
-from threefold.recover.standby_tablespaces import with_forms
 from threefold.postgres.timeline import History, history_name, parse_history, timeline_at
 from threefold.postgres.wal import PAGE_BYTES, last_whole_record_end, segment_name, segment_no, segment_start
 from threefold.quorum import object_keys
@@ -37,6 +36,7 @@ from threefold.quorum.slot_view import GRACE_S
 from threefold.quorum.timelines import open_history
 from threefold.recover.destination import sync_folder
 from threefold.recover.standby_settings import first_difference, whole_until
+from threefold.recover.standby_tablespaces import with_forms
 from threefold.recover.wal_files import UNNAMED
 from threefold.stores.store import ABSENT, ObjectStore
 

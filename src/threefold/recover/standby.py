@@ -31,7 +31,12 @@ from threefold.postgres.wal import segment_no, segment_start
 from threefold.quorum.recovery_reader import Extent
 from threefold.recover.configure import write_files
 from threefold.recover.destination import MARKER, disk_errors, read_marker, write_durably
+from threefold.recover.feed import FeedResult, ForeignCopy, PgWal, WalWriter, put_histories, taken_timelines
+from threefold.recover.log import LogOpener, OpenLog, open_fenced_log, open_log_quickly
 from threefold.recover.recorded_settings import record_after
+from threefold.recover.rejoin import why_rebuild_needed
+from threefold.recover.server_files import adapt_standby_files, carry_over
+from threefold.recover.standby_copy import CopyDeps, Prepared, make_copy, newest_record
 from threefold.recover.standby_differences import (
     SOCKETS,
     differences,
@@ -40,13 +45,6 @@ from threefold.recover.standby_differences import (
     own_settings,
     primary_settings,
 )
-from threefold.recover.standby_tablespaces import NewTablespaces, own_folder, remove_links
-from threefold.vault.server_record import ServerRecord
-from threefold.recover.feed import FeedResult, ForeignCopy, PgWal, WalWriter, put_histories, taken_timelines
-from threefold.recover.log import LogOpener, OpenLog, open_fenced_log, open_log_quickly
-from threefold.recover.rejoin import why_rebuild_needed
-from threefold.recover.server_files import adapt_standby_files, carry_over
-from threefold.recover.standby_copy import CopyDeps, Prepared, make_copy, newest_record
 from threefold.recover.standby_folder import allow_login, update_marker
 from threefold.recover.standby_replay import STALL_S
 from threefold.recover.standby_server import POLL_S, StandbyServer
@@ -60,8 +58,10 @@ from threefold.recover.standby_settings import (
     standby_overrides,
 )
 from threefold.recover.standby_status import StandbyPosition
+from threefold.recover.standby_tablespaces import NewTablespaces, own_folder, remove_links
 from threefold.recover.start import Promoted
 from threefold.stores.store import ObjectStore
+from threefold.vault.server_record import ServerRecord
 
 __all__ = ["FeedResult", "ForeignCopy", "Prepared", "Promoted", "Standby", "StandbyPosition"]
 

@@ -10,8 +10,6 @@ until it is complete and has standby.signal, so that no server can start on a mi
 from __future__ import annotations
 
 import asyncio
-import json
-import shutil
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from pathlib import Path
@@ -24,17 +22,17 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
 from threefold.postgres.binaries import Binaries, major_of
 from threefold.postgres.control import read_control
+from threefold.postgres.timeline import parse_history
 from threefold.recover import overrides
 from threefold.recover.configure import configure
 from threefold.recover.destination import Destination, disk_errors, read_marker
 from threefold.recover.log import LogExtent, LogOpener
 from threefold.recover.plan import choose, segment_begin
-from threefold.postgres.timeline import parse_history
 from threefold.recover.recorded_settings import record_at
-from threefold.recover.standby_differences import Notes, own_settings
-from threefold.recover.standby_tablespaces import delete_unused, folders_for, set_writable
 from threefold.recover.restore import restore
+from threefold.recover.standby_differences import Notes, own_settings
 from threefold.recover.standby_settings import max_ahead_bytes, standby_overrides
+from threefold.recover.standby_tablespaces import delete_unused, folders_for, set_writable
 from threefold.recover.targets import Latest
 from threefold.recover.wal_files import place_wal
 from threefold.stores.store import ObjectStore
@@ -85,7 +83,7 @@ async def make_copy(deps: CopyDeps, into: Path, *, rebuild: bool) -> Prepared:
         progress.note(note)
     plan = choose(catalogue.summaries, log.extent, Latest())
     snapshot = plan.snapshot
-    binaries = deps.find_binaries(snapshot.major)
+    deps.find_binaries(snapshot.major)  # raises before anything is changed
     if rebuild:
         await _same_system(deps, into, log.extent)
     folders = folders_for(into, [each.oid for each in snapshot.tablespaces])
@@ -115,7 +113,6 @@ async def make_copy(deps: CopyDeps, into: Path, *, rebuild: bool) -> Prepared:
     )
     notes, extent = Notes(progress), log.extent
     history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))
-    # The notes of `record_at` are about a moment. A standby gets newer settings later (`Standby.adopt_settings`).
     server = await record_at(vault, manifest, progress, history=history, target=Latest(), end=extent.end)
     with disk_errors(into):
         await place_wal(log, snapshot, into, progress, end=end)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
@@ -20,9 +21,6 @@ from threefold.postgres.server import Server
 from threefold.recover import local_settings, overrides
 from threefold.recover.configure import AUTO_CONF
 from threefold.recover.destination import disk_errors, read_marker, write_durably
-from threefold.recover.standby_folder import port_of_running, update_marker
-from threefold.recover.standby_replay import STALL_S, NotReplaying, ReplayFails, ReplayWatch
-from threefold.recover.standby_settings import standby_overrides, with_larger_wal_keep_size
 from threefold.recover.standby_differences import (
     SOCKETS,
     differences,
@@ -30,8 +28,11 @@ from threefold.recover.standby_differences import (
     local_overrides,
     primary_settings,
 )
-from threefold.recover.standby_tablespaces import place_tablespaces, set_writable, without_files
+from threefold.recover.standby_folder import port_of_running, update_marker
+from threefold.recover.standby_replay import STALL_S, NotReplaying, ReplayFails, ReplayWatch
+from threefold.recover.standby_settings import standby_overrides, with_larger_wal_keep_size
 from threefold.recover.standby_status import StandbyPosition, StandbyQueries
+from threefold.recover.standby_tablespaces import place_tablespaces, set_writable, without_files
 from threefold.recover.start import recovery_error, wait_until_open
 from threefold.recover.upstream import own_conninfo, primary_conninfo
 

@@ -18,8 +18,8 @@ from threefold.kernel.report import Report
 from threefold.postgres.control import read_control, system_identifier_of
 from threefold.postgres.server import Server
 from threefold.postgres.timeline import History
-from threefold.recover.feed import PgWal
 from threefold.quorum.entry_cache import EntryCache
+from threefold.recover.feed import PgWal
 from threefold.recover.standby import ForeignCopy, Standby, StandbyPosition
 from threefold.recover.standby_replay import NotReplaying, ReplayFails
 
