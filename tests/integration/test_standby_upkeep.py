@@ -143,7 +143,7 @@ async def test_unfinished_standby_cannot_start(monkeypatch: pytest.MonkeyPatch) 
         monkeypatch.setattr(standby_copy, "record_at", killed)
         with suppress(InterruptedError):
             await standby.prepare()
-        with pytest.raises(ThreefoldError, match="could not find the database system|pg_control"):
+        with pytest.raises(ThreefoldError, match=r"could not find the database system|pg_control"):
             await standby.server.start()
 
 
