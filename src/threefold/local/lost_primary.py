@@ -15,8 +15,7 @@ from typing import Any
 
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.postgres.binaries import major_of
-from threefold.recover.destination import MARKER
-from threefold.recover.standby_copy import read_marker
+from threefold.recover.destination import MARKER, read_marker
 
 _WHEN_KNOWN = "start again when they do; until then no new database is created"
 
