@@ -127,10 +127,16 @@ async def test_stopped_replay_is_repaired(monkeypatch: pytest.MonkeyPatch) -> No
         await kept.follows()
 
         standby.server.kill()
-        shutil.rmtree(standby.data_dir / "pg_xact")  # every start fails now
-        await env.primary.sql("INSERT INTO t VALUES (3)")
+        (standby.data_dir / "pg_logical" / "replorigin_checkpoint").write_text("every start fails now")
         await kept.follows()
-        assert await query_standby(standby, "SELECT count(*) FROM t") == [(3,)]
+
+        await standby.stop()
+        for segment in (standby.data_dir / "pg_wal").glob("0*"):
+            segment.unlink()
+        kept = Kept(env, standby)  # an agent rebuilds only once an hour
+        kept.streams = False
+        await kept.follows()
+        assert await query_standby(standby, "SELECT count(*) FROM t") == [(2,)]
 
 
 async def test_unfinished_standby_cannot_start(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -160,8 +166,8 @@ async def test_faults_and_differences_of_a_standby_are_reported() -> None:
 
         async def both_faults() -> bool:
             check = here.run("status", "--check")
-            code = await check.ended()
-            return code == 1 and "pg_wal_replay_pause()" in check.output and "cannot archive" in check.output
+            await check.ended()
+            return all(text in check.output for text in ("WARNING", "pg_wal_replay_pause()", "cannot archive"))
 
         await until(both_faults, "a warning", 60, sites.output)
         assert "pg_wal_replay_resume" in (await here.refused("failover", "--planned"))["hint"]

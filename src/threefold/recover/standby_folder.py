@@ -6,10 +6,13 @@ import json
 from pathlib import Path
 from typing import Final
 
+from threefold.kernel.lsn import Lsn
 from threefold.postgres.server import Server
+from threefold.postgres.wal import segment_name, segment_no
 from threefold.recover.destination import MARKER, read_marker, write_durably
 from threefold.recover.upstream import hba_lines
 
+_REDO_AT: Final = 40  # checkPointCopy.redo, catalog/pg_control.h
 _OWN_RULES: Final = "# By threefold standby, for its own role from this machine:\n"
 
 
@@ -28,6 +31,15 @@ def has_own_rules(data_dir: Path) -> bool:
 def update_marker(data_dir: Path, **changed: object) -> None:
     record = {**(read_marker(data_dir) or {}), "standby": True, "finished": True, **changed}
     write_durably(data_dir / MARKER, f"{json.dumps(record, indent=1)}\n")
+
+
+def missing_wal(data_dir: Path, segment_size: int) -> Lsn | None:
+    """The position at which the next start begins its replay, if its segment was deleted. PostgreSQL would wait."""
+    if (data_dir / "backup_label").exists():
+        return None
+    redo = int.from_bytes((data_dir / "global" / "pg_control").read_bytes()[_REDO_AT : _REDO_AT + 8], "little")
+    any_timeline = "?" * 8 + segment_name(0, segment_no(redo, segment_size), segment_size)[8:]
+    return None if any((data_dir / "pg_wal").glob(any_timeline)) else Lsn(redo)
 
 
 def port_of_running(server: Server) -> int | None:

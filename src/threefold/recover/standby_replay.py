@@ -21,7 +21,7 @@ class NotReplaying(Unavailable):
 
 
 class ReplayFails(Damaged):
-    """PostgreSQL ends at the same WAL after each start. A rebuild from a snapshot may help."""
+    """PostgreSQL lacks WAL, or ends at the same WAL after each start. A rebuild from a snapshot may help."""
 
 
 class ReplayWatch:

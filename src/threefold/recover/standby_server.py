@@ -28,7 +28,7 @@ from threefold.recover.standby_differences import (
     local_overrides,
     primary_settings,
 )
-from threefold.recover.standby_folder import port_of_running, update_marker
+from threefold.recover.standby_folder import missing_wal, port_of_running, update_marker
 from threefold.recover.standby_replay import STALL_S, NotReplaying, ReplayFails, ReplayWatch
 from threefold.recover.standby_settings import standby_overrides, with_larger_wal_keep_size
 from threefold.recover.standby_status import StandbyPosition, StandbyQueries
@@ -44,10 +44,10 @@ _RESUME_INTERVAL_S: Final = 5.0
 
 @dataclass(frozen=True, slots=True)
 class _Start:
-    """The control file's limits and modification time at a start of PostgreSQL."""
+    """The control file's limits, and the time of postmaster.opts, before a start of PostgreSQL."""
 
     limits: Mapping[str, str]
-    control_written_ns: int
+    options_written_ns: int
 
 
 class StandbyServer:
@@ -214,7 +214,7 @@ class StandbyServer:
                 before, self._started = self._started, None
                 repaired = before is not None and read_limits(self.data_dir) != before.limits
                 if is_standby := (self.data_dir / "standby.signal").exists():
-                    repaired |= await self._place_tablespaces()
+                    repaired |= await self._prepare_wal()
                 if before is not None and not repaired:
                     error = self._watch.ended(self._why_ended(before))
                     if attempted or isinstance(error, ReplayFails):
@@ -223,7 +223,7 @@ class StandbyServer:
                     await asyncio.to_thread(fit_to_machine, self.server)
                     await self._write_settings()
                     self.differences = await asyncio.to_thread(differences, self.server)
-                self._started, attempted = _Start(read_limits(self.data_dir), self._control_written_ns()), True
+                self._started, attempted = _Start(read_limits(self.data_dir), self._options_written_ns()), True
                 await self.server.start(wait=False)
             try:
                 await wait_until_open(self.server, self._clock, _OPEN_TIMEOUT_S, POLL_S)
@@ -234,9 +234,11 @@ class StandbyServer:
                 self._watch.started(self._clock.monotonic())
                 return
 
-    async def _place_tablespaces(self) -> bool:
+    async def _prepare_wal(self) -> bool:
         """Returns whether the WAL had a new tablespace. The marker keeps the position of the last one."""
         size = (await read_control(self.server.binaries, self.data_dir)).segment_size
+        if redo := missing_wal(self.data_dir, size):
+            raise ReplayFails(f"the standby's pg_wal lacks the WAL from {redo} on", hint="the agent rebuilds it")
         newest, changed = await asyncio.to_thread(place_tablespaces, self.data_dir, size, self.server.account)
         if newest > self._tablespace_at:
             update_marker(self.data_dir, tablespace_at=int(newest))
@@ -257,15 +259,16 @@ class StandbyServer:
         self._started, self._watch, self.last_position = None, ReplayWatch(), None
 
     def _why_ended(self, start: _Start) -> ThreefoldError:
-        """A replay begins with a write of the control file. Without one, the port or a setting is the cause."""
+        """PostgreSQL writes postmaster.opts when it has its port and memory. An earlier end is not the replay's."""
         error = recovery_error(self.server)
-        if isinstance(error, Damaged) and self._control_written_ns() == start.control_written_ns:
+        if isinstance(error, Damaged) and self._options_written_ns() == start.options_written_ns:
             error = BadInput(f"PostgreSQL does not start on {self.data_dir}: {self.server.log_tail()}")
         error.hint = f"the agent starts it again; see its log: {self.server.log_file}"
         return error
 
-    def _control_written_ns(self) -> int:
-        return (self.data_dir / "global" / "pg_control").stat().st_mtime_ns
+    def _options_written_ns(self) -> int:
+        options = self.data_dir / "postmaster.opts"
+        return options.stat().st_mtime_ns if options.exists() else 0
 
     def _resume_suspended(self) -> None:
         """Continue the server's processes that a signal has suspended. Those under a debugger have another state."""

@@ -84,7 +84,7 @@ class StandbyQueries:
             )
         now = self._clock.monotonic()
         at = Lsn.parse(replayed) if replayed else Lsn(0)
-        streaming = status == "streaming"
+        streaming = status == "streaming" and newest is not None  # also the status before the primary has answered
         if primary or (streaming and newest and at >= Lsn.parse(newest)):
             self._caught_up_at = now
         caught_up_ago = None if self._caught_up_at is None else now - self._caught_up_at
