@@ -158,11 +158,15 @@ async def test_faults_and_differences_of_a_standby_are_reported() -> None:
     async with two_sites(settings=archive) as sites:
         here, standby = sites.here, sites.cluster(AWAY)
         agent = await sites.agent()
-        await standby.sql("SELECT pg_wal_replay_pause()")
-        await here.primary.sql("SELECT pg_switch_wal()")
         hba = here.primary.server.data_dir / "pg_hba.conf"
         hba.write_text(f"host all mallory all reject\n{hba.read_text()}")
         await here.primary.set(work_mem="7MB", max_files_per_process="777")
+        await here.primary.server.stop()
+        await here.primary.server.start()
+        await here.primary.sql("CREATE TABLE t ()")
+        await sites.ready()
+        await standby.sql("SELECT pg_wal_replay_pause()")
+        await here.primary.sql("SELECT pg_switch_wal()")
 
         async def both_faults() -> bool:
             check = here.run("status", "--check")
