@@ -13,6 +13,8 @@ import re
 import psycopg
 
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
+from threefold.kernel.sql_text import identifier
+from threefold.postgres import pooler
 
 BACKUP = "taking the base backup"
 # A role with a replication connection may take a base backup, so these codes refer to a file on the primary.
@@ -24,17 +26,20 @@ _FILE_HINTS = {
     "58030": "on the primary: check the disk that holds the file",  # io_error
 }
 _GRANT = 'on the primary: ALTER ROLE "<role>" LOGIN REPLICATION; GRANT pg_monitor TO "<role>";'
+_CREATE = 'CREATE ROLE "<role>" LOGIN REPLICATION PASSWORD \'...\'; GRANT pg_monitor TO "<role>";'
+# PostgreSQL gives the same answer to a wrong password and to a role that does not exist.
+_OR_CREATE = f"if the role does not exist yet, run on the primary:\n{_CREATE}"
 _HBA = (
     "allow it in the primary's pg_hba.conf: a line `host replication <role> <our address> scram-sha-256`, then reload"
 )
 
 _REJECTIONS: tuple[tuple[str, str], ...] = (
-    (r"password authentication failed|no password supplied", "check system.password, and the role in system.dsn"),
-    (r"no pg_hba\.conf entry|pg_hba\.conf rejects|authentication failed", _HBA),
     (
-        r"role .* does not exist",
-        'on the primary: CREATE ROLE "<role>" LOGIN REPLICATION; GRANT pg_monitor TO "<role>";',
+        r"password authentication failed|no password supplied",
+        f"check system.password, and the role in system.dsn; {_OR_CREATE}",
     ),
+    (r"no pg_hba\.conf entry|pg_hba\.conf rejects|authentication failed", _HBA),
+    (r"role .* does not exist", f"on the primary:\n{_CREATE}"),
     (r"permission denied to start WAL sender|must be superuser or replication role", _GRANT),
     (r"database .* does not exist|is not permitted to log in", "check system.dsn"),
 )
@@ -59,20 +64,28 @@ class SlotInUse(Unavailable):
 def of_connection(error: psycopg.Error) -> ThreefoldError:
     """The error for a failed connection. libpq's message never contains the password."""
     text = str(error)
+    if pooler.is_refusal(text):
+        return BadInput(f"a connection pooler rejected the connection: {one_line(text)}", hint=pooler.HINT)
     for pattern, hint in _REJECTIONS:
         if re.search(pattern, text):
-            return BadInput(f"the primary rejected the connection: {one_line(text)}", hint=hint)
+            return BadInput(f"the primary rejected the connection: {one_line(text)}", hint=_with_role(hint, error))
     for pattern, hint in _TEMPORARY:
         if re.search(pattern, text):
             return Unavailable(f"the primary does not accept the connection now: {one_line(text)}", hint=hint)
     connection = error.pgconn
     if connection is not None and (connection.used_password or connection.needs_password):
         hint = "check the role, its password and the database in system.dsn, and the primary's pg_hba.conf"
+        hint = _with_role(f"{hint}; {_OR_CREATE}", error)
         return Unavailable(f"the primary refused the connection: {one_line(text)}", hint=hint)
     return Unavailable(
         f"cannot connect to the primary: {one_line(text)}",
         hint="is it running, and is the address in system.dsn right?",
     )
+
+
+def _with_role(hint: str, error: psycopg.Error) -> str:
+    role = error.pgconn.user.decode(errors="replace") if error.pgconn is not None else ""
+    return hint.replace('"<role>"', identifier(role)) if role else hint
 
 
 def of_command(doing: str, sqlstate: str, text: str) -> ThreefoldError:
@@ -81,6 +94,8 @@ def of_command(doing: str, sqlstate: str, text: str) -> ThreefoldError:
     if doing == BACKUP and sqlstate in _FILE_HINTS:
         return BadInput(message, hint=_FILE_HINTS[sqlstate])
     match sqlstate:
+        case "42601" if "IDENTIFY_SYSTEM" in text:  # syntax_error
+            return BadInput(f"{message}: the connection is not a replication connection", hint=pooler.HINT)
         case "42501":  # insufficient_privilege
             return BadInput(message, hint=_GRANT)
         case "55006":  # object_in_use

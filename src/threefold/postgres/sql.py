@@ -1,14 +1,15 @@
 """Runs read-only SQL queries with a timeout, and raises `threefold.kernel.errors`.
 
 The preflight and the verification of a recovered copy use it. They must not change the protected database, so every
-session is read-only, whatever the role's permissions are.
+session is read-only, whatever the role's permissions are. Behind a connection pooler the settings apply to each
+query's transaction only, because the server's session may serve the application next.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Iterator
+from contextlib import asynccontextmanager, contextmanager
 from math import ceil
 from typing import Any
 
@@ -17,7 +18,7 @@ from psycopg.rows import dict_row
 
 from threefold.kernel.deadline import deadline
 from threefold.kernel.errors import Unavailable
-from threefold.postgres import server_errors
+from threefold.postgres import pooler, server_errors
 from threefold.postgres.conninfo import checked_conninfo, hosts
 
 Row = dict[str, Any]
@@ -29,13 +30,31 @@ class SqlLink:
     def __init__(self, connection: psycopg.AsyncConnection[Row], timeout_s: float) -> None:
         self._connection = connection
         self._timeout_s = timeout_s
+        self.pooled = False
+
+    async def restrict(self) -> None:
+        """Make all queries read-only, and let them find only PostgreSQL's own functions."""
+        with self._limited():
+            self.pooled = await pooler.is_pooled(self._connection)
+            if self.pooled:
+                self._connection.prepare_threshold = None
+            else:
+                await self._connection.execute("SET default_transaction_read_only = on; SET search_path = pg_catalog")
 
     async def rows(self, query: str, *params: object) -> list[Row]:
         """Run a query and return its rows. Raises Unavailable on a timeout, which ends the session."""
+        with self._limited():
+            if not self.pooled:
+                return await (await self._connection.execute(query.encode(), params)).fetchall()
+            async with self._connection.transaction():
+                await self._connection.execute("SET TRANSACTION READ ONLY; SET LOCAL search_path = pg_catalog")
+                return await (await self._connection.execute(query.encode(), params)).fetchall()
+
+    @contextmanager
+    def _limited(self) -> Iterator[None]:
         try:
             with deadline(self._connection.pgconn.socket, self._timeout_s):
-                cursor = await self._connection.execute(query.encode(), params)
-                return await cursor.fetchall()
+                yield
         except psycopg.Error as error:
             text = error.diag.message_primary or str(error)
             raise server_errors.of_command("querying the database", error.sqlstate or "", text) from None
@@ -62,6 +81,5 @@ async def read_only_session(
         raise Unavailable(f"the database did not answer within {timeout_s:g} s") from None
     async with connection:
         link = SqlLink(connection, timeout_s)
-        await link.rows("SELECT set_config('default_transaction_read_only', 'on', false)")
-        await link.rows("SELECT set_config('search_path', 'pg_catalog', false)")
+        await link.restrict()
         yield link
