@@ -178,7 +178,8 @@ def test_up_starts_and_stops_all_processes(place: Path) -> None:
         status = last_line(threefold("status", "--json", "--config", config))
         assert status["leader"]["state"] == "streaming"
         assert len(status["snapshots"]) == 1
-        assert threefold("check", "--config", config).returncode == 0
+        checked = threefold("check", "--config", config)
+        assert (checked.returncode, "Files outside the database" in checked.stdout) == (0, True)
 
         second = threefold("up", str(home))
         assert second.returncode == 3

@@ -47,10 +47,13 @@ async def test_replication_and_monitor_role_is_sufficient_and_changes_nothing(ma
             "synchronous_standby_names",
             "synchronous_commit of role batch",
             "statement_timeout of role threefold",
+            "pg_hba.conf",
             "databases",
             "unlogged tables",
         }
         assert await primary.sql("SELECT pg_current_wal_insert_lsn()") == before
+        await primary.sql(next(finding.remedy for finding in findings if finding.name == "pg_hba.conf"))
+        assert (await query_primary(dsn, "threefold")).reads_rules
 
 
 async def test_connected_receiver_is_detected_and_the_remedy_enables_synchronous_commits() -> None:
@@ -71,7 +74,7 @@ async def test_connected_receiver_is_detected_and_the_remedy_enables_synchronous
         assert all(f.level is Level.FINE for f in judge(facts, sync=True, application_name="threefold"))
 
 
-async def test_missing_replication_permission_is_reported() -> None:
+async def test_a_missing_permission_and_a_missing_role_are_reported() -> None:
     async with cluster(18) as primary:
         await primary.sql("CREATE ROLE reader LOGIN PASSWORD 'x'")
         finding = await try_replication(primary.dsn(user="reader", password="x"))
@@ -79,6 +82,12 @@ async def test_missing_replication_permission_is_reported() -> None:
         assert "REPLICATION" in finding.remedy
         with pytest.raises(BadInput):
             await query_primary(primary.dsn(password="wrong"), "threefold")
+
+        dsn = primary.dsn(user='new "role"', password="...")
+        advice, statements = (await try_replication(dsn)).remedy.splitlines()
+        assert "check system.password" in advice  # the server does not say which of the two is wrong
+        await primary.sql(statements)
+        assert (await try_replication(dsn)).level is Level.FINE
 
 
 @pytest.mark.parametrize("major", BOTH)

@@ -34,6 +34,7 @@ from threefold.vault.chunk_store import Vault
 
 _LOCK_OFF: Final = "set lock = true for this store if it can lock objects (docs/howto/lock-the-copies.md)"
 _SHORT_LOCK: Final = timedelta(days=3)
+_SCOPE: Final = "Files outside the database (attachments, keys) are not protected."
 _MARKS = {Level.FINE: "[green]✓[/]", Level.WARNING: "[yellow]![/]", Level.FAILED: "[bold red]✗[/]"}
 
 
@@ -74,8 +75,9 @@ async def _check(found: Settings, output: Output) -> None:
             {"name": each.name, "level": each.level, "detail": each.detail, "remedy": each.remedy} for each in findings
         ],
         "ready": not failed,
+        "note": _SCOPE,
     }
-    output.result(facts, _table(findings), "" if failed else "[green]Ready.[/]")
+    output.result(facts, _table(findings), _SCOPE, "" if failed else "[green]Ready.[/]")
     if failed:
         names = ", ".join(finding.name for finding in failed)
         raise Refused(
@@ -227,8 +229,11 @@ def _table(findings: list[PreflightFinding]) -> Table:
     rows.add_column()
     rows.add_column(overflow="fold")
     rows.add_column(overflow="fold")  # a long path continues on the next line
+    shown: set[str] = set()
     for finding in findings:
         rows.add_row(_MARKS[finding.level], escape(finding.name), escape(finding.detail))
         if finding.remedy:
-            rows.add_row("", "", f"[bold]→[/] {escape(finding.remedy)}")
+            repeated = "\n" in finding.remedy and finding.remedy in shown  # a failed login fails several checks
+            rows.add_row("", "", f"[bold]→[/] {'as above' if repeated else escape(finding.remedy)}")
+            shown.add(finding.remedy)
     return rows

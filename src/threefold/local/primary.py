@@ -24,6 +24,7 @@ from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server import Server
 from threefold.protect.active_site import APPLICATION_NAME
 from threefold.recover.destination import MARKER, disk_errors, sync_folder
+from threefold.vault.server_record import grant_rules
 
 _STREAMING_TIMEOUT_S = 60
 _STOP_TIMEOUT_S = 20
@@ -108,6 +109,7 @@ class LocalPrimary:
             statement = sql.SQL("CREATE ROLE {} LOGIN REPLICATION PASSWORD {}")
             connection.execute(statement.format(role, sql.Literal(password)))
             connection.execute(sql.SQL("GRANT pg_monitor TO {}").format(role))
+            connection.execute(grant_rules(REPLICATION_USER).encode())
             self._create_crm_database(connection)
 
     def _create_crm_database(self, connection: psycopg.Connection[Any]) -> None:

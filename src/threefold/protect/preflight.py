@@ -19,10 +19,12 @@ from dataclasses import dataclass
 from datetime import timedelta
 from enum import Enum
 
+from threefold.kernel.postgres_versions import MAJORS
 from threefold.kernel.sql_text import identifier
-from threefold.postgres.binaries import MAJORS
+from threefold.postgres import pooler
 from threefold.protect.commit_rules import canonical, our_ack_is_required, parse_standby_names
 from threefold.protect.primary_facts import Facts, Override, RecoverySide
+from threefold.vault.server_record import grant_rules
 
 _RELOAD = "SELECT pg_reload_conf();"
 _RESTART = "-- and restart PostgreSQL"
@@ -85,6 +87,9 @@ def _primary(facts: Facts) -> Iterator[PreflightFinding]:
     yield _finding(facts.major in MAJORS, "version", f"PostgreSQL {version}", f"PostgreSQL {version}", remedy)
     remedy = "-- in threefold.toml: name the primary in [system] dsn, not a standby"
     yield _finding(not facts.in_recovery, "primary", "it takes writes", "it is in recovery: a standby", remedy)
+    if facts.pooled:
+        detail = "a pooler or proxy answers for the primary: the protection would depend on it"
+        yield PreflightFinding("connection pooler", Level.WARNING, detail, f"-- {pooler.HINT}")
 
 
 def _rights(facts: Facts) -> Iterator[PreflightFinding]:
@@ -100,6 +105,9 @@ def _rights(facts: Facts) -> Iterator[PreflightFinding]:
         f"GRANT pg_monitor TO {role};",
         otherwise=Level.WARNING,
     )
+    if not facts.reads_rules:
+        detail = f"{who} may not read the rules: their changes after a snapshot are not recovered"
+        yield PreflightFinding("pg_hba.conf", Level.WARNING, detail, grant_rules(who))
 
 
 def _capacity(facts: Facts, us: str) -> Iterator[PreflightFinding]:

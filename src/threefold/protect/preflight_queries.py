@@ -43,7 +43,9 @@ async def query_primary(dsn: str, slot: str) -> Facts:
     async with read_only_session(dsn) as sql:
         (who,) = await sql.rows(
             "SELECT rolname, rolreplication OR rolsuper AS replication, pg_is_in_recovery() AS in_recovery,"
-            " pg_has_role(oid, 'pg_monitor', 'USAGE') AS monitor FROM pg_roles WHERE rolname = current_user"
+            " pg_has_role(oid, 'pg_monitor', 'USAGE') AS monitor, has_table_privilege('pg_hba_file_rules', 'SELECT')"
+            " AND has_function_privilege('pg_hba_file_rules()', 'EXECUTE') AS reads_rules"
+            " FROM pg_roles WHERE rolname = current_user"
         )
         # Only the server's own values. Those that ALTER ROLE or ALTER DATABASE override are read separately.
         settings = await sql.rows(
@@ -66,6 +68,8 @@ async def query_primary(dsn: str, slot: str) -> Facts:
             databases=await _databases(dsn, sql),
             tablespaces=await _tablespaces(sql),
             size_bytes=await _size(sql),
+            pooled=sql.pooled,
+            reads_rules=who["reads_rules"],
         )
 
 

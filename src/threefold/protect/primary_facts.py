@@ -104,6 +104,8 @@ class Facts:
     tablespaces: tuple[str, ...] = ()
     size_bytes: int | None = None
     pending_restart: tuple[str, ...] = ()
+    pooled: bool = False  # the DSN leads to a connection pooler
+    reads_rules: bool = True  # the role may read the rules of pg_hba.conf
 
     @property
     def major(self) -> int:
