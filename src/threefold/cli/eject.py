@@ -74,4 +74,5 @@ def _human(result: EjectResult) -> list[Table | str]:
     if result.documents:
         rows.add_row("documents", f"{result.documents} (drill reports, the plan, incidents, call switches)")
     skipped = [f"[yellow]skipped:[/] {name}: {why}" for name, why in result.skipped.items()]
-    return [rows, *skipped, f"To recover from it with PostgreSQL alone, see {result.to}/README.md"]
+    single = f"Only {result.store} was read: it may lack the latest changes."
+    return [rows, *skipped, single, f"To recover from it with PostgreSQL alone, see {result.to}/README.md"]

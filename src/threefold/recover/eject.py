@@ -9,7 +9,7 @@ others are lost. Every byte is verified as in a recovery.
     base/{snapshot}-settings/   its settings files, without references to the old machine
     wal/                    the log as segment files and .history files, for restore_command
     earlier/{part}/         the same for each earlier part of the log (quorum/parts.py) that has a snapshot
-    documents/{kind}/{name} drill reports, the plan, incidents and call switches, decrypted
+    documents/{kind}/{name} drill reports, the plan, incidents, call switches and the primary's settings, decrypted
     threefold-eject.json    the progress: another run continues from here and adds new data of the store
 
 The WAL differs from the log in one point: CREATE TABLESPACE has no path (postgres/tablespace_records.py).

@@ -9,45 +9,40 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from datetime import datetime
 from pathlib import Path
 from typing import Any
 
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import BadInput, Damaged, NotFound, ThreefoldError, Unavailable
+from threefold.kernel.errors import BadInput, Damaged, NotFound
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
 from threefold.postgres.binaries import Account, Binaries, account
 from threefold.postgres.server import Server
 from threefold.postgres.timeline import parse_history
-from threefold.recover.after_upgrade import check_not_superseded, last_state_command, programs_for, stopped_note
+from threefold.recover.after_upgrade import programs_for
 from threefold.recover.completion import Replay, prepare_replay, unlock
 from threefold.recover.connections import Connections
 from threefold.recover.destination import Destination, disk_errors
 from threefold.recover.first_checks import check_access, check_first, inaccessible_parent
-from threefold.recover.log import LogOpener, OpenLog, open_partial_log, open_quorum_log
-from threefold.recover.log_end import check_end
-from threefold.recover.log_part import part_for
-from threefold.recover.newest_point import find_newest_point, with_newest_point
-from threefold.recover.plan import Plan, choose
-from threefold.recover.protected_server import LeaderReport, ProtectedServer
+from threefold.recover.log import LogOpener, OpenLog, open_quorum_log
+from threefold.recover.plan import Plan
+from threefold.recover.point_search import PointSearch
+from threefold.recover.protected_server import ProtectedServer
 from threefold.recover.recorded_settings import record_at
 from threefold.recover.recording_progress import RecordingProgress
 from threefold.recover.requirements import check_chosen, inspect_features, missing_features
 from threefold.recover.restore import restore
-from threefold.recover.restore_points import find_restore_point
 from threefold.recover.server_files import ServerFiles
 from threefold.recover.start import Promoted, start_and_promote
 from threefold.recover.stop_point import StopPoint, shown
-from threefold.recover.targets import Immediate, Latest, Position, RestorePoint, Target, Time
+from threefold.recover.targets import Target
 from threefold.recover.timelines import restore_command
 from threefold.recover.wal_files import BackgroundWal, scan_log
 from threefold.recover.wal_scan import created_tablespaces
 from threefold.stores.store import ObjectStore
 from threefold.vault.chunk_store import Vault
-from threefold.vault.manifest import Manifest, Summary
-from threefold.vault.revisions import original
+from threefold.vault.manifest import Manifest
 from threefold.vault.server_record import LogicalSlot, ServerRecord
 
 
@@ -137,12 +132,13 @@ async def recover(
     check_first(into, start.listening if start else None, start.run_as if start else None)
     connections = Connections.of(protected, clock, progress_log, production=production, drill=drill)
     vault = Vault(selected, keyring, clock, note=progress_log.note)
-    work = _Work(vault, stores, progress_log, open_log, into, target, connections, protected)
+    search = PointSearch(vault, stores, progress_log, open_log, target, protected)
+    work = _Work(vault, search, progress_log, into, connections)
     try:
         plan, destination, binaries = await work.plan(only, snapshot, start, tablespaces or {}, wal_dir)
         fetched, replay = await work.place(plan, destination)
     except (Damaged, NotFound) as error:
-        raise await work.with_what_can_be_had(error, plan_of=work.chosen) from error
+        raise await search.with_newest_point(error, into) from error
     finally:
         connections.end()
 
@@ -237,20 +233,14 @@ class _Work:
     """Plans the recovery and places the files before the server starts."""
 
     vault: Vault
-    all_stores: Mapping[str, ObjectStore]
+    search: PointSearch
     progress_log: RecordingProgress
-    open_log: LogOpener
     into: Path
-    target: Target
     connections: Connections
-    protected: ProtectedServer | None = None
     log: OpenLog | None = None
-    snapshots: Sequence[Summary] = ()
-    chosen: Plan | None = None
     resumed: bool = False
     manifest: Manifest | None = None
-    record: ServerRecord | None = None  # of the server from which the snapshot was taken
-    point_at: datetime | None = None  # the time of the restore point
+    record: ServerRecord | None = None  # of the old server
 
     async def plan(
         self,
@@ -261,10 +251,11 @@ class _Work:
         wal_dir: Path | None,
     ) -> tuple[Plan, Destination, Binaries | None]:
         with self.progress_log.phase("plan"):
-            plan, log = await self._choose(snapshot)
+            plan, log = await self.search.find(snapshot)
+            self.log = log
             if only is not None:
                 self.progress_log.note(_single_store_note(only, log.extent.end))
-            newest_major = max(self.snapshots, key=lambda each: each.part).major
+            newest_major = max(self.search.snapshots, key=lambda each: each.part).major
             binaries = programs_for(plan.snapshot, newest_major, start.find_binaries) if start else None
             destination = await self._destination(plan, log, tablespaces, wal_dir)
             unfinished = destination.check()
@@ -286,39 +277,6 @@ class _Work:
             if self.resumed:
                 self.progress_log.note(f"{self.into} contains an unfinished recovery: continuing it")
         return plan, destination, binaries
-
-    async def _choose(self, snapshot: str | None) -> tuple[Plan, OpenLog]:
-        self.progress_log.step("plan", "finding the recovery points", unit="objects")
-        now = self.vault.clock.now()
-        report = await self._report() if isinstance(self.target, Time) else None
-        catalogue, opened = await asyncio.gather(self.vault.catalogue(), self._open())
-        self.snapshots = catalogue.summaries
-        for note in catalogue.notes:
-            self.progress_log.note(note)
-        log = opened if not isinstance(opened, ThreefoldError) else await self._open_damaged(opened)
-        if isinstance(self.target, RestorePoint):
-            snapshot = await self._find_restore_point(self.target, log, snapshot)
-        self.log = log = await self._part(log, snapshot)
-        plan = self.chosen = choose(self.snapshots, log.extent, self.target, snapshot=snapshot)
-        plan = await self._check_end(plan, log, report, now, newest=log is opened)
-        if snapshot is None and isinstance(self.target, Latest | Immediate):
-            await check_not_superseded(self.all_stores, self.vault.keyring, plan, self.progress_log.note)
-        return plan, log
-
-    async def _find_restore_point(self, target: RestorePoint, newest: OpenLog, snapshot: str | None) -> str:
-        """Replace the target by its position. Returns the snapshot to start from."""
-        vault, note = self.vault, self.progress_log.note
-
-        async def open_part(part: int) -> OpenLog:
-            same = part == newest.extent.part
-            return newest if same else await self.open_log(vault.stores, vault.keyring, vault.clock, note, part=part)
-
-        named = [each for each in self.snapshots if snapshot is None or original(each.id) == original(snapshot)]
-        if not named:
-            choose(named, newest.extent, target, snapshot=snapshot)  # raises the error for a missing snapshot
-        point = await find_restore_point(target, named, open_part, self.progress_log, first=snapshot is not None)
-        self.target, self.point_at = Position(point.end), point.at
-        return point.snapshot.id
 
     async def _destination(
         self, plan: Plan, log: OpenLog, mapping: Mapping[int, Path], wal_dir: Path | None
@@ -355,9 +313,9 @@ class _Work:
 
     async def _settings_at(self, stop: StopPoint, plan: Plan, manifest: Manifest, log: OpenLog) -> ServerRecord | None:
         history = parse_history(plan.timeline, log.extent.history_files.get(plan.timeline))
-        at = self.point_at or stop.last_commit
+        at = self.search.point_at or stop.last_commit
         return await record_at(
-            self.vault, manifest, self.progress_log, history=history, target=self.target, end=stop.end, at=at
+            self.vault, manifest, self.progress_log, history=history, target=self.search.target, end=stop.end, at=at
         )
 
     def server_files(self, plan: Plan, replay: Replay, chosen: Mapping[str, str]) -> ServerFiles:
@@ -372,23 +330,6 @@ class _Work:
             last_limits=replay.last_limits,
         )
 
-    async def _report(self) -> LeaderReport | None:
-        return await self.protected.last_report() if self.protected else None
-
-    async def _check_end(
-        self, plan: Plan, log: OpenLog, report: LeaderReport | None, now: datetime, *, newest: bool
-    ) -> Plan:
-        """``newest``: ``log`` is the part that the leader writes, and is undamaged."""
-        if newest and isinstance(self.target, Latest) and (last := await self._report()) and last.stopped:
-            self.progress_log.note(stopped_note(last))
-        try:
-            return await check_end(plan, log, self.snapshots, report if newest else None, now)
-        except BadInput as error:
-            if newest:
-                raise
-            hint = f"{last_state_command(plan.snapshot, plan.end)} gives the last state before that time"
-            raise BadInput(error.message, hint=hint) from None
-
     def _check_needs(self, binaries: Binaries, chosen: Mapping[str, str]) -> None:
         """Report missing features of the local PostgreSQL before anything is fetched.
 
@@ -398,52 +339,6 @@ class _Work:
         if self.record:
             for sentence in missing_features(self.record, inspect_features(binaries, self.record)):
                 self.progress_log.note(sentence)
-
-    async def _open(self) -> OpenLog | ThreefoldError:
-        vault = self.vault
-        try:
-            return await self.open_log(vault.stores, vault.keyring, vault.clock, self.progress_log.note)
-        except (Damaged, NotFound, Unavailable) as error:
-            return error
-
-    async def _part(self, newest: OpenLog, snapshot: str | None) -> OpenLog:
-        """The part of the log that contains the target."""
-        part, vault = part_for(self.snapshots, newest.extent, self.target, snapshot=snapshot), self.vault
-        if part == newest.extent.part:
-            return newest
-        self.progress_log.note(f"the recovery point is in an earlier part of the log: part {part}")
-        return await self.open_log(vault.stores, vault.keyring, vault.clock, self.progress_log.note, part=part)
-
-    async def _open_damaged(self, why: ThreefoldError) -> OpenLog:
-        """The readable part of a damaged log, where it contains the requested point. Raises ``why`` otherwise."""
-        vault, target = self.vault, self.target
-        log = self.log = await open_partial_log(
-            vault.stores, vault.keyring, vault.clock, self.snapshots, self.progress_log.note
-        )
-        if log is None:
-            raise why
-        named = isinstance(target, Time | Immediate) or (isinstance(target, Position) and target.lsn <= log.extent.end)
-        if not named:
-            raise Damaged(why.message, hint=why.hint)
-        self.progress_log.note(f"the log is damaged ({why.message}): its readable part ends at {log.extent.end}")
-        return log
-
-    async def with_what_can_be_had(self, error: ThreefoldError, *, plan_of: Plan | None) -> ThreefoldError:
-        """The error, extended by the newest recoverable point and the command for it."""
-        if self.log is None or not self.snapshots:
-            return error
-        self.progress_log.note(f"{error.message}; searching for the newest recoverable point")
-        try:
-            point = await find_newest_point(self.vault, self.log, self.snapshots, self.progress_log)
-        except ThreefoldError:
-            return error
-        same = (
-            point is not None
-            and plan_of is not None
-            and (point.snapshot, point.lsn) == (plan_of.snapshot.id, plan_of.end)
-        )
-        only = next(iter(self.vault.stores)) if len(self.vault.stores) == 1 else ""
-        return error if same else with_newest_point(error, point, str(self.into), only=only)
 
 
 def _server(start: ServerOptions, binaries: Binaries, destination: Destination, clock: Clock) -> Server:
