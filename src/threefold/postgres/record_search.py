@@ -26,6 +26,7 @@ _INFO_AT, _CRC_AT = 16, 20
 _SHORT_PAGE_HEADER, _LONG_PAGE_HEADER = 24, 40
 _ORIGIN, _TOPLEVEL, _SHORT, _LONG = 253, 252, 255, 254  # XLR_BLOCK_ID_*
 _NOOP: Final = bytes([0x20, 0])  # XLOG_NOOP, RM_XLOG_ID
+_MAX_TRIED: Final = 32  # with more matches, parsing the whole page is faster
 _NOT_ZERO: Final = bytes([0]) + bytes([1]) * 255
 
 
@@ -64,14 +65,7 @@ def find_records(
     wal: bytes | bytearray, types: Collection[RecordType], *, start: int, segment_size: int
 ) -> Iterator[WholeRecord]:
     """The complete records of up to eight types, in order. ``wal`` begins with the page at ``start``."""
-    view = memoryview(wal)
-    pages = {
-        position - position % PAGE_BYTES
-        for position in _candidates(wal, types, start, segment_size)
-        if position >= start
-        and next(records(view, start=Lsn(start), at=Lsn(position), segment_size=segment_size), None)
-    }
-    for page in sorted(pages):
+    for page in sorted(set(_candidate_pages(wal, types, start, segment_size))):
         for record in records_on_page(wal, page, start=start, segment_size=segment_size):
             if (record.resource_manager, record.info & 0xF0) in types:
                 yield WholeRecord(record, record_bytes(wal, record, start=start, segment_size=segment_size))
@@ -122,22 +116,36 @@ def main_data(raw: bytes) -> bytes:
     return raw[at + (2 if raw[at] == _SHORT else 5) :]
 
 
-def _candidates(wal: bytes | bytearray, types: Collection[RecordType], start: int, segment_size: int) -> Iterator[int]:
-    """The positions at which such a record may begin. Each type is one bit, and long integers compare the columns."""
+def _candidate_pages(
+    wal: bytes | bytearray, types: Collection[RecordType], start: int, segment_size: int
+) -> Iterator[int]:
+    """The pages on which such a record may begin."""
+    view, matches, word = memoryview(wal), _matching_words(wal, types), -1
+    while (word := matches.find(1, word + 1)) >= 0:
+        at = start + word * 8
+        page = at - at % PAGE_BYTES
+        header, next_page = _page_header(page, segment_size), (page + PAGE_BYTES - start) // 8
+        position = at - _INFO_AT - (header if at - page < header + _INFO_AT else 0)
+        if position >= page and matches.count(1, word, next_page) > _MAX_TRIED:
+            word = next_page - 1
+            yield page
+        elif (
+            position >= start
+            and wal.startswith(b"\0\0", at - start + 2)  # the header's padding
+            and next(records(view, start=Lsn(start), at=Lsn(position), segment_size=segment_size), None)
+        ):
+            yield position - position % PAGE_BYTES
+
+
+def _matching_words(wal: bytes | bytearray, types: Collection[RecordType]) -> bytes:
+    """1 for each word that begins with one of the types. Each type is a bit, and long integers compare the columns."""
     infos, managers = bytearray(256), bytearray(256)
     for bit, (manager, info) in enumerate(types):
         managers[manager] |= 1 << bit
         for flags in range(4):  # XLR_SPECIAL_REL_UPDATE, XLR_CHECK_CONSISTENCY
             infos[info | flags] |= 1 << bit
-    both = int.from_bytes(wal[0::8].translate(infos), "little") & int.from_bytes(
-        wal[1::8].translate(managers), "little"
-    )
-    matches, word = both.to_bytes(len(wal) // 8 + 1, "little").translate(_NOT_ZERO), -1
-    while (word := matches.find(1, word + 1)) >= 0:
-        if wal.startswith(b"\0\0", word * 8 + 2):  # the header's padding
-            at = start + word * 8
-            header = _page_header(at - at % PAGE_BYTES, segment_size)
-            yield at - _INFO_AT - (header if at % PAGE_BYTES < header + _INFO_AT else 0)
+    first, second = (int.from_bytes(wal[at::8].translate(bits), "little") for at, bits in enumerate((infos, managers)))
+    return (first & second).to_bytes(len(wal) // 8 + 1, "little").translate(_NOT_ZERO)
 
 
 def _page_header(page: int, segment_size: int) -> int:
