@@ -21,7 +21,6 @@ from enum import Enum
 
 from threefold.kernel.postgres_versions import MAJORS
 from threefold.kernel.sql_text import identifier
-from threefold.postgres import pooler
 from threefold.protect.commit_rules import canonical, our_ack_is_required, parse_standby_names
 from threefold.protect.primary_facts import Facts, Override, RecoverySide
 from threefold.vault.server_record import grant_rules
@@ -89,7 +88,8 @@ def _primary(facts: Facts) -> Iterator[PreflightFinding]:
     yield _finding(not facts.in_recovery, "primary", "it takes writes", "it is in recovery: a standby", remedy)
     if facts.pooled:
         detail = "a pooler or proxy answers for the primary: the protection would depend on it"
-        yield PreflightFinding("connection pooler", Level.WARNING, detail, f"-- {pooler.HINT}")
+        remedy = "-- in threefold.toml: name the host and port of PostgreSQL itself in [system] dsn"
+        yield PreflightFinding("connection pooler", Level.WARNING, detail, remedy)
 
 
 def _rights(facts: Facts) -> Iterator[PreflightFinding]:
