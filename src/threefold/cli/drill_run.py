@@ -188,6 +188,9 @@ def _summary(result: DrillResult) -> Table:
     rows = words.facts_table()
     for each in result.objectives:
         rows.add_row(each.name, f"{each.result} (objective: {each.target})")
+    for title, text in (("Command", result.criteria.command), ("Test instance", result.criteria.url)):
+        if text:
+            rows.add_row(title, escape(text))
     if (cost := result.cost) is not None:
         requests = words.count(sum(each.requests for each in cost.stores), "request")
         read = words.size(sum(each.bytes_read for each in cost.stores))

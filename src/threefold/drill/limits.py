@@ -14,7 +14,7 @@ _ALWAYS: Final = (
     "The copy had the drill's access rules, so the clients' rules in pg_hba.conf and their addresses were not tried.",
     "The recovery time does not include the decision, or the set-up of a machine and of the application.",
 )
-_CRM: Final = "The CRM ran without mail servers, webhooks, its erasure ledger and the telephone system."
+_CRM: Final = "The CRM's mail servers, webhooks, erasure ledger and telephone system were not tried."
 
 
 def general_limits(wanted: ApplicationCheck, *, has_crm: bool) -> Iterator[str]:

@@ -11,7 +11,7 @@ from threefold.monitoring.stored_facts import StoreAccess
 from threefold.protect.leader_feed import LeaderFeed
 from threefold.protect.protection import Protection
 
-_TASKS = ("snapshot", "scrub", "drill")
+_TASKS = {"snapshot": "snapshot", "scrub": "scrub", "drill": "passed drill or `threefold recover --start`"}
 
 PROTECTED = Metric("threefold_protected", "1 only if each confirmed commit was measured to be on two stores.")
 STATE = Metric("threefold_protection_state", "1 for the current state of the protection, 0 for the others.")
@@ -26,7 +26,10 @@ STORE_WRITE = Metric("threefold_store_write_seconds", "Duration of successful wr
 STORE_ERRORS = Metric("threefold_store_errors_total", "Requests of this process that failed.", "counter")
 SLOT = Metric("threefold_slot_retained_bytes", "WAL that the primary keeps for the replication slot.")
 OLDEST = Metric("threefold_oldest_recoverable_timestamp_seconds", "Unix time of the oldest snapshot.")
-AGES = {task: Metric(f"threefold_{task}_age_seconds", f"Age of the newest {task}; +Inf: none.") for task in _TASKS}
+AGES = {
+    task: Metric(f"threefold_{task}_age_seconds", f"Age of the newest {what}; +Inf: none.")
+    for task, what in _TASKS.items()
+}
 MAX_AGES = {task: Metric(f"threefold_{task}_max_age_seconds", f"[alerts] max_{task}_age.") for task in _TASKS}
 DRILL_FAILED = Metric("threefold_drill_failed", "1 if a drill has failed, and none has passed since.")
 UPGRADE_AGE = Metric("threefold_upgrade_age_seconds", "How long an upgrade of PostgreSQL has paused fail-over.")
