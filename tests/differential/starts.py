@@ -14,7 +14,8 @@ from tests.differential.postgres import Postgres, Wrong, working_in
 from tests.differential.site import setting_line
 from tests.processes import until
 
-PATRONI_SETTINGS = frozenset({*LIMITS, "cluster_name", "hot_standby", "wal_log_hints"})
+# PostgreSQL derives io_max_concurrency from the limits.
+PATRONI_SETTINGS = frozenset({*LIMITS, "io_max_concurrency", "cluster_name", "hot_standby", "wal_log_hints"})
 _IN_CONTROL_FILE = {
     "max_prepared_transactions": "max_prepared_xacts",
     "max_locks_per_transaction": "max_locks_per_xact",
