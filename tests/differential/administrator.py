@@ -9,7 +9,7 @@ from datetime import UTC
 from psycopg import sql
 
 from tests.differential.generator import LEDGER
-from tests.differential.history import FOLDER, MARKS, SNAPSHOTS, Kind, Step
+from tests.differential.history import FOLDER, MARKS, SNAPSHOTS, Kind, Step, Target
 from tests.differential.site import Site, setting_line
 from tests.differential.state import State, read_state
 
@@ -71,6 +71,8 @@ class Administrator:
             end = await self._primary.value(f"pg_create_restore_point('{step.arguments[0]}')::text")
             return replace(mark, point_end=end)
         elif step.kind in SNAPSHOTS:
+            if any(each.step == number and each.target is Target.LISTED_LSN for each in self._site.history.trials):
+                await self._site.standby_replays(mark.lsn)  # otherwise a snapshot from the standby can end earlier
             taken = await self._site.result("snapshot", *["--full"] * (step.kind is Kind.FULL_SNAPSHOT))
             await asyncio.sleep(_QUIET_S)
             if self._site.history.warm and not self.marks:

@@ -14,13 +14,14 @@ from pathlib import Path
 from typing import Any
 
 import psutil
+import psycopg
 
 from tests.differential.generator import LIMITS, STORES
 from tests.differential.history import History, Layout
 from tests.differential.postgres import Postgres, Wrong, send, stop_servers
 from tests.pg import PASSWORD, SUPERUSER, folder
 from tests.ports import free_port
-from tests.processes import Process, until
+from tests.processes import Process, TimedOut, until
 from threefold.postgres.binaries import account
 from threefold.vault.server_record import grant_rules
 
@@ -158,7 +159,7 @@ class Site:
             streams = "SELECT 1 FROM pg_stat_replication WHERE state = 'streaming' AND sync_state = 'quorum'"
             return bool(await self.primary.sql(streams))
 
-        await until(commits_wait, "protection", output=self.protect_output)
+        await until(commits_wait, "protection", output=self.protect_output, raises=TimedOut)
 
     async def standby_opens(self) -> None:
         async def opened() -> bool:
@@ -167,6 +168,16 @@ class Site:
             return await self.standby.role() == "standby"
 
         await until(opened, "standby", output=self.protect_output)
+
+    async def standby_replays(self, lsn: str) -> None:
+        """Returns at once if no standby was built."""
+
+        async def replayed() -> bool:
+            with suppress(psycopg.Error):
+                return bool(await self.standby.value(f"pg_last_wal_replay_lsn() >= '{lsn}'"))
+            return not self.standby.data.exists()
+
+        await until(replayed, f"replay up to {lsn}", output=self.protect_output)
 
     async def disaster(self) -> None:
         """The primary and a store are lost. Without a standby, so is the DRaaS server."""

@@ -184,13 +184,13 @@ class Trials:
         return False
 
     async def _eject(self, server: Postgres) -> Postgres:
-        """Follows the README, which starts the server on the old port."""
+        """Follows the README. On the old port, a DRaaS server that still runs would protect the new server."""
         to = server.data.with_name("ejected")
         await self._site.output("eject", "--store", self._site.history.ejected_store, "--to", to)
         commands = (to / "README.md").read_text().partition("## Recover")[2].split("```")[1]
         _give_to_postgres(to)
-        server = replace(server, data=to / "recovered", port=self._site.primary.port, log=to / "recovered.log")
-        await server.run("/bin/sh", "-c", commands)
+        server = replace(server, data=to / "recovered", log=to / "recovered.log")
+        await server.run("/bin/sh", "-c", f'{commands.rstrip()} -o "-p {server.port}"')
         await starts.require_primary(server)
         return server
 
