@@ -74,7 +74,7 @@ class Trials:
         if trial.way is Way.EJECT:
             server, mark, own = await self._eject(server), self._marks[trial.step], _EJECT_SETTINGS
         elif trial.way is Way.FAILOVER:
-            server, mark, own = await self._fail_over(), self._marks[trial.step], frozenset()
+            server, mark, own = self._site.standby, self._marks[trial.step], await self._fail_over()
         else:
             target, mark = await self._target(trial, server)
             own = await self._recover(trial, server, target, mark)
@@ -194,13 +194,14 @@ class Trials:
         await starts.require_primary(server)
         return server
 
-    async def _fail_over(self) -> Postgres:
+    async def _fail_over(self) -> frozenset[str]:
+        """Returns the settings that may differ. The new primary keeps more WAL, and the command must say so."""
         site = self._site
         site.protect()
-        await site.output("failover", "--yes", *["--here"] * (not site.history.warm))
+        output = await site.output("failover", "--yes", *["--here"] * (not site.history.warm))
         if (role := await site.standby.role()) != "primary":
             raise Wrong(f"the new site's server is {role} after the fail-over")
-        return site.standby
+        return frozenset({"wal_keep_size"} if "wal_keep_size" in output else ())
 
 
 def _give_to_postgres(folder: Path) -> None:
