@@ -53,7 +53,7 @@ async def _unstarted(stores, log, into):
 
 
 async def _is_primary(server):
-    return server.in_production() and server.ready()
+    return server.ready() and server.in_production()
 
 
 async def test_tablespaces_of_the_log_and_the_wal_get_folders_of_their_own(home) -> None:

@@ -46,4 +46,4 @@ async def test_recovered_folder_promotes_itself_when_it_is_started(major: int) -
 
 
 async def _promoted(server: Server) -> bool:
-    return server.in_production() and server.ready()
+    return server.ready() and server.in_production()

@@ -55,7 +55,8 @@ async def start_and_promote(
     first, replayed, polls = None, 0, 0
     await server.start(wait=False)
     try:
-        while not (server.in_production() and server.ready()):
+        # In this order: until the replay begins, the control file has the state of the snapshot's running primary.
+        while not (server.ready() and server.in_production()):
             polls += 1
             if server.pid is None:
                 raise recovery_error(server)
