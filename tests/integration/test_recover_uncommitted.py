@@ -57,7 +57,7 @@ async def test_a_database_survives_until_the_commit_of_its_drop(major: int) -> N
         log = await read_file_log(primary)
         recovered = partial(recover_server, stores, major=major)
 
-        for moment, customers, said in ((before, 10, "the replay ends at"), (during, 11, "it is left out")):
+        for moment, customers, said in ((before, 10, "the replay ends before"), (during, 11, "it is left out")):
             async with recovered(log, Time(moment)) as (done, sql):
                 assert (await sql(ORDERS, "shop"), await sql(CUSTOMERS)) == ([(100,)], [(customers,)])
                 assert await sql("SELECT datconnlimit FROM pg_database WHERE datname = 'shop'") == [(7,)]
@@ -85,6 +85,8 @@ async def test_a_move_a_dropped_tablespace_and_a_prepared_transaction_after_the_
         await primary.sql("ALTER DATABASE shop SET TABLESPACE pg_default")
         before_drop = await _now(primary)
         await primary.sql("DROP TABLESPACE fast")
+        before_create = await _now(primary)
+        oid = await new_tablespace(primary, "later")
         before_prepare = await _now(primary)
         await primary.sql(f"BEGIN; {INSERT}; PREPARE TRANSACTION 'later'")
         await primary.sql("COMMIT PREPARED 'later'")
@@ -95,3 +97,6 @@ async def test_a_move_a_dropped_tablespace_and_a_prepared_transaction_after_the_
                 assert await sql(ORDERS, "shop") == [(100,)]
         async with recover_server(stores, log, Time(before_prepare)) as (_, sql):
             assert await sql("SELECT gid FROM pg_prepared_xacts") == []
+        mapping = {oid: primary.folder / "mapped"}
+        async with recover_server(stores, log, Time(before_create), tablespaces=mapping) as (done, _):
+            assert not list((done.into / "pg_tblspc").iterdir())

@@ -46,11 +46,12 @@ async def prepare_replay(
     await asyncio.to_thread(cut, pg_wal, plan, stop)
     replayed = wal_scan.between(found, plan.snapshot.start, stop.end)
     created = wal_scan.created_tablespaces(replayed)
-    destination = await asyncio.to_thread(destination.extended, created)
+    spaces = dict.fromkeys((*plan.snapshot.tablespaces, *created))
+    destination = await asyncio.to_thread(destination.only({each.oid for each in spaces}).extended, created)
     for note in stop.notes:
         progress.note(note)
     dropped = wal_scan.dropped_tablespaces(replayed)
-    for space in dict.fromkeys((*plan.snapshot.tablespaces, *created)):
+    for space in spaces:
         if space.oid not in dropped and (folder := destination.tablespaces.get(space.oid)):
             progress.note(
                 f"tablespace {space.oid} was in {shown_path(space.location)}, and is in {shown_path(str(folder))}"

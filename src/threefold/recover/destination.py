@@ -17,7 +17,7 @@ import errno
 import json
 import os
 import shutil
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -72,6 +72,12 @@ class Destination:
         more = replace(self, tablespaces={**Destination.of(self.into, created, {}).tablespaces, **self.tablespaces})
         more._claim_more(claimed=set(self.roots()))  # noqa: SLF001 - of the same class
         return more
+
+    def only(self, oids: Collection[int]) -> Destination:
+        """Remove the links of other tablespaces: the user has named a folder for one that is from after the target."""
+        for oid in self.tablespaces.keys() - oids:
+            (self.into / "pg_tblspc" / str(oid)).unlink(missing_ok=True)
+        return replace(self, tablespaces={oid: folder for oid, folder in self.tablespaces.items() if oid in oids})
 
     def _claim_more(self, *, claimed: set[Path]) -> None:
         self._check_roots(claimed=claimed)

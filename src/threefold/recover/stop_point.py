@@ -3,7 +3,8 @@
 PostgreSQL's recovery_target_time and recovery_target_name would stay in force until a restart after the promotion. So
 the WAL is truncated at the target, and PostgreSQL replays all of it. The rules are PostgreSQL's (xlogrecovery.c,
 recoveryStopsBefore and recoveryStopsAfter). For a time, the replay ends before the first later commit or abort, or
-PREPARE TRANSACTION. Statements that cannot be rolled back may move the end further back (uncommitted.py).
+PREPARE TRANSACTION. It then moves back to the end of the last transaction before that, so that later statements leave
+no files. Statements that cannot be rolled back need more care (uncommitted.py).
 
 Commit times ascend along the WAL, except that concurrent commits may be slightly out of order. So the position is found
 by bisection, and the WAL shortly before it is searched, too. If the primary's clock was set back, the times do not
@@ -21,6 +22,7 @@ from typing import Final
 
 from threefold.kernel.errors import BadInput
 from threefold.kernel.lsn import Lsn
+from threefold.postgres.database_records import DROP_DATABASE
 from threefold.postgres.record_search import HEADER_BYTES, WholeRecord, patches, record_bytes, records_on_page
 from threefold.postgres.timed_records import TimedKind, TimedRecord, may_have_timed, timed_records
 from threefold.postgres.timeline import History, history_name, timeline_at
@@ -68,7 +70,10 @@ def find_stop_point(
     earlier = isinstance(plan.target, Time | Position)
     if earlier and (first := earlier_end(between(found, snapshot.stop, end), quiet_from)):
         end = first.record.start
-        notes.append(f"the replay ends at {end}, before {statement(first)}, which was not committed at the target")
+        notes.append(f"the replay ends before {statement(first)}, which was not committed at the target")
+    if isinstance(plan.target, Time) and end < plan.end:  # a server that has all WAL can continue the log
+        cleanups = (each.record.end for each in between(found, quiet_from, end) if each.type == DROP_DATABASE)
+        end = max(quiet_from, snapshot.stop, *cleanups)  # a move deletes the old files after its commit
     skip_from = snapshot.stop if earlier and end < log_end else None
     reviewed = review(between(found, snapshot.start, end), _RestoredWal(pg_wal, plan, end), skip_from=skip_from)
     timeline = plan.timeline if end == plan.end else timeline_at(history, end - 1)
