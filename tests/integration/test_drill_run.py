@@ -54,7 +54,8 @@ from threefold.vault.chunk_store import Vault
 pytestmark = [pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 # Python may be installed in a folder that only root can read.
 IMPORTS = (
-    "import os, encodings.idna, importlib.readers, threefold.cli.drill, threefold.printing.pdf, threefold.telemetry"
+    "import os, _strptime, encodings.idna, importlib.readers; "
+    "import threefold.cli.drill, threefold.printing.pdf, threefold.telemetry"
 )
 WAITING = "sleep 600 & touch waiting; sleep 600"
 
