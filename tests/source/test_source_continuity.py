@@ -93,6 +93,7 @@ async def test_another_database_with_the_publication_does_not_replace_the_copy()
         assert "another database" in str(await managed.result("source", "check", code=3))
 
 
+@_NIGHTLY
 async def test_a_copy_of_an_earlier_release_is_followed_without_a_comparison() -> None:
     async with managed_site() as managed:
         await managed.result("source", "init")

@@ -2,20 +2,22 @@
 
 from __future__ import annotations
 
+from itertools import cycle
 from pathlib import Path
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 from tests.ports import free_port
 from tests.processes import until
 
 from threefold.cli import source, source_view
-from threefold.kernel.errors import Fenced
+from threefold.kernel.errors import Fenced, Refused
 from threefold.monitoring.endpoint import TARGETS_VARIABLE
 from threefold.protect.protection import Protection, Reason
 from threefold.source.assessment import CopyCondition
 from threefold.source.follower import CopyPromoted
 from threefold.source.observation import CopyFacts
+from threefold.source.session import refuse_shared
 
 
 @pytest.mark.parametrize(("end", "stays"), [(CopyPromoted, False), (Fenced, True)])
@@ -33,6 +35,16 @@ async def test_only_a_promotion_removes_the_target_file(
         await source._run(Mock(run=run), "shop", f"127.0.0.1:{free_port()}")
     assert (raised.value.kind, raised.value.exit_code) == ("Fenced", 4)
     assert target.exists() is stays
+
+
+async def test_a_pooler_is_refused_only_if_it_shares_sessions() -> None:
+    def client(*pids: int) -> Mock:
+        return Mock(value=AsyncMock(side_effect=cycle(pids)))
+
+    await refuse_shared(client(1), client(2))
+    for clients in ((client(1), client(1)), (client(1, 1, 3), client(2))):
+        with pytest.raises(Refused, match="pooler"):
+            await refuse_shared(*clients)
 
 
 def test_the_status_prints_a_hint_once_after_its_reasons() -> None:

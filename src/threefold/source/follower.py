@@ -211,7 +211,7 @@ class Follower:
         """A published table that loses its key rejects updates. This loop does not depend on the copy's server."""
         while True:
             await self._clock.sleep(min(self._config.interval_s, _RETRY_S))
-            with suppress(Unavailable, psycopg.Error):  # the other loops meet and log the same errors
+            with suppress(*_FAILURES):  # the other loops meet and log the same errors
                 async with on_source(self._config) as source:
                     while True:
                         if await catalog.lacks_identity(source, self._config):

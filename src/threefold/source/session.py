@@ -6,16 +6,18 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
 from typing import Any, Final
 
 import psycopg
 from psycopg.rows import namedtuple_row
 
 from threefold.kernel.deadline import shut_down
-from threefold.kernel.errors import BadInput, Unavailable
+from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.postgres_versions import MAJORS, require_known
 from threefold.kernel.sql_text import literal
 from threefold.postgres.conninfo import checked_conninfo
+from threefold.postgres.pooler import is_pooled
 from threefold.source.config import SourceConfig
 
 APPLICATION: Final = "threefold source"
@@ -53,6 +55,7 @@ _COPY: Final = {
 }
 # SQLSTATE classes after which the same statement may succeed: connection, deadlock, resources, shutdown, I/O.
 _TRANSIENT: Final = ("08", "40", "53", "55P03", "57", "58")
+_POOL_PROBES: Final = 5
 
 # psycopg warns of the connection that `Session.cancel_safe` ends on purpose.
 logging.getLogger("psycopg").addFilter(lambda record: not str(record.msg).startswith("query cancellation interrupted"))
@@ -124,21 +127,17 @@ async def _session(
     server: str, dsn: str, password: str, settings: dict[str, str], options: dict[str, str]
 ) -> AsyncIterator[Session]:
     conninfo = checked_conninfo(dsn, application_name=APPLICATION, client_encoding="UTF8", **options)
-    try:
-        session = await Session.connect(
-            conninfo, password=password or None, autocommit=True, row_factory=namedtuple_row, prepare_threshold=None
-        )
-    except psycopg.Error as error:
-        reason = message_of(error).rpartition("failed: ")[2].removeprefix("FATAL: ")
-        keys = "dsn and password" if settings is _SOURCE else "copy_user and copy_password"
-        hint = f"check that the server runs and admits this host, and {keys} in [source]"
-        raise Unavailable(f"cannot connect to {server}: {reason}", hint=hint) from None
+    connect = partial(_connect, server, conninfo, password, is_source=settings is _SOURCE)
+    session = await connect()
     try:
         if (major := session.info.server_version // 10000) > MAJORS[-1]:  # the preflight reports an older one
             require_known(major, server)
         if settings is _COPY and session.info.parameter_status("is_superuser") != "on":
             text = f"role {session.info.user} is no superuser of the copy's server"
             raise BadInput(text, hint="set copy_user and copy_password in [source]")
+        if settings is _SOURCE and not options and await is_pooled(session):
+            async with await connect() as other:
+                await refuse_shared(session, other)
         pairs = ", ".join(f"({literal(name)}, {literal(value)})" for name, value in settings.items())
         await session.rows(
             f"SELECT pg_catalog.set_config(name, value, false) FROM (VALUES {pairs}) s(name, value) "
@@ -147,6 +146,29 @@ async def _session(
         yield session
     finally:
         await session.close()
+
+
+async def _connect(server: str, conninfo: str, password: str, *, is_source: bool) -> Session:
+    try:
+        return await Session.connect(
+            conninfo, password=password or None, autocommit=True, row_factory=namedtuple_row, prepare_threshold=None
+        )
+    except psycopg.Error as error:
+        reason = message_of(error).rpartition("failed: ")[2].removeprefix("FATAL: ")
+        keys = "dsn and password" if is_source else "copy_user and copy_password"
+        hint = f"check that the server runs and admits this host, and {keys} in [source]"
+        raise Unavailable(f"cannot connect to {server}: {reason}", hint=hint) from None
+
+
+async def refuse_shared(*sessions: Session) -> None:
+    """Through a transaction pooler, settings would reach other clients. A proxy gives each client its own process."""
+    query = "SELECT pg_catalog.pg_backend_pid()"
+    seen = {tuple([await each.value(query) for each in sessions]) for _ in range(_POOL_PROBES)}
+    if len(seen) > 1 or len(set(seen.pop())) < len(sessions):
+        raise Refused(
+            "the source's address is that of a pooler, which shares sessions between clients",
+            hint="set dsn in [source] to the provider's direct address",
+        )
 
 
 def is_transient(error: psycopg.Error) -> bool:

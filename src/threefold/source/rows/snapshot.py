@@ -60,7 +60,8 @@ class SourceSnapshot:
             now = await catalog.table(self.current, self.config, table.source_oid)
             if not then or not now or any(each.migrated_since(table.shape, table.storage) for each in (then, now)):
                 raise TableChanging
-            async with yielding(self.current, f"pid = {self.session.info.backend_pid}"):
+            pid = await self.session.value("SELECT pg_backend_pid()")  # a proxy announces another
+            async with yielding(self.current, f"pid = {pid}"):
                 yield then
 
 
