@@ -1,4 +1,4 @@
-"""What a seed stands for: the steps of an administrator, and the recoveries that are tried after the disaster."""
+"""A history: the steps of an administrator, and the recoveries that are tried after the disaster."""
 
 from __future__ import annotations
 

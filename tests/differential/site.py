@@ -170,7 +170,7 @@ class Site:
         await until(opened, "standby", output=self.protect_output)
 
     async def standby_replays(self, lsn: str) -> None:
-        """Returns at once if no standby was built."""
+        """Does not wait if no standby was built."""
 
         async def replayed() -> bool:
             with suppress(psycopg.Error):

@@ -32,7 +32,7 @@ _EJECT_SETTINGS = frozenset({"unix_socket_directories", "unix_socket_permissions
 
 
 class Trials:
-    """``counts``: what happened besides the plan, such as a kill that came after the end of the recovery."""
+    """``counts``: what happened in the trials, such as a kill that came after the end of the recovery."""
 
     def __init__(self, site: Site, marks: Mapping[int, Mark], last_xid: int) -> None:
         self._site, self._marks, self._last_xid = site, marks, last_xid
@@ -86,7 +86,7 @@ class Trials:
                 raise Wrong(f"{link} leads to {link.resolve()}, outside its target")
 
     async def _target(self, trial: Trial, server: Postgres) -> tuple[str, Mark]:
-        """The value of --to, and the state that it stands for."""
+        """The value of --to, and the expected state."""
         mark = self._marks[trial.step]
         match trial.target:
             case Target.TIME | Target.LSN | Target.END:
