@@ -19,7 +19,7 @@ from tests.records_site import SILENT, records_site, transaction_id
 
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.time_text import iso
-from threefold.records.past.copy import PastCopy
+from threefold.records.past.copy import Login, PastCopy
 from threefold.records.session import Session
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -80,6 +80,79 @@ async def test_a_tablespace_that_is_newer_than_the_snapshot_stays_untouched(here
     (copy,) = here.copies()
     assert all(link.resolve().is_relative_to(copy) for link in copy.glob("data/pg_tblspc/*"))
     assert await here.sql("TABLE moved") == [(1,)]
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("major", "megabytes"), [(18, 64), pytest.param(15, 1024, marks=pytest.mark.nightly)])
+async def test_the_copy_opens_on_an_unusual_server(major, megabytes):
+    """Large segments, and more replication origins than PostgreSQL allows by default."""
+    origins = "max_active_replication_origins" if major >= 18 else "max_replication_slots"
+    advance = "SELECT pg_replication_origin_advance('o' || n, '0/1') FROM generate_series(1, 15) n"
+
+    async def prepare(site):
+        await site.primary.sql("SELECT pg_replication_origin_create('o' || n) FROM generate_series(1, 15) n")
+        await site.primary.sql(advance)
+        await site.primary.sql("CREATE TABLE t (id int PRIMARY KEY); INSERT INTO t VALUES (1)")
+
+    settings = {origins: "30", "min_wal_size": "2GB", "max_wal_size": "2GB"}
+    async with records_site(major, prepare=prepare, wal_segment_size=megabytes * 2**20, settings=settings) as here:
+        await here.sql("SELECT pg_switch_wal()")
+        await here.undo(await here.commit("DELETE FROM t"))
+        assert await here.sql("TABLE t") == [(1,)]
+
+
+@pytest.mark.long
+async def test_a_role_that_cannot_log_in_is_reported_when_the_whole_log_is_replayed(here):
+    await here.records.release()
+    past, login = here.records._past, Login("postgres", 5, ["absent"], {})
+    stored = await past.open(SILENT)
+    with spy(PastCopy, "_connect") as attempts, pytest.raises(Unavailable, match='role "absent" does not exist'):
+        await past.at(stored, await stored.position_at(await here.now()), login, SILENT)
+    assert attempts.call_count > 1
+
+
+@pytest.mark.long
+async def test_databases_and_tablespaces_are_moved_and_dropped_around_the_transaction(here):
+    await here.records.release()
+    space = own_folder(here.site, "passing")
+    for statement in [
+        f"CREATE TABLESPACE passing LOCATION '{space}'",
+        "CREATE DATABASE other TABLESPACE passing",
+        "ALTER DATABASE other SET TABLESPACE space",
+        "ALTER DATABASE template1 SET TABLESPACE passing",
+        "ALTER DATABASE template1 SET TABLESPACE pg_default",
+        "CREATE TABLE wanders (id int PRIMARY KEY) TABLESPACE passing; INSERT INTO wanders VALUES (1), (2)",
+    ]:
+        await here.sql(statement)
+    async with await here.connect() as connection:
+        await connection.execute("DELETE FROM wanders WHERE id = 1; ALTER TABLE wanders SET TABLESPACE space")
+        await here.sql("DROP DATABASE other")
+        first = await transaction_id(connection)
+    await here.sql("DROP TABLESPACE passing")
+    await here.sql(f"CREATE TABLESPACE again LOCATION '{space}'")
+    second = await here.commit("DELETE FROM wanders")
+    await here.sql("DROP TABLESPACE again")
+    changed = space.stat().st_ctime_ns
+    for wrong in (second, first):
+        await here.undo(wrong)
+    assert await here.sql("TABLE wanders ORDER BY 1") == [(1,), (2,)]
+    assert (space.stat().st_ctime_ns, list(space.iterdir())) == (changed, [])
+
+
+@pytest.mark.long
+async def test_a_record_returns_from_the_moment_before_its_database_was_dropped(here):
+    async def create(rows):
+        await here.sql("CREATE DATABASE shop")
+        with psycopg.connect(here.site.primary.dsn(dbname="shop")) as connection:
+            connection.execute(f"CREATE TABLE t AS SELECT generate_series(1, {rows}) id; ALTER TABLE t ADD UNIQUE (id)")
+
+    await create(1)
+    moment = await here.now()
+    await here.sql("DROP DATABASE shop")
+    await create(0)
+    await here.records.release()
+    report = await here.json("restore", "t", "1", "--to", moment.isoformat(), "--database", "shop")
+    assert [table["inserted_back"] for table in report.get("tables", ())] == [1], report
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM])
@@ -168,8 +241,8 @@ async def test_history_of_a_table_that_is_locked_at_its_start(here, end, key, fi
     await here.sql("DROP TABLE IF EXISTS l; CREATE TABLE l (id int PRIMARY KEY, v text); INSERT INTO l VALUES (1, 'a')")
     async with await here.connect() as owner:
         await owner.execute("ALTER TABLE l ADD z int; INSERT INTO l VALUES (2, 'a')")
-        since = await here.now()
         await here.commit("CREATE TABLE unrelated (); DROP TABLE unrelated")
+        since = await here.now()
         await owner.execute(end)
     await here.commit("UPDATE l SET v = 'b'")
     assert await actions(here, "l", key, since) == [(first, "a"), ("updated", "b")]

@@ -14,6 +14,7 @@ from psycopg.adapt import Loader
 from psycopg.rows import scalar_row
 
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.postgres_versions import require_known
 from threefold.postgres import server_errors
 
 # With these settings, every value has a text that gives the same value again.
@@ -126,6 +127,7 @@ class LiveDatabase:
             cause = server_errors.of_connection(error)
             raise type(cause)(cause.message, hint=_connection_hint(cause.message)) from None
         try:
+            require_known(session.connection.info.server_version // 10000, "the server")
             yield session
         except psycopg.Error as error:
             raise Unavailable(f"a query failed: {error_text(error)}", hint="nothing was changed") from error

@@ -89,6 +89,15 @@ class LogScanner:
         # A switch record ends with its segment, whose zeros may not be in the log yet.
         return Lsn(max(self.start, finder.end if finder.end <= self.end else finder.start))
 
+    async def last_end(self, moment: datetime, position: Lsn) -> int:
+        """The end of the last commit or abort up to ``moment``, whose `position_at` is given; 0 if the log has none."""
+        found, reader, window = 0, wal_readers.EventReader(), await self._window_before(moment)
+        async with aclosing(self.feed(reader, window * WINDOW_BYTES, position)) as slices:
+            async for _ in slices:
+                ends = [each.end for each in reader.take() if isinstance(each, TransactionEnd) and each.at <= moment]
+                found = max([found, *ends])
+        return found
+
     async def begins_after(self, moment: datetime) -> datetime | None:
         """The time of the log's first commit or abort, if that is later than ``moment``."""
         first = await self._window_before(moment)

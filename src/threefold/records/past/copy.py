@@ -38,6 +38,8 @@ from threefold.vault.chunk_store import Vault
 _PORT: Final = 5432  # only part of the socket's name
 _POLL_S: Final = 0.005
 _STALL_S: Final = 600.0
+_MIN_CONNECTIONS: Final = 20  # the copy's own sessions, and those that PostgreSQL reserves
+_MAX_ORIGINS: Final = 10_000
 _SETTINGS: Final = {
     "hot_standby": "on",
     "allow_in_place_tablespaces": "on",
@@ -58,6 +60,18 @@ _SESSION: Final = (
 _SESSION_SINCE_17: Final = " -c event_triggers=off -c transaction_timeout=0"
 _PENDING: Final = "cannot open the past copy: a transaction with more than 64 subtransactions ran during the snapshot"
 _REPLAYED: Final = "SELECT (pg_last_wal_replay_lsn() - '0/0')::int8"
+
+
+def _settings(major: int, segment_size: int, timeline: int) -> dict[str, str]:
+    """PostgreSQL's defaults are too low for large WAL segments, and for a subscriber with many replication origins."""
+    two_segments = 2 * segment_size // 2**20
+    return {
+        **_SETTINGS,
+        "recovery_target_timeline": str(timeline),
+        "min_wal_size": f"{two_segments}MB",
+        "max_wal_size": f"{max(two_segments, 1024)}MB",
+        "max_active_replication_origins" if major >= 18 else "max_replication_slots": str(_MAX_ORIGINS),
+    }
 
 
 class TableLocked(Unavailable, kind="Unavailable"):
@@ -91,7 +105,7 @@ class PastCopy:
         self._server = Server(binaries, folder.data, _PORT, "", socket_dir=folder.data, clock=clock)
         history = parse_history(log.extent.timeline, log.extent.history_files.get(log.extent.timeline))
         self._wal = PastWal(folder.data / "pg_wal", log.extent.segment_size, history, self._server.account, plan.start)
-        self._limits: dict[str, str] = {}
+        self._limits = {"max_connections": str(_MIN_CONNECTIONS)}
         self._monitor: Session | None = None
 
     @property
@@ -117,7 +131,9 @@ class PastCopy:
     def _write_settings(self) -> None:
         data, extent = self.folder.data, self.log.extent
         files = dict.fromkeys(["postgresql.auto.conf", "pg_ident.conf", "standby.signal"], "")
-        files["postgresql.conf"] = conf_lines({**_SETTINGS, "recovery_target_timeline": str(extent.timeline)})
+        files["postgresql.conf"] = conf_lines(
+            _settings(self._server.binaries.major, extent.segment_size, extent.timeline)
+        )
         files["pg_hba.conf"] = "local all all trust\n"
         for name in (*files, "promote"):
             (data / name).unlink(missing_ok=True)
@@ -152,7 +168,7 @@ class PastCopy:
     async def _wait_for(self, end: int, login: Login) -> None:
         last, since = 0, self._clock.monotonic()
         log = ReplayLog(self._server.log_file)
-        while (replayed := await self._replayed(login)) < end:
+        while (replayed := await self._replayed(login, log)) < end:
             if replayed != last:
                 last, since = replayed, self._clock.monotonic()
             if self._needed_limits() != self._limits:
@@ -168,13 +184,18 @@ class PastCopy:
         cause = self._server.log_tail() or "its replay makes no progress"
         return Unavailable(f"the past copy has failed: {cause}", hint=WHOLE_RECOVERY_HINT)
 
-    async def _replayed(self, login: Login) -> int:
-        """0: the server accepts no connections yet."""
+    async def _replayed(self, login: Login, log: ReplayLog) -> int:
+        """0: the server accepts no connections yet. The role or the database for them may be later in the log."""
         if self._monitor is None and not self._server.ready():
             return 0
-        self._monitor = self._monitor or await self._connect(login, "postgres", "template1", login.database)
+        exhausted = self._monitor is None and log.is_exhausted()
         try:
+            self._monitor = self._monitor or await self._connect(login, "postgres", "template1", login.database)
             return int(await self._monitor.value(_REPLAYED))
+        except Unavailable:
+            if exhausted:
+                raise
+            return 0
         except psycopg.OperationalError:  # the replay ends sessions that are in its way
             await self._close_monitor()
             return 0

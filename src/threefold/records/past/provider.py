@@ -42,11 +42,19 @@ class Stored:
         return self._oldest().stopped.replace(microsecond=0)
 
     async def position_at(self, moment: datetime) -> int:
-        """Raises Refused."""
+        """The earliest position with the state of this moment. Raises Refused.
+
+        The records up to the next commit are left out: they may lock a table, or delete the files of a database.
+        """
         if moment < self.first_moment:
             raise self._too_early(f"give {iso(self.first_moment)} or a later time")
         oldest = self._oldest()
-        return max(await self.scanner.position_at(max(moment, oldest.stopped)), oldest.stop)
+        moment = max(moment, oldest.stopped)
+        latest = max(await self.scanner.position_at(moment), oldest.stop)
+        snapshot = self.plan(latest).snapshot
+        return max(
+            await self.scanner.last_end(moment, latest), (snapshot if snapshot.stopped <= moment else oldest).stop
+        )
 
     def plan(self, position: int) -> Plan:
         """Raises Refused."""
