@@ -70,7 +70,11 @@ async def test_a_mass_update_is_undone_and_the_undo_is_taken_back(shop: Site, us
     await user.press("Show more rows")
     await expect(page.get_by_role("button", name="Only this record")).to_have_count(38, timeout=20_000)
     await user.press("Only this record")
-    await user.sees_heading("1 row will change")
+    await _check(user, "1 row will change", "left-out")
+    await expect(page.get_by_label("Left out").locator("h3")).to_have_text(
+        ["public.customers: 37 rows updated", "public.orders: 1 row inserted"]
+    )
+    await expect(page.get_by_text("its own history gets no entry")).to_be_visible()
     await page.locator("summary", has_text="Change the selection").click()
     await user.check_layout("records-selection")
     await page.get_by_label("Table", exact=True).clear()

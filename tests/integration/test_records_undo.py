@@ -122,13 +122,23 @@ async def test_commits_of_others_during_the_transaction_are_kept(here):
     assert await rows(here) == [(1, "a"), (2, "other"), (3, "other")]
 
 
+async def test_the_terminal_names_the_rows_that_are_left_out(here):
+    report = await here.undo(await here.commit("DELETE FROM t"), keys=("1",), apply=False, rows=1)
+    lines = [getattr(line, "text", line) for line in write_report(report, [], "", 1)]
+    assert "  public.t, 2 rows deleted: key 2 (b); ..." in lines
+    assert "To list all rows that are left out, preview with --rows 2." in lines
+
+
 async def test_restore_brings_one_record_with_its_rows(here):
     await here.sql("CREATE TABLE c (t int REFERENCES t ON DELETE CASCADE); INSERT INTO c VALUES (1), (1), (2)")
+    await here.sql("UPDATE pg_class SET relpages = 5000 WHERE oid = 'c'::regclass")
+    await here.sql("CREATE TABLE small (t int REFERENCES t)")
     moment = await here.now()
-    await here.sql("DELETE FROM t")
+    await here.sql("TRUNCATE t CASCADE")  # its lock is in the log before its commit
     report = await here.restore("T", 1, moment)
+    await here.sql("DROP TABLE small")
     assert (await rows(here), await here.sql("TABLE c")) == ([(1, "a")], [(1,), (1,)])
-    assert "public.c has no index on t" in report.notes[0]
+    assert report.notes[0].endswith("have no index: public.c (t)")
     with pytest.raises(NotFound, match="had no row with key 9"):
         await here.restore("t", 9, moment)
     with pytest.raises(Refused, match="does not reach back") as early:

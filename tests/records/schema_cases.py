@@ -26,6 +26,7 @@ class Case:
     ``rows``: table → its rows at the end, as PostgreSQL writes them without parentheses, separated by " | ". A table
     that is neither here nor in ``unchecked`` must be as it was before the wrong transaction.
     ``counts``: table → all numbers of the report that are not 0. ``true``: conditions that hold at the end.
+    ``left_out``: table → the changes and keys of the rows that the report names as left out.
     ``error``: the undo fails with this message, and changes nothing. ``note``: the report has this text.
     ``limit``: the documented limit because of which the engine does not meet the expectation.
     ``database``: options of CREATE DATABASE. ``settings``: of that database.
@@ -42,6 +43,7 @@ class Case:
     rows: Mapping[str, str] = field(default_factory=dict)
     unchecked: Sequence[str] = ()
     true: Sequence[str] = ()
+    left_out: Mapping[str, str] | None = None
     error: str = ""
     note: str = ""
     limit: str = ""
@@ -123,6 +125,14 @@ async def play(engine, case: Case) -> None:
         assert client.execute(f"SELECT {condition}").fetchall() == [(True,)], f"not true: {condition}"
     _expect("counts", counts_of(report), {table: set(numbers.split()) for table, numbers in case.counts.items()})
     _expect("counts of the preview", counts_of(preview), counts_of(report))
+    if case.left_out is not None:
+        named = {
+            each["table"].removeprefix("public."): ", ".join(
+                f"{row['change']} {row['key']}" for row in each["examples"]
+            )
+            for each in report["left_out"]
+        }
+        _expect("rows left out", named, case.left_out)
     assert case.note in " ".join(report["notes"]), f"notes: {report['notes']}"
 
     again = await engine.write(case.choice)

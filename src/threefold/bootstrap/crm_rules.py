@@ -80,6 +80,7 @@ async def rules_for(ledger: Path | None, session: Session) -> ApplicationRules:
 
 class CrmRules(ApplicationRules):
     deletion_mark = "deleted_at"
+    records_writes = True
 
     def __init__(self, ledger: ErasureLedger | None) -> None:
         self._ledger = ledger

@@ -20,6 +20,7 @@ from threefold.records.results import (
     LABELS,
     WRITES,
     ExampleRow,
+    LeftOut,
     Outcome,
     RowHistory,
     SearchResult,
@@ -58,9 +59,12 @@ def write_report(report: WriteReport, words: Sequence[str], options: str, limit:
         yield _Line("Values: was → is → becomes", "dim")
     for table in report.tables:
         yield from _table(table, limit)
+    yield from _left_out(report.left_out, limit)
     yield from _notes(report.notes)
     yield ""
     yield from _more_rows(report, limit)
+    if report.left_out:
+        yield "To include rows that are left out, undo the transaction for their table, too."
     if any(table.created_kept for table in report.tables) and "--remove-created" not in words:
         yield "Created rows are kept. To remove them, add --remove-created."
     rows = count(report.rows_written, "row")
@@ -79,8 +83,11 @@ def write_report(report: WriteReport, words: Sequence[str], options: str, limit:
 def _more_rows(report: WriteReport, limit: int) -> Lines:
     listed = {(row.outcome, getattr(table, row.outcome)) for table in report.tables for row in table.examples}
     unwritten = max((number for outcome, number in listed if outcome not in WRITES), default=0)
+    omitted = max((max(each.deleted, each.updated, each.inserted) for each in report.left_out), default=0)
     if unwritten > limit:
         yield f"To list all kept and skipped rows, preview with --rows {unwritten}."
+    elif omitted > limit:
+        yield f"To list all rows that are left out, preview with --rows {omitted}."
     elif not report.applied and any(number > limit for _, number in listed):
         yield "To list more rows, add --rows N."
 
@@ -102,9 +109,26 @@ def _table(table: TableReport, limit: int) -> Lines:
         yield from _text(f"left to triggers: {', '.join(table.left_to_triggers)}", 2, "dim")
 
 
+def _left_out(tables: Sequence[LeftOut], limit: int) -> Lines:
+    if tables:
+        yield ""
+        yield _Line("Left out: other rows of this transaction, which stay as it left them", "bold")
+    for table in tables:
+        for change, number in {"deleted": table.deleted, "updated": table.updated, "inserted": table.inserted}.items():
+            rows = [row for row in table.examples if row.change == change][:limit]
+            names = "; ".join(filter(None, (_row_name(row.key, row.label) for row in rows)))
+            listed = f": {names}{'; ...' if len(rows) < number else ''}" if names else ""
+            if number:
+                yield from _text(f"{table.table}, {count(number, 'row')} {change}{listed}", 2, "yellow", hanging=4)
+
+
+def _row_name(key: str, label: str) -> str:
+    return " ".join(filter(None, [key and f"key {key}", label and f"({_value(label)})"]))
+
+
 def _example(row: ExampleRow) -> Lines:
-    name = f"key {row.key}" if row.key else "a row"
-    name += f" ({_value(row.label)})" if row.label else ""
+    name = _row_name(row.key, row.label)
+    name = name if row.key else f"a row {name}".rstrip()
     yield from _text(f"{name}: {row.reason}" if row.reason else name, 4)
     if row.existed and row.exists:
         for value in row.values[:_VALUES]:
@@ -185,8 +209,9 @@ def _printable(text: str) -> str:
     return "".join(each if each.isprintable() else ascii(each)[1:-1] for each in text)
 
 
-def _text(text: str, indent: int = 0, style: str = "none") -> Lines:
-    for line in textwrap.wrap(_printable(text), _WIDTH - indent, break_on_hyphens=False):
+def _text(text: str, indent: int = 0, style: str = "none", hanging: int = 0) -> Lines:
+    width = _WIDTH - indent
+    for line in textwrap.wrap(_printable(text), width, subsequent_indent=" " * hanging, break_on_hyphens=False):
         yield _Line(" " * indent + line, style)
 
 

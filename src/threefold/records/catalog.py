@@ -31,7 +31,7 @@ _TABLES: Final = """
       AND ($1::oid IS NULL OR c.oid = $1 OR c.relname = $2)
     ORDER BY 2, 3"""
 _HEAPS: Final = f"""
-    SELECT {_root("c.oid")}, c.oid, c.relfilenode, quote_ident(n.nspname) || '.' || quote_ident(c.relname)
+    SELECT {_root("c.oid")}, c.relpages, c.oid, c.relfilenode, quote_ident(n.nspname) || '.' || quote_ident(c.relname)
     FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace
     WHERE c.relkind = 'r' AND c.relpersistence = 'p' AND {_root("c.oid")} = ANY ($1::oid[]) ORDER BY c.oid"""
 _COLUMNS: Final = """
@@ -88,7 +88,8 @@ async def read_catalog(session: Session, *, like: Table | None = None) -> Catalo
             _TABLES, like and like.oid, like and like.relation
         )
     }
-    for oid, *heap in await session.rows(_HEAPS, list(tables)):
+    for oid, pages, *heap in await session.rows(_HEAPS, list(tables)):
+        tables[oid].pages += pages
         tables[oid].heaps.append(Heap(*heap))
     for oid, *column in await session.rows(_COLUMNS, list(tables)):
         tables[oid].columns[column[1]] = Column(*column)

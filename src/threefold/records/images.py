@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import tempfile
+from array import array
 from collections import defaultdict
 from collections.abc import AsyncIterator, Iterator, Sequence
 from hashlib import blake2b
@@ -15,7 +16,7 @@ from threefold.kernel.progress import Progress
 from threefold.records.merge import DELETED, INSERTED, UNTOUCHED, UPDATED
 from threefold.records.row_pairs import RowPairs, address, parse_tid, split_address, tid_text
 from threefold.records.session import Session
-from threefold.records.tables import Heap, Table
+from threefold.records.tables import ForeignKey, Heap, Table
 
 WHOLE_RECOVERY_HINT: Final = "recover a copy with `threefold recover --to TIME`, and take the values from there"
 _NULL: Final = b"\\N"
@@ -42,22 +43,38 @@ class TableImages:
         self._digests: set[bytes] = set()
         self._key = [list(table.columns).index(name) for name in table.key]
         linked = _linked(table) | _linked(live or table)
+        referrers = [key for key in (live or table).referrers if key.on_update == "c"]
+        cascading = {key.parent.columns[name].number for key in referrers for name in key.columns.values()}
+        self._cascading = [at for at, column in enumerate(table.columns.values()) if column.number in cascading]
+        self.moved = array("Q")  # the new addresses of rows with a changed key that ON UPDATE CASCADE passes on
+        self.equal = array("Q")  # the new addresses of rows that were written and are left out, because they are equal
         whole = self.by_values or (live is not None and (live.triggers or live.oid != table.oid))
         self._optional = [] if whole else [at for at, c in enumerate(table.columns.values()) if c.number not in linked]
 
-    def add(self, before: bytes | None, after: bytes | None) -> None:
+    def add(self, before: bytes | None, after: bytes | None, new_address: int = 0) -> None:
         if self.by_values:
             self._digests.update(_digest(side) for side in (before, after) if side is not None)
         if before is None or after is None:
             self._write(DELETED if after is None else INSERTED, before, after)
+            if before is None and not set(self._cascading) <= set(self._key):  # it may replace a row with its key
+                self.moved.append(new_address)
         elif before != after:
             old, new = before.split(b"\t"), after.split(b"\t")
+            if any(old[at] != new[at] for at in self._cascading):
+                self.moved.append(new_address)
             for at in self._optional if all(old[at] == new[at] for at in self._key) else ():
                 if old[at] == new[at]:
                     old[at] = new[at] = _NULL
             self._write(UPDATED, b"\t".join(old), b"\t".join(new))
         elif self.by_values:
             self._write(UNTOUCHED, None, after)
+        else:
+            self.equal.append(new_address)
+
+    def add_unchanged(self, row: bytes) -> None:
+        """Add a row that is the same on both sides, unless `add` or `add_if_equal` has."""
+        if _digest(row) not in self._digests:
+            self._write(UNTOUCHED, None, row)
 
     def add_if_equal(self, untouched: bytes) -> None:
         """Add a row that the transaction did not touch, if it looks like one that it did."""
@@ -117,8 +134,9 @@ async def read_pairs(
             before, after = (
                 _rows_at(sides[side], table, heaps.get(files[side]), [pair[side] for pair in tids]) for side in (0, 1)
             )
+            new_addresses = (address(files[1], tid) for _, tid in tids)
             async for row in before:
-                images.add(row, await anext(after))
+                images.add(row, await anext(after), next(new_addresses))
             await anext(after, None)  # ends its COPY
         progress.advance(len(batch))
 
@@ -140,6 +158,13 @@ async def _rows_at(
         yield row
     if found != len(tids):
         raise Refused(f"the past copy lacks rows of {table.name} that the log names", hint=WHOLE_RECOVERY_HINT)
+
+
+def references_one_of(key: ForeignKey, heap: Heap, tids: Sequence[int]) -> str:
+    """The condition that row ``t`` references one of these rows."""
+    same = key.joins("t", "p")
+    wanted = ",".join(f'"{tid_text(tid)}"' for tid in tids)
+    return f"EXISTS (SELECT FROM ONLY {heap.sql} p WHERE p.ctid = ANY ('{{{wanted}}}'::tid[]) AND {same})"
 
 
 async def read_heap(

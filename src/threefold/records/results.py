@@ -121,6 +121,26 @@ class TableReport:
 
 
 @dataclass(frozen=True, slots=True)
+class LeftOutRow:
+    """``change``: what the transaction did to it: deleted, updated or inserted."""
+
+    change: str
+    key: str
+    label: str
+
+
+@dataclass(frozen=True, slots=True)
+class LeftOut:
+    """The rows of one table that are not chosen, and stay as the transaction left them."""
+
+    table: str
+    deleted: int = 0
+    updated: int = 0
+    inserted: int = 0
+    examples: tuple[LeftOutRow, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
 class WriteReport:
     """The result of an undo or a restore, or its preview."""
 
@@ -131,6 +151,7 @@ class WriteReport:
     new_transaction: int | None  # of the write, which can be taken back in turn; None: nothing was written
     tables: tuple[TableReport, ...]
     notes: tuple[str, ...] = ()
+    left_out: tuple[LeftOut, ...] = ()
 
     @property
     def rows_written(self) -> int:

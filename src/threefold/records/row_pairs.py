@@ -25,6 +25,10 @@ def split_address(value: int) -> tuple[int, int]:
     return divmod(value, 1 << _TID_BITS)
 
 
+def tids_in(file: int, addresses: Iterable[int]) -> list[int]:
+    return [tid for own, tid in map(split_address, addresses) if own == file]
+
+
 def tid_text(tid: int) -> str:
     return f"({tid >> 16},{tid & 0xFFFF})"
 

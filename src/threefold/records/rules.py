@@ -14,6 +14,7 @@ class ApplicationRules:
     """``values``: for each column of a row, an SQL expression of its text."""
 
     deletion_mark = ""  # the column whose update deletes a row
+    records_writes = False  # the application's history and time stamps show a write that is made with SQL
 
     def add_references(self, catalog: Catalog, *, owned_only: bool = False) -> None:
         """Add the references that have no foreign key. ``owned_only``: those by which a row belongs to another."""

@@ -40,7 +40,7 @@ from threefold.records.results import (
 )
 from threefold.records.rules import ApplicationRules
 from threefold.records.session import LiveDatabase, Session
-from threefold.records.tables import Table
+from threefold.records.tables import Table, slow_search_notes
 from threefold.records.write.preparation import Scope
 from threefold.records.write.rights import check_rights
 from threefold.records.write.transaction import Timeouts, WriteOrder, WriteTransaction
@@ -152,7 +152,8 @@ class RecordsService:
                     await images.read(then, request.keys)
                     scope = Scope(list(images.tables.values()), view.catalog, restore=True)
                     action = f"restore of {_records(table, request.keys)} to {iso(request.to)}"
-                    order = WriteOrder(scope, action, author, request.apply, None, request.to, sorted(images.notes))
+                    notes = slow_search_notes(images.searched)
+                    order = WriteOrder(scope, action, author, request.apply, None, request.to, notes)
                     return await self._write(view, replace(order, rows=request.rows), progress)
 
     @property

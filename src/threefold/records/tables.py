@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -13,6 +13,8 @@ INTEGERS: Final = frozenset({"pg_catalog.int2", "pg_catalog.int4", "pg_catalog.i
 TEXTS: Final = frozenset({"pg_catalog.text", 'pg_catalog."varchar"'})
 _EXACT_CASTS: Final = INTEGERS | TEXTS | {"pg_catalog.bool"}
 _SHOWN_CHARACTERS: Final = 200
+_LARGE_TABLE_PAGES: Final = 1000
+_NAMED_KEYS: Final = 3
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,6 +119,7 @@ class Table:
     logged: bool
     privileges: frozenset[str]  # of the session's role, with USAGE for the schema
     row_security: bool  # policies apply to the session's role
+    pages: int = 0  # PostgreSQL's estimate
     columns: dict[str, Column] = field(default_factory=dict)
     heaps: list[Heap] = field(default_factory=list)
     uniques: list[Unique] = field(default_factory=list)  # the best key first
@@ -167,14 +170,6 @@ class ForeignKey:
     enforced: bool = False
     indexed: bool = True
 
-    @property
-    def slow_search(self) -> str:
-        """The note for a foreign key without an index."""
-        return (
-            f"{self.child.name} has no index on {', '.join(self.columns)}, so finding the rows that reference "
-            f"{self.parent.name} reads the whole table"
-        )
-
     def joins(self, child: str, parent: str) -> str:
         """The condition that one row references another, given their aliases."""
         pairs = ((self.child.columns[own], self.parent.columns[other]) for own, other in self.columns.items())
@@ -183,6 +178,15 @@ class ForeignKey:
     def attach(self) -> None:
         self.child.references.append(self)
         self.parent.referrers.append(self)
+
+
+def slow_search_notes(keys: Iterable[ForeignKey]) -> list[str]:
+    """One note for the foreign keys without an index in large tables. It names the largest."""
+    slow = {key for key in keys if not key.indexed and key.child.pages >= _LARGE_TABLE_PAGES}
+    largest = sorted(slow, key=lambda key: (-key.child.pages, key.child.name, key.name))[:_NAMED_KEYS]
+    names = ", ".join(f"{key.child.name} ({', '.join(key.columns)})" for key in largest)
+    more = f" and {len(slow) - len(largest)} more" if len(slow) > len(largest) else ""
+    return [f"whole tables are read, because foreign keys have no index: {names}{more}"] if slow else []
 
 
 class Catalog:

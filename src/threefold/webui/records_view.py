@@ -67,6 +67,21 @@ def outcome_groups(table: Json, *, applied: bool) -> list[Json]:
     ]
 
 
+def left_out(report: Json) -> list[Json]:
+    """For each table and change, the rows that are not chosen. An earlier build of the service reports none."""
+    return [
+        {
+            "table": table["table"],
+            "change": change,
+            "count": table[change],
+            "examples": [row for row in table["examples"] if row["change"] == change and (row["key"] or row["label"])],
+        }
+        for table in report.get("left_out", ())
+        for change in ("deleted", "updated", "inserted")
+        if table[change]
+    ]
+
+
 def with_more_rows(job: Json, shown: int) -> dict[str, str]:
     """The fields of the same preview with more rows. A restore keeps its moment, also if that was a time ago."""
     moment = {"to": job["result"]["at"]} if job["kind"] == "restore" else {}

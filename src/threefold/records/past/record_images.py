@@ -6,9 +6,9 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from threefold.kernel.errors import NotFound
-from threefold.records.images import TableImages, read_heap
+from threefold.records.images import TableImages, read_heap, references_one_of
 from threefold.records.keys import has_key
-from threefold.records.row_pairs import split_address, tid_text
+from threefold.records.row_pairs import split_address
 from threefold.records.rules import ApplicationRules
 from threefold.records.session import Session
 from threefold.records.tables import Catalog, ForeignKey, Heap, Table
@@ -17,7 +17,7 @@ from threefold.records.tables import Catalog, ForeignKey, Heap, Table
 class RecordImages:
     def __init__(self, past: Session, live: Catalog, rules: ApplicationRules, folder: Path) -> None:
         self.tables: dict[Table, TableImages] = {}
-        self.notes: set[str] = set()
+        self.searched: set[ForeignKey] = set()
         self._past = past
         self._live = live
         self._rules = rules
@@ -38,8 +38,8 @@ class RecordImages:
             parent, heap, tids = self._waiting.pop()
             for key in parent.referrers:
                 if self._rules.writes(key.child):
-                    self.notes.update([] if key.indexed else [key.slow_search])
-                    await self._add(key.child, _references(key, heap, tids))
+                    self.searched.add(key)
+                    await self._add(key.child, references_one_of(key, heap, tids))
 
     async def _add(self, table: Table, condition: str) -> None:
         if table not in self.tables:
@@ -57,10 +57,3 @@ class RecordImages:
     def close(self) -> None:
         for images in self.tables.values():
             images.close()
-
-
-def _references(key: ForeignKey, heap: Heap, tids: Sequence[int]) -> str:
-    """The condition that row ``t`` references one of these rows."""
-    same = key.joins("t", "p")
-    wanted = ",".join(f'"{tid_text(tid)}"' for tid in tids)
-    return f"EXISTS (SELECT FROM ONLY {heap.sql} p WHERE p.ctid = ANY ('{{{wanted}}}'::tid[]) AND {same})"

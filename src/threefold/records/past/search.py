@@ -52,18 +52,19 @@ async def _search_tables(
 ) -> tuple[list[Match], list[str]]:
     """Tables that others reference come first: they hold the records."""
     found: list[Match] = []
-    notes = []
+    locked = []
     heaps = [(table, heap) for table in sorted(tables, key=lambda each: -len(each.referrers)) for heap in table.heaps]
     progress.step("search", "searching with accents" if words.accents else "searching", total=len(heaps), unit="tables")
     for table, heap in heaps:
         try:
             found += await _search_heap(past, table, heap, words, rules, limit - len(found))
         except errors.LockNotAvailable:
-            notes.append(f"{table.name} is not searched, because it was locked at that time")
+            locked.append(table.name)
         except errors.UntranslatableCharacter:
             return [], ["the database's encoding cannot hold this text"]
         progress.advance(1)
-    return found, notes
+    names = ", ".join(dict.fromkeys(locked))
+    return found, [f"tables that were locked at that time are not searched: {names}"] if names else []
 
 
 async def _search_heap(

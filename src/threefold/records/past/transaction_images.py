@@ -7,16 +7,17 @@ transaction locked it, and its new rows after the commit.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
+from itertools import product
 
 from threefold.kernel.errors import Refused
 from threefold.kernel.progress import Progress
 from threefold.postgres.heap_events import LockEvent
 from threefold.records.catalog import read_catalog
-from threefold.records.images import WHOLE_RECOVERY_HINT, TableImages, read_heap, read_pairs
+from threefold.records.images import WHOLE_RECOVERY_HINT, TableImages, read_heap, read_pairs, references_one_of
 from threefold.records.log.scanner import LoggedTransaction
 from threefold.records.past.copy import Login, PastCopy
-from threefold.records.row_pairs import RowPairs, pair_rows
+from threefold.records.row_pairs import RowPairs, pair_rows, tids_in
 from threefold.records.rules import ApplicationRules
 from threefold.records.session import Session
 from threefold.records.tables import Catalog, Heap, Table
@@ -81,14 +82,36 @@ class TransactionImages:
                 await read_pairs(images, table, own, sides, progress)
                 for heap in sorted(table.heaps, key=lambda each: each.file not in self._created):
                     await self._read_others(sides[1], images, table, heap, own)
+        await self._read_reassigned(copy, sides[1], catalog, pairs)
+
+    async def _read_reassigned(
+        self, copy: PastCopy, after: Session, catalog: Catalog, pairs: Mapping[Table, RowPairs]
+    ) -> None:
+        """Read the unchanged rows that reference a changed key: they had another parent (write/moved_keys.py)."""
+        for table in catalog:
+            conditions = [
+                references_one_of(key, heap, tids)
+                for key in table.references
+                if key.parent.name in self.tables
+                for heap in key.parent.heaps
+                if (tids := tids_in(heap.file, self.tables[key.parent.name].moved))
+            ]
+            if conditions and table.logged and (images := self._images(copy, table)):
+                written, equal, seen = pairs.get(table, RowPairs()), set(images.equal), set()
+                for heap, condition in product(table.heaps, conditions):
+                    async for address, row in read_heap(after, table, heap, condition):
+                        changed = heap.file in self._created or (written.wrote(address) and address not in equal)
+                        if not (changed or address in seen):
+                            seen.add(address)
+                            images.add_unchanged(row)
 
     async def _read_others(
         self, after: Session, images: TableImages, table: Table, heap: Heap, pairs: RowPairs
     ) -> None:
         """Read the rows that the log does not name: all of a new file, and equal ones in a table without a key."""
         if heap.file in self._created:
-            async for _, row in read_heap(after, table, heap):
-                images.add(None, row)
+            async for address, row in read_heap(after, table, heap):
+                images.add(None, row, address)
         elif images.by_values:
             async for address, row in read_heap(after, table, heap):
                 if not pairs.wrote(address):

@@ -13,12 +13,12 @@ from psycopg import Rollback
 
 from threefold.records.merge import DELETED, INSERTED, NO_COLUMNS, UPDATED, Columns, TablePlan
 from threefold.records.results import Outcome
-from threefold.records.write import returned_rows, side_effects, statements
+from threefold.records.write import moved_keys, returned_rows, side_effects, statements
 from threefold.records.write.live_rows import LiveRows
 from threefold.records.write.relatives import deleted_relatives
 from threefold.records.write.stage import Stage
 from threefold.records.write.trigger_source import inserts_into
-from threefold.records.write.triggers import TriggerEffects, TriggerTrial, log_note
+from threefold.records.write.triggers import TriggerEffects, TriggerTrial, log_notes
 from threefold.records.write.writer import Writer
 
 _CHECK_NOW: Final = "SET CONSTRAINTS ALL IMMEDIATE"
@@ -62,31 +62,36 @@ async def merge(live: LiveRows, stages: Sequence[Stage], removing: Sequence[Stag
         await returned_rows.restart_counters(live, restarted)
         plans = await _write(live, compared, effects)
     await returned_rows.write_own_values(live, plans, effects, states)
-    notes = [*(_restart_note(stage, rows) for stage, rows in restarted.items()), *map(log_note, effects.logs)]
+    notes = [*(_restart_note(stage, rows) for stage, rows in restarted.items()), *log_notes(effects.logs)]
     has_triggers = any(each.table.triggers for each in stages)
+    replaced = []
     for stage, plan in reversed(plans.items()):
         if has_triggers:
-            notes += await _correct(live, stage, plan, restarted.get(stage, {}))
+            replaced += await _correct(live, stage, plan, restarted.get(stage, {}))
         by_trigger = any(inserts_into(trigger, stage.table) for each in stages for trigger in each.table.triggers)
         found = Outcome.INSERTED_BACK if by_trigger and not stage.key_changed else Outcome.ALREADY_BACK
         plan.mark(list(await _as_before(live, stage, plan.to_insert)), found)
         plan.close()
+    notes += [f"triggers replace the old value of {'; of '.join(replaced)}"] if replaced else []
     left = {stage: NO_COLUMNS.union(*set(effects.left[stage].values())) & set(stage.changed) for stage in stages}
     return MergeResult(plans, left, [*notes, *await _new_parent_notes(live, plans)], unplanned if has_triggers else {})
 
 
 async def _correct(live: LiveRows, stage: Stage, plan: TablePlan, restarted: Mapping[int, Columns]) -> list[str]:
-    """Compare the written rows with their old values. Returns a note if triggers insist on others."""
+    """Compare the written rows with their old values. Describes those in which triggers insist on others."""
     altered = await returned_rows.write_old_values(live, stage, plan, restarted)
     altered |= await side_effects.read_back(live, stage, plan)
     if not altered:
         return []
     columns, example = ", ".join(sorted(NO_COLUMNS.union(*altered.values()))), await live.name(stage, min(altered))
-    return [f"triggers replace the old value of {columns} in {len(altered)} of the written rows, such as {example}"]
+    return [f"{columns} in {len(altered)} of the written rows, such as {example}"]
 
 
 async def _compare(live: LiveRows, stage: Stage, *, remove: bool) -> _Comparison:
-    states = await live.read(stage, stage.chosen(UPDATED), statements.column_states(stage), "NO KEY UPDATE")
+    updated = stage.chosen(UPDATED) - stage.gone if stage.gone else stage.chosen(UPDATED)
+    states = await live.read(stage, updated, statements.column_states(stage), "NO KEY UPDATE")
+    stage.gone |= updated - states.keys()
+    await moved_keys.mark_reassigned(live, stage, states)
     # Where keys were changed, the row under a deleted row's key may still move away.
     back = set() if stage.key_changed else await _as_before(live, stage, stage.chosen(DELETED))
     unchanged = None
@@ -143,13 +148,24 @@ async def _new_parent_notes(live: LiveRows, plans: Mapping[Stage, TablePlan]) ->
     notes = []
     for stage, plan in plans.items():
         taken = plan.outcomes[Outcome.KEY_TAKEN] & stage.rows[DELETED]
-        for child, rows in (await deleted_relatives(live.session, stage, taken, up=False)).items():
-            if moved := rows & plans[child].outcomes[Outcome.INSERTED_BACK]:
-                notes.append(
-                    f"check {len(moved)} of the returned rows of {child.table.name}: they now belong to the row of "
-                    f"{stage.table.name} that has taken their parent's key"
-                )
+        children = await deleted_relatives(live.session, stage, taken, up=False, kinds=DELETED + UPDATED)
+        counts = [
+            f"{len(written)} of {child.table.name}"
+            for child, rows in children.items()
+            if (written := rows & (plans[child].outcomes[Outcome.INSERTED_BACK] | _relinked(child, plans[child])))
+        ]
+        if counts:
+            notes.append(
+                f"check the written rows that now belong to the row of {stage.table.name} that has taken their "
+                f"parent's key: {', '.join(counts)}"
+            )
     return notes
+
+
+def _relinked(stage: Stage, plan: TablePlan) -> set[int]:
+    """The rows in which a reference was set back."""
+    references = {name for key, _ in stage.parents for name in key.columns}
+    return {row for row, columns in plan.written.items() if columns & references}
 
 
 def _restart_note(stage: Stage, rows: Mapping[int, Columns]) -> str:

@@ -10,37 +10,37 @@ from collections.abc import Callable
 
 from threefold.records.merge import DELETED, INSERTED, UNTOUCHED, UPDATED
 from threefold.records.session import Session
-from threefold.records.write.stage import Stage
-from threefold.records.write.statements import digest, equals, numbered
+from threefold.records.write.stage import Stage, among
+from threefold.records.write.statements import digest, equals, follow_keys, numbered
 
 
 async def locate(session: Session, stage: Stage) -> None:
     if not stage.key:
         await session.run(_assign_addresses(stage))
-        if stage.rows[UPDATED] and await session.value(_has_all_old_rows(stage)):
+        if stage.rows[UPDATED] and await session.value(_has_all_old_rows(stage)) and not await _carried(session, stage):
             stage.back = stage.chosen(UPDATED) | stage.chosen(DELETED)
     elif stage.key_changed:
-        old_key = ", ".join(f"k{stage.places[name]} = {stage.before(name)}" for name in stage.key)
-        await session.run(f"UPDATE {stage.sql} s SET {old_key} WHERE n IN ({_at_old_key(stage)})")
+        rows = await session.column(_at_old_key(stage))
+        for statement in follow_keys(stage, rows, {name: stage.before(name) for name in stage.key}) if rows else ():
+            await session.run(statement)
+        stage.gone.update(await session.column(_displaced(stage, rows)))
     stage.unchosen |= stage.back
 
 
-async def reused_key_notes(session: Session, stage: Stage) -> list[str]:
-    """A reference that was pointed at the row with its old key looks unchanged, and the cascade takes it along."""
-    notes = []
-    for key in stage.table.referrers if stage.chosen(UPDATED) else ():
-        columns = list(key.columns.values())
-        if key.on_update == "c" and stage.has(columns) and set(columns) & set(stage.changed):
-            old, new = (digest(map(side, columns)) for side in (stage.before, stage.after))
-            changed = f"FROM {stage.sql} s WHERE {old} <> {new}"
-            if await session.value(
-                f"SELECT {old} {changed} INTERSECT SELECT {new} {changed} AND kind = '{UPDATED}' LIMIT 1"
-            ):
-                notes.append(
-                    f"the transaction gave keys of {stage.table.name} to other rows; if it also assigned "
-                    f"{', '.join(key.columns)} of {key.child.name}, check these references"
-                )
-    return notes
+async def _carried(session: Session, stage: Stage) -> bool:
+    """Whether the rows are still as the transaction left them, and a cascade of the undo may change them."""
+    missing = f"SELECT true FROM {stage.sql} WHERE kind = '{UPDATED}' AND tid IS NULL LIMIT 1"
+    return bool(stage.moving_parents) and not await session.value(missing)
+
+
+def _displaced(stage: Stage, at_old_key: list[int]) -> str:
+    """The other updated rows whose key one of these has, or a deleted row that is back."""
+    key, (before, after, live) = digest(map(stage.current, stage.key)), _digests(stage)
+    others = f"s.kind = '{UPDATED}' AND NOT {among(at_old_key)}"
+    return f"""SELECT n FROM {stage.sql} s
+        WHERE {others} AND {key} IN (SELECT {key} FROM {stage.sql} s WHERE {among(at_old_key)})
+        UNION SELECT s.n FROM {stage.joined} WHERE {others} AND {live} <> {after}
+            AND {live} IN (SELECT {before} FROM {stage.sql} s WHERE kind = '{DELETED}')"""
 
 
 def _digests(stage: Stage) -> list[str]:

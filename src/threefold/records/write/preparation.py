@@ -10,14 +10,15 @@ from threefold.records.images import TableImages
 from threefold.records.merge import DELETED, INSERTED, UPDATED
 from threefold.records.rules import ApplicationRules
 from threefold.records.session import Session
-from threefold.records.tables import Catalog, Table, same_columns
+from threefold.records.tables import Catalog, Table, same_columns, slow_search_notes
 from threefold.records.write import selection, staging
 from threefold.records.write.live_rows import LiveRows
-from threefold.records.write.locating import locate, reused_key_notes
+from threefold.records.write.locating import locate
+from threefold.records.write.moved_keys import find_reassigned
 from threefold.records.write.rights import check_rights
 from threefold.records.write.stage import Stage, in_order, link
 from threefold.records.write.trigger_source import is_log
-from threefold.records.write.triggers import log_note
+from threefold.records.write.triggers import log_notes
 
 
 @dataclass(frozen=True, slots=True)
@@ -57,21 +58,25 @@ async def prepare(live: LiveRows, scope: Scope, rules: ApplicationRules) -> Prep
     stages = [stage for group in in_order(list(sources)) for stage in group]
     await _separate_tenants(session, stages)
     for stage in stages:
+        await staging.pair_rows(session, stage)
         await staging.count_rows(session, stage)
+        await find_reassigned(session, stage)
         stage.insert_values = rules.insert_values(stage.table, {name: stage.before(name) for name in stage.places})
     notes = await selection.choose(session, stages, scope.table, scope.keys, rules) if scope.table else []
     changed = [stage.table for stage in stages]
     removing = [stage for stage in stages if scope.remove_created and not is_log(stage.table, changed)]
     kinds = {stage: _kinds(stage, remove=stage in removing) for stage in stages}
+    for parent in [parent for stage in stages if kinds[stage] for _, parent in stage.moving_parents]:
+        kinds[parent] = kinds[parent] or [UPDATED]  # its rows have to be found, also if they are not chosen
     await check_rights(session, {stage.table: each for stage, each in kinds.items()})
     for stage in stages:
         if kinds[stage]:
             staging.check_types(stage, sources[stage].table, whole_rows=kinds[stage] != [UPDATED])
             await locate(session, stage)
-            notes += await reused_key_notes(session, stage)
         if scope.restore:
             await selection.take_live_as_after(live, stage)
             await staging.count_rows(session, stage)
+            await find_reassigned(session, stage)
             await selection.add_newer_children(session, stage)
         await selection.leave_out_erased(session, stage, rules)
     replaced = [stage for stage, images in sources.items() if images.emptied or images.table.oid != stage.table.oid]
@@ -91,20 +96,26 @@ def _kinds(stage: Stage, *, remove: bool) -> list[str]:
 
 
 def _notes(scope: Scope, stages: Sequence[Stage], removing: Sequence[Stage]) -> Iterator[str]:
-    for images in scope.images:
-        if images.rows and scope.catalog.counterpart(images.table) is None:
-            yield (
-                f"{images.table.name} no longer exists, so its {images.rows} rows are skipped; create it again with "
-                "the same columns, and repeat the command"
-            )
-    for images, table in scope.live_tables.items():
-        kept = {column.name for column in same_columns(images.table, table).values()}
-        if images.rows and (gone := [name for name in images.table.columns if name not in kept]):
-            yield f"columns of {table.name} that were dropped or replaced since are left out: {', '.join(gone)}"
-        if images.emptied and images.rows and table.triggers:
-            yield f"emptying {table.name} fired no row triggers, but its returning rows do: check what they count"
-    for stage in stages if scope.remove_created else ():
-        if stage.chosen(INSERTED) and stage not in removing:
-            yield log_note(stage)
-        elif stage.chosen(INSERTED):
-            yield from (key.slow_search for key in stage.table.referrers if not key.indexed)
+    """One note of each kind, however many tables it concerns."""
+    tables = scope.live_tables
+    if dropped := [each for each in scope.images if each.rows and each not in tables]:
+        names, rows = ", ".join(each.table.name for each in dropped), sum(each.rows for each in dropped)
+        exists, its, it = ("exists", "its", "it") if len(dropped) == 1 else ("exist", "their", "them")
+        yield (
+            f"{names} no longer {exists}, so {its} {rows} rows are skipped; create {it} again with the same columns, "
+            "and repeat the command"
+        )
+    changed = {images: table for images, table in tables.items() if images.rows}
+    if columns := "; ".join(filter(None, (_dropped_columns(each.table, table) for each, table in changed.items()))):
+        yield f"columns that were dropped or replaced since are left out: {columns}"
+    if emptied := ", ".join(table.name for images, table in changed.items() if images.emptied and table.triggers):
+        yield f"emptying {emptied} fired no row triggers, but the returning rows do: check what they count"
+    created = [stage for stage in stages if scope.remove_created and stage.chosen(INSERTED)]
+    yield from log_notes(stage for stage in created if stage not in removing)
+    yield from slow_search_notes(key for stage in created if stage in removing for key in stage.table.referrers)
+
+
+def _dropped_columns(past: Table, live: Table) -> str:
+    kept = {column.name for column in same_columns(past, live).values()}
+    gone = ", ".join(name for name in past.columns if name not in kept)
+    return gone and f"{gone} of {live.name}"

@@ -13,9 +13,9 @@ from threefold.records.write.stage import Stage, among
 Side = Callable[[Stage, str, str], str]
 
 
-def references(key: ForeignKey, child: Stage, parent: Stage, side: Side) -> str:
+def references(key: ForeignKey, child: Stage, parent: Stage, side: Side, alias: str = "c") -> str:
     return " AND ".join(
-        f"{child.cast(own, side(child, own, 'c'))} = {parent.cast(other, side(parent, other, 'p'))}"
+        f"{child.cast(own, side(child, own, alias))} = {parent.cast(other, side(parent, other, 'p'))}"
         + parent.table.columns[other].collate
         for own, other in key.columns.items()
     )

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import heapq
 import re
+from collections.abc import Callable
 from typing import Any, Final
 
 from threefold.records.merge import DELETED, INSERTED, NO_COLUMNS, UPDATED, Columns, TablePlan
@@ -48,7 +49,7 @@ async def table_report(
 
 
 def _example(stage: Stage, plan: TablePlan, found: tuple[Any, ...], outcome: Outcome, left: Columns) -> ExampleRow:
-    row, kind, present, key, label, *lists = found
+    row, kind, present, key, text, *lists = found
     written = plan.written.get(row, NO_COLUMNS)
     values = []
     for name, differs, before, after, current in zip(stage.writable, *(each or () for each in lists), strict=True):
@@ -68,7 +69,7 @@ def _example(stage: Stage, plan: TablePlan, found: tuple[Any, ...], outcome: Out
         existed=kind != INSERTED,
         exists=kind != DELETED if outcome in WRITES else present,
         will_exist=outcome is not Outcome.REMOVED if outcome in WRITES else present,
-        label=label or "",
+        label=text or "",
     )
 
 
@@ -78,7 +79,7 @@ def _example_query(stage: Stage, rows: list[int]) -> str:
         f"ARRAY[{', '.join(map(side, stage.writable))}]::text[]" for side in (stage.before, stage.after, stage.live)
     )
     shown = ("v.b IS DISTINCT FROM v.a", *map(_excerpt, ("v.b", "v.a", "v.live")))
-    return f"""SELECT s.n, s.kind, t.ctid IS NOT NULL, ARRAY[{key}]::text[], {_label(stage)}, lists.*
+    return f"""SELECT s.n, s.kind, t.ctid IS NOT NULL, ARRAY[{key}]::text[], {label(stage, stage.live)}, lists.*
         FROM {stage.sql} s LEFT JOIN {stage.table.only} t ON {stage.match()}, LATERAL (
             SELECT {", ".join(f"array_agg({each} ORDER BY v.place)" for each in shown)}
             FROM unnest({", ".join(sides)}) WITH ORDINALITY v (b, a, live, place), LATERAL ({_SKIP}) d) lists
@@ -91,11 +92,14 @@ def _excerpt(text: str) -> str:
         THEN '...' || {shortened(f"substr({text}, d.skip + 1)")} ELSE {shortened(text)} END"""
 
 
-def _label(stage: Stage) -> str:
-    """SQL for a text by which users recognise the row: a name, or else the first text column."""
+def label(stage: Stage, other: Callable[[str], str]) -> str:
+    """SQL for a text by which users recognise the row: a name, or else the first text column.
+
+    ``other``: the side that is read where the stage has no old value.
+    """
     texts = [name for name in stage.writable if stage.table.columns[name].type in TEXTS and name not in stage.key]
     texts = [name for name in texts if not _SECRET_COLUMN.search(name)]
     if not texts:
         return "NULL"
     name = next(filter(_NAME_COLUMN.search, texts), texts[0])
-    return shortened(f"coalesce({stage.before(name)}, {stage.live(name)}, {stage.after(name)})")
+    return shortened(f"coalesce({stage.before(name)}, {other(name)}, {stage.after(name)})")

@@ -1,7 +1,7 @@
 """Queries that find, for many rows at once, those that a constraint does not allow. Pure.
 
-For inserts and updates they only save time: PostgreSQL's own checks decide about all other rows. For removals they are
-needed, because ON DELETE CASCADE would delete newer rows without an error.
+For inserts and updates they only save time: PostgreSQL's own checks decide about all other rows. For removals and key
+changes they are needed, because PostgreSQL would delete or change newer rows without an error.
 """
 
 from __future__ import annotations
@@ -51,23 +51,31 @@ def for_update(columns: Columns, stage: Stage, batch: Batch) -> Iterator[Screen]
             yield f"{rows} AND {_lacks_parent(key, value)}", _parent_gone(key)
 
 
-def for_key_change(columns: Columns, stage: Stage, batch: Batch) -> Iterator[Screen]:
-    """Rows whose update would overwrite references to them, by ON UPDATE SET NULL or SET DEFAULT."""
+def for_key_change(
+    columns: Columns, stage: Stage, batch: Batch, together: Callable[[ForeignKey], Batch] | None = None
+) -> Iterator[Screen]:
+    """Rows whose references do not follow them: they would be overwritten, or pass to the next row with the key.
+
+    ``together``: rows whose references the same statement sets back.
+    """
     for key in stage.table.referrers:
-        if key.on_update in "nd" and not columns.isdisjoint(key.columns.values()):
-            yield _referenced(stage, batch, key, "true")
+        overwrites = key.on_update in "nd"
+        if key.on_update != "c" and not columns.isdisjoint(key.columns.values()) and (overwrites or key.child.readable):
+            yield _referenced(stage, batch, key, _not_among(together(key), key) if together else "true")
 
 
 def for_removal(stage: Stage, batch: Batch) -> Iterator[Screen]:
     """Rows that are referenced by a row that stays."""
-    leaving = {each.table: each for each in batch}
     for key in stage.table.referrers:
-        stays = "true"
-        if child := leaving.get(key.child):
-            stays = (
-                f"NOT EXISTS (SELECT FROM {child.sql} c WHERE {among(batch[child], 'c')} AND {child.match('o', 'c')})"
-            )
-        yield _referenced(stage, batch, key, stays)
+        yield _referenced(stage, batch, key, _not_among(batch, key))
+
+
+def _not_among(batch: Batch, key: ForeignKey) -> str:
+    """The condition that the referencing row ``o`` is not in the batch."""
+    for child, rows in batch.items():
+        if child.table is key.child:
+            return f"NOT EXISTS (SELECT FROM {child.sql} c WHERE {among(rows, 'c')} AND {child.match('o', 'c')})"
+    return "true"
 
 
 def _referenced(stage: Stage, batch: Batch, key: ForeignKey, condition: str) -> Screen:

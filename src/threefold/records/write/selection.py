@@ -13,6 +13,7 @@ from threefold.records.session import Session
 from threefold.records.tables import Table
 from threefold.records.write import statements
 from threefold.records.write.live_rows import LiveRows
+from threefold.records.write.moved_keys import has_moved_parent
 from threefold.records.write.relatives import deleted_relatives
 from threefold.records.write.stage import Stage, among
 
@@ -41,12 +42,14 @@ async def choose(
     chosen = affected if rules.deletion_mark else await deleted_relatives(session, stage, deleted, up=False)
     chosen[stage] |= rows
     for each in stages:
-        each.unchosen = each.all_rows - chosen[each]
-    return ([missing] if unknown else []) + [
-        f"the transaction also changed related rows of {each.table.name}; to set them back, undo it for that table"
-        for each in stages
-        if affected[each] & each.unchosen
-    ]
+        each.left_out = each.all_rows - chosen[each]
+        each.unchosen = set(each.left_out)
+    notes = [missing] if unknown else []
+    if related := ", ".join(each.table.name for each in stages if affected[each] & each.unchosen):
+        notes.append(
+            f"the transaction also changed related rows of {related}; to set them back, undo it for each table"
+        )
+    return notes
 
 
 async def _with_keys(session: Session, stage: Stage, keys: Sequence[str]) -> list[tuple[int, ...]]:
@@ -67,14 +70,15 @@ async def _with_keys(session: Session, stage: Stage, keys: Sequence[str]) -> lis
 
 
 async def leave_out_erased(session: Session, stage: Stage, rules: ApplicationRules) -> None:
+    erased = set(stage.erased)
     for side in (stage.before, stage.after):
         if condition := rules.erased({name: side(name) for name in stage.places}):
             found = await session.column(f"SELECT n FROM {stage.sql} s WHERE kind <> '{UNTOUCHED}' AND ({condition})")
-            stage.erased |= set(found) - stage.unchosen
-    stage.unchosen |= stage.erased
-    for child, rows in (await deleted_relatives(session, stage, stage.erased, up=False)).items():
-        child.erased |= rows - child.unchosen
-        child.unchosen |= rows
+            erased.update(found)
+    for each, rows in [(stage, erased), *(await deleted_relatives(session, stage, erased, up=False)).items()]:
+        each.erased |= rows - each.unchosen
+        each.unchosen |= rows
+        each.left_out -= rows
 
 
 async def take_live_as_after(live: LiveRows, stage: Stage) -> None:
@@ -84,7 +88,7 @@ async def take_live_as_after(live: LiveRows, stage: Stage) -> None:
         await live.session.run(
             f"""UPDATE {stage.sql} s SET kind = '{UPDATED}', {values} FROM {stage.table.only} t
             WHERE {among(present)} AND {stage.match()}
-              AND NOT ({statements.equals(stage, stage.writable, stage.before)})"""
+              AND (NOT ({statements.equals(stage, stage.writable, stage.before)}) OR {has_moved_parent(stage)})"""
         )
 
 

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
-from typing import Final
+from collections.abc import Collection, Iterator, Sequence
+from typing import Final, NamedTuple
 
 from threefold.kernel.sql_text import literal
 from threefold.records.session import Session
@@ -19,11 +19,19 @@ _SEQUENCES: Final = """
     WHERE classid = 'pg_class'::regclass AND refobjid = $1 AND seqincrement > 0 AND NOT seqcycle"""
 
 
+class Behind(NamedTuple):
+    """A sequence that is behind the returned rows. ``statement``: for its owner, if this role may not move it."""
+
+    name: str
+    highest: int
+    statement: str
+
+
 async def advance_sequences(
     session: Session, stage: Stage, rows: Collection[int], *, emptied: bool, apply: bool
-) -> list[str]:
-    """Returns notes. A sequence is not rolled back, so a preview leaves it as it is."""
-    notes = []
+) -> list[Behind]:
+    """A sequence is not rolled back, so a preview leaves it as it is."""
+    found = []
     for name, sequence, limit, may_set, last in await session.rows(_SEQUENCES, stage.table.oid) if rows else ():
         if name not in stage.places or stage.table.columns[name].type not in INTEGERS or (last is None and not emptied):
             continue
@@ -33,9 +41,12 @@ async def advance_sequences(
         statement = f"SELECT setval({literal(sequence)}, greatest({highest}, nextval({literal(sequence)})))"
         if may_set and apply:
             await session.run(statement)
-        notes.append(
-            f"the sequence {sequence} is moved past {highest}, the highest returned number"
-            if may_set
-            else f"if the sequence {sequence} was restarted, INSERTs will fail until its owner runs: {statement};"
-        )
-    return notes
+        found.append(Behind(sequence, highest, "" if may_set else statement))
+    return found
+
+
+def sequence_notes(sequences: Sequence[Behind]) -> Iterator[str]:
+    if moved := ", ".join(f"{each.name} past {each.highest}" for each in sequences if not each.statement):
+        yield f"sequences are moved past the highest returned number: {moved}"
+    if statements := " ".join(f"{each.statement};" for each in sequences if each.statement):
+        yield f"if sequences were restarted, INSERTs will fail until their owner runs: {statements}"

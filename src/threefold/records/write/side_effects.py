@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sized
+from collections import defaultdict
+from collections.abc import Iterable, Iterator, Mapping, Sequence, Sized
 from typing import Final
 
 from threefold.records.merge import AS_AFTER, NEWER, NO_COLUMNS, Columns, Obstacle, TablePlan, with_state
 from threefold.records.results import Outcome
 from threefold.records.session import Session
+from threefold.records.tables import Table
 from threefold.records.write import statements
 from threefold.records.write.live_rows import LiveRows
 from threefold.records.write.stage import Stage
@@ -42,6 +44,16 @@ def unplanned_writes(written: RowStatistics, plans: Mapping[Stage, TablePlan]) -
         verbs = [verb for (verb, rows), count in zip(own.items(), counts, strict=True) if count > len(rows)]
         if verbs and not (plan.obstacles or (partitioned and plan.written)):
             yield oid, verbs
+
+
+def unplanned_notes(tables: Iterable[Table], unplanned: Mapping[int, Sequence[str]]) -> list[str]:
+    """One note for all of these tables. ``unplanned``: the result of `unplanned_writes`."""
+    by_verbs = defaultdict(list)
+    for table in tables:
+        if verbs := unplanned.get(table.oid):
+            by_verbs[" and ".join(verbs)].append(table.name)
+    writes = "; ".join(f"{verbs} rows of {', '.join(names)}" for verbs, names in by_verbs.items())
+    return [f"triggers or cascades also {writes}"] if writes else []
 
 
 async def read_back(live: LiveRows, stage: Stage, plan: TablePlan) -> dict[int, Columns]:

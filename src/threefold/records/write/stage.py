@@ -26,9 +26,12 @@ class Stage:
     key: tuple[str, ...] = ()
     changed: tuple[str, ...] = ()  # the writable columns that differ in some updated row
     rows: dict[str, set[int]] = field(default_factory=lambda: {UPDATED: set(), DELETED: set(), INSERTED: set()})
-    unchosen: set[int] = field(default_factory=set)  # not written: not chosen by the user, `erased`, or `back`
+    unchosen: set[int] = field(default_factory=set)  # not written: `left_out`, erased, or `back`
+    left_out: set[int] = field(default_factory=set)  # not chosen by the user, and not erased
     erased: set[int] = field(default_factory=set)
     back: set[int] = field(default_factory=set)  # as before already (locating.py)
+    gone: set[int] = field(default_factory=set)  # updated rows that were deleted since; another may get their key
+    reassigned: dict[str, set[int]] = field(default_factory=dict)  # column → rows with its value and another parent
     search_path: str = ""  # for its triggers, where it differs between the tables
     insert_values: dict[str, str] = field(default_factory=dict)
     parents: list[tuple[ForeignKey, Stage]] = field(default_factory=list, repr=False)
@@ -41,6 +44,11 @@ class Stage:
     @property
     def key_changed(self) -> bool:
         return not set(self.key).isdisjoint(self.changed)
+
+    @property
+    def moving_parents(self) -> list[tuple[ForeignKey, Stage]]:
+        """The foreign keys whose referenced columns the transaction has changed (moved_keys.py)."""
+        return [(key, parent) for key, parent in self.parents if set(key.columns.values()) & set(parent.changed)]
 
     @property
     def all_rows(self) -> set[int]:

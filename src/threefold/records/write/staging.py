@@ -9,6 +9,7 @@ from threefold.records.images import WHOLE_RECOVERY_HINT, TableImages
 from threefold.records.merge import DELETED, INSERTED, UNTOUCHED, UPDATED
 from threefold.records.session import Session
 from threefold.records.tables import Table, same_columns
+from threefold.records.write.moved_keys import different_rows
 from threefold.records.write.stage import Stage
 from threefold.records.write.statements import digest, numbered, text_array
 
@@ -25,8 +26,12 @@ async def load(session: Session, images: TableImages, live: Table) -> Stage:
     await session.copy_in(f"{stage.sql} ({', '.join(['n', 'kind', *values])})", images.blocks())
     await session.run(f"CREATE UNIQUE INDEX ON {stage.sql} (n); ANALYZE {stage.sql} (n, kind)")
     stage.key = await _usable_key(session, stage, images)
-    await session.run(_pair_by_key(stage) if stage.key else _cancel_equal_rows(stage))
     return stage
+
+
+async def pair_rows(session: Session, stage: Stage) -> None:
+    """Join the deleted and created rows that are one row. The parents' rows have to be counted first."""
+    await session.run(_pair_by_key(stage) if stage.key else _cancel_equal_rows(stage))
 
 
 async def _usable_key(session: Session, stage: Stage, images: TableImages) -> tuple[str, ...]:
@@ -48,14 +53,18 @@ async def _usable_key(session: Session, stage: Stage, images: TableImages) -> tu
 
 def _pair_by_key(stage: Stage) -> str:
     """A row that was deleted and inserted again with the same key is an updated row."""
-    same = " AND ".join(f"{stage.cast(c, stage.before(c))} = {stage.cast(c, stage.after(c, 'i'))}" for c in stage.key)
+    same = " AND ".join(
+        f"{stage.cast(c, stage.before(c, 'c'))} = {stage.cast(c, stage.after(c, 'i'))}" for c in stage.key
+    )
     assignments = ", ".join(f"{stage.slot('a', name)} = {stage.after(name, 'i')}" for name in stage.places)
-    old, new = text_array(map(stage.before, stage.places)), text_array(stage.after(c, "i") for c in stage.places)
+    old = text_array(stage.before(name, "c") for name in stage.places)
+    new = text_array(stage.after(name, "i") for name in stage.places)
     equal = f"{old} = {new}"
     return f"""
         WITH paired AS (
-            UPDATE {stage.sql} s SET kind = CASE WHEN {equal} THEN '{UNTOUCHED}' ELSE '{UPDATED}' END, {assignments}
-            FROM {stage.sql} i WHERE s.kind = '{DELETED}' AND i.kind = '{INSERTED}' AND {same} RETURNING i.n)
+            UPDATE {stage.sql} c SET kind = CASE WHEN {equal} THEN '{UNTOUCHED}' ELSE '{UPDATED}' END, {assignments}
+            FROM {stage.sql} i WHERE c.kind = '{DELETED}' AND i.kind = '{INSERTED}' AND {same}
+                AND NOT ({different_rows(stage)}) RETURNING i.n)
         DELETE FROM {stage.sql} s USING paired WHERE s.n = paired.n"""
 
 

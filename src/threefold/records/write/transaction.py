@@ -16,12 +16,15 @@ from threefold.records.merge import UPDATED
 from threefold.records.results import AuditEntry, Author, Outcome, WriteReport
 from threefold.records.rules import ApplicationRules
 from threefold.records.session import Session, error_text
+from threefold.records.write.application_notes import application_notes
 from threefold.records.write.apply import MergeResult, merge
 from threefold.records.write.audit import AuditFile
+from threefold.records.write.left_out import left_out
 from threefold.records.write.live_rows import LiveRows
 from threefold.records.write.preparation import Prepared, Scope, prepare
 from threefold.records.write.report import table_report
-from threefold.records.write.sequences import advance_sequences
+from threefold.records.write.sequences import advance_sequences, sequence_notes
+from threefold.records.write.side_effects import unplanned_notes
 
 _ATTEMPTS: Final = 6  # after a deadlock, or when a row has moved to another partition during the wait for its lock
 # The application's search_path, which triggers rely on: the one that is set for this session's role, for the tables'
@@ -105,7 +108,7 @@ class WriteTransaction:
         return report
 
     async def _report(self, live: LiveRows, order: WriteOrder, prepared: Prepared, merged: MergeResult) -> WriteReport:
-        tables, notes = [], [*order.notes, *prepared.notes, *merged.notes]
+        tables, sequences, notes = [], [], [*order.notes, *prepared.notes, *merged.notes]
         for stage, plan in merged.plans.items():
             left = merged.left_to_triggers[stage]
             table = await table_report(live, stage, plan, left, values=self.rules.shows(stage.table), limit=order.rows)
@@ -113,12 +116,17 @@ class WriteTransaction:
             if worth_listing and (table.counts() or (left and stage.chosen(UPDATED))):
                 tables.append(table)
             returned, emptied = plan.outcomes[Outcome.INSERTED_BACK], stage in prepared.replaced
-            notes += await advance_sequences(self.session, stage, returned, emptied=emptied, apply=order.apply)
-        for other in filter(self.rules.writes, order.scope.catalog):
-            if verbs := merged.unplanned.get(other.oid):
-                notes.append(f"triggers or cascades also {' and '.join(verbs)} rows of {other.name}")
+            sequences += await advance_sequences(self.session, stage, returned, emptied=emptied, apply=order.apply)
+        notes += sequence_notes(sequences)
+        notes += unplanned_notes(filter(self.rules.writes, order.scope.catalog), merged.unplanned)
+        if not self.rules.records_writes:
+            notes += application_notes(merged.plans, merged.left_to_triggers)
+        shown = [stage for stage in prepared.stages if self.rules.shows(stage.table)]
+        omitted = [each for stage in shown if (each := await left_out(live, stage, order.rows))]
         database = await self.session.value("SELECT current_database()")
-        return WriteReport(order.transaction, order.at, database, order.apply, None, tuple(tables), tuple(notes))
+        return WriteReport(
+            order.transaction, order.at, database, order.apply, None, tuple(tables), tuple(notes), tuple(omitted)
+        )
 
     async def _commit(self, order: WriteOrder, report: WriteReport) -> WriteReport:
         number = int(await self.session.value("SELECT pg_current_xact_id()::text"))

@@ -7,7 +7,7 @@ row that stays would not be counted. The trial also covers rows that the undo it
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cache
 from itertools import product
@@ -255,8 +255,9 @@ def _may_write_itself(stage: Stage) -> bool:
     )
 
 
-def log_note(stage: Stage) -> str:
-    return f"the created rows of {stage.table.name} are kept, because triggers use this table as a log"
+def log_notes(stages: Iterable[Stage]) -> list[str]:
+    names = ", ".join(sorted(stage.table.name for stage in stages))
+    return [f"the created rows of {names} are kept, because triggers write them as a log"] if names else []
 
 
 def _hashes_of(stage: Stage, names: Sequence[str]) -> str:

@@ -21,7 +21,7 @@ from threefold.records.merge import (
     with_state,
 )
 from threefold.records.results import Outcome
-from threefold.records.write import screening, statements
+from threefold.records.write import moved_keys, screening, statements
 from threefold.records.write.linked_updates import write_linked
 from threefold.records.write.live_rows import SUPPRESSED, Action, LiveRows, old_values, size
 from threefold.records.write.removal import remove_created
@@ -69,9 +69,13 @@ class Writer:
             await self._remove(group)
 
     async def _update_table(self, stage: Stage) -> None:
-        for columns, rows in by_columns(self._plans[stage].to_update).items():
-            await self._update(stage, columns, rows)
-        await write_swapped(self._live, stage, self._plans[stage])
+        """References to the table's own changed keys come last: the cascade from these keys sets most of them."""
+        plan, own = self._plans[stage], _own_references(stage)
+        for left_out in (own, NO_COLUMNS) if own else (NO_COLUMNS,):
+            pending = {row: each - left_out for row, each in plan.to_update.items()} if left_out else plan.to_update
+            for columns, rows in by_columns(pending).items():
+                await self._update(stage, columns, rows)
+            await write_swapped(self._live, stage, plan)
 
     async def insert(self, group: Sequence[Stage]) -> None:
         """Rows with an obstacle of their own are tried apart, so that the others can reference each other."""
@@ -83,6 +87,8 @@ class Writer:
         apart = {stage: self._blocked(stage, Outcome.KEY_TAKEN, Outcome.REJECTED) for stage in group}
         for choose in (set.difference, set.intersection):
             batch = {stage: sorted(choose(self._plans[stage].to_insert, apart[stage])) for stage in group}
+            if any(stage.moving_parents for stage in group):
+                await self._screen(batch, partial(moved_keys.for_insert, self._plans))
             await self._write(batch, write, screening.for_insert)
 
     async def _update(self, stage: Stage, columns: Columns, rows: list[int], unguarded: Columns = NO_COLUMNS) -> None:
@@ -96,6 +102,8 @@ class Writer:
                 missed.update(set(batch[stage]).difference(written))
 
         batch = await self._screen({stage: rows}, partial(screening.for_key_change, columns))
+        if stage.moving_parents:
+            await self._screen(batch, partial(moved_keys.for_update, self._plans, columns))
         await self._write(batch, write, partial(screening.for_update, columns))
         cascaded = NO_COLUMNS if unguarded else _cascaded_columns(stage) & columns
         await self._compare_again(stage, missed, cascaded)
@@ -131,10 +139,7 @@ class Writer:
     async def _update_together(self) -> None:
         batch: Batch = {stage: [] for stage in self._plans}
         for stage, plan in self._plans.items():
-            blocked = self._blocked(stage, Outcome.PARENT_GONE, Outcome.KEPT_NEWER) & plan.to_update.keys()
-            for columns, rows in by_columns({row: plan.to_update[row] for row in blocked}).items():
-                allowed = await self._screen({stage: rows}, partial(screening.for_key_change, columns))
-                batch[stage] += allowed.get(stage, [])
+            batch[stage] += self._blocked(stage, Outcome.PARENT_GONE, Outcome.KEPT_NEWER) & plan.to_update.keys()
         await write_linked(self._live, self._plans, batch)
 
     async def _update_other_columns(self) -> None:
@@ -198,6 +203,12 @@ class Writer:
 
 def _changes_referenced_key(stage: Stage) -> bool:
     return any(name in stage.changed for key in stage.table.referrers for name in key.columns.values())
+
+
+def _own_references(stage: Stage) -> Columns:
+    """The columns that a cascade from the table's own changed keys writes."""
+    keys = [key for key, parent in stage.moving_parents if parent is stage and key.on_update == "c"]
+    return frozenset(own for key in keys for own in key.columns if own not in key.columns.values())
 
 
 def _cascaded_columns(stage: Stage) -> Columns:
