@@ -40,6 +40,7 @@ from threefold.protect.changed_blocks import ChangedBlocks
 from threefold.protect.damaged_pages import ServerDamage, record_damage, with_relations
 from threefold.protect.intake import Intake
 from threefold.protect.parent_snapshot import Incremental, Parent, choose_parent
+from threefold.protect.server_record import completed
 from threefold.protect.tar import TarReader
 from threefold.vault import pack as packs
 from threefold.vault.chunk_store import NeededLog, Vault
@@ -47,7 +48,7 @@ from threefold.vault.chunker import CHUNK_BYTES
 from threefold.vault.manifest import Manifest, Summary, Tablespace, new_snapshot_id
 from threefold.vault.pack import ChunkLocation
 from threefold.vault.revisions import original
-from threefold.vault.server_record import ServerRecord, grant_rules
+from threefold.vault.server_record import ServerRecord
 from threefold.vault.uploads import Uploads
 
 # Reused packs are checked at the start and after step 4. Safety rests on the second check. A longer snapshot also
@@ -187,6 +188,9 @@ async def take_snapshot(
     summary = replace(manifest.summary, part=await settled(ended.lsn) or 0)
     if isinstance(backup.parent, Parent):
         backup.parent.check_continued_by(summary)
+    if record is not None:
+        wal_mtime = None if isinstance(link, ViaStandby) else intake.wal_mtime
+        record = completed(record, {file.path for file in manifest.files}, wal_mtime, progress)
     # Without `data_checksums`, a build that does not know the mark takes no incremental snapshot from this one.
     manifest = replace(manifest, summary=summary, server=record, data_checksums=None if damaged else data_checksums)
     manifest_bytes, manifest_missing = await vault.publish(manifest)
@@ -321,16 +325,10 @@ async def _check_unaffected(
 async def _recorded(server: Callable[[], Awaitable[ServerRecord]], progress: Progress) -> ServerRecord | None:
     """Record the server's configuration. None if the primary does not answer: the snapshot is taken without it."""
     try:
-        record = await server()
+        return await server()
     except ThreefoldError as error:
         progress.note(f"the server's configuration is not in this snapshot: {error.message}")
         return None
-    if record.hba_hidden:
-        progress.note(
-            f"pg_hba.conf is outside the data folder, and the role {record.role} may not read its rules: they are not "
-            f"in this snapshot. In the database of [system] dsn: {grant_rules(record.role)}"
-        )
-    return record
 
 
 async def _check_reused_packs(vault: Vault, reused: Sequence[ChunkLocation]) -> None:
