@@ -23,10 +23,9 @@ from importlib.metadata import PackageNotFoundError, distribution
 from pathlib import Path
 from typing import Any, Final
 
-from threefold.kernel import postgres_versions
 from threefold.kernel.errors import BadInput, NotFound
+from threefold.kernel.postgres_versions import MAJORS, require_known
 
-MAJORS: Final = postgres_versions.MAJORS
 CACHE: Final = Path("/var/cache/threefold")
 
 _DEBIAN = Path("/usr/lib/postgresql")
@@ -98,7 +97,7 @@ def find_binaries(major: int | None = None, configured: Path | None = None, *, r
     Raises UnknownVersion.
     """
     if major:
-        postgres_versions.require_known(major, "the database")
+        require_known(major, "the database")
     user = account(run_as)
     if configured is not None:
         return _configured(configured, major, user)

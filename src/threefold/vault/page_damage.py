@@ -11,7 +11,7 @@ _MAX_NAMED: Final = 3
 
 @dataclass(frozen=True, slots=True)
 class DamagedFile:
-    """``path``: as in the manifest; "" stands for files that are not named.
+    """``path``: as in the manifest; "" for all files that are not named.
 
     ``pages``: how many are damaged, at least. ``blocks``: the first of them, counted from the start of the file.
     ``relation``: such as "table public.customer in database crm"; "" if it is unknown.
