@@ -9,25 +9,28 @@ to, and the declaration for the stores). Frames follow:
         12     4  CRC-32 of the bytes
         16     .  WAL
 
-When `append` returns, the bytes are on disk. An incomplete frame at the end was never confirmed, and is ignored. The
-log reads the file from the front while new frames are appended. The file is deleted when the log has all of it.
+When `append` returns, the bytes are on disk. An incomplete frame at the end was never confirmed, and is ignored. An
+invalid frame before a valid one is damage: what follows it was confirmed, so the file is left as it is. The log reads
+the file from the front while new frames are appended. The file is deleted when the log has all of it.
 """
 
 from __future__ import annotations
 
 import json
 import os
+import re
 import struct
 import zlib
 from dataclasses import asdict
 from pathlib import Path
-from typing import Final
+from typing import BinaryIO, Final
 
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
 from threefold.quorum.degraded import DRAINED, Declaration
 
 _FRAME: Final = struct.Struct(">QII")
+_SEARCHED_BYTES: Final = 16 * 2**20  # after an invalid frame
 
 
 class SpoolFile:
@@ -69,24 +72,26 @@ class SpoolFile:
 
     @classmethod
     def found(cls, path: Path) -> SpoolFile | None:
-        """Open the spool that an earlier process left, if there is one. Raises Damaged if it is not a spool."""
+        """Open the spool that an earlier process left, if there is one. Raises Damaged."""
         if not path.exists():
             return None
         with path.open("rb") as file:
-            line = file.readline()
+            line = file.readline(_SEARCHED_BYTES)
             try:
                 head = json.loads(line)
                 record = head["declaration"]
                 declaration = Declaration(**{**record, "start": Lsn(record["start"]), "end": None})
                 log, end, size = int(head["log"]), declaration.start, len(line)
-            except (ValueError, TypeError, KeyError) as error:
+            except (ValueError, TypeError, KeyError, OverflowError) as error:
                 raise Damaged(f"{path} is not a spool file") from error
-            while len(frame := file.read(_FRAME.size)) == _FRAME.size:
-                start, length, crc = _FRAME.unpack(frame)
-                data = file.read(length)
-                if start != end or len(data) < length or zlib.crc32(data) != crc:
-                    break
-                end, size = Lsn(end + length), size + _FRAME.size + length
+            while (frame := _frame_at(file, size)) and frame[0] == end:
+                end, size = Lsn(end + frame[1]), size + _FRAME.size + frame[1]
+            if (frame and frame[1]) or _has_later_frame(file, size, end):
+                raise Damaged(
+                    f"{path} is damaged at {end}, and has confirmed changes after it",
+                    hint="move the file away, and keep it: `threefold protect` then takes the WAL that the primary "
+                    "still has",
+                )
         return cls(path, log, declaration, end, size)
 
     def append(self, at: Lsn, data: bytes) -> None:
@@ -149,6 +154,28 @@ class SpoolFile:
 
     def _first(self) -> int:
         return os.pread(self._file, 65536, 0).index(b"\n") + 1
+
+
+def _frame_at(file: BinaryIO, offset: int) -> tuple[int, int] | None:
+    """The LSN and the length of the frame at ``offset``. None: it is incomplete, or has a wrong CRC."""
+    file.seek(offset)
+    if len(head := file.read(_FRAME.size)) < _FRAME.size:
+        return None
+    start, length, crc = _FRAME.unpack(head)
+    complete = offset + _FRAME.size + length <= os.fstat(file.fileno()).st_size
+    return (start, length) if complete and zlib.crc32(file.read(length)) == crc else None
+
+
+def _has_later_frame(file: BinaryIO, offset: int, end: int) -> bool:
+    """Whether a valid frame follows the invalid one at ``offset``. The first five bytes of its LSN are searched."""
+    file.seek(offset)
+    rest = file.read(_SEARCHED_BYTES)
+    prefixes = (re.escape((((end >> 24) + step) % 2**40).to_bytes(5)) for step in (0, 1))
+    for match in re.finditer(b"(?=%b)" % b"|".join(prefixes), rest):
+        start = int.from_bytes(rest[match.start() : match.start() + 8])
+        if end < start <= end + _SEARCHED_BYTES and (frame := _frame_at(file, offset + match.start())) and frame[1]:
+            return True
+    return False
 
 
 def _sync_folder(folder: Path) -> None:
