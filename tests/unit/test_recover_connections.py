@@ -2,9 +2,11 @@
 
 from __future__ import annotations
 
+import struct
 from pathlib import Path
 from typing import Any
 
+import google_crc32c
 import pytest
 from tests.recovery import RecordedProgress
 
@@ -48,7 +50,8 @@ def test_user_settings_do_not_start_the_workers_of_a_copy(tmp_path: Path) -> Non
     copy = Connections(RecordedProgress(), Decision(isolated=True, reason="the protected server answers"))
     chosen = {"max_logical_replication_workers": "8", "shared_preload_libraries": "pg_cron", "work_mem": "8MB"}
     (tmp_path / "global").mkdir()
-    (tmp_path / "global" / "pg_control").write_bytes(bytes(8192))
+    control = struct.pack("=QI", 7, 1800).ljust(292, b"\0")
+    (tmp_path / "global" / "pg_control").write_bytes(control + struct.pack("=I", google_crc32c.value(control)))
     ServerFiles(tmp_path, RecordedProgress(), "false", chosen, copy).write(None)
     settings = effective(tmp_path)
     assert settings["max_logical_replication_workers"] == "0"

@@ -7,15 +7,20 @@ is the same in PostgreSQL 15 to 18.
 from __future__ import annotations
 
 import asyncio
+import re
 import struct
 import subprocess
+import sys
 from collections.abc import Mapping
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
-from threefold.kernel.errors import Damaged
+import google_crc32c
+
+from threefold.kernel.errors import BadInput, Damaged
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.postgres_versions import UnknownVersion
 from threefold.postgres.binaries import Binaries
 
 # A hot standby refuses to start, or stops replaying, if one of these settings is lower than the primary's.
@@ -27,6 +32,11 @@ LIMITS: Final = (
     "max_prepared_transactions",
     "max_locks_per_transaction",
 )
+_VERSION: Final = slice(8, 12)
+_CRC_OFFSETS: Final = {1300: 288, 1700: 288, 1800: 292}  # by PG_CONTROL_VERSION: 15 and 16, 17, 18
+_MAX_BYTES: Final = 512  # PG_CONTROL_MAX_SAFE_SIZE
+_READS: Final = 5
+_WARNING: Final = re.compile(r"warning: .*", re.IGNORECASE)
 _LIMITS_OFFSET: Final = 180
 _LIMITS: Final = struct.Struct("=5i")
 _PG_CONTROLDATA_NAMES: Final = {
@@ -66,39 +76,57 @@ def parse_control(text: str) -> Control:
             segment_size=int(output["Bytes per WAL segment"]),
             limits={name: output[f"{_PG_CONTROLDATA_NAMES.get(name, name)} setting"] for name in LIMITS},
         )
-    except (KeyError, ValueError) as error:
+    except (KeyError, ValueError, BadInput) as error:
         raise Damaged(f"the output of pg_controldata is incomplete or invalid: {error}") from None
 
 
 def read_limits(data_dir: Path) -> dict[str, str]:
-    """Read `Control.limits` from the file itself (catalog/pg_control.h). Raises Damaged."""
-    try:
-        with (data_dir / "global" / "pg_control").open("rb") as file:
-            file.seek(_LIMITS_OFFSET)
-            return dict(zip(LIMITS, map(str, _LIMITS.unpack(file.read(_LIMITS.size))), strict=True))
-    except (OSError, struct.error):
-        raise Damaged(f"{data_dir} has no valid control file", hint="is it a PostgreSQL data folder?") from None
+    """Read `Control.limits` from the file itself (catalog/pg_control.h). Raises Damaged, UnknownVersion."""
+    return dict(zip(LIMITS, map(str, _LIMITS.unpack_from(_valid_file(data_dir), _LIMITS_OFFSET)), strict=True))
+
+
+def _valid_file(data_dir: Path) -> bytes:
+    """The content of the control file. A running server may write it during a read, so that is repeated."""
+    for _ in range(_READS):
+        try:
+            with (data_dir / "global" / "pg_control").open("rb") as file:
+                content = file.read(_MAX_BYTES)
+        except OSError as error:
+            raise _invalid(data_dir, str(error.strerror)) from None
+        version = int.from_bytes(content[_VERSION], sys.byteorder)
+        # The CRC follows the last field, and covers all bytes before it.
+        offsets = [_CRC_OFFSETS[version]] if version in _CRC_OFFSETS else range(_VERSION.stop, _MAX_BYTES, 4)
+        if any(content[at : at + 4] == struct.pack("=I", google_crc32c.value(content[:at])) for at in offsets):
+            if version not in _CRC_OFFSETS:
+                what = f"{data_dir} belongs to another PostgreSQL version (control file {version})"
+                raise UnknownVersion(what, newer=version > max(_CRC_OFFSETS))
+            return content
+    raise _invalid(data_dir, "its checksum is wrong")
+
+
+def _invalid(data_dir: Path, reason: str) -> Damaged:
+    return Damaged(f"{data_dir} has no valid control file: {reason}", hint="is it a PostgreSQL data folder?")
 
 
 async def read_control(binaries: Binaries, data_dir: Path) -> Control:
-    """Run ``pg_controldata``. Raises Damaged for a folder without a valid control file."""
+    """Run ``pg_controldata``. Raises Damaged for a folder without a valid control file, and UnknownVersion."""
 
     def run() -> subprocess.CompletedProcess[str]:
+        _valid_file(data_dir)
         return subprocess.run(
             [binaries.program("pg_controldata"), "-D", data_dir],
             env={"LC_ALL": "C"},
             capture_output=True,
-            text=True,
+            errors="replace",
             check=False,
             cwd="/",
         )
 
     result = await asyncio.to_thread(run)
-    if result.returncode or "WARNING: Calculated CRC checksum does not match" in result.stdout:
-        output = (result.stderr or result.stdout).strip().splitlines()[:1]
-        raise Damaged(
-            f"{data_dir} has no valid control file: {''.join(output)}", hint="is it a PostgreSQL data folder?"
-        )
+    # For a wrong CRC or another version it still succeeds, with a warning whose form depends on the version.
+    warning = _WARNING.search(result.stderr + result.stdout)
+    if result.returncode or warning:
+        raise _invalid(data_dir, warning[0] if warning else "".join(result.stderr.strip().splitlines()[:1]))
     return parse_control(result.stdout)
 
 

@@ -19,7 +19,7 @@ from datetime import UTC, datetime, timedelta
 from typing import TYPE_CHECKING, Final, NamedTuple
 
 from threefold.postgres.heap_events import FileCreated, HeapEvent, LockEvent, RowEvent, TransactionEnd
-from threefold.postgres.wal_splitter import RECORD_HEADER, WalSplitter, uint16, uint32, uint64
+from threefold.postgres.wal_splitter import RECORD_HEADER, WalSplitter, int64, invalid_wal, uint16, uint32
 
 if TYPE_CHECKING:
     from mypy_extensions import i64
@@ -71,6 +71,8 @@ _IMAGE_HAS_HOLE: Final = 0x01
 _IMAGE_COMPRESSED: Final = 0x1C
 
 _EPOCH: Final = datetime(2000, 1, 1, tzinfo=UTC)
+_MAX_MICROSECONDS: Final = 2**55  # about 1100 years, which a datetime can have before and after the epoch
+_MAX_ROWS_OF_PAGE: Final = 2048
 
 
 class XidMark(NamedTuple):
@@ -111,6 +113,7 @@ class HeapDecoder(WalSplitter):
         self.compression: i64 = 0  # of block 0's image
         self.image_bytes: i64 = 0
         self.payload: i64 = 0  # the index of block 0's image and data
+        self._record_end: i64 = 0
         # Set for `on_end`.
         self.subtransactions: tuple[int, ...] = ()
         self.dropped_files: tuple[tuple[int, int], ...] = ()
@@ -141,33 +144,60 @@ class HeapDecoder(WalSplitter):
         elif manager == _RM_HEAP2 and operation == MULTI_INSERT:
             self.on_rows(uint32(data, at + 4), operation, data, at, length)
         elif manager >= _RM_HEAP2:
-            if data[at + RECORD_HEADER] == 0 and data[at + RECORD_HEADER + 1] & _BLOCK_HAS_IMAGE:
+            if (
+                length > RECORD_HEADER + 1
+                and data[at + RECORD_HEADER] == 0
+                and data[at + RECORD_HEADER + 1] & _BLOCK_HAS_IMAGE
+            ):
                 self.on_image(0, False, data, at, length)
         elif manager == _RM_XACT:
             if operation in (_COMMIT, _ABORT, _COMMIT_PREPARED, _ABORT_PREPARED):
-                self._parse_end(data, at, self.parse_blocks(data, at, length), operation in (_COMMIT, _COMMIT_PREPARED))
+                main = self.parse_blocks(data, at, length, 12 if data[at + 16] & _HAS_FLAGS else 8)
+                self._parse_end(data, at, main, operation in (_COMMIT, _COMMIT_PREPARED))
         else:
             self._parse_other(manager, data, at, length)
 
-    def parse_blocks(self, data: bytes, at: i64, length: i64) -> i64:
-        """Parse the block references of a record. Returns the index of its main data."""
+    def parse_blocks(self, data: bytes, at: i64, length: i64, min_main: i64 = 0) -> i64:
+        """Parse the block references of a record. Returns the index of its main data, of at least ``min_main`` bytes.
+
+        Raises Damaged unless the lengths add up to that of the record.
+        """
         index = at + RECORD_HEADER
-        self.payload = at + length
+        main: i64 = 0
+        self.payload = self._record_end = at + length
         while index < self.payload:
             kind: i64 = data[index]
             if kind == _ID_SHORT_DATA:
-                self.payload = index + 2
-                return at + length - data[index + 1]
+                main = data[index + 1]
+                index += 2
+                break
             if kind == _ID_LONG_DATA:
-                self.payload = index + 5
-                return at + length - uint32(data, index + 1)
+                main = uint32(data, index + 1)
+                index += 5
+                break
             if kind == _ID_ORIGIN:
                 index += 3
             elif kind == _ID_TOPLEVEL_XID:
                 index += 5
             else:
                 index = self._parse_block(kind, data, index)
-        return at + length
+        self.require(index + main == self.payload and main >= min_main)
+        self.payload = index
+        return at + length - main
+
+    def parse_rows(self, operation: i64, data: bytes, at: i64, length: i64) -> i64:
+        """`parse_blocks` for a record of `on_rows`."""
+        if operation != MULTI_INSERT:
+            return self.parse_blocks(data, at, length, 2 if operation == INSERT else 8 if operation == DELETE else 14)
+        main = self.parse_blocks(data, at, length, 4)
+        rows = uint16(data, main + 2)
+        has_offsets = data[at + 16] & _INIT_PAGE == 0
+        self.require(main + 4 + 2 * rows <= at + length if has_offsets else rows <= _MAX_ROWS_OF_PAGE)
+        return main
+
+    def require(self, valid: bool) -> None:
+        if not valid:
+            raise invalid_wal(self.start)
 
     def _parse_block(self, number: i64, data: bytes, index: i64) -> i64:
         flags: i64 = data[index + 1]
@@ -198,46 +228,50 @@ class HeapDecoder(WalSplitter):
         self.subtransactions = self.dropped_relations = ()
         self.dropped_files = ()
         if flags & _HAS_SUBTRANSACTIONS:
-            items = _array(data, index, 4)
+            items = self._array(data, index, 4)
             self.subtransactions = tuple([uint32(data, item) for item in items])
             index = items.stop
         if flags & _HAS_FILES:
-            items = _array(data, index, 12)
+            items = self._array(data, index, 12)
             self.dropped_files = tuple([(uint32(data, item + 4), uint32(data, item + 8)) for item in items])
             index = items.stop
         if flags & _HAS_STATISTICS:
-            items = _array(data, index, 16 if self.magic > _MAGIC_OF_17 else 12)
+            items = self._array(data, index, 16 if self.magic > _MAGIC_OF_17 else 12)
             relations = [uint32(data, item + 8) for item in items if data[item] == _STATISTICS_OF_RELATION]
             self.dropped_relations = tuple(relations)
             index = items.stop
         if flags & _HAS_INVALIDATIONS:
-            index = _array(data, index, 16).stop
-        self.on_end(uint32(data, index if flags & _HAS_PREPARED_XID else at + 4), committed, uint64(data, main))
+            index = self._array(data, index, 16).stop
+        microseconds = int64(data, main)
+        self.require(-_MAX_MICROSECONDS < microseconds < _MAX_MICROSECONDS)
+        self.require(not flags & _HAS_PREPARED_XID or index + 4 <= self._record_end)
+        self.on_end(uint32(data, index if flags & _HAS_PREPARED_XID else at + 4), committed, microseconds)
 
     def _parse_other(self, manager: i64, data: bytes, at: i64, length: i64) -> None:
         info: i64 = data[at + 16] & 0xF0
         xid = uint32(data, at + 4)
         if manager == _RM_XLOG and info <= _CHECKPOINT_ONLINE:
-            main = self.parse_blocks(data, at, length)
-            self.on_mark(XidMark(uint64(data, main), uint32(data, main + 24), 0))
+            main = self.parse_blocks(data, at, length, 28)
+            self.on_mark(XidMark(int64(data, main), uint32(data, main + 24), 0))
         elif manager == _RM_XLOG and info in (_IMAGE, _IMAGE_FOR_HINT):
             self.on_image(xid, info == _IMAGE, data, at, length)
         elif manager == _RM_STANDBY and info == _RUNNING_XACTS:
-            main = self.parse_blocks(data, at, length)
+            main = self.parse_blocks(data, at, length, 20)
             self.on_mark(XidMark(self.start, uint32(data, main + 12), uint32(data, main + 16)))
         elif manager == _RM_STANDBY and info == _STANDBY_LOCK and xid:  # without an xid, it repeats earlier locks
-            for item in _array(data, self.parse_blocks(data, at, length), 12):
+            for item in self._array(data, self.parse_blocks(data, at, length, 4), 12):
                 database, relation = uint32(data, item + 4), uint32(data, item + 8)
                 self.on_relation(LockEvent(uint32(data, item), database, relation, self.start))
         elif manager == _RM_SMGR and info == _SMGR_CREATE:
-            main = self.parse_blocks(data, at, length)
+            main = self.parse_blocks(data, at, length, 16)
             if uint32(data, main + 12) == 0:
                 self.on_relation(FileCreated(xid, uint32(data, main + 4), uint32(data, main + 8)))
 
-
-def _array(data: bytes, index: i64, item_bytes: i64) -> range:
-    """The indexes of the items of an array that begins with their number."""
-    return range(index + 4, index + 4 + uint32(data, index) * item_bytes, item_bytes)
+    def _array(self, data: bytes, index: i64, item_bytes: i64) -> range:
+        """The indexes of the items of an array that begins with their number."""
+        end = index + 4 + uint32(data, index) * item_bytes
+        self.require(end <= self._record_end)
+        return range(index + 4, end, item_bytes)
 
 
 class EventReader(HeapDecoder):
@@ -257,7 +291,7 @@ class EventReader(HeapDecoder):
     def on_rows(self, xid: i64, operation: i64, data: bytes, at: i64, length: i64) -> None:
         if not self._selects(xid):
             return
-        main = self.parse_blocks(data, at, length)
+        main = self.parse_rows(operation, data, at, length)
         whole = data[at : at + length] if self._xids is None and not self.compression else None
         block = self.block << 16
         if operation == INSERT:

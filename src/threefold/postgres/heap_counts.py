@@ -157,7 +157,7 @@ class ChangeCounter(HeapDecoder):
         return self._last_file
 
     def on_rows(self, xid: i64, operation: i64, data: bytes, at: i64, length: i64) -> None:
-        main = self.parse_blocks(data, at, length)
+        main = self.parse_rows(operation, data, at, length)
         file = self.file_of(self.database, self.file)
         if file.is_pg_class:
             self._keep_pg_class(data, main)

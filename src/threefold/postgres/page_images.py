@@ -9,6 +9,7 @@ from typing import Final
 
 import zstandard
 
+from threefold.kernel.errors import Damaged
 from threefold.postgres.wal import PAGE_BYTES
 
 _PGLZ: Final = 0x04
@@ -16,12 +17,26 @@ _LZ4: Final = 0x08
 
 
 def decompress_image(compression: int, image: bytes) -> bytes:
-    """The page without its free space. ``compression``: the BKPIMAGE_COMPRESS flag, or 0."""
+    """The page without its free space. ``compression``: the BKPIMAGE_COMPRESS flag, or 0. Raises Damaged."""
     if not compression:
         return image
-    if compression == _PGLZ:
-        return _pglz(image)
-    return _lz4(image) if compression == _LZ4 else zstandard.decompress(image, max_output_size=PAGE_BYTES)
+    try:
+        page = _pglz(image) if compression == _PGLZ else _lz4(image) if compression == _LZ4 else _zstd(image)
+    except (IndexError, zstandard.ZstdError):
+        raise _invalid() from None
+    if len(page) > PAGE_BYTES:
+        raise _invalid()
+    return page
+
+
+def _invalid() -> Damaged:
+    return Damaged("invalid page image in the WAL", hint="run `threefold verify` for a full report")
+
+
+def _zstd(image: bytes) -> bytes:
+    if zstandard.frame_content_size(image) > PAGE_BYTES:  # `decompress` would allocate it
+        raise _invalid()
+    return zstandard.decompress(image, max_output_size=PAGE_BYTES)
 
 
 def _pglz(image: bytes) -> bytes:
@@ -67,4 +82,6 @@ def _lz4_length(image: bytes, at: int, length: int) -> tuple[int, int]:
 
 
 def _repeat(page: bytearray, distance: int, length: int) -> None:
+    if not 0 < distance <= len(page) or len(page) + length > PAGE_BYTES:
+        raise _invalid()
     page += (page[-distance:][:length] * (length // distance + 1))[:length]

@@ -223,6 +223,14 @@ class _Incomplete(Enum):
 
 def _record_at(view: memoryview, start: int, position: int, segment_size: int) -> Record | _Incomplete:
     """The complete record that begins at ``position``, or after the page header there."""
+    found: Record | _Incomplete | int = position
+    while isinstance(found, int):
+        found = _record_or_void(view, start, found, segment_size)
+    return found
+
+
+def _record_or_void(view: memoryview, start: int, position: int, segment_size: int) -> Record | _Incomplete | int:
+    """For a void record, the position of the page that overwrites its rest."""
     if position < start:
         raise BadInput(f"the WAL data begins at {Lsn(start)}, after {Lsn(position)}", hint="read an earlier segment")
     if position % PAGE_BYTES == 0:
@@ -251,7 +259,7 @@ def _record_at(view: memoryview, start: int, position: int, segment_size: int) -
                 return _Incomplete.TRUNCATED
             page = _page_at(view, end - start)
             if page is not None and page.address == end and page.overwrites:
-                return _record_at(view, start, end, segment_size)
+                return end
             if page is None or page.address != end or not page.continued or page.remaining != remaining:
                 return _Incomplete.INVALID if any(view[end - start :][:PAGE_BYTES]) else _Incomplete.ZEROS
             body, taken = end - start + page.header, min(remaining, PAGE_BYTES - page.header)

@@ -1,7 +1,7 @@
 """Splits a stream of WAL bytes into records (the layout is in wal.py). Pure.
 
-The bytes come from the stores and are authenticated, so CRCs are not checked. This module is written for mypyc: ``i64``
-is a machine integer there, and ``int`` otherwise.
+The bytes come from the stores and are authenticated, so CRCs are not checked, but all lengths are.
+This module is written for mypyc: ``i64`` is a machine integer there, and ``int`` otherwise.
 """
 
 from __future__ import annotations
@@ -38,8 +38,9 @@ def uint32(data: bytes, at: i64) -> i64:
     return first | second << 8 | third << 16 | fourth << 24
 
 
-def uint64(data: bytes, at: i64) -> i64:
-    return uint32(data, at) | uint32(data, at + 4) << 32
+def int64(data: bytes, at: i64) -> i64:
+    """Signed, so that the compiled code and Python agree on every value."""
+    return uint32(data, at) + ((uint32(data, at + 4) ^ 0x80000000) - 0x80000000) * 0x100000000
 
 
 class WalSplitter:
@@ -57,6 +58,7 @@ class WalSplitter:
         # The record that continues on the next page:
         self._pieces: list[bytes] = []
         self._pieces_start: i64 = 0
+        self._missing: i64 = 0
 
     def seek(self, first: i64, segment_size: i64) -> i64:
         """Report the records that begin at or after ``first``. Returns the LSN at which `feed` has to begin."""
@@ -92,8 +94,8 @@ class WalSplitter:
         magic = uint16(data, at)
         if magic == 0 and not self._pieces:  # the zeros after a switch record
             return page + _PAGE_BYTES
-        if magic >> 8 != _MAGIC_HIGH_BYTE or uint64(data, at + 8) != page:
-            raise _invalid(page)
+        if magic >> 8 != _MAGIC_HIGH_BYTE or int64(data, at + 8) != page:
+            raise invalid_wal(page)
         if magic != self.magic:
             require_known_wal(magic)
             self.magic = magic
@@ -106,6 +108,9 @@ class WalSplitter:
             return page
         end = page + header + (taken + 7 & ~7)
         if self._pieces:
+            if remaining != self._missing:
+                raise invalid_wal(page)
+            self._missing -= taken
             self._pieces.append(data[at + header : at + header + taken])
             if taken == remaining:
                 whole, self._pieces = b"".join(self._pieces), []
@@ -121,11 +126,12 @@ class WalSplitter:
             if length == 0:  # after a switch record that began before the first page
                 return page_end
             if length < RECORD_HEADER:
-                raise _invalid(position)
+                raise invalid_wal(position)
             if position + length > limit:
                 if limit < page_end:
                     break
                 self._pieces, self._pieces_start = [data[position - base : page_end - base]], position
+                self._missing = position + length - page_end
                 return page_end
             position = self._report(data, position - base, length, position, position + (length + 7 & ~7))
         return position
@@ -136,9 +142,12 @@ class WalSplitter:
         if start >= self._first:
             self.start = start
             self.end = end
-            self.record(data, at, length)
+            try:
+                self.record(data, at, length)
+            except IndexError:  # its headers lead beyond its end, and there are no further bytes
+                raise invalid_wal(start) from None
         return end
 
 
-def _invalid(position: int) -> Damaged:
+def invalid_wal(position: int) -> Damaged:
     return Damaged(f"invalid WAL at {Lsn(position)}", hint="run `threefold verify` for a full report")
