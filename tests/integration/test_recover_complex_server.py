@@ -5,11 +5,16 @@ from __future__ import annotations
 import os
 import shutil
 import subprocess
+from functools import partial
 
 import psycopg
 import pytest
 from tests.pg import BOTH_AT_NIGHT, PASSWORD, SUPERUSER
+from tests.processes import until
 from tests.protect_process import Site, site
+
+from threefold.quorum.documents import StoredDocuments
+from threefold.vault.server_record import DOCUMENT_KIND, from_document
 
 HBA = f"""\
 local all all peer
@@ -69,6 +74,15 @@ async def fill(env: Site, *, icu: bool) -> None:
         await connection.execute("PREPARE TRANSACTION 'pending'")
 
 
+async def is_stored(env: Site, lock_timeout: str) -> bool:
+    async with env.parts() as parts:
+        documents = StoredDocuments(parts.stores, parts.keyring, parts.clock, DOCUMENT_KIND)
+        newest = (await documents.names())[-1:]
+        return any(
+            [from_document(name, await documents.read(name)).value("lock_timeout") == lock_timeout for name in newest]
+        )
+
+
 async def check_features(env: Site, rows: int, *, german: bool) -> None:
     sql = env.primary.sql
     assert await sql("SELECT count(*), max(id) FROM notes") == [(rows, rows)]
@@ -102,6 +116,8 @@ async def test_server_with_unusual_features_is_recovered_twice(major: int) -> No
         await fill(env, icu=major == 15)
         for row in (2, 3):
             await env.done("snapshot")
+            await env.primary.set(lock_timeout=f"{row}0s")
+            await until(partial(is_stored, env, f"{row}0s"), "the stored settings")
             await env.primary.sql(f"INSERT INTO notes VALUES ({row}, 'after the snapshot')")
             leader.kill()
             env.destroy_primary()
@@ -111,6 +127,7 @@ async def test_server_with_unusual_features_is_recovered_twice(major: int) -> No
             slots = [note for note in recovered["notes"] if "pg_create_logical_replication_slot('warehouse'" in note]
             assert len(slots) == (1 if row == 2 else 0)  # the slot was not created again after the first recovery
             await check_features(env, row, german=german)
+            assert await env.primary.sql("SHOW lock_timeout") == [(f"{row}0s",)]
             leader = await env.protect()
             await env.sync()
         await env.primary.sql("COMMIT PREPARED 'pending'")

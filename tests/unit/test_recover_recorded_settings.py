@@ -36,7 +36,7 @@ class World:
     def __init__(self, own: ServerRecord) -> None:
         self.stores, self.notes = three_stores(), RecordedProgress()
         summary = SimpleNamespace(id="one", part=0, timeline=1, start=Lsn(100), stopped=second(15))
-        self.manifest: Any = SimpleNamespace(summary=summary, server=own)
+        self.manifest: Any = SimpleNamespace(summary=summary, server=own, files=[])
 
     async def store(self, line: int, lsn: int, loaded: int) -> None:
         name = DocumentName(line, Lsn(lsn), second(loaded))
@@ -48,7 +48,7 @@ class World:
             vault, self.manifest, self.notes, history=FORKED, target=target, end=Lsn(end), at=second(at)
         )
         assert found is not None
-        assert found.replaces_files == (found.value("work_mem") != "10")
+        assert found.replaces_files == (found.value("work_mem") != "10" or bool(self.manifest.files))
         return int(found.value("work_mem") or 0)
 
 
@@ -79,6 +79,15 @@ async def test_settings_that_were_not_recorded_are_said_to_be_the_snapshots(own:
     await world.store(1, 20, 5)
     assert await world.loaded_at(Latest()) == 10
     assert "are those of snapshot one" in world.notes.output[0]
+
+
+async def test_a_snapshot_of_a_lagging_standby_gets_the_primarys_settings_of_the_target() -> None:
+    world = World(record(10))
+    world.manifest.files = [SimpleNamespace(path="standby.signal")]
+    await world.store(1, 20, 5)
+    await world.store(1, 300, 10)
+    assert await world.loaded_at(Latest()) == 10
+    assert await world.loaded_at(Position(Lsn(200)), 200, 7) == 5
 
 
 async def test_damaged_settings_do_not_stop_a_recovery() -> None:

@@ -149,8 +149,8 @@ def _unknown(server: ServerRecord | None, lacking: Collection[str]) -> Iterator[
     if server.replaces_files and (names := [name for name, found in unread.items() if found]):
         risk = " Access rules that were tightened since then are open again." if HBA in names else ""
         yield (
-            f"the old server reloaded its configuration after the snapshot. These could not be read, and are still the "
-            f"snapshot's: {', '.join(names)}.{risk}"
+            "the old server may have loaded a newer configuration than the restored files have. These could not be "
+            f"read, and are still the snapshot's: {', '.join(names)}.{risk}"
         )
 
 

@@ -52,12 +52,16 @@ async def record_at(
     ``end``: where the replay ends. ``at``: the time of the last replayed commit or restore point.
     """
     summary, own = manifest.summary, manifest.server
+    # A standby's files can be older than the record, which is the primary's; and the record later than the target.
+    of_standby = any(file.path == "standby.signal" for file in manifest.files)
+    own = replace(own, replaces_files=True) if own and of_standby else own
     documents = StoredDocuments(vault.stores, vault.keyring, vault.clock, DOCUMENT_KIND)
     unknown = f"the settings and access rules are those of snapshot {summary.id}"
     try:
         names = _on_history(await documents.names(at_least=min(QUORUM, len(vault.stores))), summary.part, history)
-        name = in_force(names, history, target, end, at or summary.stopped)
-        if name is None or not is_newer(name, summary, own):
+        name = in_force(names, history, target, end, at or (None if of_standby else summary.stopped))
+        too_late = name is not None and any(each > name and each.loaded == _loaded(own) for each in names)
+        if name is None or not (too_late or is_newer(name, summary, own)):
             if (name is None or name.loaded != _loaded(own)) and not isinstance(target, Immediate):
                 progress.note(f"{unknown}: the DRaaS server has not recorded whether they changed later")
             return replace(own, document=str(name or "")) if own else None
@@ -68,7 +72,7 @@ async def record_at(
     if own is None:
         return newer
     if changed := sorted(_changed(own, newer)):
-        progress.note(f"changed after the snapshot, and recovered as of {iso(name.loaded)}: {', '.join(changed)}")
+        progress.note(f"recovered as of {iso(name.loaded)}, unlike in the snapshot: {', '.join(changed)}")
     return replace(newer, slots=own.slots, databases=own.databases, processor=own.processor, wal_linked=own.wal_linked)
 
 
@@ -83,7 +87,7 @@ async def record_after(
 
 
 def in_force(
-    names: Iterable[DocumentName], history: History, target: Target, end: Lsn, at: datetime
+    names: Iterable[DocumentName], history: History, target: Target, end: Lsn, at: datetime | None
 ) -> DocumentName | None:
     """The last reload before the target. Pure."""
     if isinstance(target, Latest):
@@ -91,7 +95,7 @@ def in_force(
     reached = (each for each in names if timeline_of(each.line) <= timeline_at(history, end - 1))
     if isinstance(target, Time):
         return max((each for each in reached if each.loaded <= target.at), default=None)
-    return max((each for each in reached if each.lsn < end or each.loaded <= at), default=None)
+    return max((each for each in reached if each.lsn < end or (at and each.loaded <= at)), default=None)
 
 
 def is_newer(name: DocumentName, snapshot: Summary, record: ServerRecord | None) -> bool:
