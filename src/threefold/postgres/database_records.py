@@ -19,6 +19,7 @@ from typing import Final
 from threefold.postgres.page_images import decompress_image
 from threefold.postgres.record_search import HEADER_BYTES, WholeRecord
 from threefold.postgres.wal import PAGE_BYTES
+from threefold.postgres.wal_splitter import invalid_wal
 
 COPY_DATABASE: Final = (4, 0x00)
 DROP_DATABASE: Final = (4, 0x20)
@@ -52,8 +53,17 @@ def moves(copy: WholeRecord) -> bool:
 
 
 def invalid_mark(update: WholeRecord) -> InvalidMark | None:
-    """The database that an update in place marks as invalid. Of the shared catalogs, only pg_database has them."""
-    raw = update.raw
+    """The database that an update in place marks as invalid. Of the shared catalogs, only pg_database has them.
+
+    Raises Damaged.
+    """
+    try:
+        return _invalid_mark(update.raw)
+    except (struct.error, IndexError, ValueError):
+        raise invalid_wal(update.record.start) from None
+
+
+def _invalid_mark(raw: bytes) -> InvalidMark | None:
     _, flags, row_bytes, image_bytes, hole_at, image_flags = struct.unpack_from("<BBHHHB", raw, HEADER_BYTES)
     at = HEADER_BYTES + 4
     if flags & _HAS_IMAGE:
