@@ -157,7 +157,8 @@ def _of_commits(commits: Commits, *, begins: bool) -> Iterator[Reason]:
     """``begins``: the leader is between two epochs. It is not connected to the primary then, but will be soon."""
     if commits.problems is None:
         text = f"the primary does not answer, and may not wait for the stores: {commits.error}"
-        yield Reason(Protection.UNKNOWN, text, "is PostgreSQL running, and reachable from here?", commits.since_s)
+        hint = "is PostgreSQL running, and reachable from here? `threefold check` also tests the login"
+        yield Reason(Protection.UNKNOWN, text, hint, commits.since_s)
     for problem in commits.problems or ():
         passes = begins and problem.effect is Effect.BLOCKED
         protection = Protection.DEGRADED if passes else _OF_EFFECT[problem.effect]
