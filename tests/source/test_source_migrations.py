@@ -184,6 +184,7 @@ async def test_properties_that_the_dump_has_no_object_for(major: int) -> None:
         await managed.migrate(
             "CREATE TABLE p (k int PRIMARY KEY, v text COMPRESSION pglz) PARTITION BY LIST (k); "
             "CREATE TABLE p1 PARTITION OF p FOR VALUES IN (1); CREATE TABLE p2 PARTITION OF p FOR VALUES IN (2); "
+            "CREATE INDEX own_name ON p1 (v); CREATE INDEX ON p (v); "
             "CREATE FUNCTION f() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN RETURN NEW; END'; "
             "CREATE TRIGGER t BEFORE INSERT ON p FOR EACH ROW EXECUTE FUNCTION f(); ALTER TABLE p1 DISABLE TRIGGER t; "
             "CREATE TEXT SEARCH CONFIGURATION c (COPY = english); CREATE TEXT SEARCH DICTIONARY d (TEMPLATE = simple); "

@@ -73,7 +73,7 @@ async def test_keys_with_generated_columns_and_other_publications(major: int) ->
 @pytest.mark.long
 async def test_check_refuses_a_schema_that_init_cannot_create() -> None:
     async with managed_site() as managed:
-        for release in RELEASES[:2]:
+        for release in RELEASES:
             for transaction in release.strip().split("\n\n"):
                 await managed.migrate(transaction)
         await managed.migrate(

@@ -83,7 +83,7 @@ async def _dump(pg_dump: Path, config: SourceConfig, dsn: str, password: str, op
 
 
 def _is_object(entry: DumpEntry) -> bool:
-    """Identity columns and the schema ``public`` have entries without a DROP statement."""
-    droppable = entry.drop.startswith(("DROP", "ALTER", "CREATE OR REPLACE"))
+    """Identity columns, the schema ``public`` and attached indexes of partitions have no DROP statement."""
+    droppable = entry.kind == "INDEX" or entry.drop.startswith(("DROP", "ALTER", "CREATE OR REPLACE"))
     is_identity = entry.kind == "SEQUENCE" and entry.create.startswith("ALTER")
     return droppable and not is_identity and entry.kind not in _NOT_OBJECTS | _PROPERTIES

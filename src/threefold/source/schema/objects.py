@@ -85,6 +85,8 @@ class SchemaPass:
         await self._set_properties()
 
     def _is_current(self, have: DumpEntry, want: DumpEntry | None) -> bool:
+        if not have.drop:  # an attached index, which is dropped with its parent
+            return True
         return want is not None and (
             have.kind in _IN_PLACE or self._equivalents.same(have.key, want.create, have.create)
         )
