@@ -11,12 +11,14 @@ from itertools import count
 
 import pytest
 
+from threefold.failover.agent_beacon import AgentStatus, write_agent
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.report import discard_event
 from threefold.monitoring.notifier import Notifier
+from threefold.monitoring.site_faults import SiteFaults
 from threefold.monitoring.source_fault import SourceFault
 from threefold.monitoring.stored_facts import StoreAccess
 from threefold.monitoring.system_monitor import MonitorLimits, SystemMonitor
@@ -292,3 +294,23 @@ async def test_a_source_that_cannot_be_measured_has_no_finding() -> None:
     with pytest.raises(IndexError):
         await source.run(lambda: "primary", SystemClock())
     assert source.findings == []
+
+
+async def test_a_standby_that_does_not_replay_is_reported_once(world, monkeypatch) -> None:
+    async def no_archiver(dsn, timeout_s):
+        return []
+
+    async def messages(seconds: int, *, ready: bool) -> list[str]:
+        found = []
+        for _ in range(0, seconds, 5):
+            at = world.clock.now().isoformat()
+            status = AgentStatus("cloud", "run", 1, at, "", "", 1, "protected", "standby", copy_ready=ready)
+            await write_agent(world.stores, status, KEYRING, world.clock)
+            found += await world.after(5)
+        return [each for each in found if each.startswith("standby")]
+
+    monkeypatch.setattr("threefold.monitoring.site_faults.of_archiver", no_archiver)
+    Node(world, leads=True).monitor.sites = SiteFaults(("office", "cloud"), str, "cloud", 20)
+    assert await messages(20, ready=False) + await messages(60, ready=True) == [], "a restart is no fault"
+    assert await messages(120, ready=False) == ["standby/cloud began"]
+    assert await messages(120, ready=True) == ["standby/cloud ended"]

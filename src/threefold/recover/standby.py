@@ -63,10 +63,12 @@ from threefold.recover.start import Promoted
 from threefold.stores.store import ObjectStore
 from threefold.vault.server_record import ServerRecord
 
-__all__ = ["FeedResult", "ForeignCopy", "Prepared", "Promoted", "Standby", "StandbyPosition"]
+__all__ = ["FeedResult", "ForeignCopy", "NewerSettings", "Prepared", "Promoted", "Standby", "StandbyPosition"]
 
 _TIMELINE_LOOKUP_TIMEOUT_S: Final = 60.0
 _SETTINGS_TIMEOUT_S: Final = 5.0
+
+NewerSettings = ServerRecord | ThreefoldError | None  # the error: unknown; None: the standby has the newest
 
 
 class Standby(StandbyServer):
@@ -173,7 +175,7 @@ class Standby(StandbyServer):
 
     # --- keeping up with the primary's machine ---
 
-    async def tidy(self) -> None:
+    async def tidy(self, newer: NewerSettings) -> None:
         """Adopt the primary's newer settings, and give up the folders of dropped tablespaces. May restart the server.
 
         The primary may use such a folder again, if it is not one that was created for this standby.
@@ -184,26 +186,32 @@ class Standby(StandbyServer):
             with disk_errors(self.data_dir):
                 remove_links(self.data_dir, foreign)
             await self._run()
-        await self._adopt(await self._newer_settings(None))
+        await self._adopt(newer)
 
-    async def _newer_settings(self, log: OpenLog | None) -> ServerRecord | ThreefoldError | None:
-        deps, known = self._deps, (read_marker(self.data_dir) or {}).get("settings", "")
+    async def newer_settings(self, log: OpenLog | None = None) -> NewerSettings:
+        """Read the primary's settings, from the stores that have answered for the log. May be called concurrently."""
+        deps = self._deps
         try:
             async with asyncio.timeout(_SETTINGS_TIMEOUT_S):
                 extent = (log or await self._open_log()).extent
-                return await record_after(deps.stores, deps.keyring, deps.clock, extent, known)
+                stores = {name: deps.stores[name] for name in extent.stores}
+                return await record_after(stores, deps.keyring, deps.clock, extent, self._settings_document)
         except TimeoutError:
             return Unavailable("the stores did not answer in time")
         except ThreefoldError as error:
             return error
 
-    async def _adopt(self, record: ServerRecord | ThreefoldError | None) -> bool:
+    @property
+    def _settings_document(self) -> str:
+        return str((read_marker(self.data_dir) or {}).get("settings", ""))
+
+    async def _adopt(self, record: NewerSettings) -> bool:
         """Put the primary's newer settings in force. Returns whether the server was restarted.
 
         An error is listed among the `differences`: outdated settings must not prevent a switch.
         """
         trouble, restart = record if isinstance(record, ThreefoldError) else None, False
-        if isinstance(record, ServerRecord):
+        if isinstance(record, ServerRecord) and record.document > self._settings_document:
             at_start = await self._queries.rows("SELECT lower(name) FROM pg_settings WHERE context = 'postmaster'")
             try:
                 restart = not (await self._carry_over(record)).isdisjoint(name for (name,) in at_start)
@@ -272,7 +280,7 @@ class Standby(StandbyServer):
         files = self._files(log)
         if timeline_at(files.history, end - 1) != timeline:
             raise Refused(f"the log is on timeline {timeline_at(files.history, end - 1)} below {end}, not {timeline}")
-        newer = asyncio.create_task(self._newer_settings(log))
+        newer = asyncio.create_task(self.newer_settings(log))
         try:
             if await self._write_wal(log, end):
                 self.server.reload()  # wakes the replay before wal_retrieve_retry_interval ends

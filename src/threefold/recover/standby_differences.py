@@ -33,6 +33,10 @@ _FALLBACKS: Final = {
     "krb_server_keyfile": "",
     "log_directory": "log",
 }
+_OVERRIDDEN: Final = (
+    ("wal_keep_size", "0", "so that no WAL is lost before the DRaaS server has its slot"),
+    ("synchronous_standby_names", "", "so that commits wait for the stores"),
+)
 _ARCHIVE_FOLDER: Final = re.compile(r"""(?:^|[\s'">=])(/[^\s'"%$]*)/%f""")
 _MAX_NOTES: Final = 30  # the beacon carries them
 
@@ -110,8 +114,11 @@ def _sockets(server: Server, settings: Mapping[str, str]) -> str:
 def differences(server: Server) -> list[str]:
     """What applications and administrators will find changed after a switch to this standby."""
     data_dir = server.data_dir
-    primary = primary_settings(data_dir)
-    found = [*address_notes(primary, {**server.addresses, SOCKETS: effective(data_dir).get(SOCKETS, "")})]
+    primary, here = primary_settings(data_dir), effective(data_dir)
+    found = [*address_notes(primary, {**server.addresses, SOCKETS: here.get(SOCKETS, "")})]
+    for name, default, why in _OVERRIDDEN:
+        if (old := primary.get(name, default)) != here.get(name, default):
+            found.append(f"{name} is '{here[name]}', {why}; the primary had '{old}'")
     if has_own_rules(data_dir):
         found.append("pg_hba.conf begins with two more rules: they admit Threefold's role from its machine by password")
     if primary.get("archive_mode", "off").lower() not in {"off", "false", "no", "0"}:

@@ -20,7 +20,7 @@ from threefold.postgres.server import Server
 from threefold.postgres.timeline import History
 from threefold.quorum.entry_cache import EntryCache
 from threefold.recover.feed import PgWal
-from threefold.recover.standby import ForeignCopy, Standby, StandbyPosition
+from threefold.recover.standby import ForeignCopy, NewerSettings, Standby, StandbyPosition
 from threefold.recover.standby_replay import NotReplaying, ReplayFails
 
 _FEED_INTERVAL_S: Final = 1.0
@@ -63,6 +63,7 @@ class StandbyManager:
         self._silent_since: float | None = None  # when the first unanswered query was sent
         self._last_logged = ""
         self._rebuilt_at = self._tidied_at = -inf
+        self._lookup: asyncio.Task[NewerSettings] | None = None
         self.copy = StandbyReadiness(ready=False, why="")
         self.position: StandbyPosition | None = None
         self.working = ""  # the long operation in progress, or ""
@@ -103,9 +104,16 @@ class StandbyManager:
         if position.streaming:
             self._fed_at = now
         self.copy, self._last_logged = StandbyReadiness(ready=True), ""
-        if position.streaming and now - self._tidied_at > _TIDY_INTERVAL_S:
-            self._tidied_at = now
-            await self._standby.tidy()
+        if position.streaming:
+            await self._tidy(now)
+
+    async def _tidy(self, now: float) -> None:
+        """The settings are read in the background, because a slow store must not delay the start of a switch."""
+        if self._lookup is None and now - self._tidied_at > _TIDY_INTERVAL_S:
+            self._lookup, self._tidied_at = asyncio.create_task(self._standby.newer_settings()), now
+        elif self._lookup is not None and self._lookup.done():
+            newer, self._lookup = self._lookup.result(), None
+            await self._standby.tidy(newer)
 
     async def _start(self, follow: str | None) -> None:
         self._following = follow
@@ -252,7 +260,7 @@ class StandbyManager:
         """Whether PostgreSQL runs; with ``start`` it is started if necessary. A running server is never stopped."""
         async with self._lock:
             self._prepared, self._following, self._fed_at, self.position = False, None, None, None
-            self._silent_since = None
+            self._silent_since = self._lookup = None
             server = self.server
             if server is None:
                 return False
