@@ -188,13 +188,13 @@ class Standby(StandbyServer):
             await self._run()
         await self._adopt(newer)
 
-    async def newer_settings(self, log: OpenLog | None = None) -> NewerSettings:
-        """Read the primary's settings, from the stores that have answered for the log. May be called concurrently."""
+    async def newer_settings(self, log: OpenLog | None = None, fenced: Extent | None = None) -> NewerSettings:
+        """Read the primary's settings, with ``fenced`` only from the stores that answered then. May run concurrently."""
         deps = self._deps
         try:
             async with asyncio.timeout(_SETTINGS_TIMEOUT_S):
                 extent = (log or await self._open_log()).extent
-                stores = {name: deps.stores[name] for name in extent.stores}
+                stores = {name: deps.stores[name] for name in (fenced.stores if fenced else deps.stores)}
                 return await record_after(stores, deps.keyring, deps.clock, extent, self._settings_document)
         except TimeoutError:
             return Unavailable("the stores did not answer in time")
@@ -280,7 +280,7 @@ class Standby(StandbyServer):
         files = self._files(log)
         if timeline_at(files.history, end - 1) != timeline:
             raise Refused(f"the log is on timeline {timeline_at(files.history, end - 1)} below {end}, not {timeline}")
-        newer = asyncio.create_task(self.newer_settings(log))
+        newer = asyncio.create_task(self.newer_settings(log, fenced))
         try:
             if await self._write_wal(log, end):
                 self.server.reload()  # wakes the replay before wal_retrieve_retry_interval ends
