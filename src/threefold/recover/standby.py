@@ -189,7 +189,7 @@ class Standby(StandbyServer):
         await self._adopt(newer)
 
     async def newer_settings(self, log: OpenLog | None = None, fenced: Extent | None = None) -> NewerSettings:
-        """Read the primary's settings, with ``fenced`` only from the stores that answered then. May run concurrently."""
+        """Read the primary's settings, with ``fenced`` only from the stores that answered then. Needs no lock."""
         deps = self._deps
         try:
             async with asyncio.timeout(_SETTINGS_TIMEOUT_S):
