@@ -78,7 +78,7 @@ class SpoolFile:
         with path.open("rb") as file:
             line = file.readline(_SEARCHED_BYTES)
             try:
-                head = json.loads(line)
+                head = json.loads(line[: line.index(b"\n")])
                 record = head["declaration"]
                 declaration = Declaration(**{**record, "start": Lsn(record["start"]), "end": None})
                 log, end, size = int(head["log"]), declaration.start, len(line)
