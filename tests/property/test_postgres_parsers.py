@@ -23,7 +23,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.postgres_versions import WAL_MAGICS, UnknownVersion
 from threefold.postgres import heap, heap_counts, wal, wal_readers
 from threefold.postgres.control import parse_control, read_control, read_limits
-from threefold.postgres.database_records import UPDATE_IN_PLACE
+from threefold.postgres.database_records import UPDATE_IN_PLACE, invalid_mark
 from threefold.postgres.messages import decode_backup, decode_stream
 from threefold.postgres.page_images import decompress_image
 from threefold.postgres.pg_class import class_rows
@@ -148,7 +148,7 @@ def test_record_parsers_give_a_result_or_a_named_error(written: Written, seed: i
             lambda data, at: wal.first_whole_record_after(data, at=at, **WHERE),
             lambda data, _: list(timed_records(data, **WHERE)),
             lambda data, _: keep_tablespaces_inside(bytearray(data), **WHERE),
-            lambda data, _: list(find_records(data, [UPDATE_IN_PLACE], **WHERE)),
+            lambda data, _: list(map(invalid_mark, find_records(data, [UPDATE_IN_PLACE], **WHERE))),
             lambda data, _: list(class_rows(data, WAL_MAGICS[written.major - 15])),
         ):
             outcome(parse, data, at)
