@@ -50,6 +50,7 @@ async def test_stock_postgresql_recovers_from_ejected_files(major: int) -> None:
         async with site(major) as env:
             protecting = await env.protect()
             await fill_table(env.primary, 3000)
+            first_oid = await new_tablespace(env.primary, "first")
             await env.done("snapshot")
             await fill_table(env.primary, 2000)
             await env.done("snapshot")
@@ -76,6 +77,7 @@ async def test_stock_postgresql_recovers_from_ejected_files(major: int) -> None:
             state["snapshots"].pop()
             (ejected / STATE).write_text(json.dumps(state))
             shutil.rmtree(ejected / "base" / first["snapshots"][-1])
+            shutil.rmtree(ejected / "base" / f"{first['snapshots'][-1]}-tablespaces")
             assert (await env.done("eject", "--store", "S2", "--to", ejected))["bytes_fetched"] > 0
             _give_to_postgres(env, home)
             for snapshot in first["snapshots"]:
@@ -95,6 +97,9 @@ async def test_stock_postgresql_recovers_from_ejected_files(major: int) -> None:
                 await _query(port, "INSERT INTO customer (name, note) VALUES ('after', 'the disaster') RETURNING id")
                 assert await _query(port, "SELECT count(*) FROM in_fast") == [(100,)]
                 assert list((ejected / f"recovered-{oid}").glob("PG_*/*/*"))
+                link = ejected / "recovered" / "pg_tblspc" / str(first_oid)
+                assert link.readlink() == ejected / f"recovered-{first_oid}"
+                assert await _query(port, "SELECT count(*) FROM in_first") == [(100,)]
                 assert len(checks) == 2
                 for check in checks:
                     result = _run_shell(env, path, check.replace("psql ", f"psql -U {SUPERUSER} -At "))

@@ -28,6 +28,7 @@ from threefold.kernel.progress import NoProgress
 from threefold.postgres.control import read_limits
 from threefold.postgres.server import Server
 from threefold.recover.destination import Destination
+from threefold.recover.overrides import PROMOTED
 from threefold.recover.recover import recover
 from threefold.recover.server_files import ServerFiles
 from threefold.recover.targets import Latest
@@ -59,6 +60,9 @@ async def _is_primary(server):
 async def test_tablespaces_of_the_log_and_the_wal_get_folders_of_their_own(home) -> None:
     stores = three_stores()
     async with cluster(18, settings={"wal_keep_size": "64MB"}) as primary:
+        await primary.sql("ALTER SYSTEM SET work_mem = '7MB'")
+        (primary.server.data_dir / PROMOTED).write_text("work_mem = '1MB'\n")  # of a recovery that Patroni started
+        await primary.sql("SELECT pg_reload_conf()")
         await snapshot(primary, stores)
         kept, lost = await new_tablespace(primary, "kept"), await new_tablespace(primary, "lost")
         log = await read_file_log(primary)
@@ -83,6 +87,7 @@ async def test_tablespaces_of_the_log_and_the_wal_get_folders_of_their_own(home)
             places = {kept: home / "data-tablespaces" / str(kept), lost: home / "mapped"}
             found = await sql("SELECT oid, pg_tablespace_location(oid) FROM pg_tablespace WHERE oid > 16000")
             assert dict(found) == {oid: str(place) for oid, place in places.items()}
+            assert await sql("SHOW work_mem") == [("7MB",)]
             assert done.tablespaces == places
             assert (home / "data" / "pg_wal").readlink() == home / "wal"
             assert (home / "wal" / "00000002.history").exists()

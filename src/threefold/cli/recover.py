@@ -229,9 +229,7 @@ def sentence(done: RecoveryResult, port: int | None) -> str:
         else:
             lines.append("It is not protected yet: point \\[system] dsn at it and start `threefold protect`.")
     else:
-        lines.append(
-            f"PostgreSQL was not started. When the user {done.owner} starts it on this folder, it replays the log."
-        )
+        lines.append(f"The files belong to {done.owner}. PostgreSQL was not started: at its start, it replays the log.")
     lines.append("Files outside the database, such as attachments and keys, are not recovered.")
     return "\n".join(lines)
 

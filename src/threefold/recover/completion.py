@@ -9,6 +9,7 @@ import asyncio
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final
 
 from threefold.kernel.progress import Progress
@@ -32,6 +33,7 @@ class Replay:
     """``highest_limits``: those that the replay needs. ``last_limits``: the primary's at the target, or lower."""
 
     destination: Destination
+    tablespaces: Mapping[int, Path]  # those that exist at the target
     stop: StopPoint
     highest_limits: Mapping[str, str]
     last_limits: Mapping[str, str]
@@ -50,9 +52,10 @@ async def prepare_replay(
     destination = await asyncio.to_thread(destination.only({each.oid for each in spaces}).extended, created)
     for note in stop.notes:
         progress.note(note)
-    dropped = wal_scan.dropped_tablespaces(replayed)
+    dropped = wal_scan.dropped_tablespaces([each for each in replayed if each not in stop.skipped])
+    remaining = {oid: folder for oid, folder in destination.tablespaces.items() if oid not in dropped}
     for space in spaces:
-        if space.oid not in dropped and (folder := destination.tablespaces.get(space.oid)):
+        if folder := remaining.get(space.oid):
             progress.note(
                 f"tablespace {space.oid} was in {shown_path(space.location)}, and is in {shown_path(str(folder))}"
             )
@@ -60,7 +63,7 @@ async def prepare_replay(
     certain = stop.quiet_from if isinstance(plan.target, Time) else stop.end
     highest, last = wal_scan.limits(limits_of(destination.withheld_control.read_bytes()), replayed, certain)
     await asyncio.to_thread(_release_locked, destination, plan, stop, highest)
-    return Replay(destination, stop, highest, last)
+    return Replay(destination, remaining, stop, highest, last)
 
 
 def _release_locked(destination: Destination, plan: Plan, stop: StopPoint, limits: Mapping[str, str]) -> None:

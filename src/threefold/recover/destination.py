@@ -28,12 +28,14 @@ import psutil
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.postgres.binaries import Account
 from threefold.postgres.server import chown_tree
+from threefold.recover.overrides import PROMOTED, REPLAYING
 from threefold.vault.manifest import Manifest, Tablespace
 
 MARKER: Final = "threefold-recovery.json"
 # tablespace_map is in every backup, but its links lead to the old machine; the recovery creates its own. standby.signal
-# is in the backup of a standby: it overrides recovery.signal, and the server would never be promoted.
-_NOT_RESTORED: Final = frozenset({"tablespace_map", "standby.signal", MARKER})
+# is in the backup of a standby: it overrides recovery.signal, and the server would never be promoted. The last
+# two remain from a recovery that Patroni has started, and would replace newer settings.
+_NOT_RESTORED: Final = frozenset({"tablespace_map", "standby.signal", MARKER, PROMOTED, REPLAYING})
 _CONTROL: Final = "global/pg_control"
 _MARGIN_BYTES: Final = 64 * 1024 * 1024
 
@@ -150,6 +152,8 @@ class Destination:
         with disk_errors(self.into):
             _make_folder(self.into)
             self.into.chmod(0o700)
+            if not rebuild:  # the caller's database needs its marker first
+                self.withhold()
             self._drop_unused(_claimed(self._record()) - set(self.roots()))
             self._create(record)
             self.withhold()
@@ -187,14 +191,15 @@ class Destination:
             if root not in claimed and found is not None:
                 hint = "name a new folder inside it" if found == "lost+found" else "name a new or an empty folder"
                 oid = next((oid for oid, folder in self.tablespaces.items() if folder == root), None)
-                hint += f" with --tablespace {oid}=DIR" if oid else ""
+                hint += f" (recover --tablespace {oid}=DIR)" if oid else ""
                 raise Refused(
                     f"{root} is not empty, it contains {shown_path(found)}", hint=f"{hint}; it was not changed"
                 )
             inside = next((other for other in self.roots() if other != root and root.is_relative_to(other)), None)
             if root not in claimed and (inside or self.roots().count(root) > 1):
                 raise BadInput(
-                    f"{root} is named for two parts of the database", hint="give each tablespace its own folder"
+                    f"{root} is named for two parts of the database",
+                    hint="give each tablespace and the WAL a folder of its own, outside the data folder",
                 )
             existing = existing_parent(root)
             if not os.access(existing, os.W_OK | os.X_OK):

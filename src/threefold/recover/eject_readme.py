@@ -20,6 +20,13 @@ from threefold.vault.revisions import original
 SETTINGS: Final = "settings"
 TABLESPACES: Final = "tablespaces"
 _SPECIAL: Final = frozenset('"$`\\')
+_COPY_TABLESPACES: Final = f"""\
+( for link in "$PGDATA"/pg_tblspc/*; do
+    oid=${{link##*/}}
+    [ ! -L "$link" ] || {{ mkdir -m 700 "$PGDATA-$oid" && cp -a "$BASE-{TABLESPACES}/$oid/." "$PGDATA-$oid" &&
+      ln -sfn "$(realpath "$PGDATA-$oid")" "$link"; }} || exit
+  done ) &&
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,11 +71,12 @@ def commands(written: EjectedData) -> str:
     data_dir = "recovered" if _SPECIAL.intersection(str(written.to)) else '"$PWD/recovered"'
     return f"""\
 cd {_quoted(written.to)}
+BASE={base}
 PGDATA={data_dir}
 PATH={":".join(program_folders)}:$PATH
 mkdir -m 700 "$PGDATA" && touch "$PGDATA/recovery.conf" &&
-cp -a {base}/. "$PGDATA" &&
-cp -a {sibling_folder(base, SETTINGS)}/. "$PGDATA" &&
+cp -a "$BASE/." "$PGDATA" &&
+cp -a "$BASE-{SETTINGS}/." "$PGDATA" &&
 {_tablespace_commands(written)}touch "$PGDATA/recovery.signal" &&
 cat >> "$PGDATA/postgresql.auto.conf" <<'END' &&
 {restore_command(written.to / "wal")}
@@ -86,17 +94,15 @@ pg_ctl start -w -t 3600 -D "$PGDATA" -l "$PGDATA.log"
 
 
 def _tablespace_commands(written: EjectedData) -> str:
-    """Give each tablespace a new folder. Those in place are folders in the base backup."""
+    """Give each tablespace a new folder: those that any of the base backups links to, and those of the WAL."""
+    text = _COPY_TABLESPACES if any(each.tablespaces for each in written.snapshots) else ""
     newest = _newest(written.snapshots)
-    copies = sibling_folder(Path("base") / original(newest.id), TABLESPACES)
-    filled = [each.oid for each in newest.tablespaces if Path(each.location).is_absolute()]
-    created = [each.oid for each in created_tablespaces(between(written.found, newest.start, written.wal_end))]
-    return "".join(
-        f'mkdir -m 700 "$PGDATA-{oid}" &&\n'
-        + (f'cp -a {copies}/{oid}/. "$PGDATA-{oid}" &&\n' if oid in filled else "")
-        + f'ln -sfn "$(realpath "$PGDATA-{oid}")" "$PGDATA/pg_tblspc/{oid}" &&\n'
-        for oid in dict.fromkeys([*filled, *created])
-    )
+    created = created_tablespaces(between(written.found, newest.start, written.wal_end))
+    for oid in dict.fromkeys(
+        each.oid for each in created if each.oid not in {space.oid for space in newest.tablespaces}
+    ):
+        text += f'mkdir -m 700 "$PGDATA-{oid}" && ln -s "$(realpath "$PGDATA-{oid}")" "$PGDATA/pg_tblspc/{oid}" &&\n'
+    return text
 
 
 def _earlier_targets(found: Sequence[WholeRecord]) -> str:
@@ -152,7 +158,7 @@ an incomplete copy cannot start.
 Before you run the commands, you can change:
 - the folder of the database: `PGDATA`;
 - the recovery target: add `recovery_target_time = '2026-11-24 12:00:00+00'` (or `recovery_target_lsn`) above `END`, and
-  use the newest base backup that was taken before it;
+  set `BASE` to the newest base backup that was taken before it;
 - the path of this folder, if you have moved it: in the first line and in `restore_command`;
 - subscriptions, which must not start while the old server runs: add `max_logical_replication_workers = 0`.
 {_earlier_targets(written.found)}

@@ -7,6 +7,8 @@ epoch, which fences the old primary's log.
 from __future__ import annotations
 
 import asyncio
+import os
+import shlex
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -142,7 +144,7 @@ async def recover(
     finally:
         connections.end()
 
-    destination, stop, owner = replay.destination, replay.stop, account(start.run_as if start else None)
+    destination, stop, owner = replay.destination, replay.stop, account(start.run_as) if start else _later_user()
     server = _server(start, binaries, destination, clock) if start and binaries else None
     files = work.server_files(plan, replay, start.chosen if start else {})
     try:
@@ -183,9 +185,15 @@ async def recover(
         slots=work.record.slots if work.record else (),
         server=server,
         plan=plan,
-        owner=owner.name,
-        tablespaces=destination.tablespaces,
+        owner=owner.name if owner else "root",
+        tablespaces=replay.tablespaces,
     )
+
+
+def _later_user() -> Account | None:
+    """The user that will start the server. None: for root, where the choice would be ``nobody``, which others share."""
+    user = account()
+    return None if os.geteuid() == 0 and user.name == "nobody" else user
 
 
 def _installed(find_binaries: Callable[[int], Binaries] | None, plan: Plan) -> Binaries | None:
@@ -197,15 +205,20 @@ def _installed(find_binaries: Callable[[int], Binaries] | None, plan: Plan) -> B
 
 
 async def _leave_to_user(
-    work: _Work, destination: Destination, files: ServerFiles, binaries: Binaries | None, owner: Account
+    work: _Work, destination: Destination, files: ServerFiles, binaries: Binaries | None, owner: Account | None
 ) -> None:
     with disk_errors(destination.into):
         if binaries:
             await files.write_for_user(Server(binaries, destination.into, 0), work.record)
         else:
             files.write(work.record)
-        await asyncio.to_thread(destination.hand_over, owner)
+        if owner:
+            await asyncio.to_thread(destination.hand_over, owner)
         unlock(destination)
+    if owner is None:
+        folders = shlex.join(map(str, destination.roots()))
+        work.progress_log.note(f"this machine has no user postgres yet; before the start: chown -R postgres: {folders}")
+        return
     for closed in dict.fromkeys(filter(None, (inaccessible_parent(owner, root) for root in destination.roots()))):
         work.progress_log.note(f"the user {owner.name} has no access to {closed}; before the start: chmod o+x {closed}")
 

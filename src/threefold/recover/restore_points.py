@@ -16,8 +16,8 @@ from threefold.kernel.time_text import iso
 from threefold.postgres.timed_records import timed
 from threefold.recover.after_upgrade import last_state_command
 from threefold.recover.log import OpenLog
-from threefold.recover.plan import usable_snapshots
-from threefold.recover.targets import RestorePoint
+from threefold.recover.plan import choose, usable_snapshots
+from threefold.recover.targets import Position, RestorePoint
 from threefold.recover.wal_files import scan_log
 from threefold.recover.wal_scan import RESTORE_POINT
 from threefold.vault.manifest import Summary
@@ -25,7 +25,7 @@ from threefold.vault.manifest import Summary
 
 @dataclass(frozen=True, slots=True)
 class FoundPoint:
-    """A restore point, and the newest snapshot before it."""
+    """A restore point, and the snapshot to start from."""
 
     at: datetime
     end: Lsn
@@ -73,7 +73,7 @@ async def _points(
     records = await scan_log(log, usable[0], log.extent.end, progress, "searching the log for the restore point")
     points = (timed(each) for each in records if each.type == RESTORE_POINT)
     return [
-        FoundPoint(point.at, min(point.end, log.extent.end), [each for each in usable if each.stop <= point.end][-1])
+        FoundPoint(point.at, end, choose(usable, log.extent, Position(end)).snapshot)
         for point in points
-        if point and point.name == target.name.encode() and point.end >= usable[0].stop
+        if point and point.name == target.name.encode() and (end := min(point.end, log.extent.end)) >= usable[0].stop
     ]
