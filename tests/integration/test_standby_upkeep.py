@@ -11,6 +11,7 @@ from pathlib import Path
 
 import psutil
 import pytest
+from tests import warm_standby
 from tests.pg import BOTH_AT_NIGHT
 from tests.protect_process import Site, site, until
 from tests.two_sites import AWAY, two_sites
@@ -20,7 +21,7 @@ from threefold.failover.switching.standby_manager import StandbyManager
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.report import discard_event
-from threefold.recover import standby_copy, standby_server
+from threefold.recover import server_files, standby_copy, standby_server
 from threefold.recover.standby import Standby
 from threefold.recover.standby_tablespaces import links
 
@@ -137,6 +138,26 @@ async def test_stopped_replay_is_repaired(monkeypatch: pytest.MonkeyPatch) -> No
         kept.streams = False
         await kept.follows()
         assert await query_standby(standby, "SELECT count(*) FROM t") == [(2,)]
+
+
+async def test_a_reload_on_the_primary_neither_restarts_a_smaller_standby_nor_locks_its_agent_out(monkeypatch) -> None:
+    monkeypatch.delitem(warm_standby.QUICK, "shared_buffers")
+    monkeypatch.setattr(server_files, "memory_bytes", lambda: 20 * 2**20)
+    async with site(18) as env, running_standby(env) as standby:
+        await env.protect()
+        await env.done("snapshot")
+        await Kept(env, standby).follows()
+        pid, conf = standby.server.pid, standby.data_dir / "postgresql.auto.conf"
+        await env.primary.set(default_transaction_isolation="serializable")
+
+        async def adopted() -> bool:
+            await standby.tidy(await standby.newer_settings())
+            return "serializable" in conf.read_text()
+
+        await until(adopted, "the new setting", 30)
+        await env.primary.sql("CREATE TABLE t AS SELECT 1 x")
+        await Kept(env, standby).follows()
+        assert standby.server.pid == pid
 
 
 async def test_unfinished_standby_cannot_start(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -36,6 +36,7 @@ from threefold.recover.log import LogOpener, OpenLog, open_fenced_log, open_log_
 from threefold.recover.recorded_settings import record_after
 from threefold.recover.rejoin import why_rebuild_needed
 from threefold.recover.server_files import adapt_standby_files, carry_over
+from threefold.recover.settings_files import effective
 from threefold.recover.standby_copy import CopyDeps, Prepared, make_copy, newest_record
 from threefold.recover.standby_differences import (
     SOCKETS,
@@ -45,7 +46,7 @@ from threefold.recover.standby_differences import (
     own_settings,
     primary_settings,
 )
-from threefold.recover.standby_folder import allow_login, update_marker
+from threefold.recover.standby_folder import allow_login, noting_reductions, reduce_again, update_marker
 from threefold.recover.standby_replay import STALL_S
 from threefold.recover.standby_server import POLL_S, StandbyServer
 from threefold.recover.standby_settings import (
@@ -168,7 +169,7 @@ class Standby(StandbyServer):
 
     async def _adapt(self) -> None:
         with disk_errors(self.data_dir):
-            with keeping_notes(self.data_dir, self._progress) as notes:
+            with keeping_notes(self.data_dir, self._progress) as notes, noting_reductions(self.data_dir):
                 await adapt_standby_files(self.data_dir, self.server, notes, self._settings)
             allow_login(self.data_dir, self._login)
             update_marker(self.data_dir, adapted=True)
@@ -219,6 +220,7 @@ class Standby(StandbyServer):
                 trouble = error
         if restart:
             self._progress.note("restarting the standby with the primary's new settings")
+            update_marker(self.data_dir, adapted=False)
             await self.stop()
             await self._adapt()
             await self._run()
@@ -228,13 +230,15 @@ class Standby(StandbyServer):
 
     async def _carry_over(self, record: ServerRecord) -> set[str]:
         """Returns the names of the settings that have changed."""
-        before = primary_settings(self.data_dir)
+        before, in_force = primary_settings(self.data_dir), effective(self.data_dir)
         with disk_errors(self.data_dir):
             try:
                 with keeping_notes(self.data_dir, self._progress) as notes:
-                    changed = await carry_over(self.data_dir, self.server, notes, record, self._settings)
+                    await carry_over(self.data_dir, self.server, notes, record, self._settings)
             finally:
                 allow_login(self.data_dir, self._login)
+            reduce_again(self.data_dir)
+            changed = {name for name, _ in in_force.items() ^ effective(self.data_dir).items()}
             update_marker(self.data_dir, settings=record.document, recorded=True)
             if own_paths_changed(self.data_dir, before):
                 changed.add(SOCKETS)  # they are chosen at a start

@@ -3,16 +3,22 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.server import Server
 from threefold.postgres.wal import segment_name, segment_no
+from threefold.recover import overrides
+from threefold.recover.configure import AUTO_CONF
 from threefold.recover.destination import MARKER, read_marker, write_durably
+from threefold.recover.settings_files import effective
 from threefold.recover.upstream import hba_lines
 
 _REDO_AT: Final = 40  # checkPointCopy.redo, catalog/pg_control.h
+_MEMORY: Final = ("shared_buffers", "huge_pages")
 _OWN_RULES: Final = "# By threefold standby, for its own role from this machine:\n"
 
 
@@ -31,6 +37,24 @@ def has_own_rules(data_dir: Path) -> bool:
 def update_marker(data_dir: Path, **changed: object) -> None:
     record = {**(read_marker(data_dir) or {}), "standby": True, "finished": True, **changed}
     write_durably(data_dir / MARKER, f"{json.dumps(record, indent=1)}\n")
+
+
+@contextmanager
+def noting_reductions(data_dir: Path) -> Iterator[None]:
+    """Keep in the marker which memory settings the block reduces to fit this machine."""
+    before = effective(data_dir)
+    yield
+    after, known = effective(data_dir), (read_marker(data_dir) or {}).get("reduced", {})
+    changed = {name: [before.get(name), after.get(name)] for name in _MEMORY if before.get(name) != after.get(name)}
+    update_marker(data_dir, reduced=known | changed)
+
+
+def reduce_again(data_dir: Path) -> None:
+    """Repeat the reductions of values that the primary still has. A running server cannot compute them."""
+    settings, path = effective(data_dir), data_dir / AUTO_CONF
+    reduced = (read_marker(data_dir) or {}).get("reduced", {})
+    if again := {name: own for name, (primary, own) in reduced.items() if settings.get(name) == primary}:
+        write_durably(path, overrides.appended(path.read_text(errors="surrogateescape"), again))
 
 
 def missing_wal(data_dir: Path, segment_size: int) -> Lsn | None:

@@ -37,6 +37,8 @@ _NOT_FOR_OWN_CONNECTION = (
     "sslrootcert",
     "sslnegotiation",
 )
+# The standby has the primary's settings. A hot standby refuses every serializable query.
+_OWN_OPTIONS = r"-c default_transaction_isolation=read\ committed -c statement_timeout=0 -c idle_session_timeout=0"
 
 
 def application_name(site: str) -> str:
@@ -65,6 +67,7 @@ def own_conninfo(login: str, *, host: str, port: int, socket_dir: Path | None) -
         str(socket_dir) if not host and socket_dir else "127.0.0.1" if not host or host in _WILDCARD_ADDRESSES else host
     )
     own = {"host": address, "port": str(port), "sslmode": "prefer", "application_name": "threefold standby"}
+    own["options"] = f"{given.get('options', '')} {_OWN_OPTIONS}".lstrip()
     return make_conninfo(**{**given, **own, "connect_timeout": "5"})
 
 
