@@ -24,6 +24,7 @@ OWN_KEY = {"ssl_key_file": "/etc/shop/server.key"}
     ("text", "rules"),
     [
         ("local all all peer\nhostssl all all \\\n all md5 # host\nhostnossl all all all reject", ONLY_TLS),
+        ("host all all ::1/128 md5\nhost replication r 10.0.0.1/32 md5\nhostssl all all 0.0.0.0/0 md5", ONLY_TLS),
         ("hostssl all all all md5\nhost shop shop 10.0.0.0/8 md5", AccessRules()),
         ("hostssl all all all md5\ninclude pg_ident.conf", AccessRules()),
         ("hostssl all @/etc/hostname all md5", AccessRules(known=False)),
@@ -86,3 +87,21 @@ def test_the_report_names_a_command_without_its_credentials() -> None:
         "API_KEY=[hidden] ./check --password [hidden] --url https://[hidden]@shop/test?token=[hidden]&page=1 "
         "-H 'Bearer [hidden]'"
     )
+
+
+@pytest.mark.parametrize(
+    "part",
+    [
+        "-u admin:S3CRET",
+        "-H 'X-Api-Key: S3CRET'",
+        '-H "Authorization: Basic S3CRET"',
+        "--api-key S3CRET",
+        "SECRET_KEY_BASE=S3CRET",
+        "postgres://u:a/S3CRET@h/db",
+    ],
+)
+def test_other_ways_to_pass_a_secret_are_hidden(part: str) -> None:
+    shown = without_credentials(f"check {part} --page 1")
+    assert "S3CRET" not in shown
+    assert shown.startswith("check ")
+    assert shown.endswith(" --page 1")

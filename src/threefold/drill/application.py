@@ -30,8 +30,11 @@ _WITHOUT_COPY_S: Final = 5.0
 _RECONNECT_S: Final = 30.0  # for a pool that has just failed to connect
 _RETRY_S: Final = 1.0
 _CAUSE_LINES: Final = 20
+_SENSITIVE_NAME: Final = r"[\w-]*(?:pass|pwd|secret|token|key|sig|auth|cookie|credential)[\w-]*"
 _CREDENTIALS: Final = re.compile(
-    r"""(://)[^/@\s]+(?=@)|((?:pass(?:word|wd|phrase)?|pwd|secret|token|key|sig)=|--(?:password|token|secret)\s+|Bearer\s+)"""
+    r"""(://)(?:[^/@\s:]*:[^\s'"]*|[^/@\s]+)(?=@)"""  # in a URL
+    rf"""|(['"]{_SENSITIVE_NAME}:\s*)[^'"]+"""  # a header
+    rf"""|((?<![\w-])(?:{_SENSITIVE_NAME}=|--{_SENSITIVE_NAME}\s+(?!-)|(?:-u|--user)[\s=]*(?=\S+:)|Bearer\s+))"""
     r"""(?:'[^']*'|"[^"]*"|[^\s&;'"]+)""",
     re.IGNORECASE,
 )
@@ -73,7 +76,7 @@ class ApplicationCheck:
 
 def without_credentials(text: str) -> str:
     """A command or a URL for the report, which an auditor reads."""
-    return _CREDENTIALS.sub(lambda found: f"{found[1] or found[2]}[hidden]", text)
+    return _CREDENTIALS.sub(lambda found: f"{found[1] or found[2] or found[3]}[hidden]", text)
 
 
 def with_application(found: Isolation, wanted: ApplicationCheck, sandbox: Sandbox) -> Isolation:

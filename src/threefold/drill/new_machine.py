@@ -28,6 +28,7 @@ _TLS_FILES: Final = (*_CERTIFICATE, "ssl_ca_file", "ssl_crl_file", "ssl_crl_dir"
 _SEARCH_PATHS: Final = ("dynamic_library_path", "extension_control_path")
 _ON_EVERY_DEBIAN: Final = "ssl-cert-snakeoil"  # the package ssl-cert creates it on each machine
 _UNKNOWN_RULES: Final = "rules are unknown"  # in the heading that recover/access_rules.py writes
+_THIS_MACHINE: Final = {"127.0.0.1", "127.0.0.1/32", "127.0.0.0/8", "::1", "::1/128", "localhost", "samehost"}
 _SETTINGS: Final = "SELECT name, setting FROM pg_settings"
 _CONFIGURATION: Final = """\
 SELECT sourcefile FROM pg_file_settings
@@ -40,7 +41,7 @@ SELECT unnest(ARRAY[datcollate, datctype]) FROM pg_database EXCEPT VALUES ('C'),
 
 @dataclass(frozen=True, slots=True)
 class AccessRules:
-    """``known``: they are the primary's. ``need_tls``: each rule that admits a client over the network requires TLS."""
+    """``known``: they are the primary's. ``need_tls``: each rule that admits another machine's client requires TLS."""
 
     known: bool = True
     need_tls: bool = False
@@ -50,8 +51,13 @@ class AccessRules:
         """Call it before the drill replaces pg_hba.conf."""
         text = (data / "pg_hba.conf").read_text(errors="replace")
         rules = (line.partition("#")[0].split() for line in text.replace("\\\n", "").splitlines())
-        kinds = {rule[0] for rule in rules if rule and rule[0] != "local" and "reject" not in rule}
+        kinds = {rule[0] for rule in rules if rule and _admits_other_machines(rule)}
         return cls(_UNKNOWN_RULES not in text.partition("\n")[0], kinds == {"hostssl"})
+
+
+def _admits_other_machines(rule: Sequence[str]) -> bool:
+    own = len(rule) > 3 and (rule[1] == "replication" or rule[3].strip('"') in _THIS_MACHINE)
+    return rule[0] != "local" and "reject" not in rule and not own
 
 
 @dataclass(frozen=True, slots=True)
