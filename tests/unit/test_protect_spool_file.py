@@ -69,6 +69,17 @@ def test_damaged_data_is_not_read(tmp_path: Path) -> None:
     assert found.end == 1040
 
 
+def test_damage_before_later_frames_matters_only_until_the_spool_is_drained(tmp_path: Path) -> None:
+    spool = _spool(tmp_path)
+    spool.append(spool.end, b"later")
+    with spool.path.open("r+b") as file:
+        file.seek(spool.path.read_bytes().index(b"\n") + 20)
+        file.write(b"\xff")
+    with pytest.raises(Damaged, match="confirmed changes after it"):
+        SpoolFile.found(spool.path)
+    assert SpoolFile.found(spool.path, drained=True).declaration == _DECLARED
+
+
 def test_a_missing_spool_is_none_and_another_file_is_damage(tmp_path: Path) -> None:
     assert SpoolFile.found(tmp_path / "none") is None
     (tmp_path / "other").write_text("something else\n")

@@ -71,8 +71,11 @@ class SpoolFile:
         return cls(path, log, declaration, declaration.start, len(head))
 
     @classmethod
-    def found(cls, path: Path) -> SpoolFile | None:
-        """Open the spool that an earlier process left, if there is one. Raises Damaged."""
+    def found(cls, path: Path, *, drained: bool = False) -> SpoolFile | None:
+        """Open the spool that an earlier process left, if there is one. Raises Damaged.
+
+        ``drained``: the log has all of its changes, so a damaged frame only ends it.
+        """
         if not path.exists():
             return None
         with path.open("rb") as file:
@@ -86,7 +89,7 @@ class SpoolFile:
                 raise Damaged(f"{path} is not a spool file") from error
             while (frame := _frame_at(file, size)) and frame[0] == end:
                 end, size = Lsn(end + frame[1]), size + _FRAME.size + frame[1]
-            if (frame and frame[1]) or _has_later_frame(file, size, end):
+            if not drained and ((frame and frame[1]) or _has_later_frame(file, size, end)):
                 raise Damaged(
                     f"{path} is damaged at {end}, and has confirmed changes after it",
                     hint="move the file away, and keep it: `threefold protect` then takes the WAL that the primary "

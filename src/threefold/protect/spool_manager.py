@@ -79,7 +79,7 @@ class SpoolManager:
         self._declared: set[str] = set()
         self._drained: dict[Path, Declaration] = {}  # drained, but no store has the closing record yet
         for path in place.path.parent.glob(f"{place.path.name}.*{degraded.DRAINED}"):
-            if (left := SpoolFile.found(path)) is not None:
+            if (left := SpoolFile.found(path, drained=True)) is not None:
                 left.close()
                 self._drained[path] = replace(left.declaration, end=left.end)
         self._full = False
