@@ -6,7 +6,7 @@ import pytest
 
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.protect.fill import fill
+from threefold.protect.fill import fill, fill_joined
 from threefold.quorum import object_keys
 from threefold.quorum.builder import SettledWal
 from threefold.quorum.check import entry_filter
@@ -62,6 +62,15 @@ async def test_a_pass_does_not_follow_the_entries_that_are_written_meanwhile() -
 
     done = await fill(Target("S3"), sources, _KEYRING, _CODEC, lambda *_: True)
     assert (done.complete, done.objects) == (True, 1)
+
+
+async def test_a_new_store_is_complete_only_with_an_entry_that_the_old_one_alone_has_intact() -> None:
+    sources, joined = [_store(name, _entry(1, 1)) for name in ("S1", "S2")], MemoryStore("S4")
+    for source in sources:
+        source.objects[object_keys.slot_key(1, 1)] = _entry(1, 1).body[:-1] + b"?"
+    for left, complete in ((None, False), (_store("S3", _entry(1, 1)), True)):
+        done = await fill_joined(joined, sources, left, _KEYRING, _CODEC, lambda *_: True)
+        assert (done.complete, bool(done.damaged), bool(joined.objects)) == (complete, not complete, complete)
 
 
 async def test_only_the_newest_entries_that_both_sources_hold_are_deferred() -> None:

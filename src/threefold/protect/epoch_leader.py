@@ -21,7 +21,7 @@ from threefold.protect.active_site import ActiveSite
 from threefold.protect.beacon import LeaderStatus, StoreLine
 from threefold.protect.candidacy import Leadership
 from threefold.protect.deployment import Deployment
-from threefold.protect.fill import fill
+from threefold.protect.fill import fill_voter
 from threefold.protect.log_init import Log, admit
 from threefold.protect.part_snapshot import PartSnapshot
 from threefold.protect.primary_watch import PrimaryWatch
@@ -406,7 +406,7 @@ class Leader:
         self._filling = name
         try:
             codec = leadership.scope.codec.fork()
-            done = await fill(self._deps.stores[name], sources, self._deps.keyring, codec, counts)
+            done = await fill_voter(self._deps, name, sources, codec, counts, joined=name in self._joined)
         finally:
             self._filling = ""
         if done.objects:

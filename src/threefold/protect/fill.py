@@ -11,11 +11,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from threefold.kernel import sealed_document
 from threefold.kernel.errors import Damaged
 from threefold.kernel.keys import Keyring
+from threefold.protect.deployment import Deployment
 from threefold.protect.fill_documents import DocumentRule
 from threefold.quorum import object_keys
 from threefold.quorum.check import EntryFilter, check_log_object, fits_slot
@@ -99,6 +100,41 @@ async def fill(
             if pass_.target_fails:
                 return FillResult(pass_.objects, pass_.bytes, complete=False)
     return FillResult(pass_.objects, pass_.bytes, pass_.complete, tuple(sorted(pass_.damaged)))
+
+
+async def fill_voter(
+    deps: Deployment, name: str, sources: Sequence[ObjectStore], codec: Codec, counts: EntryFilter, *, joined: bool
+) -> FillResult:
+    """`fill` by the leader. ``joined``: the store has replaced another one, and was not complete since."""
+    if not joined or deps.named is None:
+        return await fill(deps.stores[name], sources, deps.keyring, codec, counts)
+    left = deps.all_stores.get(deps.named.leaving)
+    done = await fill_joined(deps.stores[name], sources, left, deps.keyring, codec, counts)
+    if done.damaged:
+        deps.report("no store has an intact copy for the new store", level="error", store=name, key=done.damaged[0])
+    return done
+
+
+async def fill_joined(
+    target: ObjectStore,
+    sources: Sequence[ObjectStore],
+    left: ObjectStore | None,
+    keyring: Keyring,
+    codec: Codec,
+    counts: EntryFilter,
+) -> FillResult:
+    """`fill` for a store that has replaced the store ``left``, which may have the only intact copy of an entry.
+
+    The result is not complete while the target lacks a damaged entry, so that the user keeps the store that left.
+    """
+    done = await fill(target, sources, keyring, codec, counts)
+    damaged = {key for key in done.damaged if key.startswith(f"{object_keys.LOG}/")}
+    if damaged and left is not None:
+        pass_ = _Pass(
+            target, keyring, codec, counts, lambda _: None, lambda key: _ALL_DOCUMENTS.copy_of(key, [], keyring)
+        )
+        damaged -= await pass_.copy(left, sorted(damaged), object_keys.LOG)
+    return replace(done, complete=done.complete and not damaged, damaged=tuple(sorted(damaged)))
 
 
 async def _list_sizes(store: ObjectStore, prefix: str) -> dict[str, int] | None:
