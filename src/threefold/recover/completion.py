@@ -48,7 +48,9 @@ async def prepare_replay(
     await asyncio.to_thread(cut, pg_wal, plan, stop)
     replayed = wal_scan.between(found, plan.snapshot.start, stop.end)
     created = wal_scan.created_tablespaces(replayed)
-    spaces = dict.fromkeys((*plan.snapshot.tablespaces, *created))
+    # A standby keeps the link of a dropped tablespace, so its snapshot can have one without files.
+    empty = {oid for oid, folder in destination.tablespaces.items() if not any(folder.iterdir())}
+    spaces = dict.fromkeys((*(each for each in plan.snapshot.tablespaces if each.oid not in empty), *created))
     destination = await asyncio.to_thread(destination.only({each.oid for each in spaces}).extended, created)
     for note in stop.notes:
         progress.note(note)
