@@ -5,8 +5,10 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Mapping
+from dataclasses import replace
 from datetime import datetime
 from functools import partial
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -22,9 +24,11 @@ from tests.recovery import (
     three_stores,
 )
 
+from threefold.kernel.progress import NoProgress
 from threefold.protect.server_record import observe_configuration
 from threefold.protect.settings_recorder import SettingsRecorder
 from threefold.quorum.documents import StoredDocuments
+from threefold.recover.access_rules import write_access_rules
 from threefold.recover.targets import Latest, RestorePoint, Time
 from threefold.stores.store import ObjectStore
 from threefold.vault.chunk_store import Vault
@@ -135,3 +139,28 @@ async def test_linked_files_are_recovered_from_the_record(major: int) -> None:
             assert await sql(SHOWN) == shown == [("7MB", "8s", "south")]
             assert (await sql(RULES))[:-2] == rules
             assert await sql(MAPS) == maps
+
+
+@pytest.mark.postgres15
+@pytest.mark.long
+async def test_options_of_rules_and_of_the_dsn_are_told_apart(tmp_path: Path) -> None:
+    """PostgreSQL 15 of Debian has LDAP and Kerberos. It only parses these rules."""
+    url = 'host all all 10.0.0.0/8 ldap ldapurl="ldaps://ldap.invalid/{}?uid?sub"\n'
+    same = url.format("dc=a") + "host all all 10.0.0.0/8 ldap ldapserver=ldap.invalid ldaptls=1 ldapprefix=cn=\n"
+    before = same + url.format("dc=b") + "host all all 10.9.0.0/16 gss include_realm=0\nhost all all 10.8.0.0/16 gss\n"
+    after = (
+        same
+        + url.format("ou=dba,dc=b")
+        + "host all all 10.9.0.0/16 gss\nhost all all 10.8.0.0/16 gss include_realm=0\n"
+    )
+    async with cluster(15) as primary:
+        hba = primary.server.data_dir / "pg_hba.conf"
+        (tmp_path / hba.name).write_text(before)
+        hba.write_text(after)
+        rules = await primary.sql(RULES)
+        record = (await observe_configuration(primary.dsn(options="-c statement_timeout=5s"))).record
+        assert record.value("statement_timeout") is None
+        write_access_rules(tmp_path, NoProgress(), replace(record, replaces_files=True), tmp_path)
+        hba.write_text((tmp_path / hba.name).read_text())
+        assert same in hba.read_text()
+        assert await primary.sql(RULES) == rules

@@ -28,16 +28,32 @@ def written(into: Path, text: str, record: ServerRecord) -> tuple[str, str]:
 
 
 def test_an_unchanged_file_keeps_its_comments(tmp_path: Path) -> None:
-    text = f'{own_rules("dr")}# office\nhost "all" all \\\n 10.0.0.0/8 md5 # "a\nhostssl all all all cert map=dn\n'
-    assert written(tmp_path, text, replace(RECORD, hba=(OFFICE, CERTIFICATE), replaces_files=True)) == (text, "")
+    text = f'{own_rules("dr")}# office\nhost all all \\\n 10.0.0.0/8 md5 # "a\nhostssl all all all cert map=dn\n'
+    assert written(tmp_path, text, replace(RECORD, hba=(OFFICE, CERTIFICATE), replaces_files=True))[0] == text
 
 
 def test_tightened_rules_replace_the_file_and_keep_options_that_the_view_omits(tmp_path: Path) -> None:
     kept = "hostssl all all all cert map=dn clientname=DN"
     record = replace(RECORD, hba=(CERTIFICATE, OFFICE), replaces_files=True)
     text, notes = written(tmp_path, f"{OPEN}{kept}\n", record)
-    assert (text.splitlines()[1:], notes) == ([kept, "host all all 10.0.0.0 255.0.0.0 md5"], "")
-    assert "check the rules of pg_hba.conf with the method cert" in written(tmp_path, OPEN, record)[1]
+    assert text.splitlines()[1:] == [kept, "host all all 10.0.0.0 255.0.0.0 md5"]
+    assert "check the rules of pg_hba.conf with the method cert" in notes
+
+
+def test_each_line_is_used_once_because_the_view_omits_quotes(tmp_path: Path) -> None:
+    lines = ['host "replication" all all reject', "host replication all all reject"]
+    reject = HbaRule("host", ("replication",), ("all",), "all", None, "reject")
+    text, notes = written(
+        tmp_path, "\n".join(lines), replace(RECORD, hba=(reject, reject, OFFICE), replaces_files=True)
+    )
+    assert text.splitlines()[1:3] == lines
+    assert "whether it is quoted" in notes
+
+
+def test_a_file_with_an_error_is_not_used(tmp_path: Path) -> None:
+    record = replace(RECORD, invalid=(HBA,))
+    assert "had an error" in written(tmp_path, "host nonsense\n", record)[1]
+    assert "nonsense" not in written(tmp_path, "host nonsense\n", replace(record, hba=(OFFICE,)))[0]
 
 
 def test_a_removed_option_is_not_kept(tmp_path: Path) -> None:

@@ -17,7 +17,7 @@ from threefold.quorum.parts import line_of
 from threefold.recover.recorded_settings import record_after, record_at
 from threefold.recover.targets import Latest, Position, RestorePoint, Target, Time
 from threefold.vault.chunk_store import Vault
-from threefold.vault.server_record import DOCUMENT_KIND, DocumentName, ServerRecord, Setting, to_document
+from threefold.vault.server_record import DOCUMENT_KIND, HBA, DocumentName, HbaRule, ServerRecord, Setting, to_document
 
 FORKED = History(2, (TimelineSwitch(1, Lsn(500)),))
 
@@ -88,6 +88,17 @@ async def test_a_snapshot_of_a_lagging_standby_gets_the_primarys_settings_of_the
     await world.store(1, 300, 10)
     assert await world.loaded_at(Latest()) == 10
     assert await world.loaded_at(Position(Lsn(200)), 200, 7) == 5
+
+
+async def test_the_loaded_rules_replace_those_of_a_snapshot_with_an_error() -> None:
+    world = World(replace(record(10), invalid=(HBA,)))
+    rules = (HbaRule("local", ["all"], ["all"], None, None, "peer"),)
+    name, body = DocumentName(1, Lsn(50), second(10)), to_document(replace(record(10), hba=rules))
+    await StoredDocuments(world.stores, KEYRING, CLOCK, DOCUMENT_KIND).put(str(name), body)
+    vault = Vault(world.stores, KEYRING, CLOCK)
+    found = await record_at(vault, world.manifest, world.notes, history=FORKED, target=Latest(), end=Lsn(900))
+    assert found is not None
+    assert (found.hba, found.invalid) == (rules, (HBA,))
 
 
 async def test_damaged_settings_do_not_stop_a_recovery() -> None:

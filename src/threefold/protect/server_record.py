@@ -15,6 +15,7 @@ from typing import Any, Final
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
+from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.replication import ReplicationLink
 from threefold.postgres.sql import SqlLink, read_only_session
 from threefold.vault.server_record import (
@@ -210,7 +211,9 @@ async def _settings(dsn: str, sql: SqlLink) -> tuple[Setting, ...]:
     hidden = {row["name"]: row["boot_val"] for row in rows if row["of_session"]}
     values = {row["name"]: row["value"] or "" for row in rows if not row["of_session"]}
     if hidden:
-        async with await ReplicationLink.connect(dsn, application_name=_APPLICATION) as link:
+        async with await ReplicationLink.connect(
+            checked_conninfo(dsn, options=""), application_name=_APPLICATION
+        ) as link:
             shown = {name: await link.show(name.lower()) for name in hidden}
         values |= {name: value for name, value in shown.items() if value != hidden[name]}
     files = {row["name"]: row["file"] for row in rows if not row["of_session"]}

@@ -19,7 +19,7 @@ from threefold.kernel.report import Report
 from threefold.protect.server_record import observe_configuration
 from threefold.quorum.documents import StoredDocuments
 from threefold.quorum.parts import timeline_of
-from threefold.vault.server_record import HBA, IDENT, DocumentName, ServerRecord, from_document, to_document
+from threefold.vault.server_record import DocumentName, ServerRecord, from_document, to_document
 
 _RETRY_S: Final = 2.0
 _WARN_AFTER: Final = 3  # failures in a row; a restart of the primary causes fewer
@@ -71,7 +71,7 @@ class SettingsRecorder:
             before_name, before = self._newest
             if before_name.loaded == name.loaded and _readable(record) <= _readable(before):
                 return
-            record = _with_rules_in_force(record, before)
+            record = record.with_rules_in_force(before)
             # After a crash, the primary's position can be lower than it was. The new name must still sort last.
             name = replace(name, lsn=max(name.lsn, Lsn(before_name.lsn + (before_name.loaded >= name.loaded))))
         await self.documents.put(str(name), to_document(record))
@@ -99,12 +99,3 @@ def _readable(record: ServerRecord) -> set[str]:
         "custom": record.known_dotted is None,
     }
     return {name for name, found in parts.items() if found}
-
-
-def _with_rules_in_force(record: ServerRecord, before: ServerRecord) -> ServerRecord:
-    """PostgreSQL keeps the earlier rules when it reloads a file with an error."""
-    return replace(
-        record,
-        hba=before.hba if HBA in record.invalid else record.hba,
-        ident=before.ident if IDENT in record.invalid else record.ident,
-    )

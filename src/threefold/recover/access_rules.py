@@ -14,6 +14,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import astuple, replace
 from pathlib import Path
 from typing import Final
+from urllib.parse import unquote
 
 from threefold.kernel.progress import Progress
 from threefold.recover.destination import write_durably
@@ -29,7 +30,7 @@ local replication all peer
 host all all all md5
 host replication all all md5
 """
-_LACKING: Final = "was a link or outside its data folder, or included such a file, and its rules are unknown"
+_LACKING: Final = "had an error, was a link or outside its data folder, or included such a file; its rules are unknown"
 _NO_HBA: Final = (
     f"the primary's pg_hba.conf {_LACKING}. The new one may admit more: every role from every address with its "
     "password, and locally by the system user's name (peer)"
@@ -40,10 +41,12 @@ _WORD: Final = r'(?:"[^"]*"|[^\s",#])+'
 _FIELD: Final = re.compile(rf"#.*|{_WORD}(?:,\s*{_WORD})*")
 _PLAIN_TOKEN: Final = re.compile(r"[A-Za-z0-9_.:/*$=+-]+")
 _INCLUDES: Final = ("include", "include_if_exists", "include_dir")
-# hbafuncs.c: options that the view always shows, and those that it shows although the line does not have them.
-_SHOWN: Final = ("map=", "clientcert=", "krb_realm=", "pamservice=")
-_IMPLIED: Final = ("include_realm=true", "ldapscope=")
-_FULLY_SHOWN_METHODS: Final = frozenset({"trust", "reject", "md5", "password", "scram-sha-256", "peer", "ident"})
+# hbafuncs.c: the options that the view shows in every version.
+_SHOWN: Final = re.compile(r"(map|clientcert|include_realm|krb_realm|pamservice|radius\w+|ldap(?!scheme|url)\w+)=")
+_KERBEROS: Final = ("gss", "sspi")
+_LDAP_SCOPES: Final = {"one": "1", "sub": "2"}
+_QUOTED_KEYWORD: Final = re.compile(r'"(all|replication|sameuser|samerole|samegroup|\+[^"]*)"')
+_FULLY_SHOWN_METHODS: Final = frozenset({"gss", "trust", "reject", "md5", "password", "scram-sha-256", "peer", "ident"})
 
 
 def write_access_rules(into: Path, progress: Progress, server: ServerRecord | None, restored: Path) -> list[str]:
@@ -60,7 +63,9 @@ def write_access_rules(into: Path, progress: Progress, server: ServerRecord | No
 
 def update_access_rules(into: Path, progress: Progress, server: ServerRecord) -> None:
     """Give a standby's files the rules that the record has. Where it has none, the file remains."""
-    here = replace(server, data_directory=str(into), paths={name: str(into / name) for name in (HBA, IDENT)})
+    here = replace(
+        server, data_directory=str(into), paths={name: str(into / name) for name in (HBA, IDENT)}, invalid=()
+    )
     if server.hba is not None:
         _write(into / HBA, _hba(into, progress, here) or "")
     if server.ident is not None:
@@ -79,16 +84,20 @@ def _hba(folder: Path, progress: Progress, server: ServerRecord) -> str | None:
     if server.hba is None:
         return None
     lines = list(_lines(text))
-    found = [next((line for line in lines if _matches(line, rule)), None) for rule in server.hba]
+    found = _matching_lines(lines, server.hba)
+    if doubtful := sorted({rule.auth_method for rule in server.hba if not _is_fully_shown(rule)}):
+        progress.note(
+            f"check the rules of pg_hba.conf with the method {', '.join(doubtful)}: PostgreSQL does not show all "
+            "options (clientname, parts of ldapurl), so they may admit other clients than before"
+        )
+    if any(_QUOTED_KEYWORD.search(field) for line in lines for field in _fields(line)[1:3]):
+        progress.note(
+            'check the rules of pg_hba.conf with a name such as "all" or "+staff": PostgreSQL does not show whether '
+            "it is quoted, so they may admit other clients than before"
+        )
     own = list(_lines(own_rules(server.role)))
     if usable and [line for line in found if line not in own] == [line for line in lines if line not in own]:
         return text
-    written = [rule for rule, line in zip(server.hba, found, strict=True) if line is None]
-    if doubtful := sorted({rule.auth_method for rule in written if not _is_fully_shown(rule)}):
-        progress.note(
-            f"check the rules of pg_hba.conf with the method {', '.join(doubtful)}: PostgreSQL does not show all "
-            "options (clientname, include_realm=0, parts of ldapurl), so they may admit other clients than before"
-        )
     rules = "".join(f"{line or _hba_line(rule)}\n" for rule, line in zip(server.hba, found, strict=True))
     if text or not server.role:
         return _WRITTEN + rules
@@ -114,6 +123,8 @@ def _restored(folder: Path, server: ServerRecord, name: str) -> tuple[str, bool]
     if location is None or not (folder / location).is_file():
         return "", False
     text = (folder / location).read_text(errors="surrogateescape")
+    if name in server.invalid:
+        return text, False
     moved = Path(location).parent != Path()  # relative paths would lead elsewhere
     if moved or (server.hba if name == HBA else server.ident) is not None:
         return text, not any(_references(text))  # the record also has the rules of links in an included folder
@@ -151,6 +162,15 @@ def _unquoted(word: str) -> str:
     return re.sub(r'"((?:[^"]|"")*)"', lambda found: found[1].replace('""', '"'), word)
 
 
+def _matching_lines(lines: Sequence[str], rules: Sequence[HbaRule]) -> list[str | None]:
+    """For each rule, the first line that matches it and no earlier rule."""
+    unused, found = list(lines), []
+    for rule in rules:
+        at = next((at for at, line in enumerate(unused) if _matches(line, rule)), None)
+        found.append(None if at is None else unused.pop(at))
+    return found
+
+
 def _matches(line: str, rule: HbaRule) -> bool:
     """Whether the view would show the line as ``rule``."""
     parsed = _parse(line)
@@ -158,13 +178,39 @@ def _matches(line: str, rule: HbaRule) -> bool:
         rule, database=tuple(rule.database), user_name=tuple(rule.user_name), options=None
     ):
         return False
-    given, shown = set(parsed.options or ()), set(rule.options or ())
-    if rule.auth_method == "cert":  # implies clientcert=verify-full
-        given, shown = ({each for each in options if not each.startswith("clientcert=")} for options in (given, shown))
-    implied = (*_IMPLIED, "ldap") if any(each.startswith("ldapurl=") for each in given) else _IMPLIED
-    return all(each.startswith(implied) for each in shown - given) and not any(
-        each.startswith(_SHOWN) for each in given - shown
-    )
+    given, shown = _as_shown(parsed), set(rule.options or ())
+    return shown <= given and not any(map(_SHOWN.match, given - shown))
+
+
+def _as_shown(rule: HbaRule) -> set[str]:
+    """The options of a line with their defaults, written as the view writes them."""
+    given = dict(each.partition("=")[::2] for each in rule.options or ())
+    if rule.auth_method == "cert":
+        given["clientcert"] = "verify-full"
+    if rule.auth_method in _KERBEROS:
+        given.setdefault("include_realm", "1")
+    if rule.auth_method == "ldap":
+        given = (_of_ldap_url(given["ldapurl"]) if "ldapurl" in given else {"ldapscope": "2"}) | given
+    for name in given.keys() & {"include_realm", "ldaptls"}:
+        given[name] = "true" if given[name] == "1" else ""
+    return {f"{name}={value}" for name, value in given.items() if value}
+
+
+def _of_ldap_url(url: str) -> dict[str, str]:
+    """The options in scheme://host:port/basedn?attribute?scope?filter."""
+    scheme, _, rest = url.partition("://")
+    address, _, rest = rest.partition("/")
+    host, _, port = address.partition(":")
+    base, attribute, scope, search = [*map(unquote, rest.split("?")), "", "", ""][:4]
+    return {
+        "ldapscheme": scheme,
+        "ldapserver": host,
+        "ldapport": port or ("636" if scheme == "ldaps" else "389"),
+        "ldapbasedn": base,
+        "ldapsearchattribute": attribute,
+        "ldapscope": _LDAP_SCOPES.get(scope, ""),
+        "ldapsearchfilter": search,
+    }
 
 
 def _parse(line: str) -> HbaRule | None:
@@ -194,7 +240,11 @@ def _is_fully_shown(rule: HbaRule) -> bool:
 
 def _hba_line(rule: HbaRule) -> str:
     address = [part for part in (rule.address, rule.netmask) if part and rule.type != "local"]
-    options = (_token(each) for each in rule.options or () if not each.startswith(_IMPLIED))
+    shown = rule.options or ()
+    flags = {"include_realm=true": "include_realm=1", "ldaptls=true": "ldaptls=1"}
+    options = [_token(flags.get(each, each)) for each in shown if not each.startswith("ldapscope=")]  # only in ldapurl
+    if rule.auth_method in _KERBEROS and "include_realm=true" not in shown:
+        options.append("include_realm=0")
     return " ".join([rule.type, _names(rule.database), _names(rule.user_name), *address, rule.auth_method, *options])
 
 

@@ -64,16 +64,25 @@ async def record_at(
         if name is None or not (too_late or is_newer(name, summary, own)):
             if (name is None or name.loaded != _loaded(own)) and not isinstance(target, Immediate):
                 progress.note(f"{unknown}: the DRaaS server has not recorded whether they changed later")
+            if own and own.invalid and name:  # the server ran with the rules that it had loaded earlier
+                own = own.with_rules_in_force(await _read(documents, name))
             return replace(own, document=str(name or "")) if own else None
         newer = await _read(documents, name)
     except ThreefoldError as error:
         progress.note(f"{unknown}: later changes cannot be read ({error.message})")
         return own
     if own is None:
-        return newer
+        return replace(newer, invalid=())
     if changed := sorted(_changed(own, newer)):
         progress.note(f"recovered as of {iso(name.loaded)}, unlike in the snapshot: {', '.join(changed)}")
-    return replace(newer, slots=own.slots, databases=own.databases, processor=own.processor, wal_linked=own.wal_linked)
+    return replace(
+        newer,
+        invalid=own.invalid,
+        slots=own.slots,
+        databases=own.databases,
+        processor=own.processor,
+        wal_linked=own.wal_linked,
+    )
 
 
 async def record_after(

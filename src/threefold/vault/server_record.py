@@ -144,6 +144,14 @@ class ServerRecord:
         outside = {HBA: self.hba is not None or self.hba_hidden, IDENT: self.ident is not None}
         return None if outside.get(name) and self.data_directory else name
 
+    def with_rules_in_force(self, before: ServerRecord) -> ServerRecord:
+        """PostgreSQL keeps the earlier rules while a file has an error."""
+        return replace(
+            self,
+            hba=before.hba if HBA in self.invalid else self.hba,
+            ident=before.ident if IDENT in self.invalid else self.ident,
+        )
+
     def covers(self, name: str) -> bool:
         """Whether the setting had its default value if the record lacks it. ``name`` is in lower case."""
         if not self.data_directory:  # the role lacks pg_read_all_settings
