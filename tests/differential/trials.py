@@ -81,7 +81,10 @@ class Trials:
         if own is not None:
             await require_state(server, mark.state, last_xid=self._last_xid, own=own)
         work = self._site.standby.data.parent if trial.way is Way.FAILOVER else server.data.parent
-        for link in [server.data / "pg_wal", *(server.data / "pg_tblspc").iterdir()]:
+        links = list((server.data / "pg_tblspc").iterdir())
+        if stale := {int(link.name) for link in links} - set(mark.tablespaces):
+            raise Wrong(f"pg_tblspc has links for tablespaces that do not exist: {sorted(stale)}")
+        for link in [server.data / "pg_wal", *links]:
             if not link.resolve().is_relative_to(work / "mapped" if trial.mapped and link.name.isdigit() else work):
                 raise Wrong(f"{link} leads to {link.resolve()}, outside its target")
 
