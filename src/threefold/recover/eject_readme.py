@@ -105,6 +105,15 @@ def _tablespace_commands(written: EjectedData) -> str:
     return text
 
 
+def _limits_note(limits: Mapping[str, str]) -> str:
+    if not limits:
+        return ""
+    return f"""
+The replay needs more than the old server had at the end for: {", ".join(limits)}.
+To lower them again, remove these lines from the end of `postgresql.auto.conf`, and restart.
+"""
+
+
 def _earlier_targets(found: Sequence[WholeRecord]) -> str:
     """What a recovery to an earlier moment has to know about this WAL."""
     text = ""
@@ -154,7 +163,7 @@ The server listens on port {written.port}; for another one add `-o "-p 5433"` to
 when `psql -h /tmp -p {written.port} -c "SELECT pg_is_in_recovery()" postgres` answers `f`. Only this user can
 connect there, because `pg_hba.conf` has the old server's rules, which may not require a password. With `recovery.conf`,
 an incomplete copy cannot start.
-
+{_limits_note(written.limits)}
 Before you run the commands, you can change:
 - the folder of the database: `PGDATA`;
 - the recovery target: add `recovery_target_time = '2026-11-24 12:00:00+00'` (or `recovery_target_lsn`) above `END`, and

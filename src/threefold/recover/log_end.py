@@ -48,7 +48,7 @@ async def check_end(
 async def last_moment(
     plan: Plan, log: OpenLog, snapshots: Sequence[Summary], report: LeaderReport | None, now: datetime
 ) -> datetime | None:
-    """The last time that `check_end` accepts, also if the leader dies now; None: unknown."""
+    """The last time that `check_end` accepts, also if the leader fails now; None: unknown."""
     try:
         newest = await _newest_commit(plan, log)
     except (Damaged, NotFound, Unavailable):

@@ -3,7 +3,7 @@
 A snapshot is usable if the log has all WAL from its start to its stop LSN, and its timeline is the log's newest one or
 an ancestor that was left no earlier than the snapshot's stop. Of the usable snapshots, the newest one at or before the
 target is chosen; one with damaged pages only if there is no other, because an earlier one and the log give intact
-pages. For a restore point, whose position is unknown, the oldest one is chosen.
+pages. For a target without a position, the oldest one is chosen; `recover` first finds a restore point's position.
 
 The WAL begins at the start of the segment that contains the snapshot's start, because PostgreSQL first reads that
 segment's first page. Positions are compared as LSNs of one history; times are compared only for a target time.

@@ -173,19 +173,15 @@ def socket_folders(into: Path, server: Server, progress: Progress, *, recorded: 
 
 async def carry_over(
     into: Path, server: Server, progress: Progress, record: ServerRecord, chosen: Mapping[str, str]
-) -> set[str]:
-    """Give a standby's files the primary's newer settings and rules. Its own overrides remain.
-
-    Returns the names of the settings whose value has changed.
-    """
-    before, path = effective(into), into / AUTO_CONF
+) -> None:
+    """Give a standby's files the primary's newer settings and rules. Its own overrides remain."""
+    path = into / AUTO_CONF
     own = overrides.of_standby(path.read_text(errors="surrogateescape"))
     try:
         update_files(into, progress, record)
         await adapt_standby_files(into, server, progress, chosen)
     finally:
         write_durably(path, overrides.with_standby(path.read_text(errors="surrogateescape"), own))
-    return {name for name, _ in before.items() ^ effective(into).items()}
 
 
 async def adapt_standby_files(into: Path, server: Server, progress: Progress, chosen: Mapping[str, str]) -> None:
