@@ -17,6 +17,7 @@ import psycopg
 
 from tests.differential import starts
 from tests.differential.administrator import Mark
+from tests.differential.generator import LIMITS
 from tests.differential.history import Kill, Kind, Target, Trial, Way
 from tests.differential.postgres import Postgres, Wrong, stop_servers
 from tests.differential.site import Site, events, failure, kill
@@ -72,7 +73,7 @@ class Trials:
 
     async def _run(self, trial: Trial, server: Postgres) -> None:
         if trial.way is Way.EJECT:
-            server, mark, own = await self._eject(server), self._marks[trial.step], _EJECT_SETTINGS
+            (server, own), mark = await self._eject(server), self._marks[trial.step]
         elif trial.way is Way.FAILOVER:
             server, mark, own = self._site.standby, self._marks[trial.step], await self._fail_over()
         else:
@@ -186,25 +187,30 @@ class Trials:
         await process.ended()
         return False
 
-    async def _eject(self, server: Postgres) -> Postgres:
+    async def _eject(self, server: Postgres) -> tuple[Postgres, frozenset[str]]:
         """Follows the README. On the old port, a DRaaS server that still runs would protect the new server."""
         to = server.data.with_name("ejected")
         await self._site.output("eject", "--store", self._site.history.ejected_store, "--to", to)
-        commands = (to / "README.md").read_text().partition("## Recover")[2].split("```")[1]
+        _, commands, text = (to / "README.md").read_text().partition("## Recover")[2].split("```", 2)
         _give_to_postgres(to)
         server = replace(server, data=to / "recovered", log=to / "recovered.log")
         await server.run("/bin/sh", "-c", f'{commands.rstrip()} -o "-p {server.port}"')
         await starts.require_primary(server)
-        return server
+        return server, _EJECT_SETTINGS | _declared(text)
 
     async def _fail_over(self) -> frozenset[str]:
-        """Returns the settings that may differ. The new primary keeps more WAL, and the command must say so."""
+        """Returns the settings that may differ."""
         site = self._site
         site.protect()
         output = await site.output("failover", "--yes", *["--here"] * (not site.history.warm))
         if (role := await site.standby.role()) != "primary":
             raise Wrong(f"the new site's server is {role} after the fail-over")
-        return frozenset({"wal_keep_size"} if "wal_keep_size" in output else ())
+        return _declared(output.partition("differs from")[2])
+
+
+def _declared(text: str) -> frozenset[str]:
+    """A server may keep more WAL, and the higher limits that its replay needed, if the user is told."""
+    return frozenset(name for name in ("wal_keep_size", *LIMITS) if name in text)
 
 
 def _give_to_postgres(folder: Path) -> None:
