@@ -160,6 +160,21 @@ async def test_a_reload_on_the_primary_neither_restarts_a_smaller_standby_nor_lo
         assert standby.server.pid == pid
 
 
+async def test_a_standby_that_ends_after_the_move_of_a_database_does_not_replay_it_twice() -> None:
+    async with site(18) as env, running_standby(env) as standby:
+        await env.protect()
+        await _create_tablespace(env, "fast")
+        await env.primary.sql("CREATE DATABASE shop")
+        await env.primary.sql("CREATE TABLE orders AS SELECT 1 x", dbname="shop")
+        await env.done("snapshot")
+        kept = Kept(env, standby)
+        await kept.follows()
+        await env.primary.sql("ALTER DATABASE shop SET TABLESPACE fast")
+        await _create_tablespace(env, "later")  # its replay ends the standby
+        await kept.follows()
+        assert await cluster_of(standby).sql("SELECT x FROM orders", dbname="shop") == [(1,)]
+
+
 async def test_unfinished_standby_cannot_start(monkeypatch: pytest.MonkeyPatch) -> None:
     async def killed(*_: object, **__: object) -> None:
         raise InterruptedError

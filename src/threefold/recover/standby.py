@@ -25,7 +25,7 @@ from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
 from threefold.postgres.binaries import Binaries, major_of
-from threefold.postgres.control import read_control, system_identifier_of
+from threefold.postgres.control import read_control, read_limits, system_identifier_of
 from threefold.postgres.timeline import begins_at, history_name, parse_history, timeline_at
 from threefold.postgres.wal import segment_no, segment_start
 from threefold.quorum.recovery_reader import Extent
@@ -306,7 +306,7 @@ class Standby(StandbyServer):
         if server.pid is None:
             await self._run()
         position = await self.position()
-        last_commit = ""
+        last_commit, primary_limits = "", read_limits(self.data_dir)
         if not position.primary:
             if not self._receiver_off:
                 self._follow = None
@@ -324,6 +324,11 @@ class Standby(StandbyServer):
         with disk_errors(self.data_dir):
             remove_links(self.data_dir, await self._dropped_tablespaces())
         self.differences = self.differences or await asyncio.to_thread(differences, server)
+        self.differences += [
+            f"{name} is '{value}', because the replay needed that; the primary had '{primary_limits[name]}'"
+            for name, value in control.limits.items()
+            if value != primary_limits[name]
+        ]
         self._forget_replay()
         path = self.data_dir / "pg_wal" / history_name(position.timeline)
         history = parse_history(position.timeline, path.read_bytes() if path.exists() else None)

@@ -14,7 +14,6 @@ from typing import Any, Final
 
 from threefold.kernel.progress import NoProgress, Progress
 from threefold.kernel.sql_text import setting_list
-from threefold.postgres.control import read_limits
 from threefold.postgres.server import Server
 from threefold.recover import local_settings, overrides
 from threefold.recover.configure import AUTO_CONF
@@ -120,9 +119,6 @@ def differences(server: Server) -> list[str]:
     for name, default, why in _OVERRIDDEN:
         if (old := primary.get(name, default)) != here.get(name, default):
             found.append(f"{name} is '{here[name]}', {why}; the primary had '{old}'")
-    for name, old in read_limits(data_dir).items():
-        if here.get(name, old) != old:
-            found.append(f"{name} is '{here[name]}', because the replay needed that; the primary had '{old}'")
     if has_own_rules(data_dir):
         found.append("pg_hba.conf begins with two more rules: they admit Threefold's role from its machine by password")
     if primary.get("archive_mode", "off").lower() not in {"off", "false", "no", "0"}:

@@ -9,15 +9,19 @@ from pathlib import Path
 from typing import Final
 
 from threefold.kernel.lsn import Lsn
+from threefold.postgres.database_records import COPY_DATABASE
+from threefold.postgres.record_search import WholeRecord
 from threefold.postgres.server import Server
 from threefold.postgres.wal import segment_name, segment_no
 from threefold.recover import overrides
 from threefold.recover.configure import AUTO_CONF
 from threefold.recover.destination import MARKER, read_marker, write_durably
 from threefold.recover.settings_files import effective
+from threefold.recover.standby_tablespaces import records_in
 from threefold.recover.upstream import hba_lines
 
 _REDO_AT: Final = 40  # checkPointCopy.redo, catalog/pg_control.h
+_MIN_RECOVERY_POINT_AT: Final = 136
 _MEMORY: Final = ("shared_buffers", "huge_pages")
 _OWN_RULES: Final = "# By threefold standby, for its own role from this machine:\n"
 
@@ -64,6 +68,20 @@ def missing_wal(data_dir: Path, segment_size: int) -> Lsn | None:
     redo = int.from_bytes((data_dir / "global" / "pg_control").read_bytes()[_REDO_AT : _REDO_AT + 8], "little")
     any_timeline = "?" * 8 + segment_name(0, segment_no(redo, segment_size), segment_size)[8:]
     return None if any((data_dir / "pg_wal").glob(any_timeline)) else Lsn(redo)
+
+
+def repeated_copy(data_dir: Path, segment_size: int) -> WholeRecord | None:
+    """A copy of a database that the next start would replay a second time, after the standby ended abruptly.
+
+    That replay deletes the database and copies its source again, which a move has removed since (dbcommands.c,
+    dbase_redo). The commit after the copy has advanced the minimum recovery point.
+    """
+    if (data_dir / "backup_label").exists():
+        return None
+    control = (data_dir / "global" / "pg_control").read_bytes()
+    redo, reached = (int.from_bytes(control[at : at + 8], "little") for at in (_REDO_AT, _MIN_RECOVERY_POINT_AT))
+    copies = (each for each, _ in records_in(data_dir / "pg_wal", segment_size, [COPY_DATABASE]))
+    return next((each for each in copies if redo <= each.record.start and each.record.end < reached), None)
 
 
 def port_of_running(server: Server) -> int | None:

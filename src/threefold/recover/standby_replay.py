@@ -62,3 +62,7 @@ class ReplayWatch:
             return ""
         doing = f"waits for {position.wait_event}" if position.wait_event else "is busy with one record"
         return f"the replay stays at {position.replayed}: the startup process {doing}"
+
+
+class RepeatsCopy(ReplayFails):
+    """A start would destroy a database. A standby that does not stream is never in this state after its rebuild."""

@@ -28,12 +28,13 @@ from threefold.recover.standby_differences import (
     local_overrides,
     primary_settings,
 )
-from threefold.recover.standby_folder import missing_wal, port_of_running, update_marker
-from threefold.recover.standby_replay import STALL_S, NotReplaying, ReplayFails, ReplayWatch
+from threefold.recover.standby_folder import missing_wal, port_of_running, repeated_copy, update_marker
+from threefold.recover.standby_replay import STALL_S, NotReplaying, RepeatsCopy, ReplayFails, ReplayWatch
 from threefold.recover.standby_settings import standby_overrides, with_larger_wal_keep_size
 from threefold.recover.standby_status import StandbyPosition, StandbyQueries
 from threefold.recover.standby_tablespaces import place_tablespaces, set_writable, without_files
 from threefold.recover.start import recovery_error, wait_until_open
+from threefold.recover.uncommitted import statement
 from threefold.recover.upstream import own_conninfo, primary_conninfo
 
 POLL_S: Final = 0.01
@@ -239,6 +240,11 @@ class StandbyServer:
         size = (await read_control(self.server.binaries, self.data_dir)).segment_size
         if redo := missing_wal(self.data_dir, size):
             raise ReplayFails(f"the standby's pg_wal lacks the WAL from {redo} on", hint="the agent rebuilds it")
+        if copy := await asyncio.to_thread(repeated_copy, self.data_dir, size):
+            raise RepeatsCopy(
+                f"the standby ended abruptly after {statement(copy)}, and a second replay would destroy that database",
+                hint="the agent rebuilds it; if this recurs, take a snapshot",
+            )
         newest, changed = await asyncio.to_thread(place_tablespaces, self.data_dir, size, self.server.account)
         if newest > self._tablespace_at:
             update_marker(self.data_dir, tablespace_at=int(newest))

@@ -22,7 +22,7 @@ import psutil
 
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import Account
-from threefold.postgres.record_search import WholeRecord, find_records, patches
+from threefold.postgres.record_search import RecordType, WholeRecord, find_records, patches
 from threefold.postgres.tablespace_records import CREATE_TABLESPACE, DROP_TABLESPACE, location, tablespace_oid
 from threefold.postgres.wal import PAGE_BYTES, parse_segment_name
 from threefold.recover.destination import sync_folder
@@ -110,7 +110,7 @@ def place_tablespaces(data_dir: Path, segment_size: int, owner: Account) -> tupl
     newest, changed = Lsn(0), False
     set_writable(data_dir, writable=True)
     try:
-        for found, files in _records(data_dir / "pg_wal", segment_size):
+        for found, files in records_in(data_dir / "pg_wal", segment_size, (CREATE_TABLESPACE, DROP_TABLESPACE)):
             changed |= _link(data_dir, tablespace_oid(found), owner)
             if found.type == CREATE_TABLESPACE:
                 newest = max(newest, found.record.start)
@@ -120,8 +120,8 @@ def place_tablespaces(data_dir: Path, segment_size: int, owner: Account) -> tupl
     return newest, changed
 
 
-def _records(pg_wal: Path, size: int) -> Iterator[tuple[WholeRecord, dict[int, Path]]]:
-    """Each record that creates or drops a tablespace, with the files of its segment and the next one, by number."""
+def records_in(pg_wal: Path, size: int, types: Collection[RecordType]) -> Iterator[tuple[WholeRecord, dict[int, Path]]]:
+    """Each record of these types, with the files of its segment and the next one, by number."""
     names = {parse_segment_name(path.name, size): path for path in sorted(pg_wal.glob("[0-9A-F]" * 24))}
     newest = {number: path for (_, number), path in names.items()}
     for (timeline, number), path in names.items():
@@ -131,7 +131,7 @@ def _records(pg_wal: Path, size: int) -> Iterator[tuple[WholeRecord, dict[int, P
             wal, start = _read(path, offset, _WINDOW_BYTES + _OVERLAP_BYTES), number * size + offset
             if following and offset + len(wal) == size:
                 wal += _read(following, 0, _OVERLAP_BYTES)
-            for found in find_records(wal, (CREATE_TABLESPACE, DROP_TABLESPACE), start=start, segment_size=size):
+            for found in find_records(wal, types, start=start, segment_size=size):
                 if found.record.start < start + min(_WINDOW_BYTES, size):
                     yield found, files
 

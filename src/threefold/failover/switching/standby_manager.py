@@ -21,7 +21,7 @@ from threefold.postgres.timeline import History
 from threefold.quorum.entry_cache import EntryCache
 from threefold.recover.feed import PgWal
 from threefold.recover.standby import ForeignCopy, NewerSettings, Standby, StandbyPosition
-from threefold.recover.standby_replay import NotReplaying, ReplayFails
+from threefold.recover.standby_replay import NotReplaying, RepeatsCopy, ReplayFails
 
 _FEED_INTERVAL_S: Final = 1.0
 # A standby that has neither streamed nor read the log for this long may be unable to reach the log's end: not ready.
@@ -122,7 +122,8 @@ class StandbyManager:
         try:
             await self._standby.start(follow)
         except ReplayFails as error:
-            if self._clock.monotonic() - self._rebuilt_at < _REBUILD_INTERVAL_S:
+            helps = follow is None and isinstance(error, RepeatsCopy)  # a switch must not wait for the interval
+            if not helps and self._clock.monotonic() - self._rebuilt_at < _REBUILD_INTERVAL_S:
                 raise
             await self._rebuild_after(error)
             self._rebuilt_at = self._clock.monotonic()
