@@ -9,7 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
 
@@ -96,8 +96,9 @@ async def inspect_needs(copy: Copy, rules: AccessRules, record: ServerRecord, di
         installed = library_folder(copy.server.binaries)
         libraries = {each for each in libraries if not _is_inside(Path(each), installed)}
     wanted = [each for name in PRELOADS for each in setting_list(record.value(name) or "")]
+    outdated = record.replaces_files and record.hba is None  # reloaded after the snapshot, and not readable
     return Needs(
-        rules,
+        replace(rules, known=False) if outdated else rules,
         elsewhere=_is_elsewhere(record),
         configuration_outside=sorted({str(each.resolve()) for each in used if not _is_inside(each, data.parent)}),
         tls_outside=tls if settings["ssl"] == "on" else None,
@@ -137,7 +138,7 @@ def _configuration(needs: Needs) -> Check:
         detail = f"the copy used {some(outside)} of this machine, which no store has"
         return Check(name, None if needs.elsewhere else False, detail)
     if not needs.rules.known:
-        return Check(name, None, "no store has the primary's access rules; the recovery's notes say how to record them")
+        return Check(name, None, "no store has the primary's current access rules; see the recovery's notes")
     return Check(name, passed=True, detail="the access rules are recovered, and no link or setting file leads outside")
 
 
