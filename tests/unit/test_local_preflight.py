@@ -25,6 +25,11 @@ def home(tmp_path: Path) -> Home:
     return Home.at(tmp_path / "crm")
 
 
+def _own(found: list[Obstacle]) -> list[Obstacle]:
+    """As root, PostgreSQL's user cannot reach the folder of pytest."""
+    return [each for each in found if "user cannot reach" not in each.text]
+
+
 def _texts(home: Home) -> str:
     # If root runs the tests, PostgreSQL's user may have no access to pytest's folders.
     return "\n".join(f"{each.text} ({each.hint})" for each in obstacles(home) if "cannot reach" not in each.text)
@@ -81,7 +86,7 @@ def test_a_missing_wrapped_key_and_a_dangling_link_are_reported_before_the_start
     (home.folder / "keys/master.wrapped").unlink()
     (home.folder / "run").rmdir()
     (home.folder / "run").symlink_to("elsewhere/run")
-    link, key = obstacles(home)
+    link, key = _own(obstacles(home))
     assert ("run cannot be written" in link.text, "master.wrapped" in key.text) == (True, True)
 
 
@@ -90,7 +95,7 @@ def test_an_empty_folder_of_a_store_is_a_lost_disk(home: Home) -> None:
     home.storage("S2").mkdir()
     with pytest.raises(BadInput, match="S2 is missing or empty"):
         Home.at(home.folder)
-    assert obstacles(Home.at(home.folder, new_store="S2"), new_store="S2") == []
+    assert _own(obstacles(Home.at(home.folder, new_store="S2"), new_store="S2")) == []
 
 
 def test_duplicate_and_invalid_addresses_are_reported() -> None:

@@ -240,7 +240,7 @@ def test_a_newer_record_replaces_the_values_of_the_files(tmp_path: Path) -> None
     # The record cannot show a custom setting, and ALTER SYSTEM RESET work_mem gives the old server's result.
     assert of_file(tmp_path / "postgresql.conf") == {"work_mem": "5MB", "app.tenant": "north", "lock_timeout": "1s"}
     assert of_file(tmp_path / "postgresql.auto.conf") == {"work_mem": "9MB"}
-    assert any("custom settings" in each and "tightened since then are open again" in each for each in notes.output)
+    assert any("custom settings" in each and "after the snapshot are open again" in each for each in notes.output)
 
 
 def test_a_record_of_a_role_without_pg_monitor_removes_nothing(tmp_path: Path) -> None:

@@ -103,6 +103,8 @@ def recover(
         raise BadInput("no target directory", hint="add --into DIR, or set [recovery] data_dir in threefold.toml")
     if setting and not start:
         raise BadInput("--set requires --start", hint="add --start")
+    if port != 5432 and not start:
+        output.warn("--port applies only with --start: the folder keeps the old server's port")
     tablespace_folders = dict(_parse_tablespace(each) for each in tablespace or [])
     overrides = dict(_parse_setting(each) for each in setting or [])
     keep_large_blocks()

@@ -63,6 +63,8 @@ async def prepare_replay(
             )
     # A restart has no time in the WAL. If no transaction follows it, it may be from after a target time.
     certain = stop.quiet_from if isinstance(plan.target, Time) else stop.end
+    destination.withheld_control.parent.mkdir(mode=0o700, exist_ok=True)
+    destination.withheld_control.touch(mode=0o600)  # PostgreSQL reports one that the snapshot lacks as invalid
     highest, last = wal_scan.limits(limits_of(destination.withheld_control.read_bytes()), replayed, certain)
     await asyncio.to_thread(_release_locked, destination, plan, stop, highest)
     return Replay(destination, remaining, stop, highest, last)

@@ -147,10 +147,10 @@ def _unknown(server: ServerRecord | None, lacking: Collection[str]) -> Iterator[
         "settings that were reset": not server.data_directory,
     }
     if server.replaces_files and (names := [name for name, found in unread.items() if found]):
-        risk = " Access rules that were tightened since then are open again." if HBA in names else ""
+        risk = "access rules that were tightened after the snapshot are open again: " if HBA in names else ""
         yield (
-            "the old server may have loaded a newer configuration than the restored files have. These could not be "
-            f"read, and are still the snapshot's: {', '.join(names)}.{risk}"
+            f"{risk}the old server may have loaded a newer configuration than the restored files have. These could not "
+            f"be read, and are still the snapshot's: {', '.join(names)}"
         )
 
 

@@ -190,6 +190,8 @@ class Destination:
             found = next((each.name for each in _listed(root) if each.name != f"{MARKER}.new"), None)
             if root not in claimed and found is not None:
                 hint = "name a new folder inside it" if found == "lost+found" else "name a new or an empty folder"
+                if root == self.into and self._record().get("finished") and (root / "backup_label").exists():
+                    hint = f"start this finished recovery with pg_ctl start -D {root}, or {hint}"
                 oid = next((oid for oid, folder in self.tablespaces.items() if folder == root), None)
                 hint += f" (recover --tablespace {oid}=DIR)" if oid else ""
                 raise Refused(

@@ -23,6 +23,7 @@ _SPECIAL: Final = frozenset('"$`\\')
 _COPY_TABLESPACES: Final = f"""\
 ( for link in "$PGDATA"/pg_tblspc/*; do
     oid=${{link##*/}}
+    [ ! -L "$link" ] || [ -n "$(ls "$BASE-{TABLESPACES}/$oid")" ] || rm "$link" || exit  # a dropped tablespace
     [ ! -L "$link" ] || {{ mkdir -m 700 "$PGDATA-$oid" && cp -a "$BASE-{TABLESPACES}/$oid/." "$PGDATA-$oid" &&
       ln -sfn "$(realpath "$PGDATA-$oid")" "$link"; }} || exit
   done ) &&
@@ -98,10 +99,9 @@ def _tablespace_commands(written: EjectedData) -> str:
     text = _COPY_TABLESPACES if any(each.tablespaces for each in written.snapshots) else ""
     newest = _newest(written.snapshots)
     created = created_tablespaces(between(written.found, newest.start, written.wal_end))
-    for oid in dict.fromkeys(
-        each.oid for each in created if each.oid not in {space.oid for space in newest.tablespaces}
-    ):
-        text += f'mkdir -m 700 "$PGDATA-{oid}" && ln -s "$(realpath "$PGDATA-{oid}")" "$PGDATA/pg_tblspc/{oid}" &&\n'
+    for oid in dict.fromkeys(each.oid for each in created):
+        link, folder = f'"$PGDATA/pg_tblspc/{oid}"', f'"$PGDATA-{oid}"'
+        text += f'{{ [ -L {link} ] || {{ mkdir -m 700 {folder} && ln -s "$(realpath {folder})" {link}; }}; }} &&\n'
     return text
 
 

@@ -8,9 +8,11 @@ between parts, so the newest part with the position is used unless a snapshot is
 from __future__ import annotations
 
 from collections.abc import Sequence
+from datetime import datetime
 
-from threefold.kernel.errors import NotFound
+from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.time_text import iso
 from threefold.recover.log import LogExtent
 from threefold.recover.targets import Position, Target, Time
 from threefold.vault.manifest import Summary
@@ -34,8 +36,20 @@ def part_for(snapshots: Sequence[Summary], newest: LogExtent, target: Target, *,
         if any(_serves(each, target, start, end) for each in snapshots if each.part == number):
             if number != newest.part and not isinstance(target, Time | Position):
                 raise _without_snapshot(snapshots, newest)
+            _refuse_later_time(target, newest, number)
             return number
     return newest.part
+
+
+def _refuse_later_time(target: Target, newest: LogExtent, number: int) -> None:
+    """The last state of an earlier part is not the state at a time when a later part had begun."""
+    ended = next((part.ended for part in newest.earlier if part.number == number), None)
+    if ended and isinstance(target, Time) and target.at > datetime.fromisoformat(ended):
+        raise BadInput(
+            f"the log does not reach {iso(target.at)} from any snapshot: a new part of it began at {ended}, and had "
+            "no snapshot yet at that time",
+            hint="`threefold list` shows the moments of each part; the earlier part may be an abandoned history",
+        )
 
 
 def _serves(snapshot: Summary, target: Target, start: Lsn, end: Lsn) -> bool:

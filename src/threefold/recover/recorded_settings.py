@@ -7,9 +7,11 @@ if its LSN is lower, or if a replayed record has a later time.
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterable, Mapping
 from dataclasses import replace
 from datetime import datetime
+from typing import Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
@@ -36,6 +38,8 @@ from threefold.vault.server_record import (
     from_document,
 )
 
+_TIMEOUT_S: Final = 8.0
+
 
 async def record_at(
     vault: Vault,
@@ -58,7 +62,9 @@ async def record_at(
     documents = StoredDocuments(vault.stores, vault.keyring, vault.clock, DOCUMENT_KIND)
     unknown = f"the settings and access rules are those of snapshot {summary.id}"
     try:
-        names = _on_history(await documents.names(at_least=min(QUORUM, len(vault.stores))), summary.part, history)
+        async with asyncio.timeout(_TIMEOUT_S):
+            stored = await documents.names(at_least=min(QUORUM, len(vault.stores)))
+        names = _on_history(stored, summary.part, history)
         name = in_force(names, history, target, end, at or (None if of_standby else summary.stopped))
         too_late = name is not None and any(each > name and each.loaded == _loaded(own) for each in names)
         if name is None or not (too_late or is_newer(name, summary, own)):
@@ -68,6 +74,9 @@ async def record_at(
                 own = own.with_rules_in_force(await _read(documents, name))
             return replace(own, document=str(name or "")) if own else None
         newer = await _read(documents, name)
+    except TimeoutError:
+        progress.note(f"{unknown}: too few stores listed later changes within {_TIMEOUT_S:g} s")
+        return own
     except ThreefoldError as error:
         progress.note(f"{unknown}: later changes cannot be read ({error.message})")
         return own

@@ -29,7 +29,7 @@ from threefold.postgres.timeline import History, history_name, timeline_at
 from threefold.postgres.wal import PAGE_BYTES, segment_name
 from threefold.recover.plan import Plan
 from threefold.recover.targets import Position, Time
-from threefold.recover.uncommitted import earlier_end, review, statement
+from threefold.recover.uncommitted import earlier_end, move_warnings, review, statement
 from threefold.recover.wal_scan import between
 
 _TRANSACTION_ENDS: Final = (TimedKind.COMMIT, TimedKind.ABORT, TimedKind.PREPARE)
@@ -76,6 +76,7 @@ def find_stop_point(
         end = max(quiet_from, snapshot.stop, *cleanups)  # a move deletes the old files after its commit
     skip_from = snapshot.stop if earlier and end < log_end else None
     reviewed = review(between(found, snapshot.start, end), _RestoredWal(pg_wal, plan, end), skip_from=skip_from)
+    notes += move_warnings(between(found, snapshot.start, end), snapshot.stop)
     timeline = plan.timeline if end == plan.end else timeline_at(history, end - 1)
     return StopPoint(end, timeline, wal.last_commit(end), quiet_from, reviewed.skipped, notes + reviewed.notes)
 

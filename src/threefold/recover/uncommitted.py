@@ -120,6 +120,19 @@ def _unfinished_moves(replayed: Sequence[WholeRecord]) -> Iterator[str]:
             moving.pop(database_oid(each), None)
     for oid, copy in moving.items():
         yield (
-            f"{statement(copy)} had not ended: the database is complete, but an unused folder named {oid} remains in "
-            "the tablespace that pg_database.dattablespace does not name. It prevents a move there until it is deleted"
+            f"{statement(copy)} had not ended: the database is complete, but a second folder {oid} is unused, and "
+            "prevents a move to its tablespace. The folder in use, which must stay, is in the result of "
+            "SELECT pg_relation_filepath('pg_class') in that database"
         )
+
+
+def move_warnings(replayed: Sequence[WholeRecord], snapshot_stop: Lsn) -> Iterator[str]:
+    """The replay of a move deletes the destination and copies the source, which therefore has to be complete."""
+    for copy in (each for each in replayed if each.type == COPY_DATABASE and moves(each)):
+        if copy.record.start < snapshot_stop:
+            yield (
+                f"the database may be incomplete: {statement(copy)} ran during the snapshot. Recover from an earlier "
+                "one, with --snapshot"
+            )
+        else:
+            yield f"the replay has {statement(copy)}: if PostgreSQL crashes before its end, recover into a new folder"
