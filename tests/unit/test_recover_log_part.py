@@ -8,7 +8,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from threefold.kernel.errors import NotFound
+from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.lsn import Lsn
 from threefold.quorum.history import EarlierPart, Span
 from threefold.quorum.parts import line_of
@@ -68,3 +68,8 @@ def test_the_latest_state_is_never_taken_from_an_older_part():
 def test_a_log_of_one_part_needs_no_choice():
     single_part = SimpleNamespace(part=0, earlier=(), start=Lsn(0), end=Lsn(900))
     assert part_for([replace(OLD, part=0)], single_part, Latest()) == 0
+
+
+def test_a_time_between_a_new_part_and_its_first_snapshot_is_not_served_by_the_earlier_part():
+    with pytest.raises(BadInput, match="had no snapshot yet"):
+        part_for([OLD, NEW], EXTENT, Time(NOON + timedelta(minutes=90)))
