@@ -41,7 +41,10 @@ SELECT unnest(ARRAY[datcollate, datctype]) FROM pg_database EXCEPT VALUES ('C'),
 
 @dataclass(frozen=True, slots=True)
 class AccessRules:
-    """``known``: they are the primary's. ``need_tls``: each rule that admits another machine's client requires TLS."""
+    """``known``: they are the primary's. ``need_tls``: each rule for clients on other machines requires TLS.
+
+    Without such rules, the other network rules decide.
+    """
 
     known: bool = True
     need_tls: bool = False
@@ -51,13 +54,13 @@ class AccessRules:
         """Call it before the drill replaces pg_hba.conf."""
         text = (data / "pg_hba.conf").read_text(errors="replace")
         rules = (line.partition("#")[0].split() for line in text.replace("\\\n", "").splitlines())
-        kinds = {rule[0] for rule in rules if rule and _admits_other_machines(rule)}
+        admitting = [rule for rule in rules if rule and rule[0] != "local" and "reject" not in rule]
+        kinds = {rule[0] for rule in list(filter(_is_for_other_machines, admitting)) or admitting}
         return cls(_UNKNOWN_RULES not in text.partition("\n")[0], kinds == {"hostssl"})
 
 
-def _admits_other_machines(rule: Sequence[str]) -> bool:
-    own = len(rule) > 3 and (rule[1] == "replication" or rule[3].strip('"') in _THIS_MACHINE)
-    return rule[0] != "local" and "reject" not in rule and not own
+def _is_for_other_machines(rule: Sequence[str]) -> bool:
+    return len(rule) <= 3 or not (rule[1] == "replication" or rule[3].strip('"') in _THIS_MACHINE)
 
 
 @dataclass(frozen=True, slots=True)
