@@ -17,7 +17,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.wrapped_keys import Passphrase, wrap
 from threefold.stores.store import Locked, NotLocked, Page, Unknown
 
-LOCKED = ("keys/", "timelines/", "wal/", "packs/", "snapshots/", "switches/", "members/")
+LOCKED = ("documents/", "keys/", "timelines/", "wal/", "packs/", "snapshots/", "switches/", "members/")
 COMMAND = re.compile(r"threefold recover --to (\S+) --snapshot (\S+)")
 
 
@@ -89,7 +89,7 @@ async def test_stolen_credentials_can_only_delete_the_last_minutes() -> None:
             locked_keys = [key for key in before[name] if key.startswith(LOCKED)]
             remaining = [key for key in await listed(env, name) if not key.startswith("probe/locks/")]
             assert remaining == locked_keys
-            assert {key.partition("/")[0] for key in locked_keys} == {"keys", "wal", "packs", "snapshots"}
+            assert {key.partition("/")[0] for key in locked_keys} == {"documents", "keys", "wal", "packs", "snapshots"}
         refused = await env.refused("protect")
         assert "damaged or deleted" in refused["error"], "`protect` must not begin a new log over the remaining one"
         env.destroy_primary()

@@ -59,5 +59,8 @@ async def test_documents_outlive_the_released_tools_a_lost_store_and_a_replaceme
         async with env.parts() as parts:
             documents = StoredDocuments(parts.stores, parts.keyring, parts.clock, "drills")
             assert (await documents.put("after", b"1"), await documents.names()) == (b"1", ["after", NAME])
-        assert (await this.run("eject", "--store", "S4", "--to", tmp_path / "out"))["documents"] == 2
+        ejected = await this.run("eject", "--store", "S4", "--to", tmp_path / "out")
+        settings = list((tmp_path / "out/documents/settings").iterdir())
+        assert settings
+        assert ejected["documents"] == 2 + len(settings)
         assert (tmp_path / "out/documents/drills" / NAME).read_bytes() == BODY
