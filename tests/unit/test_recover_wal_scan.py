@@ -11,6 +11,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.postgres.record_search import find_records
 from threefold.postgres.tablespace_records import CREATE_TABLESPACE, same_but_for_tablespaces
 from threefold.postgres.wal import records
+from threefold.recover.uncommitted import move_warnings
 from threefold.recover.wal_scan import WalScan, created_tablespaces, limits
 
 
@@ -82,3 +83,12 @@ def test_the_replay_needs_the_highest_limits_and_the_server_keeps_the_last() -> 
         highest, lowest = limits((100, 8, 10, 5, 64), found, since)
         assert (highest["max_connections"], lowest["max_connections"]) == ("300", last)
         assert (highest["max_prepared_transactions"], lowest["max_prepared_transactions"]) == ("5", "0")
+
+
+def test_only_a_move_during_the_snapshot_makes_the_database_suspect() -> None:
+    log = Log()
+    for source in (1, 16384):  # CREATE DATABASE from a template, then a move
+        log.record(b"\xff\x10" + struct.pack("<4I", 16384, 16400, source, 1663), manager=4, info=0x01)
+    found = _scanned(bytes(log.data), random.Random(1))[0].found
+    assert ["may be incomplete" in each for each in move_warnings(found, Lsn(log.at))] == [True]
+    assert ["may be incomplete" in each for each in move_warnings(found, Lsn(BASE))] == [False]

@@ -47,6 +47,7 @@ from threefold.recover.replay_control import limits_of
 from threefold.recover.restore import restore
 from threefold.recover.settings_files import effective
 from threefold.recover.targets import Immediate, Latest
+from threefold.recover.uncommitted import move_warnings
 from threefold.recover.wal_files import WalFiles, prepared_wal, write_histories
 from threefold.recover.wal_scan import WalScan, between, limits
 from threefold.stores.store import ObjectStore
@@ -189,6 +190,9 @@ async def _export_part(sources: _Sources, to: Path, part: int) -> EjectResult:
     start = min(segment_begin(summary) for summary in done)
     with disk_errors(to):
         found = await _export_wal(log, to, state, start, done[0].segment_size, progress)
+        for each in done:
+            for warning in move_warnings(between(found, each.start, each.stop), each.stop):
+                progress.note(f"base backup {original(each.id)}: {warning}")
         newest = max(done, key=lambda each: each.stop)
         base = to / "base" / original(newest.id)
         history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))

@@ -34,7 +34,9 @@ from threefold.recover.standby_differences import Notes, own_settings
 from threefold.recover.standby_settings import max_ahead_bytes, standby_overrides
 from threefold.recover.standby_tablespaces import delete_unused, folders_for, set_writable
 from threefold.recover.targets import Latest
+from threefold.recover.uncommitted import move_warnings
 from threefold.recover.wal_files import place_wal
+from threefold.recover.wal_scan import between
 from threefold.stores.store import ObjectStore
 from threefold.vault.chunk_store import Vault
 from threefold.vault.server_record import ServerRecord
@@ -115,7 +117,9 @@ async def make_copy(deps: CopyDeps, into: Path, *, rebuild: bool) -> Prepared:
     history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))
     server = await record_at(vault, manifest, progress, history=history, target=Latest(), end=extent.end)
     with disk_errors(into):
-        await place_wal(log, snapshot, into, progress, end=end)
+        found = await place_wal(log, snapshot, into, progress, end=end)
+        for warning in move_warnings(between(found, snapshot.start, snapshot.stop), snapshot.stop):
+            progress.note(warning)
         settings = standby_overrides({}, size, follow="")
         configure(
             into,

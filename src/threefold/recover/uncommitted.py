@@ -131,8 +131,8 @@ def move_warnings(replayed: Sequence[WholeRecord], snapshot_stop: Lsn) -> Iterat
     for copy in (each for each in replayed if each.type == COPY_DATABASE and moves(each)):
         if copy.record.start < snapshot_stop:
             yield (
-                f"the database may be incomplete: {statement(copy)} ran during the snapshot. Recover from an earlier "
-                "one, with --snapshot"
+                f"the database may be incomplete: {statement(copy)} ran during the snapshot. Use another "
+                "snapshot (recover --snapshot), or take a new one"
             )
         else:
             yield f"the replay has {statement(copy)}: if PostgreSQL crashes before its end, recover into a new folder"
