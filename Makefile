@@ -98,4 +98,4 @@ lock: $(STAMP)  ## pin the newest versions that pyproject.toml allows
 	  --no-emit-index-url --no-emit-find-links --no-emit-trusted-host --output-file requirements.lock pyproject.toml $(VENV)/dev.in
 
 clean:  ## remove the virtual environment and caches
-	rm -rf $(VENV) .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis dist build src/threefold/postgres/_wal_readers_*
+	rm -rf $(VENV) .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis dist build src/threefold/postgres/wal/_wal_readers_*

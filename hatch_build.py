@@ -18,7 +18,7 @@ from typing import Any
 from hatchling.builders.hooks.plugin.interface import BuildHookInterface
 
 _SOURCES = Path(__file__).resolve().parent / "src"
-_PACKAGE = _SOURCES / "threefold" / "postgres"
+_PACKAGE = _SOURCES / "threefold" / "postgres" / "wal"
 
 
 def compile_readers() -> Path | None:

@@ -24,7 +24,7 @@ from tests.edge_client import Client, Key, b64
 
 from bench.crm_data import Size, name_of, names
 from bench.crm_load import LoadRequest, RequestFactory
-from threefold.connectivity.authentication import token_digest
+from threefold.crm.edge.authentication import token_digest
 from threefold.crm.model.actor import Actor, Role
 from threefold.crm.model.paging import PagePosition
 from threefold.crm.sql.database import SESSION, Database

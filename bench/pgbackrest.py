@@ -17,8 +17,8 @@ from typing import Any, Final
 
 from bench.child import ProcessResult, run
 from bench.rig import Rig
+from threefold.assembly.local.create import BUCKET
 from threefold.kernel.errors import NotFound
-from threefold.local.create import BUCKET
 from threefold.postgres.binaries import find_binaries
 
 MAJOR: Final = 15  # the newest that Debian 12's pgBackRest knows

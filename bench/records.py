@@ -24,12 +24,12 @@ from bench import child
 from bench.machine import machine
 from bench.records_log import measure_log_reading
 from bench.rig import Rig
-from threefold.bootstrap.components import open_parts
-from threefold.bootstrap.records import open_records
+from threefold.assembly.bootstrap.components import open_parts
+from threefold.assembly.bootstrap.undo import open_records
+from threefold.assembly.settings.sections import load
+from threefold.engine.undo.results import Author, RestoreRequest, UndoRequest
 from threefold.kernel.progress import NoProgress
-from threefold.postgres.server import Server
-from threefold.records.results import Author, RestoreRequest, UndoRequest
-from threefold.settings.sections import load
+from threefold.postgres.server.process import Server
 
 _ORDER_BYTES = 440  # with its index entries
 _CUSTOMER_BYTES = 170

@@ -20,8 +20,9 @@ from typing import Any
 from bench.machine import machine
 from bench.rig import Rig
 from threefold.kernel.lsn import Lsn
-from threefold.postgres import heap_counts, wal_readers
-from threefold.postgres.wal import SEGMENT_BYTES_DEFAULT, segment_name
+from threefold.postgres.wal import heap_counts
+from threefold.postgres.wal import readers as wal_readers
+from threefold.postgres.wal.layout import SEGMENT_BYTES_DEFAULT, segment_name
 
 _SMALL_PER_ROUND = 40_000
 _BULK_ROWS = 100_000

@@ -20,15 +20,15 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
-from threefold.quorum import object_keys
-from threefold.quorum.objects import Codec
-from threefold.quorum.store_status import Format
-from threefold.quorum.timelines import seal_history
-from threefold.stores.memory import MemoryStore
-from threefold.upkeep.prune import Prune
-from threefold.upkeep.sparse import Thresholds
-from threefold.vault.chunk_store import Vault
-from threefold.vault.retention import RetentionPolicy
+from threefold.operations.upkeep.prune import Prune
+from threefold.operations.upkeep.sparse import Thresholds
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.objects import Codec
+from threefold.storage.quorum.store_status import Format
+from threefold.storage.quorum.timelines import seal_history
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.retention import RetentionPolicy
 
 _KEYRING: Final = Keyring(bytes(range(32)))
 _POLICY: Final = RetentionPolicy(timedelta(days=7), daily=7, weekly=4, monthly=12)

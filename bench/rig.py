@@ -28,11 +28,11 @@ import psycopg
 from psycopg.conninfo import make_conninfo
 
 from bench.tls import Certificate, make_certificate
-from threefold.local.create import BUCKET, create_home, random_ports
-from threefold.local.home import REPLICATION_USER, SUPERUSER, Home
+from threefold.assembly.local.create import BUCKET, create_home, random_ports
+from threefold.assembly.local.home import REPLICATION_USER, SUPERUSER, Home
 from threefold.postgres.binaries import find_binaries
-from threefold.postgres.server import Server
-from threefold.storage_server.serve import create_bucket
+from threefold.postgres.server.process import Server
+from threefold.storage.server.serve import create_bucket
 
 STORES = ("S1", "S2", "S3")
 RECEIVERS = ("receiver1", "receiver2", "receiver3")

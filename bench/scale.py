@@ -29,22 +29,22 @@ import uvloop
 
 from bench.machine import machine
 from bench.scale_data import SYSTEM, Churn, Shape, write_log, write_snapshots
-from threefold.bootstrap.components import Components, open_parts
+from threefold.assembly.bootstrap.components import Components, open_parts
+from threefold.assembly.local.create import create_home, random_ports
+from threefold.assembly.local.home import Home
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.local.create import create_home, random_ports
-from threefold.local.home import Home
-from threefold.quorum.driver import Driver
-from threefold.quorum.entry_cache import SettledEntries
-from threefold.quorum.leader_change import fence, resume
-from threefold.quorum.objects import Codec
-from threefold.quorum.read_procedure import read_log
-from threefold.quorum.recovery_reader import read_extent
-from threefold.quorum.slot_view import Scope
-from threefold.quorum.start import opening, start
-from threefold.quorum.trim import trim
-from threefold.stores.store import ObjectStore, Unknown, list_pages
-from threefold.vault.chunk_store import Vault
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.entry_cache import SettledEntries
+from threefold.storage.quorum.leader_change import fence, resume
+from threefold.storage.quorum.objects import Codec
+from threefold.storage.quorum.read_procedure import read_log
+from threefold.storage.quorum.recovery_reader import read_extent
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.start import opening, start
+from threefold.storage.quorum.trim import trim
+from threefold.storage.stores.store import ObjectStore, Unknown, list_pages
+from threefold.storage.vault.chunk_store import Vault
 
 GOAL_S: Final = 5.0
 _VERBS: Final = {

@@ -18,34 +18,34 @@ from hashlib import sha256
 from typing import Final
 from urllib.parse import urlsplit
 
-from threefold.bootstrap.components import store_configs
-from threefold.bootstrap.keys import keyring_from
+from threefold.assembly.bootstrap.components import store_configs
+from threefold.assembly.bootstrap.keys import keyring_from
+from threefold.assembly.local.home import Home
+from threefold.engine.snapshot.needed_log import SnapshotLog
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.local.home import Home
-from threefold.protect.needed_log import SnapshotLog
-from threefold.quorum import object_keys
-from threefold.quorum.appender import Appender, Encode, Encoded
-from threefold.quorum.driver import Driver
-from threefold.quorum.leader_change import fence, resume
-from threefold.quorum.objects import Codec
-from threefold.quorum.recovery_reader import read_extent
-from threefold.quorum.requests import Create
-from threefold.quorum.slot_view import Scope
-from threefold.quorum.start import opening, start
-from threefold.quorum.store_status import Format
-from threefold.quorum.timelines import seal_history
-from threefold.storage_server.engine import Engine, EngineOptions
-from threefold.storage_server.entries import LOCK_MODES
-from threefold.storage_server.s3 import Precondition, S3Error
-from threefold.stores.store import ABSENT, CreateResult, Gone, ListedObject, ObjectStore, Page, Unknown
-from threefold.vault import pack as packs
-from threefold.vault.chunk_store import Vault
-from threefold.vault.chunker import CHUNK_BYTES, ChunkNamer
-from threefold.vault.manifest import File, Manifest, Summary, new_snapshot_id
-from threefold.vault.pack import ChunkLocation, PackBuilder
-from threefold.vault.uploads import Uploads
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.appender import Appender, Encode, Encoded
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.leader_change import fence, resume
+from threefold.storage.quorum.objects import Codec
+from threefold.storage.quorum.recovery_reader import read_extent
+from threefold.storage.quorum.requests import Create
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.start import opening, start
+from threefold.storage.quorum.store_status import Format
+from threefold.storage.quorum.timelines import seal_history
+from threefold.storage.server.engine import Engine, EngineOptions
+from threefold.storage.server.entries import LOCK_MODES
+from threefold.storage.server.s3 import Precondition, S3Error
+from threefold.storage.stores.store import ABSENT, CreateResult, Gone, ListedObject, ObjectStore, Page, Unknown
+from threefold.storage.vault import pack as packs
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.chunker import CHUNK_BYTES, ChunkNamer
+from threefold.storage.vault.manifest import File, Manifest, Summary, new_snapshot_id
+from threefold.storage.vault.pack import ChunkLocation, PackBuilder
+from threefold.storage.vault.uploads import Uploads
 
 SYSTEM: Final = 7_000_000_000_000_000_001
 WAL_SEGMENT: Final = 16 * 2**20

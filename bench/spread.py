@@ -13,9 +13,9 @@ from collections.abc import Callable
 from typing import Any, Final
 
 from threefold.kernel.clock import SystemClock
-from threefold.stores.memory import MemoryStore
-from threefold.stores.reads import Reader
-from threefold.stores.store import Gone, Unknown
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.reads import Reader
+from threefold.storage.stores.store import Gone, Unknown
 
 _READ_BYTES: Final = 1 << 20
 _AT_ONCE: Final = 12

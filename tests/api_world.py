@@ -25,12 +25,13 @@ from tests.edge_client import Answer, Client
 from tests.forked import Forked
 from tests.pg import Cluster, cluster
 from tests.ports import free_port
-from threefold.connectivity import edge_erasure, invitations
-from threefold.connectivity.app import AppDeps, create_app, edge_migrations
-from threefold.connectivity.edge import Rates
-from threefold.connectivity.limits import Rate
 from threefold.crm.api import router
 from threefold.crm.datalog.change_hub import ChangeHub
+from threefold.crm.edge import erasure as edge_erasure
+from threefold.crm.edge import invitations
+from threefold.crm.edge.app import AppDeps, create_app, edge_migrations
+from threefold.crm.edge.components import Rates
+from threefold.crm.edge.limits import Rate
 from threefold.crm.erasing import erasure
 from threefold.crm.erasing.erasure_ledger import ErasureLedger
 from threefold.crm.exchange import imports

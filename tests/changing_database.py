@@ -20,17 +20,17 @@ from threefold.kernel.errors import Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import CreateResult, Gone, ObjectStore, Page, Unknown
-from threefold.upkeep.prune import Prune, PruneReport
-from threefold.upkeep.sparse import Thresholds
-from threefold.vault import pack as packs
-from threefold.vault.chunk_store import Vault
-from threefold.vault.chunker import ChunkNamer
-from threefold.vault.manifest import File, Manifest, Summary, new_snapshot_id
-from threefold.vault.pack import ChunkLocation, PackBuilder
-from threefold.vault.retention import RetentionPolicy, kept
-from threefold.vault.revisions import original
+from threefold.operations.upkeep.prune import Prune, PruneReport
+from threefold.operations.upkeep.sparse import Thresholds
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import CreateResult, Gone, ObjectStore, Page, Unknown
+from threefold.storage.vault import pack as packs
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.chunker import ChunkNamer
+from threefold.storage.vault.manifest import File, Manifest, Summary, new_snapshot_id
+from threefold.storage.vault.pack import ChunkLocation, PackBuilder
+from threefold.storage.vault.retention import RetentionPolicy, kept
+from threefold.storage.vault.revisions import original
 
 T = TypeVar("T")
 HOUR = timedelta(hours=1)
@@ -186,7 +186,7 @@ class ChangingDatabase:
             self.database[place % len(self.database)] = self.rng.randbytes(_CHUNK_BYTES)
 
     async def take(self, changed: Iterable[int] = (), *, life: ProcessLife | None = None, pause: int = 0) -> str | None:
-        """Takes a snapshot like protect/snapshot.py, without PostgreSQL. Returns None if it was killed or withdrawn."""
+        """Takes a snapshot like snapshot/run.py, without PostgreSQL. Returns None if it was killed or withdrawn."""
         self.change(changed)
         now = self.database.copy()
         life = life or ProcessLife()

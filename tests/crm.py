@@ -13,7 +13,7 @@ import psycopg
 from tests.pg import Cluster, cluster
 from threefold.crm.model.actor import SYSTEM, Actor, Role
 from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import records
+from threefold.crm.records import service as records
 from threefold.crm.request_context import Row
 from threefold.crm.sql.database import Database
 from threefold.crm.sql.migrate import migrate

@@ -32,11 +32,11 @@ from tests.pg import PASSWORD as PG_PASSWORD
 from tests.pg import folder
 from tests.ports import free_port
 from tests.protect_process import Storage
-from threefold.connectivity import invitations
-from threefold.connectivity.app import edge_migrations
+from threefold.crm.edge import invitations
+from threefold.crm.edge.app import edge_migrations
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import records
+from threefold.crm.records import service as records
 from threefold.crm.sql.database import Database
 from threefold.crm.sql.migrate import crm_set, migrate
 from threefold.kernel.clock import SystemClock

@@ -26,16 +26,16 @@ import psycopg
 from fastapi import FastAPI
 from starlette.types import Message, Receive, Scope, Send
 
-from threefold.connectivity import idempotency
-from threefold.connectivity.audit import AuditBuffer
-from threefold.connectivity.authentication import Session
-from threefold.connectivity.connection_limit import ConnectionLimit
-from threefold.connectivity.dpop import Proof
-from threefold.connectivity.intake import DeferredRequests
-from threefold.connectivity.request_body import RequestBody
-from threefold.connectivity.request_context import EdgeRequestContext, RequestInfo
 from threefold.crm import api, pages
 from threefold.crm.datalog.change_hub import ChangeHub
+from threefold.crm.edge import idempotency
+from threefold.crm.edge.audit import AuditBuffer
+from threefold.crm.edge.authentication import Session
+from threefold.crm.edge.connection_limit import ConnectionLimit
+from threefold.crm.edge.dpop import Proof
+from threefold.crm.edge.intake import DeferredRequests
+from threefold.crm.edge.request_body import RequestBody
+from threefold.crm.edge.request_context import EdgeRequestContext, RequestInfo
 from threefold.crm.erasing import erasure
 from threefold.crm.erasing.erasure_ledger import ErasureLedger
 from threefold.crm.exchange import imports

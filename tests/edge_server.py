@@ -29,11 +29,11 @@ from tests.forked import Forked
 from tests.key_derivation import REAL_PASSWORD_HASHER
 from tests.pg import Cluster, cluster
 from tests.ports import free_port
-from threefold import telemetry
-from threefold.connectivity import invitations, passwords
-from threefold.connectivity.app import AppDeps, Pages, create_app, edge_migrations
-from threefold.connectivity.edge import Rates
-from threefold.connectivity.limits import Rate
+from threefold.assembly import telemetry
+from threefold.crm.edge import invitations, passwords
+from threefold.crm.edge.app import AppDeps, Pages, create_app, edge_migrations
+from threefold.crm.edge.components import Rates
+from threefold.crm.edge.limits import Rate
 from threefold.crm.model.errors import Forbidden
 from threefold.crm.request_context import Change, CurrentContext, Reply, Tx
 from threefold.crm.sql.database import Database

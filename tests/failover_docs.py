@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from pathlib import Path
 
-from threefold.failover.states import mermaid, table
+from threefold.engine.failover.states import mermaid, table
 
 DOCUMENT = Path(__file__).parent.parent / "docs" / "explanation" / "failover.md"
 _PLACE = re.compile(r"(<!-- drawn from failover/states.py -->\n).*(\n<!-- end -->)", re.DOTALL)

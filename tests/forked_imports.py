@@ -9,7 +9,7 @@ _COMMANDS = """check crm eject failover keys list_points protect records recover
 gc.disable()
 for command in _COMMANDS.split():
     import_module(f"threefold.cli.{command}")
-for module in ("tests.forked", "threefold.cli.main", "threefold.storage_server.serve", "pkgutil", "uvicorn", "uvloop"):
+for module in ("tests.forked", "threefold.cli.main", "threefold.storage.server.serve", "pkgutil", "uvicorn", "uvloop"):
     import_module(module)
 import_module("tests.key_derivation").install()
 gc.freeze()  # otherwise the first full collection in each process copies all memory pages

@@ -14,7 +14,7 @@ from typing import ClassVar
 from argon2 import PasswordHasher, profiles
 from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 
-from threefold.connectivity import passwords
+from threefold.crm.edge import passwords
 from threefold.kernel import wrapped_keys
 
 RUN_FOLDER = "TF_RUN_FOLDER"  # the variable that names a folder for all processes of one test run

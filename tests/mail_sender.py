@@ -12,8 +12,8 @@ from pathlib import Path
 
 from tests.crm import EMPLOYEE, Crm
 from tests.smtp_server import ADDRESS
-from threefold.connectivity.background import running_tasks
 from threefold.crm.cases import cases
+from threefold.crm.edge.background import running_tasks
 from threefold.crm.mail_out.compose import Identity
 from threefold.crm.mail_out.journal import SentJournal
 from threefold.crm.mail_out.sender import MailSender, Timing

@@ -27,9 +27,9 @@ import psycopg
 
 from tests.pg import SUPERUSER, Cluster, cluster
 from tests.protect_process import Process, Site, site, until
-from threefold.bootstrap.source import copy_condition
-from threefold.settings.sections import load
-from threefold.source.assessment import CopyCondition
+from threefold.assembly.bootstrap.source import copy_condition
+from threefold.assembly.settings.sections import load
+from threefold.engine.source.assessment import CopyCondition
 
 SOURCE_PASSWORD = 'hidden:by\\the "provider", $HOME'
 STANDBY_NAME = "threefold_source_crm"

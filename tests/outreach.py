@@ -24,7 +24,7 @@ from uuid import UUID
 from tests.crm import Crm
 from tests.crm_statements import Answer, World, world
 from tests.mail_sender import IDENTITY, TIMING
-from threefold.connectivity.background import BackgroundTask, running_tasks
+from threefold.crm.edge.background import BackgroundTask, running_tasks
 from threefold.crm.mail_out.journal import SentJournal
 from threefold.crm.mail_out.sender import MailSender
 from threefold.crm.mail_out.smtp import SmtpServer

@@ -19,7 +19,7 @@ from psycopg.conninfo import make_conninfo
 from tests.pg import PASSWORD, QUICK, SUPERUSER, Cluster, cluster, folder
 from tests.ports import free_port
 from threefold.kernel.errors import Unavailable
-from threefold.postgres.server import Server
+from threefold.postgres.server.process import Server
 
 
 @dataclass

@@ -32,7 +32,7 @@ from psycopg.conninfo import make_conninfo
 from tests.ports import free_port
 from threefold.kernel.errors import NotFound, Unavailable
 from threefold.postgres.binaries import Binaries, find_binaries
-from threefold.postgres.server import Server
+from threefold.postgres.server.process import Server
 
 SUPERUSER = "admin"
 PASSWORD = "s3cret-of-tests"

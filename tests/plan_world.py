@@ -22,8 +22,8 @@ from tests.crm_plan_world import words
 from tests.pg import SUPERUSER, Cluster
 from tests.ports import free_port
 from tests.protect_process import Process, Site, site, until
-from threefold.bootstrap.plan import link_of
-from threefold.connectivity.app import edge_migrations
+from threefold.assembly.bootstrap.offsite_plan import link_of
+from threefold.crm.edge.app import edge_migrations
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.readiness.plan import entries, versions
 from threefold.crm.readiness.plan.parts import BOARD

@@ -20,7 +20,7 @@ import psutil
 
 from tests.forked import Forked
 from tests.ports import free_port
-from threefold.storage_server.credentials import ENV_KEY, ENV_SECRET
+from threefold.storage.server.credentials import ENV_KEY, ENV_SECRET
 
 HANG_S = 240.0  # a process that does not get there in this time counts as hung; two cores are shared by many
 
@@ -28,8 +28,8 @@ HANG_S = 240.0  # a process that does not get there in this time counts as hung;
 _SERVE = """
 import sys
 from pathlib import Path
-from threefold.storage_server.engine import EngineOptions
-from threefold.storage_server.serve import ServeConfig, create_bucket, serve
+from threefold.storage.server.engine import EngineOptions
+from threefold.storage.server.serve import ServeConfig, create_bucket, serve
 folder, port, min_free = Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])
 engine = EngineOptions(min_free_bytes=min_free)
 create_bucket(folder, "crm-dr", options=engine)

@@ -27,16 +27,16 @@ from tests.commit_clients import CommitClients, commit_clients
 from tests.invariant import check_invariant
 from tests.pg import PASSWORD, SUPERUSER, Cluster, cluster, folder
 from tests.processes import HANG_S, VERB, Failed, Process, Storage, TimedOut, until
-from threefold.bootstrap.components import Components, open_parts
+from threefold.assembly.bootstrap.components import Components, open_parts
+from threefold.assembly.settings.sections import load
+from threefold.engine.health.beacon import LeaderStatus, read_leader
+from threefold.engine.recover.destination import MARKER
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.server import Server
-from threefold.postgres.wal import parse_size, segment_name
-from threefold.protect.beacon import LeaderStatus, read_leader
-from threefold.quorum import object_keys
-from threefold.quorum.recovery_reader import read_extent, read_wal
-from threefold.recover.destination import MARKER
-from threefold.settings.sections import load
-from threefold.stores.store import Page
+from threefold.postgres.server.process import Server
+from threefold.postgres.wal.layout import parse_size, segment_name
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.recovery_reader import read_extent, read_wal
+from threefold.storage.stores.store import Page
 
 # Tests import all names for a site from this module.
 __all__ = [

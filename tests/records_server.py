@@ -16,7 +16,7 @@ import psycopg
 
 from tests.protect_process import HANG_S, Process, Site, site
 from threefold.crm.pages.admin.records_client import RecordsClient
-from threefold.webui.records_backend import Json, RecordsBackend
+from threefold.ui.web.undo_backend import Json, RecordsBackend
 
 TOKEN = "the-token-of-the-tests"
 ADA = {"name": "Ada"}

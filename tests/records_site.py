@@ -10,10 +10,10 @@ import psycopg
 
 from tests.processes import Process
 from tests.protect_process import Site, site
-from threefold.bootstrap.records import open_records
+from threefold.assembly.bootstrap.undo import open_records
+from threefold.engine.undo.results import Author, RestoreRequest, UndoRequest
+from threefold.engine.undo.service import RecordsService
 from threefold.kernel.progress import NoProgress
-from threefold.records.results import Author, RestoreRequest, UndoRequest
-from threefold.records.service import RecordsService
 
 SETTINGS = '[records]\nwork_dir = "work"\nlock_timeout = "1500ms"\n'
 AUTHOR = Author("Tess")

@@ -15,25 +15,25 @@ import psycopg
 
 from tests.pg import SUPERUSER, Cluster, folder
 from tests.ports import free_port
+from threefold.engine.recover.log import LogOpener, OpenLog
+from threefold.engine.recover.run import RecoveryResult, ServerOptions, recover
+from threefold.engine.recover.targets import Target
+from threefold.engine.snapshot.parent import Incremental
+from threefold.engine.snapshot.run import SnapshotInfo, take_snapshot
+from threefold.engine.snapshot.server_record import record_server
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
 from threefold.postgres.binaries import find_binaries
-from threefold.postgres.replication import ReplicationLink
-from threefold.postgres.timeline import parse_history
-from threefold.postgres.wal import segment_name
-from threefold.protect.parent_snapshot import Incremental
-from threefold.protect.server_record import record_server
-from threefold.protect.snapshot import SnapshotInfo, take_snapshot
-from threefold.quorum.history import EarlierPart
-from threefold.recover.log import LogOpener, OpenLog
-from threefold.recover.recover import RecoveryResult, ServerOptions, recover
-from threefold.recover.targets import Target
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import ABSENT, CreateResult, Gone, ListedObject, ObjectStore, Page, Unknown
-from threefold.vault.chunk_store import Vault
-from threefold.vault.presence import Presence
+from threefold.postgres.replication.connection import ReplicationLink
+from threefold.postgres.wal.layout import segment_name
+from threefold.postgres.wal.timeline import parse_history
+from threefold.storage.quorum.history import EarlierPart
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import ABSENT, CreateResult, Gone, ListedObject, ObjectStore, Page, Unknown
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.presence import Presence
 
 CLOCK = SystemClock()
 KEYRING = Keyring(bytes(range(32)))

@@ -7,9 +7,9 @@ from typing import Any
 
 from tests.stored_data import CLOCK, KEYRING, NAMES, StoredData, flip_bit
 from threefold.kernel.progress import NoProgress
-from threefold.stores.health import HealthBook
-from threefold.stores.memory import MemoryStore
-from threefold.upkeep.scrub import Scrub, ScrubReport
+from threefold.operations.upkeep.scrub import Scrub, ScrubReport
+from threefold.storage.stores.health import HealthBook
+from threefold.storage.stores.memory import MemoryStore
 
 
 async def scrub(here: StoredData, *, only: str | None = None, fresh: bool = False, **more: Any) -> ScrubReport:

@@ -11,30 +11,30 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 
+from threefold.engine.snapshot.needed_log import SnapshotLog
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.wrapped_keys import Passphrase, wrap
-from threefold.protect.needed_log import SnapshotLog
-from threefold.quorum import object_keys
-from threefold.quorum.appender import Appender
-from threefold.quorum.driver import Driver
-from threefold.quorum.leader_change import fence, resume
-from threefold.quorum.log_writer import LogWriter
-from threefold.quorum.objects import Codec
-from threefold.quorum.recovery_reader import read_extent, read_wal
-from threefold.quorum.slot_view import Scope
-from threefold.quorum.start import opening, start
-from threefold.quorum.store_status import Format
-from threefold.quorum.timelines import seal_history
-from threefold.quorum.trim import trim
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import ObjectStore
-from threefold.vault import pack as packs
-from threefold.vault.chunk_store import Vault
-from threefold.vault.chunker import ChunkNamer
-from threefold.vault.manifest import File, Manifest, Summary, new_snapshot_id
-from threefold.vault.pack import ChunkLocation, PackBuilder
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.appender import Appender
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.leader_change import fence, resume
+from threefold.storage.quorum.log_writer import LogWriter
+from threefold.storage.quorum.objects import Codec
+from threefold.storage.quorum.recovery_reader import read_extent, read_wal
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.start import opening, start
+from threefold.storage.quorum.store_status import Format
+from threefold.storage.quorum.timelines import seal_history
+from threefold.storage.quorum.trim import trim
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import ObjectStore
+from threefold.storage.vault import pack as packs
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.chunker import ChunkNamer
+from threefold.storage.vault.manifest import File, Manifest, Summary, new_snapshot_id
+from threefold.storage.vault.pack import ChunkLocation, PackBuilder
 
 KEYRING = Keyring(bytes(range(32)))
 CLOCK = SystemClock()
@@ -171,7 +171,7 @@ async def create_stored_data(epochs: int = 2, each: int = 3 * SEGMENT + 900, *, 
 async def check_unaffected(
     vault: Vault, manifest: Manifest, *, before: Mapping[str, ObjectStore] | None = None
 ) -> None:
-    """Runs the check of protect/snapshot.py after publishing. ``before``: the stores when the log was located."""
+    """Runs the check of snapshot/run.py after publishing. ``before``: the stores when the log was located."""
     summary = manifest.summary
     extent = await read_extent(before or vault.stores, vault.keyring, CLOCK)
     await vault.unaffected(manifest, SnapshotLog(vault.stores, extent, summary.start, summary.stop))

@@ -23,10 +23,10 @@ from tests.pg import Cluster, folder
 from tests.ports import free_port
 from tests.processes import TimedOut
 from tests.protect_process import HANG_S, VERB, Failed, Process, Site, site, until
-from threefold.bootstrap.components import journal_of
-from threefold.failover.agent_beacon import AgentStatus, read_agent
-from threefold.failover.switching.steps import Switch
-from threefold.postgres.server import Server
+from threefold.assembly.bootstrap.components import journal_of
+from threefold.engine.failover.agent_beacon import AgentStatus, read_agent
+from threefold.engine.failover.switching.steps import Switch
+from threefold.postgres.server.process import Server
 
 HOME, AWAY, THIRD = "karachi", "eu", "third"
 
@@ -34,8 +34,8 @@ HOME, AWAY, THIRD = "karachi", "eu", "third"
 DIES = (
     """
 import os
-from threefold.failover.switching import switch
-from threefold.failover.switching.journal import SwitchJournal
+from threefold.engine.failover.switching import switch
+from threefold.engine.failover.switching.journal import SwitchJournal
 when, at = os.environ["DIE_AT"].split(":")
 propose, to_serving = SwitchJournal.propose, switch.to_serving
 async def dying(self, about, kind, **facts):

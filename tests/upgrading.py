@@ -12,8 +12,8 @@ import pytest
 
 from tests.pg import PASSWORD, QUICK, SUPERUSER, Cluster, binaries, folder
 from tests.protect_process import SYNC, Process, Site, Storage, until
-from threefold.postgres.server import Server
-from threefold.storage_server.credentials import ENV_KEY, ENV_SECRET
+from threefold.postgres.server.process import Server
+from threefold.storage.server.credentials import ENV_KEY, ENV_SECRET
 
 RELEASED = "3e737fb"
 BEFORE_REGISTRATION = "2d725da"  # knows parts of the log, but no upgrades

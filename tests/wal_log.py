@@ -9,7 +9,7 @@ import psycopg
 from tests.pg import Cluster
 from threefold.kernel.errors import NotFound
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.wal import parse_size, segment_name
+from threefold.postgres.wal.layout import parse_size, segment_name
 
 KEEP_WAL = {"wal_keep_size": "2GB", "autovacuum": "off", "max_prepared_transactions": "2"}
 

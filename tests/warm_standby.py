@@ -17,17 +17,17 @@ from tests.pg import Cluster, folder
 from tests.ports import free_port
 from tests.protect_process import Site, until
 from tests.recovery import RecordedProgress
-from threefold.bootstrap.components import Components
+from threefold.assembly.bootstrap.components import Components
+from threefold.engine.standby.warm_standby import Standby
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.lsn import Lsn
-from threefold.quorum.driver import Driver
-from threefold.quorum.leader_change import fence
-from threefold.quorum.majority import QUORUM
-from threefold.quorum.objects import Codec
-from threefold.quorum.recovery_reader import agreed_format
-from threefold.quorum.slot_view import Scope
-from threefold.quorum.store_status import read_store_statuses
-from threefold.recover.standby import Standby
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.leader_change import fence
+from threefold.storage.quorum.objects import Codec
+from threefold.storage.quorum.recovery_reader import agreed_format
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.store_status import read_store_statuses
 
 QUICK = {"fsync": "off", "shared_buffers": "16MB", "logging_collector": "off"}
 

@@ -25,11 +25,11 @@ import typer
 from typer.core import TyperGroup
 
 from tests.invariant import check_invariant
-from threefold.bootstrap.keys import keyring_from
+from threefold.assembly.bootstrap.keys import keyring_from
+from threefold.assembly.local.create import create_home, random_ports
+from threefold.assembly.local.home import Home
 from threefold.cli.main import make_app, run
 from threefold.kernel.wrapped_keys import Passphrase, unwrap
-from threefold.local.create import create_home, random_ports
-from threefold.local.home import Home
 
 
 def threefold(*arguments: str, cwd: Path | None = None, **environment: str) -> subprocess.CompletedProcess[str]:

@@ -20,7 +20,7 @@ import pytest
 from tests.acceptance.test_commands import last_line, place, threefold
 from tests.edge_client import Client
 from tests.ports import free_port
-from threefold.local.home import Home
+from threefold.assembly.local.home import Home
 
 __all__ = ["place"]  # the fixture
 PASSWORD = "a sentence to sign in with"

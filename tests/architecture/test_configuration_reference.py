@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 from pydantic_core import PydanticUndefined
 
-from threefold.settings.crm_mail import CrmMail
-from threefold.settings.drill import DrillPlan
-from threefold.settings.sections import Settings, section_of
+from threefold.assembly.settings.crm_mail import CrmMail
+from threefold.assembly.settings.drill import DrillPlan
+from threefold.assembly.settings.sections import Settings, section_of
 
 PAGE = (Path(__file__).parents[2] / "docs/reference/configuration.md").read_text()
 SETTINGS = [

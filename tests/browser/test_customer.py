@@ -11,8 +11,8 @@ import pytest_asyncio
 from playwright.async_api import Browser, expect
 
 from tests.browser.world import CrmServer, Person
-from threefold.connectivity import devices
 from threefold.crm.cases import cases
+from threefold.crm.edge import devices
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.record_types import RECORD_TYPES
 

@@ -11,10 +11,10 @@ from playwright.async_api import Browser, expect
 from tests.browser.internals import expect_no_internals
 from tests.browser.world import CrmServer, Person
 from tests.crm_deployment import CrmDeployment, crm_deployment
-from threefold.connectivity import invitations
+from threefold.crm.edge import invitations
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import records
+from threefold.crm.records import service as records
 from threefold.crm.sql.database import Database
 from threefold.kernel.clock import SystemClock
 

@@ -13,10 +13,10 @@ import pytest_asyncio
 from playwright.async_api import Browser, Page, expect
 
 from tests.browser.world import CrmServer, Person
-from threefold.connectivity import invitations
+from threefold.crm.edge import invitations
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import records
+from threefold.crm.records import service as records
 from threefold.crm.request_context import Row
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

@@ -12,7 +12,7 @@ from playwright.async_api import Browser, expect
 from tests.browser.world import CrmServer, Person
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import records
+from threefold.crm.records import service as records
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

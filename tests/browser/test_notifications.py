@@ -15,7 +15,7 @@ from tests.browser.world import CrmServer, Person
 from tests.ports import free_port
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import records
+from threefold.crm.records import service as records
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 SUBJECT = "The router shows a red light"

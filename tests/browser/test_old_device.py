@@ -6,7 +6,7 @@ import pytest
 from playwright.async_api import Browser, Page
 
 from tests.browser.world import CrmServer
-from threefold.connectivity import invitations
+from threefold.crm.edge import invitations
 from threefold.crm.model.actor import SYSTEM
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

@@ -12,12 +12,12 @@ from playwright.async_api import Browser, expect
 
 from tests.browser.world import crm_server
 from tests.smtp_server import smtp_server
-from threefold.connectivity import read_only_state
+from threefold.crm.edge import read_only_state
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.readiness.incidents import incidents
 from threefold.crm.readiness.outreach import messages
-from threefold.crm.records import records
+from threefold.crm.records import service as records
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

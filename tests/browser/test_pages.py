@@ -17,7 +17,7 @@ from tests.browser.internals import INTERNALS, expect_no_internals
 from tests.browser.world import CrmServer, Person
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import records
+from threefold.crm.records import service as records
 from threefold.crm.request_context import Row
 from threefold.crm.sample.company import ADMINISTRATOR, load_company
 

@@ -9,10 +9,10 @@ import pytest
 
 from tests.browser.world import browser_user
 from tests.drill_reports.samples import MASTER, drill_result
-from threefold.drill.reports.signing import Signer
-from threefold.drill.reports.writing import write_files
-from threefold.drill.result import Deviation
 from threefold.kernel.keys import Keyring
+from threefold.operations.drill.reports.signing import Signer
+from threefold.operations.drill.reports.writing import write_files
+from threefold.operations.drill.result import Deviation
 
 pytestmark = [pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 

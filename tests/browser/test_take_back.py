@@ -19,10 +19,10 @@ from tests.pg import folder
 from tests.ports import free_port
 from tests.processes import Process, until
 from tests.records_server import commit, result_of
+from threefold.assembly.local.create import create_home, ports_with
+from threefold.assembly.local.home import Home
+from threefold.assembly.local.processes import accepts_connections
 from threefold.crm.pages.admin import take_back
-from threefold.local.create import create_home, ports_with
-from threefold.local.home import Home
-from threefold.local.processes import accepts_connections
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 BASE = "/admin/take-back"

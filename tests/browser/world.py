@@ -28,11 +28,11 @@ from psycopg.conninfo import make_conninfo
 from tests.forked import Forked
 from tests.pg import PASSWORD, SUPERUSER, Cluster, cluster
 from tests.ports import free_port
-from threefold.connectivity import invitations
 from threefold.crm.datalog.change_hub import ChangeHub
+from threefold.crm.edge import invitations
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import records
+from threefold.crm.records import service as records
 from threefold.crm.request_context import Row
 from threefold.crm.sql.database import Database
 from threefold.kernel.clock import SystemClock

@@ -13,12 +13,12 @@ import pytest
 from tests.calls.world import Host, kamailio, needs_kamailio, settings_with
 from tests.processes import until
 from tests.stored_data import CLOCK
-from threefold.bootstrap.calls import connector_of
-from threefold.calls.kamailio import Kamailio
-from threefold.calls.log import CallLog
-from threefold.calls.records import CallRecord
-from threefold.demo.sip import Call
-from threefold.demo.telephone import KamailioSystem
+from threefold.assembly.bootstrap.calls import connector_of
+from threefold.assembly.demo.sip import Call
+from threefold.assembly.demo.telephone import KamailioSystem
+from threefold.operations.calls.kamailio import Kamailio
+from threefold.operations.calls.log import CallLog
+from threefold.operations.calls.switch_record import CallRecord
 
 pytestmark = [needs_kamailio, pytest.mark.long]
 RING_S = 20.0  # on a busy machine

@@ -18,11 +18,11 @@ from tests.calls.world import Host, settings_with
 from tests.ports import free_port
 from tests.processes import until
 from tests.stored_data import CLOCK
-from threefold.calls import switch
+from threefold.assembly.demo.telephone import telephone_system
 from threefold.cli.options import KeyOptions
 from threefold.cli.output import Output
-from threefold.demo.telephone import telephone_system
 from threefold.kernel.errors import BadInput, Unavailable
+from threefold.operations.calls import switch
 
 
 @dataclass

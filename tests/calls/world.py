@@ -13,12 +13,12 @@ import pytest
 from tests.ports import free_port
 from tests.stored_data import CLOCK, KEYRING, NAMES
 from tests.unit.test_quorum_documents import FailingStore
-from threefold.bootstrap.calls import call_switch_of
-from threefold.bootstrap.components import Components
-from threefold.calls.records import CallRecord, Centre
-from threefold.calls.switch import CallSwitch
-from threefold.demo.telephone import KamailioSystem, find_kamailio, telephone_system
-from threefold.settings.sections import Settings, load
+from threefold.assembly.bootstrap.calls import call_switch_of
+from threefold.assembly.bootstrap.components import Components
+from threefold.assembly.demo.telephone import KamailioSystem, find_kamailio, telephone_system
+from threefold.assembly.settings.sections import Settings, load
+from threefold.operations.calls.switch import CallSwitch
+from threefold.operations.calls.switch_record import CallRecord, Centre
 
 needs_kamailio = pytest.mark.skipif(find_kamailio() is None, reason="needs Debian's package kamailio")
 

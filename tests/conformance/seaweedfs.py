@@ -23,8 +23,8 @@ from tests.conformance.products import Missing
 from tests.conformance.servers import Server, running
 from tests.ports import free_port
 
-from threefold.local.ports import port_problem
-from threefold.stores.opening import StoreConfig
+from threefold.assembly.local.ports import port_problem
+from threefold.storage.stores.opening import StoreConfig
 
 BUCKET = "crm-dr"
 KEY, SECRET = "key", "used on loopback only"

@@ -31,10 +31,10 @@ from tests.conformance import products
 from tests.conformance.products import Missing
 from tests.ports import free_port
 
-from threefold.storage_server.credentials import ENV_KEY, ENV_SECRET
-from threefold.storage_server.serve import create_bucket
-from threefold.stores.opening import StoreConfig, open_store
-from threefold.stores.store import ObjectStore, Page
+from threefold.storage.server.credentials import ENV_KEY, ENV_SECRET
+from threefold.storage.server.serve import create_bucket
+from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.stores.store import ObjectStore, Page
 
 ACCOUNT = "devstoreaccount1"
 ACCOUNT_KEY = base64.b64encode(b"a key for tests on loopback only").decode()
@@ -127,7 +127,7 @@ def azurite() -> Iterator[Server]:
 _SERVE = """
 import sys
 from pathlib import Path
-from threefold.storage_server.serve import ServeConfig, serve
+from threefold.storage.server.serve import ServeConfig, serve
 folder, port, *tls = sys.argv[1:]
 cert, key = map(Path, tls) if tls else (None, None)
 serve(ServeConfig(data_dir=Path(folder), port=int(port), tls_cert=cert, tls_key=key))

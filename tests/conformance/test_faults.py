@@ -13,9 +13,9 @@ import pytest
 from tests.conformance.servers import Server
 from tests.fault_proxy import Fault, FaultProxy
 
-from threefold.stores.confirm import KeyTaken, Stored, create_confirmed
-from threefold.stores.opening import open_store
-from threefold.stores.store import ABSENT, CreateResult, ObjectStore, Page, Unknown
+from threefold.storage.stores.confirm import KeyTaken, Stored, create_confirmed
+from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.store import ABSENT, CreateResult, ObjectStore, Page, Unknown
 
 
 @pytest.fixture(params=["azurite", "own", "seaweedfs"])

@@ -9,10 +9,10 @@ import pytest
 from tests.conformance.servers import GOOD, Server
 
 from threefold.kernel.clock import SystemClock
-from threefold.stores.memory import MemoryStore
-from threefold.stores.opening import open_store
-from threefold.stores.probe import ProbeReport, probe
-from threefold.stores.store import CreateResult, Gone, Page, Unknown
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.probe import ProbeReport, probe
+from threefold.storage.stores.store import CreateResult, Gone, Page, Unknown
 
 
 def _failed(report: ProbeReport) -> set[str]:

@@ -13,8 +13,8 @@ from tests.conformance import servers
 from tests.conformance.servers import Server
 from tests.fault_proxy import Fault, FaultProxy
 
-from threefold.stores.opening import open_store
-from threefold.stores.store import CreateResult, Unknown
+from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.store import CreateResult, Unknown
 
 T = TypeVar("T")
 _LARGE = bytes(8 << 20)

@@ -9,9 +9,9 @@ from dataclasses import replace
 import pytest
 from tests.conformance.servers import GOOD, Server
 
-from threefold.stores.memory import MemoryStore
-from threefold.stores.opening import open_store
-from threefold.stores.store import ABSENT, CreateResult, ListedObject, ObjectStore, Page
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.store import ABSENT, CreateResult, ListedObject, ObjectStore, Page
 
 BODY = bytes(range(256)) * 40
 

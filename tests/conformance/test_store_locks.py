@@ -12,11 +12,11 @@ import pytest
 from tests.conformance.servers import Server
 
 from threefold.kernel.clock import SystemClock
-from threefold.stores.lock_proof import probe_lock
-from threefold.stores.locking import LockingStore
-from threefold.stores.memory import MemoryStore
-from threefold.stores.opening import open_store
-from threefold.stores.store import ABSENT, CreateResult, Locked, NotLocked, ObjectStore, Unknown
+from threefold.storage.stores.lock_proof import probe_lock
+from threefold.storage.stores.locking import LockingStore
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.store import ABSENT, CreateResult, Locked, NotLocked, ObjectStore, Unknown
 
 CLOCK = SystemClock()
 LARGE = bytes(range(256)) * 8192  # stored in a separate file, and larger than one packet

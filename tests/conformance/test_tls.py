@@ -11,8 +11,8 @@ from bench.tls import make_certificate
 from tests.conformance import servers
 from tests.conformance.servers import Server
 
-from threefold.stores.opening import open_store
-from threefold.stores.store import ABSENT, Unknown
+from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.store import ABSENT, Unknown
 
 
 @pytest.fixture

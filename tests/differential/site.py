@@ -23,7 +23,7 @@ from tests.pg import PASSWORD, SUPERUSER, folder
 from tests.ports import free_port
 from tests.processes import Process, TimedOut, until
 from threefold.postgres.binaries import account
-from threefold.vault.server_record import grant_rules
+from threefold.storage.vault.server_record import grant_rules
 
 _THIS_BUILD = "from threefold.cli.main import run; run()"
 _OTHER_BUILD = "import os, sys; os.execv(sys.argv[1], sys.argv[1:])"

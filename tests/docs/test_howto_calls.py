@@ -13,14 +13,14 @@ from tests.calls.world import kamailio, needs_kamailio
 from tests.docs.guide import Guide
 from tests.docs.pages import blocks
 from tests.docs.test_howto_own import own
-from threefold.settings.calls import Calls
+from threefold.assembly.settings.calls import Calls
 
 PAGE = "docs/howto/switch-calls.md"
 RING_S = 20.0
 
 
 def test_the_page_has_the_configuration_that_the_tests_run_and_valid_settings() -> None:
-    configuration = files("threefold.demo").joinpath("kamailio.cfg").read_text()
+    configuration = files("threefold.assembly.demo").joinpath("kamailio.cfg").read_text()
     assert configuration.strip() in [block.text.strip() for block in blocks(PAGE)]
     assert all(
         Calls(**tomllib.loads(each.text)["calls"]).configured for each in blocks(PAGE) if each.language == "toml"

@@ -11,7 +11,7 @@ from tests.docs.pages import blocks
 from tests.docs.terminal import terminal
 from tests.plan_world import plan_site
 from tests.ports import free_port
-from threefold.settings.plan import Plan
+from threefold.assembly.settings.plan import Plan
 
 PAGE = "docs/howto/keep-the-plan-at-hand.md"
 

@@ -16,7 +16,7 @@ from tests.pg import SUPERUSER, Cluster, binaries
 from tests.ports import free_port
 from tests.protect_process import commit_clients, site, until
 from tests.upgrading import Build, write_settings
-from threefold.postgres.server import Server
+from threefold.postgres.server.process import Server
 
 pytestmark = [pytest.mark.long, pytest.mark.postgres15]
 

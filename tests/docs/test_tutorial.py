@@ -12,7 +12,7 @@ from tests.docs.guide import Guide
 from tests.docs.terminal import UP, Terminal, terminal
 from tests.ports import free_port
 from tests.processes import until
-from threefold.local.home import Home
+from threefold.assembly.local.home import Home
 
 
 @pytest.mark.long

@@ -15,12 +15,12 @@ from pathlib import Path
 from tests.ports import free_port
 from tests.processes import Storage
 from tests.service.command import Done, threefold, write_secret
-from threefold.bootstrap.components import open_parts
-from threefold.bootstrap.reports import archive_of
-from threefold.drill import result as facts
-from threefold.drill.reports.archive import Kept, ReportArchive
-from threefold.drill.result import Check, DrillResult
-from threefold.settings.sections import load
+from threefold.assembly.bootstrap.components import open_parts
+from threefold.assembly.bootstrap.reports import archive_of
+from threefold.assembly.settings.sections import load
+from threefold.operations.drill import result as facts
+from threefold.operations.drill.reports.archive import Kept, ReportArchive
+from threefold.operations.drill.result import Check, DrillResult
 
 MASTER = bytes(range(32))
 _IDS = count()

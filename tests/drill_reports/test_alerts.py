@@ -11,8 +11,8 @@ from tests.monitoring.promtool import check_query
 from tests.monitoring.receivers import PASSWORD, mail_server, webhook
 from tests.monitoring.scraping import WAIT_S, answers, start
 from tests.protect_process import Site, site, until
-from threefold.bootstrap.reports import archive_of
-from threefold.drill.result import DrillResult
+from threefold.assembly.bootstrap.reports import archive_of
+from threefold.operations.drill.result import DrillResult
 
 pytestmark = pytest.mark.long
 

@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 
 from tests.drill_reports.samples import Machine, drill_result
-from threefold.bootstrap.components import open_parts
-from threefold.drill.reports.stored import StoredReports
-from threefold.drill.reports.verification import Selection, compare_with_stores, verify_files
+from threefold.assembly.bootstrap.components import open_parts
+from threefold.assembly.settings.sections import load
 from threefold.kernel.errors import Unavailable
-from threefold.quorum.documents import StoredDocuments
-from threefold.settings.sections import load
+from threefold.operations.drill.reports.stored import StoredReports
+from threefold.operations.drill.reports.verification import Selection, compare_with_stores, verify_files
+from threefold.storage.quorum.documents import StoredDocuments
 
 pytestmark = pytest.mark.long
 
@@ -53,7 +53,7 @@ async def test_the_reports_survive_their_machine_and_the_chain_continues(machine
 
 
 async def test_a_report_is_written_without_the_stores_and_joins_the_chain_later(machines, monkeypatch) -> None:
-    monkeypatch.setattr("threefold.drill.reports.archive._LISTING_TIMEOUT_S", 1.0)
+    monkeypatch.setattr("threefold.operations.drill.reports.archive._LISTING_TIMEOUT_S", 1.0)
     main, second = machines
     await main.keep(drill_result(days_ago=5))
     main.connect(reachable=False)

@@ -8,8 +8,8 @@ from itertools import pairwise
 
 import pytest
 
-from threefold.drill.reports.schedule import DrillSchedule, History
-from threefold.drill.reports.summary import Summary
+from threefold.operations.drill.reports.schedule import DrillSchedule, History
+from threefold.operations.drill.reports.summary import Summary
 
 START, DAY = datetime(2030, 1, 1, 2, tzinfo=UTC), timedelta(days=1)
 TWICE_A_YEAR = DrillSchedule(182 * DAY)

@@ -17,12 +17,12 @@ from pypdf import PdfReader
 from tests.docs.pages import blocks
 from tests.drill_reports.samples import MASTER, Machine, drill_result
 from tests.service.command import Done, threefold, write_secret
-from threefold.drill.reports.files import FILE_NAMES, examine
-from threefold.drill.reports.folder import read_report, write_report
-from threefold.drill.reports.signing import Signer, public_keys_in
-from threefold.drill.reports.writing import write_files
 from threefold.kernel import keyfile
 from threefold.kernel.keys import Keyring
+from threefold.operations.drill.reports.files import FILE_NAMES, examine
+from threefold.operations.drill.reports.folder import read_report, write_report
+from threefold.operations.drill.reports.signing import Signer, public_keys_in
+from threefold.operations.drill.reports.writing import write_files
 
 pytestmark = pytest.mark.long
 

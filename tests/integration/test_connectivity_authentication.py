@@ -16,7 +16,7 @@ import pytest_asyncio
 from tests.edge_client import Answer, Client
 from tests.edge_server import PASSWORD, Crm, edge_crm
 
-from threefold.connectivity import running_requests
+from threefold.crm.edge import running_requests
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 PAGE = {"Accept": "text/html", "DPoP": None, "Sec-Fetch-Mode": "navigate"}

@@ -180,8 +180,8 @@ async def test_server_recovers_after_the_database_was_stopped(crm: Crm, admin: C
 
 
 async def test_old_responses_and_expired_proofs_are_deleted(crm: Crm, admin: Client) -> None:
-    from threefold.connectivity.edge import Edge
-    from threefold.connectivity.headers import origin_of
+    from threefold.crm.edge.components import Edge
+    from threefold.crm.edge.headers import origin_of
     from threefold.crm.sql.database import Database
     from threefold.kernel.clock import SystemClock
 

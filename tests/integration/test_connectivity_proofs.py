@@ -26,13 +26,13 @@ from tests.edge_client import Client
 from tests.edge_server import Crm, edge_crm
 from tests.pair import pair
 
-from threefold.connectivity import dpop
-from threefold.connectivity.app import edge_migrations
-from threefold.connectivity.authentication import Authenticator
-from threefold.connectivity.dpop import Proof
-from threefold.connectivity.edge import Edge
-from threefold.connectivity.edge_errors import BadProof
-from threefold.connectivity.headers import Origin
+from threefold.crm.edge import dpop
+from threefold.crm.edge.app import edge_migrations
+from threefold.crm.edge.authentication import Authenticator
+from threefold.crm.edge.components import Edge
+from threefold.crm.edge.dpop import Proof
+from threefold.crm.edge.errors import BadProof
+from threefold.crm.edge.headers import Origin
 from threefold.crm.sql.database import Database
 from threefold.crm.sql.migrate import crm_set, migrate
 from threefold.kernel.clock import SystemClock

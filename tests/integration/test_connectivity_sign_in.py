@@ -18,9 +18,9 @@ import pytest_asyncio
 from tests.edge_client import Authenticator, Client
 from tests.edge_server import PASSWORD, Crm, edge_crm
 
-from threefold.connectivity import invitations
-from threefold.connectivity.audit import AuditBuffer
-from threefold.connectivity.edge_erasure import erase_from_edge
+from threefold.crm.edge import invitations
+from threefold.crm.edge.audit import AuditBuffer
+from threefold.crm.edge.erasure import erase_from_edge
 from threefold.crm.erasing import erasure
 from threefold.crm.erasing.erasure_ledger import ErasureLedger
 from threefold.crm.model.actor import SYSTEM

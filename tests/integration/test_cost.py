@@ -11,10 +11,10 @@ import pytest
 from tests.fault_proxy import FaultProxy
 from tests.protect_process import NAMES, Site, commit_clients, site
 
-from threefold.cost.traffic import TrafficRecord
-from threefold.cost.traffic_recorder import read_record
-from threefold.stores.health import StoreOperation
-from threefold.stores.store import CreateResult, Page
+from threefold.operations.cost.traffic import TrafficRecord
+from threefold.operations.cost.traffic_recorder import read_record
+from threefold.storage.stores.health import StoreOperation
+from threefold.storage.stores.store import CreateResult, Page
 
 
 def requests_on_wire(proxy: FaultProxy) -> Counter[str]:

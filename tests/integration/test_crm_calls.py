@@ -17,13 +17,14 @@ import pytest_asyncio
 from tests.crm import EMPLOYEE, Crm, crm
 from tests.crm_statements import World, recorded, world
 
-from threefold.connectivity.app import edge_migrations
+from threefold.crm.edge.app import edge_migrations
 from threefold.crm.model import phone_numbers
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.errors import Invalid
 from threefold.crm.model.list_query import ListQuery
 from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import callers, merge, records
+from threefold.crm.records import callers, merge
+from threefold.crm.records import service as records
 from threefold.crm.sql.migrate import crm_set, migrate
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")

@@ -22,7 +22,7 @@ from tests.crm_statements import Answer, World, world
 from tests.damage_example import at
 from tests.pg import Cluster, cluster
 
-from threefold.connectivity.app import edge_migrations
+from threefold.crm.edge.app import edge_migrations
 from threefold.crm.erasing import erasure
 from threefold.crm.erasing.erasure_ledger import ErasureLedger
 from threefold.crm.model.actor import SYSTEM, Actor, Role

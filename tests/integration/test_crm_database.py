@@ -12,7 +12,7 @@ from tests.crm import Crm, crm
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.errors import Conflict, NotSaved
 from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import records
+from threefold.crm.records import service as records
 from threefold.crm.sql import database
 from threefold.crm.sql.database import Database, conninfo_of
 from threefold.kernel.clock import SystemClock

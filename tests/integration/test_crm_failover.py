@@ -17,7 +17,7 @@ from tests.suspended import suspended
 
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import records
+from threefold.crm.records import service as records
 from threefold.crm.sql.database import Database
 from threefold.crm.sql.migrate import migrate
 from threefold.crm.sql.server_monitor import ServerStatus, choose_servers, split_conninfo

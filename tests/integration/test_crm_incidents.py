@@ -36,7 +36,7 @@ from threefold.crm.sql.database import Database
 from threefold.crm.sql.migrate import migrate
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound, Unavailable
-from threefold.printing.document import Document
+from threefold.ui.printing.document import Document
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 FORM = {"content-type": "application/x-www-form-urlencoded"}

@@ -22,7 +22,8 @@ from threefold.crm.clocks import case_clocks
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.errors import Conflict, Stale
 from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import batches, merge, records
+from threefold.crm.records import batches, merge
+from threefold.crm.records import service as records
 from threefold.crm.request_context import Tx
 from threefold.crm.sql import locks, repository
 from threefold.kernel.errors import NotFound

@@ -26,8 +26,8 @@ from tests.pg import PASSWORD, SUPERUSER, cluster
 from tests.ports import free_port
 from tests.processes import Process, until
 
-from threefold.connectivity import read_only_state
-from threefold.connectivity.app import edge_migrations
+from threefold.crm.edge import read_only_state
+from threefold.crm.edge.app import edge_migrations
 from threefold.crm.mail_in import parser
 from threefold.crm.mail_in.imap import Folder
 from threefold.crm.mail_in.mailbox import Mailbox, MailboxReader

@@ -17,7 +17,8 @@ from threefold.crm.model.actor import SYSTEM, Actor, Role
 from threefold.crm.model.errors import Conflict, Forbidden, Invalid, Stale
 from threefold.crm.model.list_query import Filter
 from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import attachments, batches, merge, records, views
+from threefold.crm.records import attachments, batches, merge, views
+from threefold.crm.records import service as records
 from threefold.crm.request_context import Row
 from threefold.kernel.errors import NotFound
 

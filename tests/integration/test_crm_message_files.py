@@ -23,8 +23,8 @@ from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.records import attachments
 from threefold.crm.sql.database import Database
 from threefold.kernel.clock import SystemClock
-from threefold.stores.opening import StoreConfig, open_store
-from threefold.stores.store import Page
+from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.stores.store import Page
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

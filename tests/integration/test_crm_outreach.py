@@ -27,7 +27,7 @@ from tests.pg import Cluster, cluster
 from tests.ports import free_port
 from tests.smtp_server import SmtpInbox, smtp_server
 
-from threefold.connectivity.background import running_tasks
+from threefold.crm.edge.background import running_tasks
 from threefold.crm.erasing import erasure
 from threefold.crm.erasing.erasure_ledger import ErasureLedger
 from threefold.crm.mail_in import filing, parser

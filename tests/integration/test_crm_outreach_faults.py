@@ -18,7 +18,7 @@ from tests.pair import pair
 from tests.ports import free_port
 from tests.smtp_server import smtp_server
 
-from threefold.connectivity.background import running_tasks
+from threefold.crm.edge.background import running_tasks
 from threefold.crm.mail_out import rules
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.readiness.outreach import audience, messages, waves

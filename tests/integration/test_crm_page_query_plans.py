@@ -22,8 +22,8 @@ import pytest_asyncio
 from tests.crm import Crm, crm
 from tests.crm_statements import Sent, World, recorded, world
 
-from threefold.connectivity.app import edge_migrations
 from threefold.crm.clocks import case_states
+from threefold.crm.edge.app import edge_migrations
 from threefold.crm.model.actor import Actor, Role
 from threefold.crm.model.errors import Forbidden
 from threefold.crm.model.record_types import CASES, RECORD_TYPES, STAGES

@@ -26,7 +26,7 @@ from threefold.crm.readiness.plan.steps import planned_steps
 from threefold.crm.sample.company import load_company
 from threefold.crm.sql.database import Database
 from threefold.kernel.clock import SystemClock
-from threefold.printing.document import Document
+from threefold.ui.printing.document import Document
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
 

@@ -19,8 +19,8 @@ from threefold.crm.model.errors import Conflict, Invalid, Stale
 from threefold.crm.model.list_query import Filter, ListQuery
 from threefold.crm.model.paging import PagePosition
 from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import records
-from threefold.crm.records.records import RecordPage
+from threefold.crm.records import service as records
+from threefold.crm.records.service import RecordPage
 from threefold.kernel.errors import BadInput, NotFound
 
 

@@ -14,7 +14,7 @@ from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.errors import Conflict, Stale
 from threefold.crm.model.list_query import Filter, ListQuery
 from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import records
+from threefold.crm.records import service as records
 from threefold.crm.sql.database import Database
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound

@@ -11,8 +11,8 @@ from tests.crm import EMPLOYEE, Crm
 from tests.mail_sender import answer
 from tests.pg import cluster
 
-from threefold.connectivity.app import edge_migrations
 from threefold.crm.datalog import verification
+from threefold.crm.edge.app import edge_migrations
 from threefold.crm.records import attachments
 from threefold.crm.sql.database import Database
 from threefold.crm.sql.migrate import crm_set, migrate

@@ -21,7 +21,8 @@ from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.list_query import Filter, ListQuery
 from threefold.crm.model.record_types import RECORD_TYPES, FieldType
 from threefold.crm.model.validation import nullable
-from threefold.crm.records import records, search
+from threefold.crm.records import search
+from threefold.crm.records import service as records
 from threefold.crm.sql import repository
 from threefold.crm.sql.migrate import Migration, crm_set, migrate
 from threefold.crm.sql.repository import Condition

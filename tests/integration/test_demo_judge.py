@@ -18,11 +18,11 @@ from typing import Any
 import psycopg
 import pytest
 
+from threefold.assembly.demo.judge import LedgerVerdict, judge, read_base, save_base
+from threefold.assembly.demo.ledger import read_ledger
 from threefold.crm.sample.generator import Sizes, load
-from threefold.demo.judge import LedgerVerdict, judge, read_base, save_base
-from threefold.demo.ledger import read_ledger
 from threefold.postgres.binaries import find_binaries
-from threefold.postgres.server import Server
+from threefold.postgres.server.process import Server
 
 SMALL = Sizes(accounts=100, contacts=400, products=20, queries=400, requests=300, interactions=800)
 
@@ -43,7 +43,7 @@ class Site:
         with psycopg.connect(self.dsn) as connection:
             load(connection, 1, SMALL)
             save_base(connection, self.base)
-        command = [sys.executable, "-m", "threefold.demo.writers", "--clients", "4", "--pause", "0.002"]
+        command = [sys.executable, "-m", "threefold.assembly.demo.writers", "--clients", "4", "--pause", "0.002"]
         dsn = self.dsn.replace(" password=secret", "")
         writers = subprocess.Popen(
             [*command, "--dsn", dsn, "--ledger", str(self.ledger)], env={**os.environ, "PGPASSWORD": "secret"}

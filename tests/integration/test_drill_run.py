@@ -37,25 +37,25 @@ from tests.pg import PASSWORD, small_disk
 from tests.ports import free_port
 from tests.protect_process import Process, site, until
 
-from threefold.bootstrap.components import journal_of
-from threefold.bootstrap.drill import disaster_watch
-from threefold.cost.traffic_recorder import read_record
-from threefold.drill.disaster import DisasterWatch
-from threefold.drill.recovery_point import LogAtStart, recovery_point
-from threefold.failover.agent_beacon import AgentStatus, write_agent
+from threefold.assembly.bootstrap.components import journal_of
+from threefold.assembly.bootstrap.drill import disaster_watch
+from threefold.engine.failover.agent_beacon import AgentStatus, write_agent
+from threefold.engine.recover.log import open_quorum_log
+from threefold.engine.recover.replay_plan import choose
+from threefold.engine.recover.targets import Latest
 from threefold.kernel.lsn import Lsn
-from threefold.plan.stored_entries import StoredEntries
-from threefold.plan.timeline import Entry
-from threefold.recover.log import open_quorum_log
-from threefold.recover.plan import choose
-from threefold.recover.targets import Latest
-from threefold.vault.chunk_store import Vault
+from threefold.operations.cost.traffic_recorder import read_record
+from threefold.operations.drill.disaster import DisasterWatch
+from threefold.operations.drill.recovery_point import LogAtStart, recovery_point
+from threefold.operations.offsite_plan.stored_entries import StoredEntries
+from threefold.operations.offsite_plan.timeline import Entry
+from threefold.storage.vault.chunk_store import Vault
 
 pytestmark = [pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 # Python may be installed in a folder that only root can read.
 IMPORTS = (
     "import os, _strptime, encodings.idna, importlib.readers; "
-    "import threefold.cli.drill, threefold.printing.pdf, threefold.telemetry"
+    "import threefold.cli.drill, threefold.ui.printing.pdf, threefold.assembly.telemetry"
 )
 WAITING = "sleep 600 & touch waiting; sleep 600"
 
@@ -275,7 +275,7 @@ async def test_without_a_sandbox_the_drill_says_so_and_leaves_productions_tables
 
     before = files()
     configure(here, command(psql(here, "UPDATE in_snapshot SET n = 2", "UPDATE in_log SET n = 2", "CHECKPOINT")))
-    bare = "from threefold.drill.sandbox import Sandbox; Sandbox.of_this_machine = Sandbox"
+    bare = "from threefold.operations.drill.sandbox import Sandbox; Sandbox.of_this_machine = Sandbox"
     result = await finished(begin(here, first=bare), 0)
     assert_nothing_left(here)
     assert files() == before != {}
@@ -343,7 +343,7 @@ async def test_an_incident_about_a_lost_site_is_a_disaster_until_it_is_resolved(
 
 
 async def test_a_silent_leader_and_two_lost_stores_are_disasters(here, monkeypatch):
-    monkeypatch.setattr("threefold.drill.disaster.SILENCE_S", 1.0)
+    monkeypatch.setattr("threefold.operations.drill.disaster.SILENCE_S", 1.0)
     async with here.parts() as parts:
         leader, stores = (
             DisasterWatch(parts.stores, parts.keyring, parts.clock, journal_of(parts), sites=[], system="")

@@ -9,19 +9,19 @@ import pytest
 import pytest_asyncio
 from tests.pg import QUICK, binaries, folder
 
-from threefold.drill.application import ApplicationCheck, check_command, check_owner
-from threefold.drill.copy import PORT, Copy
-from threefold.drill.integrity import check_integrity
-from threefold.drill.isolation import described, disable_connections, prove
-from threefold.drill.new_machine import AccessRules, inspect_needs
-from threefold.drill.result import TableResult
-from threefold.drill.sandbox import Sandbox
-from threefold.drill.workspace import Workspace
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
 from threefold.kernel.progress import NoProgress
-from threefold.postgres.server import Server
-from threefold.vault.server_record import ServerRecord, Setting
+from threefold.operations.drill.application import ApplicationCheck, check_command, check_owner
+from threefold.operations.drill.copy import PORT, Copy
+from threefold.operations.drill.integrity import check_integrity
+from threefold.operations.drill.isolation import described, disable_connections, prove
+from threefold.operations.drill.new_machine import AccessRules, inspect_needs
+from threefold.operations.drill.result import TableResult
+from threefold.operations.drill.sandbox import Sandbox
+from threefold.operations.drill.workspace import Workspace
+from threefold.postgres.server.process import Server
+from threefold.storage.vault.server_record import ServerRecord, Setting
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 # The drill's session runs no triggers, so it can insert rows without a parent.

@@ -18,11 +18,11 @@ from tests.ports import free_port
 from tests.protect_process import site, until
 from tests.unit.test_drill_criteria import PLAN
 
-from threefold.bootstrap import crm
-from threefold.drill.sandbox import Sandbox
-from threefold.plan.copies import Position
-from threefold.plan.stored_plan import Reading, StoredPlan
-from threefold.settings.sections import load_crm
+from threefold.assembly.bootstrap import crm
+from threefold.assembly.settings.sections import load_crm
+from threefold.operations.drill.sandbox import Sandbox
+from threefold.operations.offsite_plan.copies import Position
+from threefold.operations.offsite_plan.stored_plan import Reading, StoredPlan
 
 pytestmark = [pytest.mark.long, pytest.mark.postgres15]
 TCP = ("subscription", "foreign server", "dblink", "job", "program", "smtp", "webhook")

@@ -14,7 +14,7 @@ from tests.pg import BOTH_AT_NIGHT, PASSWORD, SUPERUSER, folder
 from tests.protect_process import Site, commit_clients, site, until
 from tests.recovery import COUNT, fill_table, new_tablespace
 
-from threefold.recover.eject import STATE
+from threefold.engine.eject.run import STATE
 
 
 def _run_shell(env: Site, *commands: str) -> subprocess.CompletedProcess[str]:

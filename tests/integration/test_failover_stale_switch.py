@@ -10,13 +10,13 @@ from tests.protect_process import SYNC, Process, commit_clients
 from tests.recovery import CLOCK, KEYRING
 from tests.two_sites import AWAY, DIES, HOME, steps_of, two_sites
 
-from threefold.failover.agent_beacon import AgentStatus, write_agent
-from threefold.failover.switching.journal import SwitchJournal
-from threefold.failover.switching.stale_switch import StaleSwitchMonitor, agent_named
-from threefold.failover.switching.steps import StepKind, Switch
-from threefold.quorum.object_keys import FORMAT, epoch_key
-from threefold.quorum.store_status import Format
-from threefold.stores.memory import MemoryStore
+from threefold.engine.failover.agent_beacon import AgentStatus, write_agent
+from threefold.engine.failover.switching.journal import SwitchJournal
+from threefold.engine.failover.switching.stale_switch import StaleSwitchMonitor, agent_named
+from threefold.engine.failover.switching.steps import StepKind, Switch
+from threefold.storage.quorum.object_keys import FORMAT, epoch_key
+from threefold.storage.quorum.store_status import Format
+from threefold.storage.stores.memory import MemoryStore
 
 NAMES = ("S1", "S2", "S3")
 TIMEOUT_S = 1.2

@@ -21,7 +21,7 @@ from tests.protect_process import MASTER, PASSPHRASE, Site, site, until
 from threefold.crm.readiness.incidents import incidents
 from threefold.kernel import wrapped_keys
 from threefold.kernel.keys import Keyring
-from threefold.plan.stored_plan import read_plan
+from threefold.operations.offsite_plan.stored_plan import read_plan
 
 pytestmark = pytest.mark.long
 

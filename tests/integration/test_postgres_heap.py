@@ -11,9 +11,10 @@ from tests.wal_log import KEEP_WAL, WalLog, begin_log, commit, flushed, wal_log
 
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
-from threefold.postgres import heap, heap_counts, wal_readers
-from threefold.postgres.heap_events import FileCreated, LockEvent, RowEvent, TransactionEnd
-from threefold.postgres.wal import segment_name
+from threefold.postgres.wal import heap, heap_counts
+from threefold.postgres.wal import readers as wal_readers
+from threefold.postgres.wal.heap_events import FileCreated, LockEvent, RowEvent, TransactionEnd
+from threefold.postgres.wal.layout import segment_name
 
 OLD = [pytest.mark.postgres15, pytest.mark.long]
 WORK = (

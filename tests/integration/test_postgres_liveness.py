@@ -9,8 +9,8 @@ from tests.suspended import suspended
 
 from threefold.kernel.errors import Unavailable
 from threefold.postgres import liveness
-from threefold.postgres.backup_events import BackupEvent
-from threefold.postgres.replication import ReplicationLink
+from threefold.postgres.replication.backup_events import BackupEvent
+from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.sql import read_only_session
 
 

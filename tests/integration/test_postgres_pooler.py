@@ -13,11 +13,11 @@ from tests.pg import PASSWORD, SUPERUSER, Cluster, cluster
 from tests.ports import free_port
 from tests.processes import until
 
+from threefold.assembly.local.processes import accepts_connections
+from threefold.engine.check.queries import Level, judge, query_primary, try_replication
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.local.processes import accepts_connections
 from threefold.postgres import pooler
 from threefold.postgres.sql import read_only_session
-from threefold.protect.preflight_queries import Level, judge, query_primary, try_replication
 
 
 @asynccontextmanager

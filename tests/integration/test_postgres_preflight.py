@@ -4,11 +4,11 @@ import psycopg
 import pytest
 from tests.pg import BOTH, cluster
 
+from threefold.engine.check.queries import Level, judge, query_primary, recovery_side, try_replication
+from threefold.engine.health.primary_facts import Override
 from threefold.kernel.errors import BadInput
 from threefold.postgres.binaries import features, find_binaries
-from threefold.postgres.replication import ReplicationLink
-from threefold.protect.preflight_queries import Level, judge, query_primary, recovery_side, try_replication
-from threefold.protect.primary_facts import Override
+from threefold.postgres.replication.connection import ReplicationLink
 
 
 @pytest.mark.parametrize("major", BOTH)

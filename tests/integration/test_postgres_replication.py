@@ -17,8 +17,12 @@ from tests.ports import free_port
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres import server_errors
-from threefold.postgres.backup_events import BackupEnded, BackupStarted, BackupTablespace
-from threefold.postgres.messages import (
+from threefold.postgres.replication.backup_events import BackupEnded, BackupStarted, BackupTablespace
+from threefold.postgres.replication.connection import (
+    ReplicationLink,
+    StreamEnd,
+)
+from threefold.postgres.replication.messages import (
     ArchiveData,
     ArchiveStarted,
     BackupProgress,
@@ -27,14 +31,10 @@ from threefold.postgres.messages import (
     ManifestStarted,
     WalData,
 )
-from threefold.postgres.replication import (
-    ReplicationLink,
-    StreamEnd,
-)
-from threefold.postgres.server import Server, chown_tree
+from threefold.postgres.replication.slots import invalidated
+from threefold.postgres.server.process import Server, chown_tree
 from threefold.postgres.server_errors import MissingFile, UnusableSlot
-from threefold.postgres.slots import invalidated
-from threefold.postgres.wal import segment_name, segment_no, segment_start
+from threefold.postgres.wal.layout import segment_name, segment_no, segment_start
 
 MB = 2**20
 SLOT = "threefold"

@@ -17,7 +17,7 @@ from tests.pg import BOTH, binaries, cluster, folder
 from tests.ports import free_port
 
 from threefold.kernel.errors import BadInput, Refused, Unavailable
-from threefold.postgres.server import Server
+from threefold.postgres.server.process import Server
 
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="only root has to run PostgreSQL as another user")
 
@@ -166,7 +166,7 @@ async def test_server_survives_its_starter_and_is_found_again() -> None:
             import asyncio, sys
             from pathlib import Path
             from threefold.postgres.binaries import find_binaries
-            from threefold.postgres.server import Server
+            from threefold.postgres.server.process import Server
 
             async def main():
                 server = Server(find_binaries(18), Path({str(server.data_dir)!r}), {server.port},

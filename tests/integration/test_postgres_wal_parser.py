@@ -9,8 +9,7 @@ import pytest
 from tests.pg import BOTH, Cluster, cluster
 
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.timeline import parse_history
-from threefold.postgres.wal import (
+from threefold.postgres.wal.layout import (
     first_boundary,
     first_whole_record_after,
     last_whole_record_end,
@@ -19,6 +18,7 @@ from threefold.postgres.wal import (
     segment_no,
     segment_start,
 )
+from threefold.postgres.wal.timeline import parse_history
 
 MB = 2**20
 LINE = re.compile(r"len \(rec/tot\):\s*\d+/\s*(\d+),.* lsn: ([0-9A-F/]+), prev ([0-9A-F/]+)")

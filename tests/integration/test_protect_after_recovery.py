@@ -15,8 +15,8 @@ from tests.protect_process import Site, commit_clients, site, until
 from tests.recovery import new_tablespace
 
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.server import Server
-from threefold.quorum.recovery_reader import read_extent
+from threefold.postgres.server.process import Server
+from threefold.storage.quorum.recovery_reader import read_extent
 
 
 @pytest.mark.long

@@ -16,7 +16,7 @@ from tests.pg import folder
 from tests.ports import free_port
 from tests.protect_process import Process, Site, site, until
 
-from threefold.protect.agent_process import is_locked
+from threefold.engine.protect.agent_process import is_locked
 
 
 def _runs(pid: int) -> bool:

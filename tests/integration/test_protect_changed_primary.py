@@ -9,7 +9,7 @@ from tests.pg import Cluster
 from tests.protect_process import Site, site, until
 
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.server import Server
+from threefold.postgres.server.process import Server
 
 
 async def _until_log_is_complete(env: Site) -> None:

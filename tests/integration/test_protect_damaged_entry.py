@@ -6,8 +6,8 @@ import asyncio
 
 from tests.protect_process import Site, site
 
-from threefold.quorum import object_keys
-from threefold.stores.store import CreateResult, Page
+from threefold.storage.quorum import object_keys
+from threefold.storage.stores.store import CreateResult, Page
 
 SLOTS = 3
 WITHIN_S = 15

@@ -12,8 +12,8 @@ import pytest
 from tests.pg import BOTH, Cluster, cluster
 from tests.protect_process import Site, commit_clients, site
 
-from threefold.postgres.server import Server
-from threefold.quorum.recovery_reader import read_extent
+from threefold.postgres.server.process import Server
+from threefold.storage.quorum.recovery_reader import read_extent
 
 
 @pytest.mark.parametrize("major", BOTH)

@@ -13,7 +13,7 @@ from tests.pg import Cluster
 from tests.ports import free_port
 from tests.protect_process import Process, Site, site, until
 
-from threefold.postgres.server import Server
+from threefold.postgres.server.process import Server
 
 NO_KEEPING = {"wal_keep_size": "0", "max_wal_size": "32MB", "min_wal_size": "32MB"}
 

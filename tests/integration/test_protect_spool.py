@@ -10,8 +10,8 @@ import pytest
 from tests.pg import small_disk
 from tests.protect_process import Site, commit_clients, site, until
 
-from threefold.quorum import degraded
-from threefold.stores.store import Page
+from threefold.storage.quorum import degraded
+from threefold.storage.stores.store import Page
 
 pytestmark = pytest.mark.long
 

@@ -9,18 +9,18 @@ import pytest
 from bench.tls import make_certificate
 from tests.pg import cluster
 
+from threefold.engine.protect.stream import Durability, Stream
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import Keyring
-from threefold.postgres.replication import ReplicationLink, StreamEnd
-from threefold.postgres.server import chown_tree
-from threefold.protect.stream import Durability, Stream
-from threefold.quorum.appender import Appender
-from threefold.quorum.driver import Driver
-from threefold.quorum.history import encode_start
-from threefold.quorum.log_writer import LogWriter
-from threefold.quorum.objects import Codec, Header, ObjectKind
-from threefold.quorum.slot_view import Scope
-from threefold.stores.memory import MemoryStore
+from threefold.postgres.replication.connection import ReplicationLink, StreamEnd
+from threefold.postgres.server.process import chown_tree
+from threefold.storage.quorum.appender import Appender
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.history import encode_start
+from threefold.storage.quorum.log_writer import LogWriter
+from threefold.storage.quorum.objects import Codec, Header, ObjectKind
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.stores.memory import MemoryStore
 
 CLOCK = SystemClock()
 SIZES = [*range(0, 40_000, 500), 130_000, 10_000_000, 1]  # around a read, a TLS record, a message, and the buffer

@@ -10,16 +10,16 @@ from tests.pg import SUPERUSER, Cluster, folder
 from tests.ports import free_port
 from tests.protect_process import SYNC, Process, Site, commit_clients, site, until
 
-from threefold.bootstrap.components import journal_of
-from threefold.failover.switching.steps import StepKind
-from threefold.postgres.server import Server
-from threefold.quorum.driver import Driver
-from threefold.quorum.leader_change import fence
-from threefold.quorum.majority import QUORUM
-from threefold.quorum.objects import Codec
-from threefold.quorum.recovery_reader import agreed_format
-from threefold.quorum.slot_view import Scope
-from threefold.quorum.store_status import read_store_statuses
+from threefold.assembly.bootstrap.components import journal_of
+from threefold.engine.failover.switching.steps import StepKind
+from threefold.postgres.server.process import Server
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.leader_change import fence
+from threefold.storage.quorum.objects import Codec
+from threefold.storage.quorum.recovery_reader import agreed_format
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.store_status import read_store_statuses
 
 pytestmark = pytest.mark.long
 

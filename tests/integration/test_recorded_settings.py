@@ -24,15 +24,15 @@ from tests.recovery import (
     three_stores,
 )
 
+from threefold.engine.protect.settings_recorder import SettingsRecorder
+from threefold.engine.recover.access_rules import write_access_rules
+from threefold.engine.recover.targets import Latest, RestorePoint, Time
+from threefold.engine.snapshot.server_record import observe_configuration
 from threefold.kernel.progress import NoProgress
-from threefold.protect.server_record import observe_configuration
-from threefold.protect.settings_recorder import SettingsRecorder
-from threefold.quorum.documents import StoredDocuments
-from threefold.recover.access_rules import write_access_rules
-from threefold.recover.targets import Latest, RestorePoint, Time
-from threefold.stores.store import ObjectStore
-from threefold.vault.chunk_store import Vault
-from threefold.vault.server_record import DOCUMENT_KIND
+from threefold.storage.quorum.documents import StoredDocuments
+from threefold.storage.stores.store import ObjectStore
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.server_record import DOCUMENT_KIND
 
 SHOWN = "SELECT current_setting('work_mem'), current_setting('lock_timeout'), current_setting('app.tenant', true)"
 RULES = "SELECT type, database, user_name, address, netmask, auth_method, options FROM pg_hba_file_rules"

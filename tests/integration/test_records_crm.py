@@ -13,20 +13,21 @@ from tests.crm import EMPLOYEE, Crm
 from tests.processes import until
 from tests.records_site import SILENT, counts, records_site, transaction_id
 
-from threefold.bootstrap.crm import crm_set, edge_migrations
+from threefold.assembly.bootstrap.crm import crm_set, edge_migrations
 from threefold.crm.cases import cases
 from threefold.crm.datalog import verification
 from threefold.crm.erasing import erasure
 from threefold.crm.erasing.erasure_ledger import ErasureLedger
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import attachments, merge, records
+from threefold.crm.records import attachments, merge
+from threefold.crm.records import service as records
 from threefold.crm.records.search import search
 from threefold.crm.sql.database import Database
 from threefold.crm.sql.migrate import migrate
+from threefold.engine.undo.results import Author
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused
-from threefold.records.results import Author
 
 pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
 CONTACTS, QUERIES = RECORD_TYPES["contacts"], RECORD_TYPES["queries"]

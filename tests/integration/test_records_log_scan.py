@@ -9,13 +9,13 @@ import pytest
 from tests.pg import BOTH, cluster
 from tests.wal_log import KEEP_WAL, begin_log, commit, flushed, wal_log
 
+from threefold.engine.undo.log import scanner as log_scan
+from threefold.engine.undo.log.changes import list_changes
+from threefold.engine.undo.log.scanner import LogScanner, full_xid
+from threefold.engine.undo.session import LiveDatabase
 from threefold.kernel.errors import Refused
 from threefold.kernel.progress import NoProgress
-from threefold.postgres.heap_events import TransactionEnd
-from threefold.records.log import scanner as log_scan
-from threefold.records.log.changes import list_changes
-from threefold.records.log.scanner import LogScanner, full_xid
-from threefold.records.session import LiveDatabase
+from threefold.postgres.wal.heap_events import TransactionEnd
 
 SEGMENT = 2**20
 

@@ -17,10 +17,10 @@ from tests.pg import BOTH, BOTH_AT_NIGHT, SUPERUSER
 from tests.processes import until
 from tests.records_site import SILENT, records_site, transaction_id
 
+from threefold.engine.undo.past.copy import Login, PastCopy
+from threefold.engine.undo.session import Session
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.time_text import iso
-from threefold.records.past.copy import Login, PastCopy
-from threefold.records.session import Session
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 

@@ -24,12 +24,12 @@ from tests.records_server import (
     start_serve,
 )
 
-from threefold.bootstrap.records import open_records
+from threefold.assembly.bootstrap.undo import open_records
+from threefold.engine.undo.web.jobs import IDLE_TIMEOUT_S, MAX_RUNNING, RESULT_LIFETIME_S, JobRunner
+from threefold.engine.undo.web.on_demand import OnDemandService
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound, Refused, Unavailable
-from threefold.records.web.jobs import IDLE_TIMEOUT_S, MAX_RUNNING, RESULT_LIFETIME_S, JobRunner
-from threefold.records.web.on_demand import OnDemandService
-from threefold.webui.records_backend import RecordsBackend
+from threefold.ui.web.undo_backend import RecordsBackend
 
 pytestmark = [pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 ONE_DATABASE = ("--database", "postgres")

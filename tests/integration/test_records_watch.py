@@ -17,8 +17,8 @@ from tests.protect_process import Process, Site, site, until
 from tests.wal_log import commit, flushed
 
 from threefold.crm.exchange.webhook_rules import sign
-from threefold.records.alerts.beacon import read_state
-from threefold.records.alerts.follower import LogFollower
+from threefold.engine.undo.alerts.beacon import read_state
+from threefold.engine.undo.alerts.follower import LogFollower
 
 TABLES = "".join(
     f"CREATE TABLE {name} AS SELECT generate_series(1, {rows}) id;"

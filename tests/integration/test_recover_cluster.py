@@ -13,9 +13,9 @@ from psycopg.conninfo import make_conninfo
 from tests.pg import BOTH, cluster, folder
 from tests.recovery import COUNT, RecordedProgress, fill_table, read_file_log, recover_server, snapshot, three_stores
 
+from threefold.engine.recover.database_check import verify_recovered
+from threefold.engine.recover.targets import Latest
 from threefold.kernel.errors import Damaged
-from threefold.recover.targets import Latest
-from threefold.recover.verification import verify_recovered
 
 
 @pytest.mark.parametrize("major", BOTH)

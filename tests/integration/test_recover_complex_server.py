@@ -13,8 +13,8 @@ from tests.pg import BOTH_AT_NIGHT, PASSWORD, SUPERUSER
 from tests.processes import until
 from tests.protect_process import Site, site
 
-from threefold.quorum.documents import StoredDocuments
-from threefold.vault.server_record import DOCUMENT_KIND, from_document
+from threefold.storage.quorum.documents import StoredDocuments
+from threefold.storage.vault.server_record import DOCUMENT_KIND, from_document
 
 HBA = f"""\
 local all all peer

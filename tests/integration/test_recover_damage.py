@@ -15,14 +15,14 @@ from pathlib import Path
 import pytest
 from tests.stored_data import CLOCK, KEYRING, NAMES, SEGMENT, EpochWriter, StoredData, create_stored_data, flip_bit
 
+from threefold.engine.recover.run import recover
+from threefold.engine.recover.targets import Latest, Target, parse_target
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.keys import Keyring
 from threefold.kernel.progress import NoProgress
-from threefold.quorum import object_keys
-from threefold.recover.recover import recover
-from threefold.recover.targets import Latest, Target, parse_target
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Gone, Unknown
+from threefold.storage.quorum import object_keys
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import Gone, Unknown
 
 DAMAGES: dict[str, Callable[[bytes], bytes | None]] = {
     "removed": lambda _: None,
@@ -274,10 +274,10 @@ async def test_unreachable_store_is_not_treated_as_lost(whole: StoredData, tmp_p
 
 
 async def test_wrapped_key_damaged_on_two_stores_is_read_from_the_third(whole: StoredData) -> None:
-    from threefold.bootstrap.keys import unwrap_from_stores
+    from threefold.assembly.bootstrap.keys import unwrap_from_stores
     from threefold.kernel.wrapped_keys import Passphrase
-    from threefold.stores.health import HealthBook
-    from threefold.stores.observed import ObservedStore
+    from threefold.storage.stores.health import HealthBook
+    from threefold.storage.stores.observed import ObservedStore
 
     (key,) = [key for key in objects_of(whole) if key.startswith("keys/")]
     for on in combinations(NAMES, 2):

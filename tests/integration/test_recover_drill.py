@@ -11,7 +11,7 @@ from tests.ports import free_port
 from tests.protect_process import site
 
 from threefold.postgres.binaries import find_binaries
-from threefold.postgres.server import Server
+from threefold.postgres.server.process import Server
 
 ENABLED = "SELECT subenabled FROM pg_subscription"
 

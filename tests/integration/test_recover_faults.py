@@ -14,8 +14,8 @@ from tests.fault_proxy import Fault, FaultProxy
 from tests.pg import small_disk
 from tests.protect_process import NAMES, Site, commit_clients, site
 
-from threefold.recover.destination import MARKER
-from threefold.stores.opening import StoreConfig
+from threefold.engine.recover.destination import MARKER
+from threefold.storage.stores.opening import StoreConfig
 
 MB = 2**20
 

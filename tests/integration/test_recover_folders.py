@@ -22,17 +22,17 @@ from tests.recovery import (
     three_stores,
 )
 
+from threefold.engine.recover.destination import Destination
+from threefold.engine.recover.overrides import PROMOTED
+from threefold.engine.recover.run import recover
+from threefold.engine.recover.server_files import ServerFiles
+from threefold.engine.recover.targets import Latest
+from threefold.engine.recover.wal_files import BackgroundWal
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
-from threefold.postgres.control import read_limits
-from threefold.postgres.server import Server
-from threefold.recover.destination import Destination
-from threefold.recover.overrides import PROMOTED
-from threefold.recover.recover import recover
-from threefold.recover.server_files import ServerFiles
-from threefold.recover.targets import Latest
-from threefold.recover.wal_files import BackgroundWal
+from threefold.postgres.server.control import read_limits
+from threefold.postgres.server.process import Server
 
 INSERT = "INSERT INTO customer (name, note) VALUES ('one', 'x')"
 

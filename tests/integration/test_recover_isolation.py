@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from tests.pg import cluster
 
-from threefold.postgres.single_user import SingleUser
-from threefold.recover.isolation import WORKERS_OFF, separate
+from threefold.engine.recover.isolation import WORKERS_OFF, separate
+from threefold.postgres.server.single_user import SingleUser
 
 
 async def test_subscriptions_are_disabled_and_separated_from_their_slots() -> None:

@@ -11,12 +11,12 @@ from tests.ports import free_port
 from tests.processes import until
 from tests.recovery import CLOCK, KEYRING, fill_table, read_file_log, snapshot, three_stores
 
+from threefold.engine.recover.run import recover
+from threefold.engine.recover.settings_files import effective
+from threefold.engine.recover.targets import Latest
 from threefold.kernel.progress import NoProgress
-from threefold.postgres.control import read_control, read_limits
-from threefold.postgres.server import Server
-from threefold.recover.recover import recover
-from threefold.recover.settings_files import effective
-from threefold.recover.targets import Latest
+from threefold.postgres.server.control import read_control, read_limits
+from threefold.postgres.server.process import Server
 
 
 @pytest.mark.parametrize("major", BOTH)

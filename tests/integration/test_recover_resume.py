@@ -24,13 +24,13 @@ from tests.recovery import (
     three_stores,
 )
 
+from threefold.engine.recover.run import ServerOptions, recover
+from threefold.engine.recover.targets import Latest
+from threefold.engine.recover.verify import verify_stored
 from threefold.kernel.errors import BadInput, Damaged, Refused
 from threefold.kernel.progress import NoProgress
 from threefold.postgres.binaries import find_binaries
-from threefold.recover.recover import ServerOptions, recover
-from threefold.recover.targets import Latest
-from threefold.recover.verify import verify_stored
-from threefold.vault.chunk_store import Vault
+from threefold.storage.vault.chunk_store import Vault
 
 
 async def test_recovery_continues_when_one_store_fails_and_another_is_slow() -> None:
@@ -118,8 +118,8 @@ KILLED = """
 import asyncio, sys, time
 from pathlib import Path
 from tests.recovery import *
-from threefold.recover.destination import Destination
-from threefold.recover.targets import Latest
+from threefold.engine.recover.destination import Destination
+from threefold.engine.recover.targets import Latest
 
 mark = Destination.mark  # on a fast machine, the recovery would finish before the kill
 Destination.mark = lambda self, record: time.sleep(60) if record["finished"] else mark(self, record)

@@ -15,7 +15,7 @@ from tests.recovery import CLOCK
 
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.wrapped_keys import Passphrase, wrap
-from threefold.stores.store import Locked, NotLocked, Page, Unknown
+from threefold.storage.stores.store import Locked, NotLocked, Page, Unknown
 
 LOCKED = ("documents/", "keys/", "timelines/", "wal/", "packs/", "snapshots/", "switches/", "members/")
 COMMAND = re.compile(r"threefold recover --to (\S+) --snapshot (\S+)")

@@ -11,11 +11,11 @@ import pytest
 from tests.pg import cluster, folder
 from tests.recovery import fill_table, read_file_log, recover_server, snapshot, three_stores
 
+from threefold.engine.recover.targets import Immediate, Latest, Position, RestorePoint, Time
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.timeline import history_name, parse_history
-from threefold.recover.targets import Immediate, Latest, Position, RestorePoint, Time
+from threefold.postgres.wal.timeline import history_name, parse_history
 
 
 async def test_each_target_is_reached_exactly() -> None:

@@ -13,8 +13,8 @@ from tests.pg import BOTH, cluster
 from tests.processes import until
 from tests.recovery import fill_table, new_tablespace, read_file_log, recover_server, snapshot, three_stores
 
+from threefold.engine.recover.targets import Latest, Position, Time
 from threefold.kernel.lsn import Lsn
-from threefold.recover.targets import Latest, Position, Time
 
 INSERT = "INSERT INTO customer (name, note) VALUES ('one', 'x')"
 CUSTOMERS, ORDERS = "SELECT count(*) FROM customer", "SELECT count(*) FROM orders"

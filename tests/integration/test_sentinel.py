@@ -16,23 +16,23 @@ from tests.pg import Cluster, cluster
 from tests.ports import free_port
 from tests.protect_process import site, until
 
-from threefold.failover.detection.awake_clock import AwakeClock
-from threefold.failover.detection.diagnosis import Diagnosis, DiagnosisKind
-from threefold.failover.detection.diagnosis_rules import FailoverTimeouts
-from threefold.failover.detection.monitor import Monitor, MonitoredSite, MonitorId, SiteDiagnoser
-from threefold.failover.detection.monitor_report import (
+from threefold.engine.failover.detection.awake_clock import AwakeClock
+from threefold.engine.failover.detection.diagnosis import Diagnosis, DiagnosisKind
+from threefold.engine.failover.detection.diagnosis_rules import FailoverTimeouts
+from threefold.engine.failover.detection.monitor import Monitor, MonitoredSite, MonitorId, SiteDiagnoser
+from threefold.engine.failover.detection.monitor_report import (
     MonitorReport,
     PostgresObservation,
     ProbeResult,
     ServerCondition,
     WriteWait,
 )
-from threefold.failover.detection.monitoring_session import MonitoringSession
-from threefold.failover.detection.postgres_monitor import PostgresMonitor
-from threefold.failover.detection.store_monitor import read_reports
+from threefold.engine.failover.detection.monitoring_session import MonitoringSession
+from threefold.engine.failover.detection.postgres_monitor import PostgresMonitor
+from threefold.engine.failover.detection.store_monitor import read_reports
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import Keyring
-from threefold.stores.memory import MemoryStore
+from threefold.storage.stores.memory import MemoryStore
 
 TIMEOUTS = FailoverTimeouts(site_gone_s=4)
 

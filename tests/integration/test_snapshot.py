@@ -20,16 +20,16 @@ from tests.recovery import (
     whole_log,
 )
 
+from threefold.engine.recover.targets import Latest
+from threefold.engine.snapshot.run import take_snapshot
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
-from threefold.postgres.backup_events import BackupEvent
-from threefold.postgres.messages import ArchiveData
-from threefold.postgres.replication import ReplicationLink
-from threefold.protect.snapshot import take_snapshot
-from threefold.recover.targets import Latest
-from threefold.vault.chunk_store import Vault
-from threefold.vault.presence import Presence
+from threefold.postgres.replication.backup_events import BackupEvent
+from threefold.postgres.replication.connection import ReplicationLink
+from threefold.postgres.replication.messages import ArchiveData
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.presence import Presence
 
 
 async def test_second_snapshot_sends_only_changes_and_reuses_an_interrupted_one() -> None:

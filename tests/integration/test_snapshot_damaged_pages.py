@@ -7,10 +7,10 @@ from tests.pg import BOTH_AT_NIGHT, Cluster, cluster
 from tests.protect_process import site
 from tests.recovery import CLOCK, KEYRING, snapshot, three_stores
 
+from threefold.engine.snapshot.damaged_pages import read_damage
 from threefold.kernel.errors import Refused
-from threefold.postgres.server import chown_tree
-from threefold.protect.damaged_pages import read_damage
-from threefold.vault.chunk_store import Vault
+from threefold.postgres.server.process import chown_tree
+from threefold.storage.vault.chunk_store import Vault
 
 QUIET = {"autovacuum": "off"}
 

@@ -22,19 +22,19 @@ from tests.records_site import records_site
 from tests.recovery import CLOCK, KEYRING, FaultyStore, read_file_log, recover_server, snapshot, three_stores
 from tests.warm_standby import cluster_of, fence_log, flushed_lsn, running_standby, wait_for_replay
 
+from threefold.engine.eject.run import eject
+from threefold.engine.recover.destination import Destination
+from threefold.engine.recover.restore import restore
+from threefold.engine.recover.targets import Immediate, Latest
+from threefold.engine.snapshot.run import SnapshotInfo
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.progress import NoProgress
-from threefold.postgres.server import chown_tree
-from threefold.postgres.wal_summaries import Truncations
-from threefold.protect.snapshot import SnapshotInfo
-from threefold.recover.destination import Destination
-from threefold.recover.eject import eject
-from threefold.recover.restore import restore
-from threefold.recover.targets import Immediate, Latest
-from threefold.vault.chunk_store import Vault
-from threefold.vault.manifest import Manifest, snapshot_key
-from threefold.vault.pack import pack_key
+from threefold.postgres.replication.wal_summaries import Truncations
+from threefold.postgres.server.process import chown_tree
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.manifest import Manifest, snapshot_key
+from threefold.storage.vault.pack import pack_key
 
 MAJOR = 18
 SETTINGS = {"summarize_wal": "on", "autovacuum": "off", "wal_keep_size": "1GB"}

@@ -20,12 +20,12 @@ from tests.warm_standby import (
     wait_for_replay,
 )
 
+from threefold.engine.recover.destination import MARKER
+from threefold.engine.standby.warm_standby import Standby
 from threefold.kernel.errors import Unavailable
 from threefold.postgres.binaries import major_of
-from threefold.quorum.object_keys import timeline_key
-from threefold.quorum.timelines import seal_history
-from threefold.recover.destination import MARKER
-from threefold.recover.standby import Standby
+from threefold.storage.quorum.object_keys import timeline_key
+from threefold.storage.quorum.timelines import seal_history
 
 
 async def _feed_changes_no_settings(standby: Standby) -> bool:

@@ -15,15 +15,15 @@ from tests.pg import BOTH_AT_NIGHT, cluster, folder
 from tests.protect_process import Process, Site, site, until
 from tests.warm_standby import fence_log, flushed_lsn, query_standby, running_standby, standby_manager, wait_for_replay
 
+from threefold.engine.standby.feed import ForeignCopy, PgWal, WalWriter
+from threefold.engine.standby.tablespaces import NewTablespaces, links, place_tablespaces, set_writable
+from threefold.engine.standby.warm_standby import Standby
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import account
-from threefold.postgres.record_search import WholeRecord, find_records
-from threefold.postgres.tablespace_records import CREATE_TABLESPACE, tablespace_oid
-from threefold.postgres.timeline import History
-from threefold.postgres.wal import PAGE_BYTES, first_boundary, records, segment_name
-from threefold.recover.feed import ForeignCopy, PgWal, WalWriter
-from threefold.recover.standby import Standby
-from threefold.recover.standby_tablespaces import NewTablespaces, links, place_tablespaces, set_writable
+from threefold.postgres.wal.layout import PAGE_BYTES, first_boundary, records, segment_name
+from threefold.postgres.wal.record_search import WholeRecord, find_records
+from threefold.postgres.wal.tablespace_records import CREATE_TABLESPACE, tablespace_oid
+from threefold.postgres.wal.timeline import History
 
 pytestmark = pytest.mark.long
 
@@ -38,9 +38,9 @@ import asyncio, os, signal, sys
 from pathlib import Path
 from tests.protect_process import Site
 from tests.warm_standby import standby_manager
-from threefold.bootstrap.components import open_parts
-from threefold.recover.log import open_quorum_log
-from threefold.settings.sections import load
+from threefold.assembly.bootstrap.components import open_parts
+from threefold.engine.recover.log import open_quorum_log
+from threefold.assembly.settings.sections import load
 config, data, port, login, doing, after = sys.argv[1:]
 
 async def main():

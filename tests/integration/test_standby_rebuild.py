@@ -17,8 +17,8 @@ from tests.warm_standby import (
     wait_for_replay,
 )
 
+from threefold.engine.standby.feed import ForeignCopy
 from threefold.kernel.errors import Refused
-from threefold.recover.feed import ForeignCopy
 
 pytestmark = pytest.mark.long
 

@@ -17,13 +17,15 @@ from tests.protect_process import Site, site, until
 from tests.two_sites import AWAY, two_sites
 from tests.warm_standby import cluster_of, fence_log, flushed_lsn, query_standby, running_standby
 
-from threefold.failover.switching.standby_manager import StandbyManager
+from threefold.engine.failover.switching.standby_manager import StandbyManager
+from threefold.engine.recover import server_files
+from threefold.engine.standby import copy as standby_copy
+from threefold.engine.standby import server as standby_server
+from threefold.engine.standby.tablespaces import links
+from threefold.engine.standby.warm_standby import Standby
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.report import discard_event
-from threefold.recover import server_files, standby_copy, standby_server
-from threefold.recover.standby import Standby
-from threefold.recover.standby_tablespaces import links
 
 pytestmark = pytest.mark.long
 

@@ -19,9 +19,9 @@ from tests.fault_proxy import Fault, FaultProxy
 from tests.pg import PASSWORD
 from tests.protect_process import SYNC, Process, Site, site, until
 
+from threefold.assembly.settings.sections import load
 from threefold.cli import status
 from threefold.cli.output import Output
-from threefold.settings.sections import load
 
 # (statement that ends protection, statement that restores it, user whose commits then do not wait for the stores)
 SETTINGS = [

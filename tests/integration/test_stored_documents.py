@@ -9,7 +9,7 @@ from tests.processes import until
 from tests.protect_process import Site, site
 from tests.upgrading import RELEASED, Build, earlier_build
 
-from threefold.quorum.documents import StoredDocuments
+from threefold.storage.quorum.documents import StoredDocuments
 
 NAME, BODY = "reports/2026-11-24T09:12:03+00:00", b"a signed report" * 1000
 

@@ -11,7 +11,7 @@ import pytest
 from tests.protect_process import SYNC, commit_clients, until
 from tests.two_sites import AWAY, HOME, THIRD, TwoSites, steps_of, took, two_sites
 
-from threefold.bootstrap.records import live_database
+from threefold.assembly.bootstrap.undo import live_database
 
 PLANNED = ["ordered", "stopped", "fenced", "promoting", "serving"]
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from tests.pg import cluster
 
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.timed_records import TimedKind, may_have_timed, timed_records
-from threefold.postgres.wal import PAGE_BYTES, first_boundary, records, segment_name
+from threefold.postgres.wal.layout import PAGE_BYTES, first_boundary, records, segment_name
+from threefold.postgres.wal.timed_records import TimedKind, may_have_timed, timed_records
 
 SIZE = 2**20
 COMMITS = """\

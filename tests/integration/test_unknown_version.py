@@ -13,8 +13,8 @@ from tests.protect_process import site
 
 from threefold.kernel.postgres_versions import UnknownVersion
 from threefold.postgres.binaries import find_binaries
-from threefold.vault.chunk_store import Vault
-from threefold.vault.manifest import snapshot_key
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.manifest import snapshot_key
 
 
 @asynccontextmanager

@@ -15,16 +15,16 @@ from tests.protect_process import MASTER, PASSPHRASE, Process, Site, commit_clie
 from tests.two_sites import AWAY, HOME, TwoSites, two_sites
 from tests.upgrading import BEFORE_REGISTRATION, RELEASED, Build, earlier_build, empty_cluster, pg_upgrade
 
-from threefold.bootstrap.failover import site_of, standby_manager_of
+from threefold.assembly.bootstrap.failover import site_of, standby_manager_of
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
 from threefold.kernel.report import discard_event
 from threefold.kernel.wrapped_keys import Passphrase, wrap
 from threefold.postgres.binaries import find_binaries, major_of
-from threefold.postgres.control import system_identifier_of
-from threefold.postgres.server import Server
-from threefold.stores.store import list_keys
+from threefold.postgres.server.control import system_identifier_of
+from threefold.postgres.server.process import Server
+from threefold.storage.stores.store import list_keys
 
 pytestmark = pytest.mark.postgres15
 

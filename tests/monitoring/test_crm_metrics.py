@@ -6,7 +6,7 @@ import asyncio
 
 from tests.pg import cluster
 from tests.processes import until
-from threefold.connectivity.metrics import IN_PROGRESS, QUEUED, MeasuredApp
+from threefold.crm.edge.metrics import IN_PROGRESS, QUEUED, MeasuredApp
 from threefold.crm.sql.database import Database
 from threefold.kernel.clock import SystemClock
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests.monitoring.promtool import check_query, states
-from threefold.monitoring.dashboard import dashboard
+from threefold.operations.monitoring.dashboard import dashboard
 
 pytestmark = pytest.mark.skipif(not shutil.which("promtool"), reason="needs Prometheus")
 

@@ -15,9 +15,9 @@ from tests.ports import free_port
 from tests.processes import until
 from threefold.kernel.errors import BadInput
 from threefold.kernel.metrics import Histogram, Metric
-from threefold.monitoring import endpoint as endpoint_module
-from threefold.monitoring.address import parse_address
-from threefold.monitoring.endpoint import TARGETS_VARIABLE, serve_metrics
+from threefold.operations.monitoring import endpoint as endpoint_module
+from threefold.operations.monitoring.address import parse_address
+from threefold.operations.monitoring.endpoint import TARGETS_VARIABLE, serve_metrics
 
 
 class Log(list):
@@ -77,8 +77,8 @@ async def test_a_client_that_sends_nothing_blocks_no_other() -> None:
 async def test_a_dead_process_keeps_its_target_and_its_port(tmp_path, monkeypatch) -> None:
     monkeypatch.setenv(TARGETS_VARIABLE, str(tmp_path))
     first = free_port(3)
-    monkeypatch.setattr("threefold.monitoring.address.DEFAULT_PORTS", {"protect": first})
-    monkeypatch.setattr("threefold.monitoring.address.SPARE_PORTS", range(first + 1, first + 3))
+    monkeypatch.setattr("threefold.operations.monitoring.address.DEFAULT_PORTS", {"protect": first})
+    monkeypatch.setattr("threefold.operations.monitoring.address.SPARE_PORTS", range(first + 1, first + 3))
     async with serving("crm") as (_, crm), serving("crm") as (_, second):
         pass
     async with serving("shop") as (_, shop):

@@ -7,8 +7,8 @@ import pytest
 from tests.monitoring.receivers import PASSWORD, mail_server, webhook
 from tests.monitoring.scraping import WAIT_S, answers, start
 from tests.protect_process import Site, site, until
-from threefold.monitoring.fault_beacons import read_entries
-from threefold.monitoring.stored_facts import StoreAccess
+from threefold.operations.monitoring.fault_beacons import read_entries
+from threefold.operations.monitoring.stored_facts import StoreAccess
 
 pytestmark = pytest.mark.long
 

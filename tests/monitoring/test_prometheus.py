@@ -21,8 +21,8 @@ from tests.pg import SUPERUSER, small_disk
 from tests.ports import free_port
 from tests.protect_process import Process, until
 from tests.two_sites import AWAY, THIRD, TwoSites, two_sites
-from threefold.bootstrap.reports import archive_of
-from threefold.storage_server.credentials import ENV_KEY, ENV_SECRET
+from threefold.assembly.bootstrap.reports import archive_of
+from threefold.storage.server.credentials import ENV_KEY, ENV_SECRET
 
 pytestmark = pytest.mark.skipif(not shutil.which("promtool"), reason="needs Prometheus")
 

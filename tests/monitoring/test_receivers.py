@@ -12,13 +12,13 @@ import pytest
 
 from tests.monitoring.receivers import PASSWORD, UNKNOWN_ADDRESS, mail_server, webhook
 from tests.processes import Process
-from threefold.bootstrap.alerts import channels_of
+from threefold.assembly.bootstrap.alerts import channels_of
+from threefold.assembly.settings.sections import load
 from threefold.cli import check
+from threefold.engine.undo.alerts.beacon import Alert
 from threefold.kernel.errors import BadInput
-from threefold.monitoring.channels import MassChangeSender, deliver
-from threefold.monitoring.messages import trial_message
-from threefold.records.alerts.beacon import Alert
-from threefold.settings.sections import load
+from threefold.operations.monitoring.channels import MassChangeSender, deliver
+from threefold.operations.monitoring.messages import trial_message
 
 pytestmark = pytest.mark.filterwarnings("ignore:Session.login_data")
 NOW = datetime(2026, 1, 2, tzinfo=UTC)

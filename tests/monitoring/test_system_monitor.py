@@ -11,23 +11,23 @@ from itertools import count
 
 import pytest
 
-from threefold.failover.agent_beacon import AgentStatus, write_agent
+from threefold.engine.failover.agent_beacon import AgentStatus, write_agent
+from threefold.engine.health.beacon import LEADER, LeaderStatus, StoreLine, write_leader
+from threefold.engine.health.commit_wait import CommitReport, CommitWaitProblem, Effect
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.report import discard_event
-from threefold.monitoring.notifier import Notifier
-from threefold.monitoring.site_faults import SiteFaults
-from threefold.monitoring.source_fault import SourceFault
-from threefold.monitoring.stored_facts import StoreAccess
-from threefold.monitoring.system_monitor import MonitorLimits, SystemMonitor
-from threefold.protect.beacon import LEADER, LeaderStatus, StoreLine, write_leader
-from threefold.protect.commit_wait import CommitReport, CommitWaitProblem, Effect
-from threefold.stores.health import HealthBook
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Unknown
-from threefold.upkeep.scrub_record import ScrubRecord, write_record
+from threefold.operations.monitoring.notifier import Notifier
+from threefold.operations.monitoring.site_faults import SiteFaults
+from threefold.operations.monitoring.source_fault import SourceFault
+from threefold.operations.monitoring.stored_facts import StoreAccess
+from threefold.operations.monitoring.system_monitor import MonitorLimits, SystemMonitor
+from threefold.operations.upkeep.scrub_record import ScrubRecord, write_record
+from threefold.storage.stores.health import HealthBook
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import Unknown
 
 NAMES = ("S1", "S2", "S3")
 KEYRING = Keyring(bytes(32))
@@ -146,7 +146,7 @@ class World:
 @pytest.fixture
 async def world(monkeypatch):
     made = World()
-    monkeypatch.setattr("threefold.monitoring.notifier.deliver", made.deliver)
+    monkeypatch.setattr("threefold.operations.monitoring.notifier.deliver", made.deliver)
     yield made
     for task in made.tasks:
         task.cancel()
@@ -309,7 +309,7 @@ async def test_a_standby_that_does_not_replay_is_reported_once(world, monkeypatc
             found += await world.after(5)
         return [each for each in found if each.startswith("standby")]
 
-    monkeypatch.setattr("threefold.monitoring.site_faults.of_archiver", no_archiver)
+    monkeypatch.setattr("threefold.operations.monitoring.site_faults.of_archiver", no_archiver)
     Node(world, leads=True).monitor.sites = SiteFaults(("office", "cloud"), str, "cloud", 20)
     assert await messages(20, ready=False) + await messages(60, ready=True) == [], "a restart is no fault"
     assert await messages(120, ready=False) == ["standby/cloud began"]

@@ -10,7 +10,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from threefold.cost.measurements import (
+from threefold.kernel.errors import BadInput, Damaged
+from threefold.kernel.keys import Keyring
+from threefold.operations.cost.measurements import (
     YEAR_S,
     Flow,
     Growth,
@@ -21,7 +23,7 @@ from threefold.cost.measurements import (
     last_recovery,
     yearly,
 )
-from threefold.cost.model import (
+from threefold.operations.cost.model import (
     Assumptions,
     ProtectionPlan,
     costs,
@@ -30,9 +32,9 @@ from threefold.cost.model import (
     storage_cost,
     transfer_cost,
 )
-from threefold.cost.objectives import Objectives, cheapest, price_plans, rto_cold, rto_warm
-from threefold.cost.prices import Provider, parse_prices
-from threefold.cost.traffic import (
+from threefold.operations.cost.objectives import Objectives, cheapest, price_plans, rto_cold, rto_warm
+from threefold.operations.cost.prices import Provider, parse_prices
+from threefold.operations.cost.traffic import (
     Count,
     Recovered,
     TrafficRecord,
@@ -42,13 +44,11 @@ from threefold.cost.traffic import (
     new_counts,
     purpose_of,
 )
-from threefold.kernel.errors import BadInput, Damaged
-from threefold.kernel.keys import Keyring
-from threefold.stores.health import StoreOperation
-from threefold.stores.traffic import Traffic
-from threefold.vault.retention import RetentionPolicy
+from threefold.storage.stores.health import StoreOperation
+from threefold.storage.stores.traffic import Traffic
+from threefold.storage.vault.retention import RetentionPolicy
 
-PRICES = parse_prices((files("threefold.cost") / "prices.toml").read_text(), "shipped")
+PRICES = parse_prices((files("threefold.operations.cost") / "prices.toml").read_text(), "shipped")
 NOW = datetime(2026, 11, 30, 12, tzinfo=UTC)
 KEYRING = Keyring(bytes(32))
 
@@ -326,7 +326,7 @@ def test_growth_is_derived_from_packs_and_snapshots() -> None:
     ],
 )
 def test_invalid_price_is_named(old: str, new: str, said: str) -> None:
-    text = (files("threefold.cost") / "prices.toml").read_text()
+    text = (files("threefold.operations.cost") / "prices.toml").read_text()
     assert old in text
     with pytest.raises(BadInput, match=said) as error:
         parse_prices(text.replace(old, new, 1), "prices.toml")

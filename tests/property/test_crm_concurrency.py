@@ -24,7 +24,7 @@ from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.errors import Stale
 from threefold.crm.model.list_query import ListQuery
 from threefold.crm.model.record_types import COMMON_FIELDS, RECORD_TYPES
-from threefold.crm.records import records
+from threefold.crm.records import service as records
 from threefold.crm.sql import repository
 from threefold.kernel.errors import BadInput, NotFound
 

@@ -12,10 +12,10 @@ from tests.detector_simulation import FaultRates, SimulatedHour
 from tests.failover_situations import DARK, GONE, STALLED, STARTING, STORES, UNROUTED, WELL, Sight, Stage
 from tests.sampling import sampled
 
-from threefold.failover.detection.diagnosis import DiagnosisKind
-from threefold.failover.detection.diagnosis_rules import FailoverTimeouts
-from threefold.failover.detection.monitor_report import PostgresObservation, ProbeResult
-from threefold.failover.detection.phi_accrual import SILENT, PhiAccrualDetector
+from threefold.engine.failover.detection.diagnosis import DiagnosisKind
+from threefold.engine.failover.detection.diagnosis_rules import FailoverTimeouts
+from threefold.engine.failover.detection.monitor_report import PostgresObservation, ProbeResult
+from threefold.engine.failover.detection.phi_accrual import SILENT, PhiAccrualDetector
 
 words = st.sampled_from(list(ProbeResult))
 sights_of_primary = st.one_of(

@@ -12,18 +12,18 @@ import zstandard
 from hypothesis import given
 from tests.damaged_input import SEEDS, damaged, outcome
 
+from threefold.engine.protect.spool_file import SpoolFile
 from threefold.kernel import frames
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, UnknownMasterKey
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.protect.spool_file import SpoolFile
-from threefold.quorum.degraded import Declaration
-from threefold.quorum.objects import Codec, Frame, Header, ObjectKind
-from threefold.storage_server import frame_stream as server
-from threefold.stores import frame_stream as client
-from threefold.stores.store import CreateResult
-from threefold.vault.pack import decompress_into
+from threefold.storage.quorum.degraded import Declaration
+from threefold.storage.quorum.objects import Codec, Frame, Header, ObjectKind
+from threefold.storage.server import frame_stream as server
+from threefold.storage.stores import frame_stream as client
+from threefold.storage.stores.store import CreateResult
+from threefold.storage.vault.pack import decompress_into
 
 SESSION = bytes(32)
 

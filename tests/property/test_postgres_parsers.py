@@ -21,15 +21,17 @@ from tests.wal_log import KEEP_WAL, begin_log, wal_log
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.postgres_versions import WAL_MAGICS, UnknownVersion
-from threefold.postgres import heap, heap_counts, wal, wal_readers
-from threefold.postgres.control import parse_control, read_control, read_limits
-from threefold.postgres.database_records import UPDATE_IN_PLACE, invalid_mark
-from threefold.postgres.messages import decode_backup, decode_stream
-from threefold.postgres.page_images import decompress_image
-from threefold.postgres.pg_class import class_rows
-from threefold.postgres.record_search import find_records, record_bytes
-from threefold.postgres.tablespace_records import keep_tablespaces_inside
-from threefold.postgres.timed_records import timed_records
+from threefold.postgres.replication.messages import decode_backup, decode_stream
+from threefold.postgres.server.control import parse_control, read_control, read_limits
+from threefold.postgres.wal import heap, heap_counts
+from threefold.postgres.wal import layout as wal
+from threefold.postgres.wal import readers as wal_readers
+from threefold.postgres.wal.database_records import UPDATE_IN_PLACE, invalid_mark
+from threefold.postgres.wal.page_images import decompress_image
+from threefold.postgres.wal.pg_class import class_rows
+from threefold.postgres.wal.record_search import find_records, record_bytes
+from threefold.postgres.wal.tablespace_records import keep_tablespaces_inside
+from threefold.postgres.wal.timed_records import timed_records
 
 WHERE = {"start": Lsn(BASE), "segment_size": MB}
 PGLZ, LZ4, ZSTD = 0x04, 0x08, 0x10

@@ -16,7 +16,7 @@ from tests.changing_database import DAY, HOUR, ChangingDatabase, ProcessLife, ch
 from tests.sampling import sampled
 from tests.stored_data import NAMES, flip_bit
 
-from threefold.vault.retention import RetentionPolicy
+from threefold.storage.vault.retention import RetentionPolicy
 
 _CHUNKS: Final = 10
 

@@ -10,9 +10,9 @@ from contextlib import suppress
 
 import pytest
 
+from threefold.engine.source.rows.changes import ChangeTarget
+from threefold.engine.source.rows.pgoutput import Decoder, RowChange
 from threefold.kernel.errors import Damaged
-from threefold.source.rows.changes import ChangeTarget
-from threefold.source.rows.pgoutput import Decoder, RowChange
 
 _OID = struct.pack(">I", 16400)
 

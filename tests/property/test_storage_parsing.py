@@ -15,10 +15,10 @@ from hypothesis import strategies as st
 from tests.conformance import servers
 from tests.conformance.servers import Server
 
-from threefold.storage_server import s3
-from threefold.storage_server.s3 import S3Error
-from threefold.stores.opening import open_store
-from threefold.stores.store import ABSENT
+from threefold.storage.server import s3
+from threefold.storage.server.s3 import S3Error
+from threefold.storage.stores.opening import open_store
+from threefold.storage.stores.store import ABSENT
 
 NOW = datetime(2026, 11, 22, tzinfo=UTC)
 DELETE = b"<Delete><Quiet>true</Quiet><Object><Key>a/b</Key></Object><Object><Key>c</Key></Object></Delete>"

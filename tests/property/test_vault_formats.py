@@ -12,14 +12,14 @@ from hypothesis import strategies as st
 from threefold.kernel.errors import Damaged
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.vault import manifest as manifests
-from threefold.vault import pack as packs
-from threefold.vault import server_record
-from threefold.vault.check import check_object
-from threefold.vault.chunker import CHUNK_BYTES, Chunker, ChunkNamer
-from threefold.vault.manifest import Directory, File, Manifest, Summary, Tablespace
-from threefold.vault.pack import ChunkLocation, PackBuilder, PackOpener
-from threefold.vault.server_record import Collation, DatabaseNeeds, HbaRule, LogicalSlot, ServerRecord, Setting
+from threefold.storage.vault import manifest as manifests
+from threefold.storage.vault import pack as packs
+from threefold.storage.vault import server_record
+from threefold.storage.vault.chunker import CHUNK_BYTES, Chunker, ChunkNamer
+from threefold.storage.vault.manifest import Directory, File, Manifest, Summary, Tablespace
+from threefold.storage.vault.pack import ChunkLocation, PackBuilder, PackOpener
+from threefold.storage.vault.server_record import Collation, DatabaseNeeds, HbaRule, LogicalSlot, ServerRecord, Setting
+from threefold.storage.vault.validation import check_object
 
 KEYRING = Keyring(bytes(range(32)))
 OTHER = Keyring(bytes(range(1, 33)))

@@ -18,26 +18,26 @@ import psycopg
 import pytest
 from tests.pg import Cluster
 
+from threefold.engine.undo.catalog import read_catalog
+from threefold.engine.undo.live_view import read_login
+from threefold.engine.undo.log.scanner import LoggedTransaction
+from threefold.engine.undo.merge import AS_AFTER
+from threefold.engine.undo.past.record_images import RecordImages
+from threefold.engine.undo.past.transaction_images import TransactionImages
+from threefold.engine.undo.results import Author
+from threefold.engine.undo.rules import ApplicationRules
+from threefold.engine.undo.session import Session
+from threefold.engine.undo.tables import Catalog
+from threefold.engine.undo.write import screening, statements
+from threefold.engine.undo.write.audit import AuditFile
+from threefold.engine.undo.write.preparation import Scope
+from threefold.engine.undo.write.transaction import Timeouts, WriteOrder, WriteTransaction
+from threefold.engine.undo.write.triggers import TriggerEffects, TriggerTrial
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.progress import NoProgress
-from threefold.postgres import wal_readers
-from threefold.postgres.heap_events import FileCreated, LockEvent, RowEvent, TransactionEnd
-from threefold.postgres.wal import segment_name
-from threefold.records.catalog import read_catalog
-from threefold.records.live_view import read_login
-from threefold.records.log.scanner import LoggedTransaction
-from threefold.records.merge import AS_AFTER
-from threefold.records.past.record_images import RecordImages
-from threefold.records.past.transaction_images import TransactionImages
-from threefold.records.results import Author
-from threefold.records.rules import ApplicationRules
-from threefold.records.session import Session
-from threefold.records.tables import Catalog
-from threefold.records.write import screening, statements
-from threefold.records.write.audit import AuditFile
-from threefold.records.write.preparation import Scope
-from threefold.records.write.transaction import Timeouts, WriteOrder, WriteTransaction
-from threefold.records.write.triggers import TriggerEffects, TriggerTrial
+from threefold.postgres.wal import readers as wal_readers
+from threefold.postgres.wal.heap_events import FileCreated, LockEvent, RowEvent, TransactionEnd
+from threefold.postgres.wal.layout import segment_name
 
 SETTINGS = {"wal_keep_size": "64MB", "autovacuum": "off", "jit": "off"}
 _SEGMENT_BYTES = 16 * 2**20

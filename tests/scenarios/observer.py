@@ -16,12 +16,12 @@ import time
 from pathlib import Path
 from typing import Any
 
-from threefold.bootstrap.components import Components, open_parts
-from threefold.failover.switching.journal import SwitchJournal
+from threefold.assembly.bootstrap.components import Components, open_parts
+from threefold.assembly.settings.sections import load
+from threefold.engine.failover.switching.journal import SwitchJournal
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.keys import NONCE_BYTES, Keyring
-from threefold.settings.sections import load
-from threefold.stores.store import ObjectStore, Page
+from threefold.storage.stores.store import ObjectStore, Page
 
 _INTERVAL_S = 0.3
 _TIMEOUT_S = 1.0

@@ -28,7 +28,7 @@ from tests.processes import Failed, Process, TimedOut, until
 from tests.scenarios.netns import entered
 from tests.scenarios.network import Network
 from tests.scenarios.testbed import PORT, TIMEOUT_FACTOR, free_shared_memory
-from threefold.storage_server.credentials import ENV_KEY, ENV_SECRET
+from threefold.storage.server.credentials import ENV_KEY, ENV_SECRET
 
 STORE_SECRET = "the-secret-of-each-store"
 _TIMEOUT_S = 90 * TIMEOUT_FACTOR

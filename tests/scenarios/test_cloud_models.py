@@ -20,7 +20,7 @@ from tests.scenarios.checker import Content, Ledger, check
 from tests.scenarios.netns import missing_requirement
 from tests.scenarios.page_testbed import STORE_SECRET, PageTestbed, firewall_of, first_block, page_testbed
 from tests.scenarios.testbed import PORT, USER, run_without_waiting
-from threefold.postgres.server import Server
+from threefold.postgres.server.process import Server
 
 _MISSING = missing_requirement()
 pytestmark = [pytest.mark.scenarios, pytest.mark.skipif(bool(_MISSING), reason=_MISSING)]

@@ -16,7 +16,7 @@ from tests.scenarios import clients
 from tests.scenarios.netns import missing_requirement
 from tests.scenarios.page_testbed import STORE_SECRET, PageTestbed, first_block, page_testbed
 from tests.scenarios.testbed import PORT, run_without_waiting
-from threefold.postgres.server import Server
+from threefold.postgres.server.process import Server
 
 _MISSING = missing_requirement()
 pytestmark = [pytest.mark.scenarios, pytest.mark.skipif(bool(_MISSING), reason=_MISSING)]

@@ -41,8 +41,8 @@ from tests.scenarios.netns import entered
 from tests.scenarios.network import ADDRESS, STORES, Network
 from tests.scenarios.observations import Observations
 from threefold.postgres.binaries import find_binaries
-from threefold.postgres.server import Server
-from threefold.storage_server.credentials import ENV_KEY, ENV_SECRET
+from threefold.postgres.server.process import Server
+from threefold.storage.server.credentials import ENV_KEY, ENV_SECRET
 
 PORT = 5432
 STORE_PORT = 9000
@@ -54,8 +54,8 @@ _ROOT = Path(__file__).parents[2]
 _SERVE = """
 import sys
 from pathlib import Path
-from threefold.storage_server.engine import EngineOptions
-from threefold.storage_server.serve import ServeConfig, create_bucket, serve
+from threefold.storage.server.engine import EngineOptions
+from threefold.storage.server.serve import ServeConfig, create_bucket, serve
 folder, host, port = Path(sys.argv[1]), sys.argv[2], int(sys.argv[3])
 engine = EngineOptions(min_free_bytes=2**26)
 create_bucket(folder, "crm-dr", options=engine)

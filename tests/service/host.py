@@ -22,7 +22,7 @@ from tests.processes import until
 from tests.service.command import Done, threefold, write_secret
 from tests.service.manager import Unit, load_unit
 from tests.service.name_server import NameServer
-from threefold.postgres.server import Server
+from threefold.postgres.server.process import Server
 
 STORES = ("s1", "s2", "s3")
 ROLES = ("protect", "standby", "sentinel", "crm", "records", "watch")

@@ -20,7 +20,7 @@ from tests.protect_process import Site, site, until
 from tests.service.clean_root import CleanRoot, clean_root, running
 from tests.service.command import write_certificate, write_secret
 from tests.service.host import http_get
-from threefold.local.processes import accepts_connections
+from threefold.assembly.local.processes import accepts_connections
 from threefold.service.units import values_of
 
 PAGE = "docs/howto/run-as-a-service.md"

@@ -13,9 +13,9 @@ from tests.forked import Forked
 from tests.ports import free_port
 from tests.processes import HANG_S, until
 from tests.service.command import python, threefold, write_secret
+from threefold.assembly.local.processes import accepts_connections
+from threefold.assembly.telemetry import FORMATS, read_error
 from threefold.cli.log_mode import SERVERS
-from threefold.local.processes import accepts_connections
-from threefold.telemetry import FORMATS, read_error
 
 # `storage serve`, with every kind of output in place of serving.
 _NOISY = r"""

@@ -12,13 +12,13 @@ import pytest
 from tests.pg import cluster
 from tests.protect_process import PASSPHRASE, until
 from tests.service.command import threefold
+from threefold.assembly.local.home import Home
+from threefold.assembly.local.shutdown import names_folder
+from threefold.assembly.local.stack import Stack
+from threefold.assembly.local.up_lock import hold_up_lock
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.cores import compute_threads
-from threefold.local.home import Home
-from threefold.local.shutdown import names_folder
-from threefold.local.stack import Stack
-from threefold.local.up_lock import hold_up_lock
-from threefold.postgres.stale_locks import remove_if_stale
+from threefold.postgres.server.stale_locks import remove_if_stale
 from threefold.service.backoff import back_off
 
 

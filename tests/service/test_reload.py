@@ -11,7 +11,7 @@ import pytest
 
 from tests.protect_process import until
 from tests.service.command import write_secret
-from threefold.bootstrap.systems import Supervisor
+from threefold.assembly.bootstrap.systems import Supervisor
 from threefold.kernel import keyfile
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import Keyring
@@ -67,7 +67,7 @@ def system(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> System:
     write_secret(tmp_path / "key", keyfile.encode(Keyring(bytes(32))))
     made = System(tmp_path)
     monkeypatch.setenv("THREEFOLD_PASSPHRASE", "replaces the key file")
-    monkeypatch.setattr("threefold.bootstrap.systems.report", lambda event, **_: made.events.append(event))
+    monkeypatch.setattr("threefold.assembly.bootstrap.systems.report", lambda event, **_: made.events.append(event))
     return made
 
 

@@ -26,15 +26,15 @@ from tests.simulation.wal import ORIGIN, Timeline
 from tests.simulation.world import STORES
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
-from threefold.quorum import object_keys
-from threefold.quorum.builder import effective_wal
-from threefold.quorum.history import decode_start, membership_of
-from threefold.quorum.log_walk import LogState
-from threefold.quorum.majority import QUORUM
-from threefold.quorum.objects import SEAL_BYTES, Codec, Header, ObjectKind
-from threefold.quorum.requests import Create, Delete, FanOut, Pause, Read, Request
-from threefold.quorum.slot_view import Scope
-from threefold.stores.store import CreateResult
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.builder import effective_wal
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.history import decode_start, membership_of
+from threefold.storage.quorum.log_walk import LogState
+from threefold.storage.quorum.objects import SEAL_BYTES, Codec, Header, ObjectKind
+from threefold.storage.quorum.requests import Create, Delete, FanOut, Pause, Read, Request
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.stores.store import CreateResult
 
 if TYPE_CHECKING:
     from tests.simulation.leader import Client, Leader

@@ -9,9 +9,9 @@ from typing import TYPE_CHECKING
 
 from tests.simulation.leader import LOG_ID
 from tests.simulation.world import STORES, SimStore
-from threefold.quorum import object_keys
-from threefold.quorum.objects import SEAL_BYTES
-from threefold.quorum.store_status import Format
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.objects import SEAL_BYTES
+from threefold.storage.quorum.store_status import Format
 
 if TYPE_CHECKING:
     from tests.simulation.run import Run

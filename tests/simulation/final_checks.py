@@ -10,9 +10,9 @@ from tests.simulation.switching import Agent
 from tests.simulation.wal import ORIGIN, Primary, Timeline
 from tests.simulation.world import STORES, Faults, run_immediately
 from threefold.kernel.errors import Damaged
-from threefold.quorum import read_procedure
-from threefold.quorum.log_walk import LogState
-from threefold.quorum.membership import INITIAL_MEMBERSHIP, Membership, MembershipChangedError
+from threefold.storage.quorum import read_procedure
+from threefold.storage.quorum.log_walk import LogState
+from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership, MembershipChangedError
 
 if TYPE_CHECKING:
     from tests.simulation.run import Run

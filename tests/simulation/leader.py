@@ -12,21 +12,29 @@ from typing import TYPE_CHECKING, Any
 from tests.simulation.active_site import active_switch_number, switch_in_progress
 from tests.simulation.wal import ORIGIN, Primary, Timeline
 from tests.simulation.world import Execution, Process
-from threefold.failover.switching.step_consensus import read_switches
-from threefold.failover.switching.steps import Switches
+from threefold.engine.failover.switching.step_consensus import read_switches
+from threefold.engine.failover.switching.steps import Switches
 from threefold.kernel.errors import Damaged, Fenced, Refused, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.quorum import deferred_entries, leader_change, object_keys, read_procedure, start, store_status, trim
-from threefold.quorum.appender import Appender, Encode, Encoded
-from threefold.quorum.entry_cache import EntryCache
-from threefold.quorum.history import History as Spans
-from threefold.quorum.log_walk import LogState
-from threefold.quorum.majority import QUORUM
-from threefold.quorum.membership import INITIAL_MEMBERSHIP, Membership, MembershipChangedError
-from threefold.quorum.objects import Codec, Header, LogObject
-from threefold.quorum.requests import Pause
-from threefold.quorum.slot_view import Scope
+from threefold.storage.quorum import (
+    deferred_entries,
+    leader_change,
+    object_keys,
+    read_procedure,
+    start,
+    store_status,
+    trim,
+)
+from threefold.storage.quorum.appender import Appender, Encode, Encoded
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.entry_cache import EntryCache
+from threefold.storage.quorum.history import History as Spans
+from threefold.storage.quorum.log_walk import LogState
+from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership, MembershipChangedError
+from threefold.storage.quorum.objects import Codec, Header, LogObject
+from threefold.storage.quorum.requests import Pause
+from threefold.storage.quorum.slot_view import Scope
 
 if TYPE_CHECKING:
     from tests.simulation.run import Run

@@ -24,13 +24,13 @@ from tests.simulation.wal import ORIGIN, Primary, Timeline
 from tests.simulation.world import World
 from threefold.kernel.errors import Fenced
 from threefold.kernel.lsn import Lsn
-from threefold.quorum import read_procedure, start
-from threefold.quorum.history import EarlierPart, Span, decode_start, earlier_parts
-from threefold.quorum.history import History as Spans
-from threefold.quorum.log_walk import LogState
-from threefold.quorum.objects import ObjectKind
-from threefold.quorum.parts import line_of, part_of, timeline_of
-from threefold.quorum.slot_view import Scope
+from threefold.storage.quorum import read_procedure, start
+from threefold.storage.quorum.history import EarlierPart, Span, decode_start, earlier_parts
+from threefold.storage.quorum.history import History as Spans
+from threefold.storage.quorum.log_walk import LogState
+from threefold.storage.quorum.objects import ObjectKind
+from threefold.storage.quorum.parts import line_of, part_of, timeline_of
+from threefold.storage.quorum.slot_view import Scope
 
 
 class DivergedPrimary(Primary):

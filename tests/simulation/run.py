@@ -20,15 +20,15 @@ from tests.simulation.store_replacement import Operator
 from tests.simulation.switching import Agent, promoted
 from tests.simulation.wal import ORIGIN, Primary, Timeline
 from tests.simulation.world import STORES, Faults, World
-from threefold.failover.switching.step_consensus import DecisionStores
+from threefold.engine.failover.switching.step_consensus import DecisionStores
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.keys import Keyring
-from threefold.quorum import log_walk
-from threefold.quorum.appender import AppenderLimits
-from threefold.quorum.log_walk import LogState
-from threefold.quorum.membership import INITIAL_MEMBERSHIP, ConfiguredStores, Membership
-from threefold.quorum.slot_view import Scope
-from threefold.quorum.third_copy import BatchLimits
+from threefold.storage.quorum import log_walk
+from threefold.storage.quorum.appender import AppenderLimits
+from threefold.storage.quorum.log_walk import LogState
+from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, ConfiguredStores, Membership
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.third_copy import BatchLimits
 
 DAMAGED_WITHIN_S = 8.0  # after this time a blocked leader must have begun the next epoch
 

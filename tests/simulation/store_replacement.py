@@ -19,10 +19,10 @@ from typing import TYPE_CHECKING
 from tests.simulation.checker import Violation
 from tests.simulation.world import STORES, SimStore, run_immediately
 from threefold.kernel.errors import Refused, ThreefoldError
-from threefold.quorum import deferred_entries, object_keys, read_procedure
-from threefold.quorum.check import entry_filter, fits_slot
-from threefold.quorum.membership import INITIAL_MEMBERSHIP, ConfiguredStores, Membership, MembershipChangedError
-from threefold.quorum.objects import SEAL_BYTES
+from threefold.storage.quorum import deferred_entries, object_keys, read_procedure
+from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, ConfiguredStores, Membership, MembershipChangedError
+from threefold.storage.quorum.objects import SEAL_BYTES
+from threefold.storage.quorum.validation import entry_filter, fits_slot
 
 if TYPE_CHECKING:
     from tests.simulation.leader import Leader

@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Any
 from tests.simulation.active_site import active_switch_number, switch_in_progress
 from tests.simulation.leader import PROCESS_TIMEOUT_S, Client
 from tests.simulation.wal import Primary, Timeline
-from threefold.failover.switching.step_consensus import decide, read_switches
-from threefold.failover.switching.steps import Step, StepKind, Switch, Switches, encode, key_of, may_follow
+from threefold.engine.failover.switching.step_consensus import decide, read_switches
+from threefold.engine.failover.switching.steps import Step, StepKind, Switch, Switches, encode, key_of, may_follow
 from threefold.kernel.errors import Fenced, NotFound
-from threefold.quorum import leader_change, read_procedure, start
-from threefold.quorum.claim import highest_claim
-from threefold.quorum.requests import Pause
+from threefold.storage.quorum import leader_change, read_procedure, start
+from threefold.storage.quorum.claim import highest_claim
+from threefold.storage.quorum.requests import Pause
 
 if TYPE_CHECKING:
     from tests.simulation.run import Run

@@ -10,16 +10,16 @@ import pytest
 from tests.simulation.leader import CachingCodec
 from tests.simulation.world import STORES, World, run_immediately
 from threefold.kernel.lsn import Lsn
-from threefold.quorum import bundles, object_keys
-from threefold.quorum.bundles import BUNDLE_BYTES, Bundler, read_bundles
-from threefold.quorum.history import encode_start
-from threefold.quorum.objects import Header, LogObject, ObjectKind
-from threefold.quorum.read_procedure import read_log
-from threefold.quorum.requests import FanOut, Read
-from threefold.quorum.slot_view import Scope, SlotView, read_slots
-from threefold.quorum.store_status import Format
-from threefold.quorum.trim import trim
-from threefold.stores.store import ABSENT
+from threefold.storage.quorum import bundles, object_keys
+from threefold.storage.quorum.bundles import BUNDLE_BYTES, Bundler, read_bundles
+from threefold.storage.quorum.history import encode_start
+from threefold.storage.quorum.objects import Header, LogObject, ObjectKind
+from threefold.storage.quorum.read_procedure import read_log
+from threefold.storage.quorum.requests import FanOut, Read
+from threefold.storage.quorum.slot_view import Scope, SlotView, read_slots
+from threefold.storage.quorum.store_status import Format
+from threefold.storage.quorum.trim import trim
+from threefold.storage.stores.store import ABSENT
 
 WRITER = "0123456789abcdef" * 2
 LAST = 21

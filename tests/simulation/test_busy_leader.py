@@ -12,12 +12,12 @@ from tests.simulation.soak import check_seed
 from tests.simulation.test_bundles import WRITER, _log, _scope, _world
 from tests.simulation.world import STORES
 from threefold.kernel.lsn import Lsn
-from threefold.quorum.leader_change import fence
-from threefold.quorum.object_keys import BUNDLE_SLOTS, slot_key
-from threefold.quorum.objects import Header, ObjectKind
-from threefold.quorum.read_procedure import read_log
-from threefold.quorum.requests import Create, FanOut
-from threefold.stores.store import CreateResult
+from threefold.storage.quorum.leader_change import fence
+from threefold.storage.quorum.object_keys import BUNDLE_SLOTS, slot_key
+from threefold.storage.quorum.objects import Header, ObjectKind
+from threefold.storage.quorum.read_procedure import read_log
+from threefold.storage.quorum.requests import Create, FanOut
+from threefold.storage.stores.store import CreateResult
 
 MAX_ROUND_TRIPS = 120
 
@@ -67,7 +67,7 @@ def test_a_take_over_stops_a_leader_of_any_speed(rate: int) -> None:
 
 @pytest.mark.parametrize("seed", sampled(range(60), quick=2, long=6))
 def test_log_keeps_its_invariants_with_seals_far_ahead(monkeypatch: pytest.MonkeyPatch, seed: int) -> None:
-    monkeypatch.setattr("threefold.quorum.log_walk._FEW_SLOTS", 0)  # simulated bundles have only four slots
+    monkeypatch.setattr("threefold.storage.quorum.log_walk._FEW_SLOTS", 0)  # simulated bundles have only four slots
     for world in ("any", "trimming", "switching"):
         assert not check_seed((world, seed))[-1], world
 

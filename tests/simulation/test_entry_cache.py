@@ -11,12 +11,12 @@ from tests.simulation.soak import check_seed, command
 from tests.simulation.test_bundles import LAST, WRITER, _log, _read, _scope, _world
 from tests.simulation.world import STORES, World, run_immediately
 from threefold.kernel.lsn import Lsn
-from threefold.quorum.entry_cache import MAX_AGE_S, EntryCache, SettledEntries
-from threefold.quorum.leader_change import fence, prepare_resume, resume
-from threefold.quorum.object_keys import segment_key, slot_key
-from threefold.quorum.objects import Header, ObjectKind
-from threefold.quorum.slot_view import Scope
-from threefold.quorum.start import log_after_start, opening, start
+from threefold.storage.quorum.entry_cache import MAX_AGE_S, EntryCache, SettledEntries
+from threefold.storage.quorum.leader_change import fence, prepare_resume, resume
+from threefold.storage.quorum.object_keys import segment_key, slot_key
+from threefold.storage.quorum.objects import Header, ObjectKind
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.start import log_after_start, opening, start
 
 
 def _caching() -> Scope:

@@ -14,8 +14,8 @@ from tests.simulation.focused_worlds import plan_with
 from tests.simulation.log_parts import PartLeader, PartsRun
 from tests.simulation.protocol_faults.patching import patched
 from threefold.kernel.errors import ThreefoldError
-from threefold.quorum import object_keys, start
-from threefold.quorum.parts import timeline_of
+from threefold.storage.quorum import object_keys, start
+from threefold.storage.quorum.parts import timeline_of
 
 CHUNK, SEEDS = 30, 240
 PLAN = plan_with(

@@ -8,18 +8,18 @@ from tests.simulation.leader import CachingCodec
 from tests.simulation.world import STORES, World, run_immediately
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
-from threefold.quorum import leader_change, object_keys, start
-from threefold.quorum.builder import SegmentBuilder, SettledWal
-from threefold.quorum.history import Span, encode_start
-from threefold.quorum.leader_change import resume
-from threefold.quorum.log_walk import LogState
-from threefold.quorum.objects import Header, ObjectKind
-from threefold.quorum.read_procedure import read_log
-from threefold.quorum.requests import FanOut
-from threefold.quorum.segments import SegmentAt, newest_segment
-from threefold.quorum.slot_view import Scope, read_slots
-from threefold.quorum.store_status import Format
-from threefold.stores.store import ABSENT
+from threefold.storage.quorum import leader_change, object_keys, start
+from threefold.storage.quorum.builder import SegmentBuilder, SettledWal
+from threefold.storage.quorum.history import Span, encode_start
+from threefold.storage.quorum.leader_change import resume
+from threefold.storage.quorum.log_walk import LogState
+from threefold.storage.quorum.objects import Header, ObjectKind
+from threefold.storage.quorum.read_procedure import read_log
+from threefold.storage.quorum.requests import FanOut
+from threefold.storage.quorum.segments import SegmentAt, newest_segment
+from threefold.storage.quorum.slot_view import Scope, read_slots
+from threefold.storage.quorum.store_status import Format
+from threefold.storage.stores.store import ABSENT
 
 WRITER = "0123456789abcdef" * 2
 

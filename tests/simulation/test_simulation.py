@@ -9,7 +9,7 @@ import pytest
 from tests.sampling import sampled
 from tests.simulation.run import Run
 from tests.simulation.soak import check_seed, command, run_seed
-from threefold.quorum import log_walk, takeover
+from threefold.storage.quorum import log_walk, takeover
 
 CHUNK = 50
 SEEDS = range(0, 2000, CHUNK)

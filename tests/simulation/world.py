@@ -18,11 +18,11 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from threefold.kernel.errors import ThreefoldError
-from threefold.quorum import object_keys
-from threefold.quorum.log_walk import SupersededError
-from threefold.quorum.objects import SEAL_BYTES
-from threefold.quorum.requests import Create, Delete, FanOut, List, Pause, Read, Request
-from threefold.stores.store import ABSENT, CreateResult, ListedObject, Page, Unknown
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.log_walk import SupersededError
+from threefold.storage.quorum.objects import SEAL_BYTES
+from threefold.storage.quorum.requests import Create, Delete, FanOut, List, Pause, Read, Request
+from threefold.storage.stores.store import ABSENT, CreateResult, ListedObject, Page, Unknown
 
 STORES = ("S1", "S2", "S3")
 TIMEOUT_S = 1.0

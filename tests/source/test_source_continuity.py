@@ -10,7 +10,7 @@ from tests.pg import Cluster, cluster
 from tests.ports import free_port
 from tests.processes import until
 
-from threefold.postgres.server import Server
+from threefold.postgres.server.process import Server
 
 pytestmark = pytest.mark.long
 _NIGHTLY = pytest.mark.nightly

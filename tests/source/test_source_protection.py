@@ -18,7 +18,7 @@ from tests.ports import free_port
 from tests.processes import until
 from tests.upgrading import Build, empty_cluster, pg_upgrade
 
-from threefold.postgres.server import Server
+from threefold.postgres.server.process import Server
 
 pytestmark = pytest.mark.long
 

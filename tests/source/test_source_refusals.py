@@ -8,8 +8,8 @@ from tests.managed import APP_PASSWORD, TIMEOUT_S, managed_site
 from tests.pg import cluster
 from tests.source.test_source_migrations import RELEASES
 
-from threefold.source.rows.changes import ChangeTarget
-from threefold.source.rows.pgoutput import RowChange, SentColumn, SentTable
+from threefold.engine.source.rows.changes import ChangeTarget
+from threefold.engine.source.rows.pgoutput import RowChange, SentColumn, SentTable
 
 _GENERATED_KEY = """
 CREATE TABLE people (

@@ -86,9 +86,9 @@ def main() -> None:
     from tests.torture.power_failure import DiskRecorder
     from tests.torture.variants import VARIANTS
     from threefold.kernel.errors import ThreefoldError
-    from threefold.storage_server import engine
-    from threefold.storage_server.engine import EngineOptions
-    from threefold.storage_server.serve import ServeConfig, serve
+    from threefold.storage.server import engine
+    from threefold.storage.server.engine import EngineOptions
+    from threefold.storage.server.serve import ServeConfig, serve
 
     spec: dict[str, Any] = json.loads(sys.argv[1])
     engine._TICK_S = TICK_S

@@ -16,7 +16,7 @@ from tests.torture.power_failure import path_of
 
 
 def _responds_before_the_journal_is_written() -> None:
-    from threefold.storage_server.journal import Journal
+    from threefold.storage.server.journal import Journal
 
     async def durable(self: Any, batch: int) -> None:
         if self.failure is not None:
@@ -27,7 +27,7 @@ def _responds_before_the_journal_is_written() -> None:
 
 
 def _responds_to_a_small_create_too_early() -> None:
-    from threefold.storage_server.engine import Engine
+    from threefold.storage.server.engine import Engine
 
     real = Engine.create_nowait
 
@@ -41,7 +41,7 @@ def _responds_to_a_small_create_too_early() -> None:
 
 
 def _answers_frames_too_early() -> None:
-    from threefold.storage_server.frame_stream import FrameStream
+    from threefold.storage.server.frame_stream import FrameStream
 
     real = FrameStream._take
     FrameStream._take = lambda self, data: (real(self, data)[0], 0)  # type: ignore[method-assign]
@@ -62,7 +62,7 @@ def _does_not_sync(part: str, call: str = "fdatasync") -> Callable[[], None]:
 
 
 def _does_not_sync_folders() -> None:
-    from threefold.storage_server import blobs, disk, journal, journal_file, replay
+    from threefold.storage.server import blobs, disk, journal, journal_file, replay
 
     for module in (blobs, disk, journal, journal_file, replay):
         if hasattr(module, "sync_folder"):
@@ -70,8 +70,8 @@ def _does_not_sync_folders() -> None:
 
 
 def _reads_unsynced_objects() -> None:
-    from threefold.storage_server.engine import Engine
-    from threefold.storage_server.s3 import no_such_key
+    from threefold.storage.server.engine import Engine
+    from threefold.storage.server.s3 import no_such_key
 
     async def find(self: Any, bucket: str, key: str) -> Any:
         entry = self.bucket(bucket).objects.get(key)
@@ -83,8 +83,8 @@ def _reads_unsynced_objects() -> None:
 
 
 def _refuses_because_of_unsynced_objects() -> None:
-    from threefold.storage_server.engine import Engine
-    from threefold.storage_server.s3 import precondition_failed
+    from threefold.storage.server.engine import Engine
+    from threefold.storage.server.s3 import precondition_failed
 
     real = Engine.admit
 
@@ -101,8 +101,8 @@ def _allows_two_creates() -> None:
     """Lets other tasks run between the decision and the append."""
     import asyncio
 
-    from threefold.storage_server.engine import Engine
-    from threefold.storage_server.s3 import Precondition
+    from threefold.storage.server.engine import Engine
+    from threefold.storage.server.s3 import Precondition
 
     real = Engine._commit
 
@@ -116,8 +116,8 @@ def _allows_two_creates() -> None:
 
 
 def _loses_an_extended_lock() -> None:
-    from threefold.storage_server import replay
-    from threefold.storage_server.records import RecordKind
+    from threefold.storage.server import replay
+    from threefold.storage.server.journal_format import RecordKind
 
     real = replay._apply
 
@@ -129,8 +129,8 @@ def _loses_an_extended_lock() -> None:
 
 
 def _deletes_in_memory_only() -> None:
-    from threefold.storage_server.engine import Engine
-    from threefold.storage_server.s3 import S3Error
+    from threefold.storage.server.engine import Engine
+    from threefold.storage.server.s3 import S3Error
 
     real = Engine.delete
 
@@ -152,9 +152,9 @@ def _deletes_in_memory_only() -> None:
 
 
 def _removes_files_before_the_journal_is_written() -> None:
-    from threefold.storage_server.catalog import Catalog
-    from threefold.storage_server.engine import Engine
-    from threefold.storage_server.entries import INLINE
+    from threefold.storage.server.catalog import Catalog
+    from threefold.storage.server.engine import Engine
+    from threefold.storage.server.entries import INLINE
 
     real_init, real_put = Engine.__init__, Catalog.put
 
@@ -173,8 +173,8 @@ def _removes_files_before_the_journal_is_written() -> None:
 
 
 def _compaction_drops_large_objects() -> None:
-    from threefold.storage_server import compaction
-    from threefold.storage_server.entries import INLINE
+    from threefold.storage.server import compaction
+    from threefold.storage.server.entries import INLINE
 
     real = compaction._move
 
@@ -186,8 +186,8 @@ def _compaction_drops_large_objects() -> None:
 
 
 def _removes_a_journal_file_too_early() -> None:
-    from threefold.storage_server.journal import Journal, _remove
-    from threefold.storage_server.records import RecordKind
+    from threefold.storage.server.journal import Journal, _remove
+    from threefold.storage.server.journal_format import RecordKind
 
     async def drop_before(self: Any, first: int) -> None:
         self.append(RecordKind.FIRST, first.to_bytes(8, "little"))
@@ -199,7 +199,7 @@ def _removes_a_journal_file_too_early() -> None:
 
 
 def _serves_an_unsynced_last_batch() -> None:
-    from threefold.storage_server import replay
+    from threefold.storage.server import replay
 
     replay._settle_end = lambda *_: None
 

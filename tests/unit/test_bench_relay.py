@@ -14,7 +14,7 @@ from typing import IO, Any, cast
 
 import pytest
 
-from threefold.local.create import free_ports
+from threefold.assembly.local.create import free_ports
 
 _ROOT = Path(__file__).parents[2]
 _MEGABYTE = bytes(1 << 20)

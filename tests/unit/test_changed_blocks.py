@@ -12,17 +12,17 @@ import google_crc32c
 import pytest
 from tests.recovery import CLOCK, KEYRING
 
+from threefold.engine.snapshot.backup_manifest import ReceivedFile
+from threefold.engine.snapshot.changed_blocks import ChangedBlocks, Item, ParentFiles
+from threefold.engine.snapshot.parent import reusable_files
+from threefold.engine.snapshot.tar import MemberEnd, MemberKind, TarMember
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.incremental_files import Relation, main_fork
-from threefold.protect.backup_manifest import ReceivedFile
-from threefold.protect.changed_blocks import ChangedBlocks, Item, ParentFiles
-from threefold.protect.parent_snapshot import reusable_files
-from threefold.protect.tar import MemberEnd, MemberKind, TarMember
-from threefold.vault.chunker import CHUNK_BYTES
-from threefold.vault.manifest import File, Manifest, Summary, decode, encode
-from threefold.vault.pack import ChunkLocation
-from threefold.vault.patches import BLOCK_BYTES
+from threefold.postgres.replication.incremental_files import Relation, main_fork
+from threefold.storage.vault.chunker import CHUNK_BYTES
+from threefold.storage.vault.manifest import File, Manifest, Summary, decode, encode
+from threefold.storage.vault.pack import ChunkLocation
+from threefold.storage.vault.patches import BLOCK_BYTES
 
 PATH, INCREMENTAL = "base/5/77.1", "base/5/INCREMENTAL.77.1"
 SEGMENT_BLOCKS = 512

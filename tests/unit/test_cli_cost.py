@@ -14,16 +14,16 @@ from rich.console import Console
 from rich.table import Table
 from tests.changing_database import DAY, changing_database
 
-from threefold.bootstrap.components import Components
+from threefold.assembly.bootstrap.components import Components
+from threefold.assembly.settings.sections import load
 from threefold.cli.cost import _stored, priced_stores
 from threefold.cli.cost_report import CostReport, facts, report_of
 from threefold.cli.cost_words import human
-from threefold.cost.measurements import Flow, Growth, Measurements
-from threefold.cost.objectives import Objectives
-from threefold.cost.prices import parse_prices
-from threefold.settings.sections import load
+from threefold.operations.cost.measurements import Flow, Growth, Measurements
+from threefold.operations.cost.objectives import Objectives
+from threefold.operations.cost.prices import parse_prices
 
-PRICES = parse_prices((files("threefold.cost") / "prices.toml").read_text(), "shipped")
+PRICES = parse_prices((files("threefold.operations.cost") / "prices.toml").read_text(), "shipped")
 SETTINGS = """
 [system]
 name = "crm"

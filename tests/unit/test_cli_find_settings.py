@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 import typer
 
-from threefold.bootstrap.systems import load_system
+from threefold.assembly.bootstrap.systems import load_system
 from threefold.cli.common import settings
 from threefold.cli.find_settings import all_systems, find_settings
 from threefold.cli.help import VerbCommand

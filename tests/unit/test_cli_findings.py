@@ -8,10 +8,10 @@ from threefold.cli.check import _table
 from threefold.cli.output import Terminal
 from threefold.cli.status import _recovery_lines
 from threefold.cli.status_all import _reasons, _Row
+from threefold.engine.check.rules import Level, PreflightFinding
+from threefold.engine.health.protection import Assessment, Protection, Reason
 from threefold.kernel.errors import Unavailable
-from threefold.protect.preflight import Level, PreflightFinding
-from threefold.protect.protection import Assessment, Protection, Reason
-from threefold.vault.chunk_store import Catalogue
+from threefold.storage.vault.chunk_store import Catalogue
 
 
 def test_check_prints_a_long_path_whole_at_80_columns(capsys: pytest.CaptureFixture[str]) -> None:

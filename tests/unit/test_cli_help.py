@@ -121,7 +121,7 @@ def test_help_imports_no_large_libraries(arguments: str) -> None:
         "cryptography",
         "structlog",
         "rich",
-        "threefold.settings.sections",
+        "threefold.assembly.settings.sections",
     }
     imported = set(done.stderr.splitlines()[-1].split())
     assert "typer" in imported

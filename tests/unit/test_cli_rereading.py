@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
+from threefold.assembly.settings.sections import Settings, load
 from threefold.cli.settings_reload import SettingsReload
 from threefold.kernel.errors import BadInput
-from threefold.settings.sections import Settings, load
 
 STORE = """
 [[store]]

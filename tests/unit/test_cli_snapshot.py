@@ -7,12 +7,12 @@ from typing import Any, cast
 
 import pytest
 
+from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.snapshot import settled as module
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.replication import Identity
-from threefold.protect import settled as module
-from threefold.protect.beacon import LeaderStatus
+from threefold.postgres.replication.connection import Identity
 
 NO_KEY: Any = None
 

@@ -12,15 +12,15 @@ from typing import Any
 
 import pytest
 
+from threefold.assembly.local.create import create_home
+from threefold.assembly.local.home import Home
 from threefold.cli import status
 from threefold.cli.output import Output
 from threefold.cli.status_observe import Observed
 from threefold.cli.status_sites import Sites
-from threefold.failover.switching.steps import Switches
+from threefold.engine.failover.switching.steps import Switches
+from threefold.engine.health.protection import Commits
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
-from threefold.local.create import create_home
-from threefold.local.home import Home
-from threefold.protect.protection import Commits
 
 
 @pytest.mark.parametrize("error", [Damaged("the log has a hole"), Unavailable("the log has a hole")])

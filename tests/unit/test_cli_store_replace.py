@@ -10,27 +10,27 @@ from typing import Any, cast
 
 import pytest
 
-from threefold.bootstrap.components import Components
+from threefold.assembly.bootstrap.components import Components
+from threefold.assembly.settings.sections import Settings
 from threefold.cli import store_replace
 from threefold.cli.output import Output
+from threefold.engine.health.beacon import StoreLine
+from threefold.engine.protect.store_replacement import change_membership
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.protect.beacon import StoreLine
-from threefold.protect.store_replacement import change_membership
-from threefold.quorum import object_keys
-from threefold.quorum.announcements import newest_announcement
-from threefold.quorum.driver import Driver
-from threefold.quorum.leader_change import fence
-from threefold.quorum.membership import INITIAL_MEMBERSHIP, ConfiguredStores, Membership
-from threefold.quorum.objects import Codec
-from threefold.quorum.slot_view import Scope
-from threefold.quorum.start import opening, start
-from threefold.quorum.store_status import Format
-from threefold.settings.sections import Settings
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Gone, Unknown
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.announcements import newest_announcement
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.leader_change import fence
+from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, ConfiguredStores, Membership
+from threefold.storage.quorum.objects import Codec
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.start import opening, start
+from threefold.storage.quorum.store_status import Format
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import Gone, Unknown
 
 KEYRING, CLOCK = Keyring(bytes(32)), SystemClock()
 JOINT = Membership(1, ("S1", "S2"), "S3", "S4")

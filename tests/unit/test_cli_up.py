@@ -8,11 +8,11 @@ from typing import Any
 
 import pytest
 
+from threefold.assembly.local.home import Home
+from threefold.assembly.settings.sections import Settings
 from threefold.cli import up_run
 from threefold.cli.output import Output
 from threefold.kernel.errors import Refused
-from threefold.local.home import Home
-from threefold.settings.sections import Settings
 
 
 class _Stack:

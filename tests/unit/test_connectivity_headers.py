@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from threefold.connectivity.edge_errors import TooLarge, TooMany
-from threefold.connectivity.headers import RequestHeaders, client_address, origin_of, with_security_headers
-from threefold.connectivity.problems import problem_of
-from threefold.connectivity.request_body import RequestBody, max_body_bytes
+from threefold.crm.edge.errors import TooLarge, TooMany
+from threefold.crm.edge.headers import RequestHeaders, client_address, origin_of, with_security_headers
+from threefold.crm.edge.problems import problem_of
+from threefold.crm.edge.request_body import RequestBody, max_body_bytes
 from threefold.crm.model.errors import Invalid, NotSaved, Stale
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, NotFound

@@ -13,18 +13,18 @@ from uuid import UUID
 import pytest
 from tests.sent_files import MULTIPART, multipart
 
-from threefold.connectivity import deferrable, intake_pieces
-from threefold.connectivity.deferrable import Envelope
-from threefold.connectivity.edge_errors import TooMany
-from threefold.connectivity.intake import DeferrableRequest, DeferredRequests
-from threefold.connectivity.sent_content import content_of
+from threefold.crm.edge import deferrable, intake_pieces
+from threefold.crm.edge.deferrable import Envelope
+from threefold.crm.edge.errors import TooMany
+from threefold.crm.edge.intake import DeferrableRequest, DeferredRequests
+from threefold.crm.edge.sent_content import content_of
 from threefold.crm.model.actor import Actor, Role
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.keys import Keyring
-from threefold.quorum.intake import StoreIntake
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Unknown
+from threefold.storage.quorum.intake import StoreIntake
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import Unknown
 
 NOW = datetime(2026, 11, 24, 20, tzinfo=UTC)
 ID = "00000000-0000-0000-0000-000000000007"

@@ -7,14 +7,14 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from threefold.cost.traffic import Count, TrafficRecord, encode, key_of
-from threefold.cost.traffic_recorder import TrafficRecorder, read_record
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import NONCE_BYTES, Keyring
-from threefold.stores.health import HealthBook, StoreOperation
-from threefold.stores.memory import MemoryStore
-from threefold.stores.observed import ObservedStore
-from threefold.stores.store import Gone, Unknown
+from threefold.operations.cost.traffic import Count, TrafficRecord, encode, key_of
+from threefold.operations.cost.traffic_recorder import TrafficRecorder, read_record
+from threefold.storage.stores.health import HealthBook, StoreOperation
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.observed import ObservedStore
+from threefold.storage.stores.store import Gone, Unknown
 
 NAMES = ("S1", "S2", "S3")
 KEYRING, OTHER_KEYRING = Keyring(bytes(range(32))), Keyring(bytes(range(1, 33)))

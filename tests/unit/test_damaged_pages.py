@@ -6,10 +6,10 @@ from dataclasses import replace
 
 import pytest
 
-from threefold.monitoring.faults import of_damage
-from threefold.postgres.checksum_failures import FailedFile, RelationFile, failed_files
-from threefold.protect.damaged_pages import KnownDamage, ServerDamage, with_relations
-from threefold.vault.page_damage import DamagedFile
+from threefold.engine.snapshot.damaged_pages import KnownDamage, ServerDamage, with_relations
+from threefold.operations.monitoring.faults import of_damage
+from threefold.postgres.replication.checksum_failures import FailedFile, RelationFile, failed_files
+from threefold.storage.vault.page_damage import DamagedFile
 
 A, B, UNNAMED = DamagedFile("base/5/1", 1, (3,)), DamagedFile("base/5/2", 1, (4,)), DamagedFile("", 1)
 PRIMARY = ServerDamage("primary", "7/1", "2026-11-01T00:00:00+00:00", (A, B, UNNAMED))

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from threefold.demo.judge import expected_rows, judge_row
-from threefold.demo.ledger import GONE, Ack, Ledger, Row
+from threefold.assembly.demo.judge import expected_rows, judge_row
+from threefold.assembly.demo.ledger import GONE, Ack, Ledger, Row
 
 KEY = ("contacts", "1")
 T0, T1, T2 = (datetime(2026, 1, 1, 0, 0, second, tzinfo=UTC) for second in (0, 1, 2))

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from threefold.demo.customers import FILED, TAKEN, Question
-from threefold.demo.questions import judged
+from threefold.assembly.demo.customers import FILED, TAKEN, Question
+from threefold.assembly.demo.questions import judged
 
 
 def question(customer: str, number: int, status: int = FILED) -> Question:

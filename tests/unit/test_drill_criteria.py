@@ -7,14 +7,14 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from threefold.drill.application import cause_in
-from threefold.drill.criteria import Terms, concluded, missed
-from threefold.drill.recovery_point import doubt_about
-from threefold.drill.result import Criteria, DrillResult, Participant, RecoveryPoint, Scope
+from threefold.assembly.settings.drill import Drill, DrillPlan
+from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.health.commit_wait import CommitReport, CommitWaitProblem, Effect
 from threefold.kernel.lsn import Lsn
-from threefold.protect.beacon import LeaderStatus
-from threefold.protect.commit_wait import CommitReport, CommitWaitProblem, Effect
-from threefold.settings.drill import Drill, DrillPlan
+from threefold.operations.drill.application import cause_in
+from threefold.operations.drill.criteria import Terms, concluded, missed
+from threefold.operations.drill.recovery_point import doubt_about
+from threefold.operations.drill.result import Criteria, DrillResult, Participant, RecoveryPoint, Scope
 
 NOW = datetime(2027, 1, 1, tzinfo=UTC)
 BEGUN = DrillResult("id", "passed", "", "", Scope("crm"), Criteria("", ""))

@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 
 from threefold.cli.status_check import of_all
-from threefold.drill.application import ApplicationCheck, with_application
-from threefold.drill.machine import turn
-from threefold.drill.result import Isolation
-from threefold.drill.sandbox import Sandbox
+from threefold.engine.health.protection import Assessment, Protection
+from threefold.engine.recover.running_mark import is_present, present, watching
 from threefold.kernel.clock import SystemClock
-from threefold.protect.protection import Assessment, Protection
-from threefold.recover.presence import is_present, present, watching
+from threefold.operations.drill.application import ApplicationCheck, with_application
+from threefold.operations.drill.machine import turn
+from threefold.operations.drill.result import Isolation
+from threefold.operations.drill.sandbox import Sandbox
 
 ATTEMPTS = """
 import asyncio, os, sys

@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from threefold.drill.application import ApplicationCheck, without_credentials
-from threefold.drill.limits import general_limits
-from threefold.drill.new_machine import AccessRules, Needs, new_machine_checks
-from threefold.drill.result import Check
-from threefold.drill.step_log import StepLog
+from threefold.engine.recover.access_rules import write_access_rules
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.progress import NoProgress
-from threefold.recover.access_rules import write_access_rules
+from threefold.operations.drill.application import ApplicationCheck, without_credentials
+from threefold.operations.drill.limits import general_limits
+from threefold.operations.drill.new_machine import AccessRules, Needs, new_machine_checks
+from threefold.operations.drill.result import Check
+from threefold.operations.drill.step_log import StepLog
 
 ONLY_TLS = AccessRules(need_tls=True)
 OWN_KEY = {"ssl_key_file": "/etc/shop/server.key"}

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from threefold.failover.agent import Agent
-from threefold.failover.switching.standby_manager import StandbyManager
+from threefold.engine.failover.agent import Agent
+from threefold.engine.failover.switching.standby_manager import StandbyManager
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused
 
@@ -91,7 +91,7 @@ async def test_an_order_that_arrives_during_an_action_ends_the_pause(monkeypatch
             raise Refused("the second action")
         agent._journal_changed.set()
 
-    monkeypatch.setattr("threefold.failover.agent._ACT_INTERVAL_S", 3600)
+    monkeypatch.setattr("threefold.engine.failover.agent._ACT_INTERVAL_S", 3600)
     monkeypatch.setattr(agent, "_act", act)
     with pytest.raises(Refused, match="the second action"):
         await asyncio.wait_for(agent._action_loop(), 10)

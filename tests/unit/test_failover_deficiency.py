@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import json
 
-from threefold.failover.deficiency import Deficiency, missing_redundancy
+from threefold.engine.failover.deficiency import Deficiency, missing_redundancy
 
 NONE: dict[str, str] = {}
 

@@ -6,9 +6,9 @@ from dataclasses import replace
 
 import pytest
 
-from threefold.failover.detection.awake_clock import AwakeClock
-from threefold.failover.detection.last_reply import LastReply
-from threefold.failover.detection.monitor_report import (
+from threefold.engine.failover.detection.awake_clock import AwakeClock
+from threefold.engine.failover.detection.last_reply import LastReply
+from threefold.engine.failover.detection.monitor_report import (
     LeaderObservation,
     MonitorReport,
     PostgresObservation,
@@ -20,8 +20,8 @@ from threefold.failover.detection.monitor_report import (
     encode,
     key_of,
 )
-from threefold.failover.detection.phi_accrual import SILENT, PhiAccrualDetector
-from threefold.failover.detection.sentinel import changes
+from threefold.engine.failover.detection.phi_accrual import SILENT, PhiAccrualDetector
+from threefold.engine.failover.detection.sentinel import changes
 from threefold.kernel.errors import Damaged
 from threefold.kernel.keys import Keyring
 

@@ -17,9 +17,14 @@ from tests.failover_situations import (
     Stage,
 )
 
-from threefold.failover.detection.diagnosis import DiagnosisKind
-from threefold.failover.detection.diagnosis_rules import DISK_FULL_BYTES
-from threefold.failover.detection.monitor_report import PostgresObservation, ProbeResult, ServerCondition, WriteWait
+from threefold.engine.failover.detection.diagnosis import DiagnosisKind
+from threefold.engine.failover.detection.diagnosis_rules import DISK_FULL_BYTES
+from threefold.engine.failover.detection.monitor_report import (
+    PostgresObservation,
+    ProbeResult,
+    ServerCondition,
+    WriteWait,
+)
 
 BOTH = {"beside": WELL, "third": WELL}
 BEFORE = Sight(20, WELL, BOTH)

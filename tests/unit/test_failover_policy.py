@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from threefold.failover.policy import Action, StandbyReadiness, advise
-from threefold.failover.switching.steps import Step, StepKind, Switch, Switches
+from threefold.engine.failover.policy import Action, StandbyReadiness, advise
+from threefold.engine.failover.switching.steps import Step, StepKind, Switch, Switches
 
 READY = StandbyReadiness(ready=True)
 FULL = (StepKind.ORDERED, StepKind.FENCED, StepKind.PROMOTING, StepKind.SERVING, StepKind.PROTECTED)

@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
-from threefold.failover.preflight import FailoverReadiness, check_readiness
-from threefold.protect.preflight import Level
+from threefold.engine.check.rules import Level
+from threefold.engine.failover.preflight import FailoverReadiness, check_readiness
 
 READY = FailoverReadiness(
     policy="automatic",

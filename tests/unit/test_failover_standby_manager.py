@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 from typing import Any
 
-from threefold.failover.switching.standby_manager import StandbyManager
+from threefold.engine.failover.switching.standby_manager import StandbyManager
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 

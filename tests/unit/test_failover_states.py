@@ -8,8 +8,16 @@ from pathlib import Path
 import pytest
 from tests.failover_docs import DOCUMENT, drawn
 
-from threefold.failover.states import TABLE, SystemEvent, SystemState, events_of, is_allowed, next_state, state_after
-from threefold.failover.switching.steps import Step, StepKind, Switch, may_follow
+from threefold.engine.failover.states import (
+    TABLE,
+    SystemEvent,
+    SystemState,
+    events_of,
+    is_allowed,
+    next_state,
+    state_after,
+)
+from threefold.engine.failover.switching.steps import Step, StepKind, Switch, may_follow
 from threefold.kernel.errors import Refused
 
 

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 from tests.sampling import sampled
 
-from threefold.failover.switching.step_consensus import (
+from threefold.engine.failover.switching.step_consensus import (
     Decided,
     DecisionStores,
     Unclear,
@@ -25,7 +25,7 @@ from threefold.failover.switching.step_consensus import (
     read_settled,
     read_switches,
 )
-from threefold.failover.switching.steps import (
+from threefold.engine.failover.switching.steps import (
     Step,
     StepKind,
     Switch,
@@ -38,10 +38,10 @@ from threefold.failover.switching.steps import (
 )
 from threefold.kernel.errors import Damaged
 from threefold.kernel.keys import Keyring
-from threefold.quorum.object_keys import FORMAT, epoch_key
-from threefold.quorum.requests import Create, FanOut, Pause, Read, Request
-from threefold.quorum.store_status import Format
-from threefold.stores.store import ABSENT, CreateResult, Unknown
+from threefold.storage.quorum.object_keys import FORMAT, epoch_key
+from threefold.storage.quorum.requests import Create, FanOut, Pause, Read, Request
+from threefold.storage.quorum.store_status import Format
+from threefold.storage.stores.store import ABSENT, CreateResult, Unknown
 
 KEYRING = Keyring(bytes(range(32)))
 NAMES = ("S1", "S2", "S3")

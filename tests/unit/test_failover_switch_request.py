@@ -7,8 +7,8 @@ from datetime import UTC, datetime
 
 import pytest
 
-from threefold.failover.switching.steps import Active
-from threefold.failover.switching.switch_request import SwitchRequest, check_site, describe
+from threefold.engine.failover.switching.steps import Active
+from threefold.engine.failover.switching.switch_request import SwitchRequest, check_site, describe
 from threefold.kernel.errors import Refused
 
 NOW = datetime(2026, 11, 30, tzinfo=UTC)

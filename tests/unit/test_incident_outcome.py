@@ -6,8 +6,8 @@ from dataclasses import replace
 
 import pytest
 
-from threefold.demo.incident_outcome import IncidentOutcome, Waits, judge_outreach
-from threefold.demo.questions import QuestionsVerdict
+from threefold.assembly.demo.incident_outcome import IncidentOutcome, Waits, judge_outreach
+from threefold.assembly.demo.questions import QuestionsVerdict
 
 WAVES = {"a": 1, "b": 2, "c": 2}
 

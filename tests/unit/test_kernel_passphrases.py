@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from threefold.bootstrap import keys
+from threefold.assembly.bootstrap import keys
+from threefold.assembly.local.create import new_passphrase
 from threefold.kernel import passphrases, shares, wrapped_keys
 from threefold.kernel.errors import BadInput
 from threefold.kernel.keys import Keyring
 from threefold.kernel.passphrases import printed_form, spellings
 from threefold.kernel.wrapped_keys import Passphrase
-from threefold.local.create import new_passphrase
 
 PRINTED = "4d6e2-6d3g8-z4atv-kkq6f-tfthe-d3qrn"
 GROUPS = PRINTED.split("-")

@@ -9,21 +9,21 @@ from typing import Any
 
 import pytest
 
-from threefold.cost import traffic
-from threefold.failover import agent_beacon
-from threefold.failover.detection import monitor_report
-from threefold.failover.detection.monitor_report import MonitorReport, PostgresObservation, ProbeResult
-from threefold.failover.switching import steps
+from threefold.engine.failover import agent_beacon
+from threefold.engine.failover.detection import monitor_report
+from threefold.engine.failover.detection.monitor_report import MonitorReport, PostgresObservation, ProbeResult
+from threefold.engine.failover.switching import steps
+from threefold.engine.health import beacon
 from threefold.kernel.errors import Damaged
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.sealed_document import open_object, seal_object
-from threefold.protect import beacon
-from threefold.quorum import announcements, degraded, timelines
-from threefold.quorum.membership import Membership
-from threefold.stores.health import StoreOperation
-from threefold.upkeep import scrub_record
-from threefold.vault import delete_intents
+from threefold.operations.cost import traffic
+from threefold.operations.upkeep import scrub_record
+from threefold.storage.quorum import announcements, degraded, timelines
+from threefold.storage.quorum.membership import Membership
+from threefold.storage.stores.health import StoreOperation
+from threefold.storage.vault import delete_intents
 
 KEYRING = Keyring(bytes(range(32)))
 NONCE = bytes(range(12))

@@ -10,16 +10,16 @@ from pathlib import Path
 import pytest
 from tests.unit.test_settings import GOOD, load_good, store_sections
 
-from threefold.cost.measurements import Growth
-from threefold.cost.model import retained_data
-from threefold.cost.prices import parse_prices
+from threefold.assembly.settings.sections import Settings, load
+from threefold.assembly.settings.values import duration, warn_of_secret
 from threefold.kernel import keyfile
 from threefold.kernel.errors import BadInput
 from threefold.kernel.text_file import MAX_BYTES, FileMissing, decode, read_text, stripped
 from threefold.kernel.toml_text import parse_toml
-from threefold.settings.sections import Settings, load
-from threefold.settings.values import duration, warn_of_secret
-from threefold.vault.retention import RetentionPolicy
+from threefold.operations.cost.measurements import Growth
+from threefold.operations.cost.model import retained_data
+from threefold.operations.cost.prices import parse_prices
+from threefold.storage.vault.retention import RetentionPolicy
 
 TEXT = 'site = "Köln"\nname = "crm"\n'
 

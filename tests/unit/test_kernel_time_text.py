@@ -8,9 +8,9 @@ import pytest
 
 from threefold.cli import words
 from threefold.cli.records_common import local_moment
+from threefold.engine.recover.targets import RestorePoint, parse_target
 from threefold.kernel.errors import BadInput
 from threefold.kernel.time_text import iso, read_clock, read_moment, read_time_of_day
-from threefold.recover.targets import RestorePoint, parse_target
 
 T = datetime(2026, 12, 18, 10, 15, tzinfo=UTC)
 

@@ -8,9 +8,9 @@ from pathlib import Path
 import pytest
 from tests.ports import free_port
 
+from threefold.assembly.local.create import create_home, ports_with
+from threefold.assembly.local.home import Home
 from threefold.kernel.errors import BadInput, Refused
-from threefold.local.create import create_home, ports_with
-from threefold.local.home import Home
 
 
 def test_the_other_ports_follow_the_crms_and_skip_used_ones(tmp_path: Path) -> None:

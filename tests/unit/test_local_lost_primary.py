@@ -8,9 +8,9 @@ from typing import Any
 
 import pytest
 
+from threefold.assembly.local.lost_primary import FolderContents, check_primary_folder, wants_recovery
+from threefold.engine.recover.destination import MARKER
 from threefold.kernel.errors import BadInput, Refused, Unavailable
-from threefold.local.lost_primary import FolderContents, check_primary_folder, wants_recovery
-from threefold.recover.destination import MARKER
 
 _LOG = {"start": "0/1000000", "end": "0/2000000", "timeline": 1, "epoch": 1}
 _NEW: dict[str, Any] = {

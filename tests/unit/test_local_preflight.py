@@ -9,12 +9,12 @@ from pathlib import Path
 
 import pytest
 
+from threefold.assembly.local.create import create_home, random_ports
+from threefold.assembly.local.home import Home
+from threefold.assembly.local.ports import port_problem
+from threefold.assembly.local.preflight import Listener, Obstacle, port_obstacles, refusal, running_obstacle
+from threefold.assembly.local.survey import obstacles
 from threefold.kernel.errors import BadInput, Refused
-from threefold.local.create import create_home, random_ports
-from threefold.local.home import Home
-from threefold.local.ports import port_problem
-from threefold.local.preflight import Listener, Obstacle, port_obstacles, refusal, running_obstacle
-from threefold.local.survey import obstacles
 
 
 @pytest.fixture

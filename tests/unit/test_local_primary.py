@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
+from threefold.assembly.local import primary
+from threefold.assembly.local.create import create_home
+from threefold.assembly.local.home import Home
+from threefold.assembly.local.lost_primary import FolderContents, check_primary_folder
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
-from threefold.local import primary
-from threefold.local.create import create_home
-from threefold.local.home import Home
-from threefold.local.lost_primary import FolderContents, check_primary_folder
 
 done: list[str] = []
 

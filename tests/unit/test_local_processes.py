@@ -12,8 +12,8 @@ import psutil
 import pytest
 from tests.processes import until
 
+from threefold.assembly.local.processes import Child, accepts_connections, refuse_if_in_use, start, wait_until_ready
 from threefold.kernel.errors import Refused, Unavailable
-from threefold.local.processes import Child, accepts_connections, refuse_if_in_use, start, wait_until_ready
 
 
 @pytest.mark.parametrize("logs", [False, True])

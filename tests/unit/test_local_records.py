@@ -8,11 +8,11 @@ from pathlib import Path
 
 import pytest
 
+from threefold.assembly.local.create import create_home, random_ports
+from threefold.assembly.local.home import Home
+from threefold.assembly.local.records_commands import records_commands
+from threefold.assembly.local.survey import obstacles
 from threefold.kernel.errors import BadInput
-from threefold.local.create import create_home, random_ports
-from threefold.local.home import Home
-from threefold.local.records_commands import records_commands
-from threefold.local.survey import obstacles
 
 
 def test_the_settings_decide_which_records_processes_run(tmp_path: Path) -> None:

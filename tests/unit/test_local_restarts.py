@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
+from threefold.assembly.local import restarts
+from threefold.assembly.local.create import create_home, random_ports
+from threefold.assembly.local.home import Home
+from threefold.assembly.local.restarts import RestartCallbacks, keep_running, restart_delay_s
+from threefold.assembly.local.stack import Stack
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused
-from threefold.local import restarts
-from threefold.local.create import create_home, random_ports
-from threefold.local.home import Home
-from threefold.local.restarts import RestartCallbacks, keep_running, restart_delay_s
-from threefold.local.stack import Stack
 
 
 class _Child:

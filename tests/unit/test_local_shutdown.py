@@ -12,9 +12,9 @@ from pathlib import Path
 import psutil
 import pytest
 
+from threefold.assembly.local.shutdown import servers, stop
+from threefold.assembly.local.up_lock import hold_up_lock, is_free, read_holder
 from threefold.kernel.errors import Refused
-from threefold.local.shutdown import servers, stop
-from threefold.local.up_lock import hold_up_lock, is_free, read_holder
 
 # A server that writes its name when it receives SIGTERM. It has the arguments of a real server.
 _SERVER = """
@@ -31,7 +31,7 @@ while True:
 _UP = """
 import sys
 from pathlib import Path
-from threefold.local.up_lock import hold_up_lock
+from threefold.assembly.local.up_lock import hold_up_lock
 with hold_up_lock(Path(sys.argv[1]), None):
     print("ready", flush=True)
     sys.stdin.read()

@@ -12,12 +12,12 @@ from typing import Any
 
 import pytest
 
+from threefold.assembly.local import stack as stack_module
+from threefold.assembly.local.create import create_home
+from threefold.assembly.local.home import Home
+from threefold.assembly.local.stack import Stack
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, Refused, ThreefoldError, Unavailable
-from threefold.local import stack as stack_module
-from threefold.local.create import create_home
-from threefold.local.home import Home
-from threefold.local.stack import Stack
 
 _RESULT = json.dumps({"type": "result", "answer": 1})
 

@@ -12,22 +12,22 @@ from tests.stored_data import CLOCK, KEYRING
 from tests.unit.test_plan_rules import IDS, Timelines, agent, at, by_person, done, reading, switch
 from tests.unit.test_quorum_documents import FailingStore, three_stores
 
-from threefold.calls.log import CallLog
-from threefold.calls.records import CallRecord
-from threefold.calls.switch import CallSwitch
 from threefold.crm.readiness.incidents.measures import measure
-from threefold.failover.switching.steps import Switch, Switches
+from threefold.engine.failover.switching.steps import Switch, Switches
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.wrapped_keys import Passphrase
-from threefold.plan import call_rules, failures, timeline
-from threefold.plan.call_mover import CallMover
-from threefold.plan.copies import Json
-from threefold.plan.mirror import Mirror
-from threefold.plan.site import PlanSite, SiteDeps
-from threefold.plan.stored_plan import Saved, StoredPlan
-from threefold.plan.timeline import Entry
-from threefold.quorum.documents import StoredDocuments
-from threefold.upkeep.unwrap import unwrap_from_stores
+from threefold.operations.calls.log import CallLog
+from threefold.operations.calls.switch import CallSwitch
+from threefold.operations.calls.switch_record import CallRecord
+from threefold.operations.offsite_plan import call_rules, failures, timeline
+from threefold.operations.offsite_plan.call_mover import CallMover
+from threefold.operations.offsite_plan.copies import Json
+from threefold.operations.offsite_plan.mirror import Mirror
+from threefold.operations.offsite_plan.site import PlanSite, SiteDeps
+from threefold.operations.offsite_plan.stored_plan import Saved, StoredPlan
+from threefold.operations.offsite_plan.timeline import Entry
+from threefold.operations.upkeep.unwrap import unwrap_from_stores
+from threefold.storage.quorum.documents import StoredDocuments
 
 
 class Telephone:

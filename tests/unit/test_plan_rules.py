@@ -13,18 +13,18 @@ import pytest
 from pydantic import ValidationError
 from tests.stored_data import CLOCK, KEYRING, NAMES
 
-from threefold.calls.records import CallRecord
-from threefold.failover.agent_beacon import AgentStatus
-from threefold.failover.switching.steps import Step, StepKind, Switch, Switches
+from threefold.assembly.settings.plan import Plan
+from threefold.engine.failover.agent_beacon import AgentStatus
+from threefold.engine.failover.switching.steps import Step, StepKind, Switch, Switches
 from threefold.kernel.errors import Unavailable
-from threefold.plan import call_rules, copies, failures, timeline
-from threefold.plan.copies import Position
-from threefold.plan.failures import SiteFacts
-from threefold.plan.stored_plan import Reading, Saved, StoredPlan
-from threefold.plan.timeline import Entry, Ids, Incident
-from threefold.plan.web.phone_links import with_phone_links
-from threefold.settings.plan import Plan
-from threefold.stores.memory import MemoryStore
+from threefold.operations.calls.switch_record import CallRecord
+from threefold.operations.offsite_plan import call_rules, copies, failures, timeline
+from threefold.operations.offsite_plan.copies import Position
+from threefold.operations.offsite_plan.failures import SiteFacts
+from threefold.operations.offsite_plan.stored_plan import Reading, Saved, StoredPlan
+from threefold.operations.offsite_plan.timeline import Entry, Ids, Incident
+from threefold.operations.offsite_plan.web.phone_links import with_phone_links
+from threefold.storage.stores.memory import MemoryStore
 
 IDS = Ids(UUID(int=1))
 START = datetime(2026, 3, 10, 9, tzinfo=UTC)

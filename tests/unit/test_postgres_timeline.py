@@ -2,7 +2,7 @@ import pytest
 
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.timeline import (
+from threefold.postgres.wal.timeline import (
     History,
     TimelineSwitch,
     begins_at,

@@ -10,8 +10,7 @@ from hypothesis import strategies as st
 from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.postgres_versions import UnknownVersion
-from threefold.postgres.tablespace_records import keep_tablespaces_inside
-from threefold.postgres.wal import (
+from threefold.postgres.wal.layout import (
     Record,
     check_segment_size,
     first_boundary,
@@ -23,6 +22,7 @@ from threefold.postgres.wal import (
     segment_no,
     segment_start,
 )
+from threefold.postgres.wal.tablespace_records import keep_tablespaces_inside
 
 MB = 2**20
 PAGE = 8192

@@ -5,10 +5,10 @@ from __future__ import annotations
 import json
 from dataclasses import replace
 
+from threefold.engine.health.beacon import LEADER, LeaderStatus, StoreLine, decode, encode
+from threefold.engine.health.commit_wait import CommitReport, CommitWaitProblem, Effect
 from threefold.kernel.keys import NONCE_BYTES, Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.protect.beacon import LEADER, LeaderStatus, StoreLine, decode, encode
-from threefold.protect.commit_wait import CommitReport, CommitWaitProblem, Effect
 
 KEYRING = Keyring(bytes(32))
 FIRST_VERSION = {

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from threefold.protect.commit_wait import CommitWaitProblem, Effect, PrimaryState, WalSender, problems
-from threefold.protect.primary_facts import Override
-from threefold.protect.primary_watch import CommitLog
+from threefold.engine.health.commit_wait import CommitWaitProblem, Effect, PrimaryState, WalSender, problems
+from threefold.engine.health.primary_facts import Override
+from threefold.engine.protect.primary_watch import CommitLog
 
 OURS = WalSender("threefold", "streaming", "quorum", ours=True)
 WAITS = PrimaryState(

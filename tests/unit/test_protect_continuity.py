@@ -7,19 +7,25 @@ from datetime import UTC, datetime
 
 import pytest
 
+from threefold.engine.check.log_check import finding
+from threefold.engine.check.rules import Level
+from threefold.engine.health.primary_facts import base_unit
+from threefold.engine.protect.continuity import (
+    Continuation,
+    NewPart,
+    continuation,
+    history_mismatch,
+    require_same_system,
+)
+from threefold.engine.protect.part_report import recoverable_range
+from threefold.engine.protect.part_snapshot import error_of
 from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.slots import reason_of
-from threefold.postgres.timeline import lines_before, parse_history
-from threefold.protect.continuity import Continuation, NewPart, continuation, history_mismatch, require_same_system
-from threefold.protect.log_check import finding
-from threefold.protect.part_report import recoverable_range
-from threefold.protect.part_snapshot import error_of
-from threefold.protect.preflight import Level
-from threefold.protect.primary_facts import base_unit
-from threefold.quorum.history import EarlierPart, Span
-from threefold.quorum.parts import line_of
-from threefold.vault.manifest import Summary
+from threefold.postgres.replication.slots import reason_of
+from threefold.postgres.wal.timeline import lines_before, parse_history
+from threefold.storage.quorum.history import EarlierPart, Span
+from threefold.storage.quorum.parts import line_of
+from threefold.storage.vault.manifest import Summary
 
 SECOND = parse_history(2, b"1\t0/64\tno recovery target specified\n")
 THIRD = parse_history(3, b"1\t0/64\tx\n\n2\t0/C8\ty\n")

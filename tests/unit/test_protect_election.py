@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.protect.election import RESTART_S, Election, TakeoverObservation, TakeoverTimeouts
 from threefold.kernel.lsn import Lsn
-from threefold.protect.beacon import LeaderStatus
-from threefold.protect.election import RESTART_S, Election, TakeoverObservation, TakeoverTimeouts
 
 _LEADER = LeaderStatus(
     epoch=3,

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import pytest
 
+from threefold.engine.protect.fill import fill, fill_joined
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.protect.fill import fill, fill_joined
-from threefold.quorum import object_keys
-from threefold.quorum.builder import SettledWal
-from threefold.quorum.check import entry_filter
-from threefold.quorum.deferred_entries import first_deferred_key
-from threefold.quorum.history import Span
-from threefold.quorum.objects import Codec, Header, LogObject, ObjectKind
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import CreateResult, Unknown
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.builder import SettledWal
+from threefold.storage.quorum.deferred_entries import first_deferred_key
+from threefold.storage.quorum.history import Span
+from threefold.storage.quorum.objects import Codec, Header, LogObject, ObjectKind
+from threefold.storage.quorum.validation import entry_filter
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import CreateResult, Unknown
 
 _KEYRING = Keyring(bytes(32))
 _CODEC = Codec(_KEYRING, 7)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from threefold.protect.group_commit import GATHER_S, TOGETHER_S, GroupCommit
+from threefold.engine.protect.group_commit import GATHER_S, TOGETHER_S, GroupCommit
 
 
 def _after(*took: float, messages: int = 2, size: int = 500) -> GroupCommit:

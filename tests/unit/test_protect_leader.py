@@ -9,33 +9,34 @@ from typing import Any, cast
 
 import pytest
 
-from threefold.failover.switching.steps import Step, StepKind, encode, key_of
+from threefold.engine.failover.switching.steps import Step, StepKind, encode, key_of
+from threefold.engine.health import beacon
+from threefold.engine.health.active_site import ActiveSite, PrimaryAddress, SiteChangedError, fixed_site
+from threefold.engine.protect import candidacy, leader_loop
+from threefold.engine.protect.candidacy import Candidate, Leadership
+from threefold.engine.protect.continuity import NewPart
+from threefold.engine.protect.deployment import Deployment
+from threefold.engine.protect.election import TakeoverTimeouts
+from threefold.engine.protect.epoch_leader import Leader, MembershipChangeError, NewEpochError
+from threefold.engine.protect.leader_loop import LeaderLoop
+from threefold.engine.protect.log_init import Log
+from threefold.engine.protect.stream import Durability
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.replication import ReplicationLink
+from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.server_errors import SlotInUse
-from threefold.protect import beacon, candidacy, leader_loop
-from threefold.protect.active_site import ActiveSite, PrimaryAddress, SiteChangedError, fixed_site
-from threefold.protect.candidacy import Candidate, Leadership
-from threefold.protect.continuity import NewPart
-from threefold.protect.deployment import Deployment
-from threefold.protect.election import TakeoverTimeouts
-from threefold.protect.epoch_leader import Leader, MembershipChangeError, NewEpochError
-from threefold.protect.leader_loop import LeaderLoop
-from threefold.protect.log_init import Log
-from threefold.protect.stream import Durability
-from threefold.quorum import object_keys
-from threefold.quorum.history import EarlierPart, Span, encode_start
-from threefold.quorum.leader_change import Resumed
-from threefold.quorum.membership import ConfiguredStores, Membership, MembershipChangedError, StoreReplacedError
-from threefold.quorum.objects import Codec, Header, ObjectKind
-from threefold.quorum.slot_view import Scope
-from threefold.quorum.store_status import Format
-from threefold.stores.health import HealthBook
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import CreateResult, Gone, Page, Unknown
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.history import EarlierPart, Span, encode_start
+from threefold.storage.quorum.leader_change import Resumed
+from threefold.storage.quorum.membership import ConfiguredStores, Membership, MembershipChangedError, StoreReplacedError
+from threefold.storage.quorum.objects import Codec, Header, ObjectKind
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.store_status import Format
+from threefold.storage.stores.health import HealthBook
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import CreateResult, Gone, Page, Unknown
 
 _KEYRING = Keyring(bytes(32))
 _FORMAT = Format(7, _KEYRING.key_id, "first")

@@ -10,13 +10,14 @@ from typing import Any, Self
 import pytest
 
 from threefold.cli import snapshot as command
+from threefold.engine.protect import comparison, part_snapshot
+from threefold.engine.snapshot import needed_log
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.replication import Identity
+from threefold.postgres.replication.connection import Identity
 from threefold.postgres.server_errors import MissingFile
-from threefold.protect import comparison, needed_log, part_snapshot
-from threefold.vault.manifest import Summary
+from threefold.storage.vault.manifest import Summary
 
 NOTHING: Any = None
 AT = datetime(2026, 12, 21, tzinfo=UTC)

@@ -5,9 +5,9 @@ from datetime import timedelta
 
 import pytest
 
-from threefold.protect.commit_rules import our_ack_is_required, parse_standby_names
-from threefold.protect.preflight import Level, PreflightFinding, judge
-from threefold.protect.primary_facts import DatabaseFacts, Facts, Override, RecoverySide, StandbyFacts
+from threefold.engine.check.rules import Level, PreflightFinding, judge
+from threefold.engine.health.commit_rules import our_ack_is_required, parse_standby_names
+from threefold.engine.health.primary_facts import DatabaseFacts, Facts, Override, RecoverySide, StandbyFacts
 
 SETTINGS = {
     "archive_mode": "off",

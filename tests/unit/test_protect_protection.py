@@ -7,8 +7,8 @@ from itertools import product
 
 import pytest
 
-from threefold.protect.commit_wait import CommitWaitProblem, Effect
-from threefold.protect.protection import Commits, LeaderSeen, Protection, StoreSeen, assess
+from threefold.engine.health.commit_wait import CommitWaitProblem, Effect
+from threefold.engine.health.protection import Commits, LeaderSeen, Protection, StoreSeen, assess
 
 HEALTHY = tuple(StoreSeen(name, "voting", True, 1.0) for name in ("S1", "S2", "S3"))
 LEADER = LeaderSeen("streaming", "", 1.0)

@@ -9,12 +9,12 @@ import pytest
 from tests.processes import until
 from tests.recovery import CLOCK, KEYRING, three_stores
 
+from threefold.engine.protect import settings_recorder
+from threefold.engine.snapshot.server_record import Observed
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.protect import settings_recorder
-from threefold.protect.server_record import Observed
-from threefold.quorum.documents import StoredDocuments
-from threefold.vault.server_record import DOCUMENT_KIND, ServerRecord, from_document
+from threefold.storage.quorum.documents import StoredDocuments
+from threefold.storage.vault.server_record import DOCUMENT_KIND, ServerRecord, from_document
 
 
 def observed(loaded: int, lsn: int, timeline: int = 1) -> Observed:

@@ -8,12 +8,12 @@ from pathlib import Path
 
 import pytest
 
+from threefold.engine.protect.spool_file import SpoolFile
 from threefold.kernel.errors import Damaged
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.protect.spool_file import SpoolFile
-from threefold.quorum import degraded
-from threefold.quorum.degraded import Declaration
+from threefold.storage.quorum import degraded
+from threefold.storage.quorum.degraded import Declaration
 
 _KEYRING = Keyring(bytes(32))
 _DECLARED = Declaration(3, 1, Lsn(1000), "2026-11-24T20:00:00+00:00", "here", 0)

@@ -8,21 +8,21 @@ import pytest
 from tests.stored_data import KEYRING as STORED
 from tests.stored_data import create_stored_data
 
-from threefold.failover.switching.journal import SwitchJournal
-from threefold.failover.switching.steps import Step, StepKind, encode, key_of
+from threefold.engine.failover.switching.journal import SwitchJournal
+from threefold.engine.failover.switching.steps import Step, StepKind, encode, key_of
+from threefold.engine.protect import store_replacement
+from threefold.engine.protect.store_replacement import JoiningStore, change_membership
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.keys import Keyring
-from threefold.protect import store_replacement
-from threefold.protect.store_replacement import JoiningStore, change_membership
-from threefold.quorum import object_keys
-from threefold.quorum.announcements import encode_announcement, newest_announcement
-from threefold.quorum.driver import Driver
-from threefold.quorum.membership import INITIAL_MEMBERSHIP, Membership
-from threefold.quorum.objects import Codec
-from threefold.quorum.store_status import Format
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import CreateResult, Gone, Unknown
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.announcements import encode_announcement, newest_announcement
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
+from threefold.storage.quorum.objects import Codec
+from threefold.storage.quorum.store_status import Format
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import CreateResult, Gone, Unknown
 
 JOINT = Membership(1, ("S1", "S2"), "S3", "S4")
 KEYRING = Keyring(bytes(32))

@@ -7,14 +7,14 @@ from typing import Any
 
 import pytest
 
+from threefold.engine.health.active_site import ActiveSite
+from threefold.engine.protect.read_ahead import ReadAhead
+from threefold.engine.protect.site_poll import IDLE_S, STREAMING_S, SitePoll
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.postgres.liveness import LivenessWatch, Work
-from threefold.protect.active_site import ActiveSite
-from threefold.protect.read_ahead import ReadAhead
-from threefold.protect.site_poll import IDLE_S, STREAMING_S, SitePoll
-from threefold.quorum.entry_cache import EntryCache
+from threefold.storage.quorum.entry_cache import EntryCache
 
 
 def test_polling_is_fast_for_a_limited_time_after_the_primary_was_lost() -> None:
@@ -61,7 +61,7 @@ async def test_the_log_is_read_once_for_each_alarm(monkeypatch: pytest.MonkeyPat
         reads.append(clock.monotonic())
         raise Unavailable("no store answers")
 
-    monkeypatch.setattr("threefold.protect.read_ahead.read_extent", read_extent)
+    monkeypatch.setattr("threefold.engine.protect.read_ahead.read_extent", read_extent)
     monkeypatch.setattr(clock, "monotonic", lambda: 0)
     read_ahead = ReadAhead({}, Keyring(bytes(32)), clock, EntryCache())
     for now, likely in ((0, False), (1, True), (50, True), (51, False), (52, True), (53, False), (54, True)):

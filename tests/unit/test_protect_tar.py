@@ -12,9 +12,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from threefold.engine.snapshot.backup_manifest import ReceivedFile, check_received
+from threefold.engine.snapshot.tar import MemberEnd, MemberKind, TarMember, TarReader
 from threefold.kernel.errors import Damaged
-from threefold.protect.backup_manifest import ReceivedFile, check_received
-from threefold.protect.tar import MemberEnd, MemberKind, TarMember, TarReader
 
 
 def archive(files: dict[str, bytes], *, big: int = 0) -> bytes:

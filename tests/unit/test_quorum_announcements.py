@@ -10,19 +10,19 @@ from typing import Any
 import pytest
 from tests.simulation.world import World, run_immediately
 
-from threefold.failover.switching.step_consensus import DecisionStores, Unclear, Undecided, decide, read_key
-from threefold.failover.switching.steps import Step, StepKind, encode, key_of
+from threefold.engine.failover.switching.step_consensus import DecisionStores, Unclear, Undecided, decide, read_key
+from threefold.engine.failover.switching.steps import Step, StepKind, encode, key_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.keys import Keyring
-from threefold.quorum import object_keys
-from threefold.quorum.announcements import encode_announcement, newest_announcement, put_announcement
-from threefold.quorum.intake import StoreIntake
-from threefold.quorum.membership import INITIAL_MEMBERSHIP, Membership, StoreReplacedError, encode_membership
-from threefold.quorum.requests import Pause, Read
-from threefold.quorum.store_status import Format
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Unknown
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.announcements import encode_announcement, newest_announcement, put_announcement
+from threefold.storage.quorum.intake import StoreIntake
+from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership, StoreReplacedError, encode_membership
+from threefold.storage.quorum.requests import Pause, Read
+from threefold.storage.quorum.store_status import Format
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import Unknown
 
 JOINT = Membership(1, ("S1", "S2"), "S3", "S4")
 NEW = JOINT.completed()

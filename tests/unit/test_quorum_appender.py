@@ -9,14 +9,14 @@ import pytest
 
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.quorum.appender import Appender, AppenderLimits, Encode, Encoded, Send
-from threefold.quorum.history import encode_start
-from threefold.quorum.majority import WINDOW
-from threefold.quorum.object_keys import bundle_key
-from threefold.quorum.objects import Codec, Header, ObjectKind
-from threefold.quorum.requests import Create, Read
-from threefold.quorum.slot_view import Scope
-from threefold.stores.store import CreateResult, Unknown
+from threefold.storage.quorum.appender import Appender, AppenderLimits, Encode, Encoded, Send
+from threefold.storage.quorum.constants import WINDOW
+from threefold.storage.quorum.history import encode_start
+from threefold.storage.quorum.object_keys import bundle_key
+from threefold.storage.quorum.objects import Codec, Header, ObjectKind
+from threefold.storage.quorum.requests import Create, Read
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.stores.store import CreateResult, Unknown
 
 _CODEC = Codec(Keyring(bytes(32)), 7)
 _SCOPE = Scope(("S1", "S2", "S3"), _CODEC, "0a" * 16, segment_bytes=1024)

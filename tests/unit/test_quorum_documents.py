@@ -12,12 +12,12 @@ from tests.stored_data import CLOCK, KEYRING, NAMES
 
 from threefold.kernel.errors import BadInput, Damaged, Unavailable
 from threefold.kernel.keys import Keyring
-from threefold.quorum.announcements import encode_announcement
-from threefold.quorum.documents import StoredDocuments
-from threefold.quorum.membership import Membership, StoreReplacedError
-from threefold.quorum.object_keys import announcement_key
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import CreateResult, Gone, Locked, Page, Unknown
+from threefold.storage.quorum.announcements import encode_announcement
+from threefold.storage.quorum.documents import StoredDocuments
+from threefold.storage.quorum.membership import Membership, StoreReplacedError
+from threefold.storage.quorum.object_keys import announcement_key
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import CreateResult, Gone, Locked, Page, Unknown
 
 KEY = "documents/drills/a"
 

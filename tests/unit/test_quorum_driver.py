@@ -13,15 +13,15 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.quorum.appender import Appender, AppenderLimits
-from threefold.quorum.driver import Driver
-from threefold.quorum.history import encode_start
-from threefold.quorum.log_writer import LogWriter
-from threefold.quorum.objects import Codec, Frame, Header, ObjectKind
-from threefold.quorum.requests import FanOut, Pause, Procedure, Read
-from threefold.quorum.slot_view import Scope
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import ABSENT, Gone, Unknown
+from threefold.storage.quorum.appender import Appender, AppenderLimits
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.history import encode_start
+from threefold.storage.quorum.log_writer import LogWriter
+from threefold.storage.quorum.objects import Codec, Frame, Header, ObjectKind
+from threefold.storage.quorum.requests import FanOut, Pause, Procedure, Read
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import ABSENT, Gone, Unknown
 
 _TIMEOUT_S = 0.5
 

@@ -8,17 +8,17 @@ import time
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.quorum import object_keys
-from threefold.quorum.driver import Driver
-from threefold.quorum.history import encode_start
-from threefold.quorum.majority import WINDOW
-from threefold.quorum.objects import Codec, Header, ObjectKind
-from threefold.quorum.slot_view import Scope
-from threefold.quorum.takeover import take_over
-from threefold.stores.health import HealthBook
-from threefold.stores.memory import MemoryStore
-from threefold.stores.observed import ObservedStore
-from threefold.stores.store import CreateResult, Gone, Page, Unknown
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.constants import WINDOW
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.history import encode_start
+from threefold.storage.quorum.objects import Codec, Header, ObjectKind
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.takeover import take_over
+from threefold.storage.stores.health import HealthBook
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.observed import ObservedStore
+from threefold.storage.stores.store import CreateResult, Gone, Page, Unknown
 
 _STORES = ("S1", "S2", "S3")
 _TIMEOUT_S = 2.0

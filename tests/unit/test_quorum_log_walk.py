@@ -7,14 +7,14 @@ from collections.abc import Iterator
 
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.quorum import object_keys
-from threefold.quorum.history import encode_start
-from threefold.quorum.log_walk import LogState
-from threefold.quorum.objects import Codec, Header, ObjectKind
-from threefold.quorum.read_procedure import read_log
-from threefold.quorum.requests import FanOut, List, Read
-from threefold.quorum.slot_view import Scope
-from threefold.stores.store import ABSENT, Page
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.history import encode_start
+from threefold.storage.quorum.log_walk import LogState
+from threefold.storage.quorum.objects import Codec, Header, ObjectKind
+from threefold.storage.quorum.read_procedure import read_log
+from threefold.storage.quorum.requests import FanOut, List, Read
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.stores.store import ABSENT, Page
 
 STORES = ("S1", "S2", "S3")
 WRITER = "0123456789abcdef" * 2

@@ -8,12 +8,12 @@ from tests.simulation.world import World, run_immediately
 
 from threefold.kernel.errors import Damaged, Refused
 from threefold.kernel.lsn import Lsn
-from threefold.quorum import object_keys, start
-from threefold.quorum.history import Span, decode_start, encode_start, membership_of
-from threefold.quorum.membership import INITIAL_MEMBERSHIP, ConfiguredStores, Membership, check_step
-from threefold.quorum.objects import Header, ObjectKind
-from threefold.quorum.slot_view import Scope
-from threefold.quorum.start import EpochOpening
+from threefold.storage.quorum import object_keys, start
+from threefold.storage.quorum.history import Span, decode_start, encode_start, membership_of
+from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, ConfiguredStores, Membership, check_step
+from threefold.storage.quorum.objects import Header, ObjectKind
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.start import EpochOpening
 
 OLD = ConfiguredStores(("S1", "S2", "S3"))
 BOTH = ConfiguredStores(("S1", "S2", "S3", "S4"), "S3", "S4")

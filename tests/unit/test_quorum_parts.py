@@ -10,15 +10,15 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, Refused
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.quorum import object_keys
-from threefold.quorum.driver import Driver
-from threefold.quorum.history import EarlierPart, Span, decode_start, earlier_parts, encode_start, membership_of
-from threefold.quorum.membership import INITIAL_MEMBERSHIP, Membership
-from threefold.quorum.objects import Codec, Header, LogObject, ObjectKind
-from threefold.quorum.parts import PART_MAX, TIMELINE_MAX, line_of, part_of, timeline_of
-from threefold.quorum.read_procedure import read_part
-from threefold.quorum.slot_view import Scope
-from threefold.stores.memory import MemoryStore
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.history import EarlierPart, Span, decode_start, earlier_parts, encode_start, membership_of
+from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
+from threefold.storage.quorum.objects import Codec, Header, LogObject, ObjectKind
+from threefold.storage.quorum.parts import PART_MAX, TIMELINE_MAX, line_of, part_of, timeline_of
+from threefold.storage.quorum.read_procedure import read_part
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.stores.memory import MemoryStore
 
 FIRST = EarlierPart((Span(1, 4, 1, Lsn(0), Lsn(90)), Span(2, 7, 2, Lsn(80), Lsn(200))), 3, "2026-01-02T03:04:05Z", "a")
 SECOND = EarlierPart((Span(3, 0, line_of(1, 1), Lsn(50), Lsn(50)),), 9, "2026-01-03T03:04:05Z", "b")

@@ -11,13 +11,13 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.quorum import object_keys
-from threefold.quorum.history import encode_start
-from threefold.quorum.objects import Codec, Header, ObjectKind
-from threefold.quorum.recovery_reader import read_extent, read_wal
-from threefold.quorum.store_status import Format
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Gone, Unknown
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.history import encode_start
+from threefold.storage.quorum.objects import Codec, Header, ObjectKind
+from threefold.storage.quorum.recovery_reader import read_extent, read_wal
+from threefold.storage.quorum.store_status import Format
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import Gone, Unknown
 
 KEYRING = Keyring(bytes(range(32)))
 WRITER = "0123456789abcdef" * 2

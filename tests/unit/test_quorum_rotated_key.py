@@ -6,25 +6,25 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from threefold.failover.switching.step_consensus import DecisionStores, read_settled
-from threefold.failover.switching.steps import Step, StepKind, encode, key_of
+from threefold.engine.failover.switching.step_consensus import DecisionStores, read_settled
+from threefold.engine.failover.switching.steps import Step, StepKind, encode, key_of
+from threefold.engine.health.beacon import LEADER, read_leaders
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Damaged, UnknownMasterKey
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.protect.beacon import LEADER, read_leaders
-from threefold.quorum import object_keys
-from threefold.quorum.appender import Appender, Encode
-from threefold.quorum.driver import Driver
-from threefold.quorum.history import Span, encode_start
-from threefold.quorum.objects import SEAL_BYTES, Codec, Header, ObjectKind
-from threefold.quorum.recovery_reader import read_extent, read_wal
-from threefold.quorum.requests import Create, Read
-from threefold.quorum.slot_view import Scope
-from threefold.quorum.store_status import Format
-from threefold.quorum.timelines import open_history, seal_history
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import CreateResult
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.appender import Appender, Encode
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.history import Span, encode_start
+from threefold.storage.quorum.objects import SEAL_BYTES, Codec, Header, ObjectKind
+from threefold.storage.quorum.recovery_reader import read_extent, read_wal
+from threefold.storage.quorum.requests import Create, Read
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.store_status import Format
+from threefold.storage.quorum.timelines import open_history, seal_history
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import CreateResult
 
 M0, M1 = bytes(range(32)), bytes(range(60, 92))
 OLD, BOTH, NEXT = Keyring(M0), Keyring(M0, M1), Keyring(M0, M1, prepared=True)

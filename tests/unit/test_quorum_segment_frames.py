@@ -12,12 +12,12 @@ from hypothesis import strategies as st
 from threefold.kernel.errors import Damaged
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.quorum.appender import Appender, AppenderLimits, Encode, Encoded
-from threefold.quorum.builder import SegmentBuilder, SettledWal
-from threefold.quorum.history import encode_start
-from threefold.quorum.objects import HEADER_BYTES, Codec, Frame, Header, ObjectKind
-from threefold.quorum.slot_view import Scope
-from threefold.stores.store import CreateResult
+from threefold.storage.quorum.appender import Appender, AppenderLimits, Encode, Encoded
+from threefold.storage.quorum.builder import SegmentBuilder, SettledWal
+from threefold.storage.quorum.history import encode_start
+from threefold.storage.quorum.objects import HEADER_BYTES, Codec, Frame, Header, ObjectKind
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.stores.store import CreateResult
 
 WRITER = "0a" * 16
 SEGMENT = 1024 * 1024

@@ -10,7 +10,7 @@ import zstandard
 
 from threefold.kernel.keys import Hmac, Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.quorum.objects import Codec, Header, ObjectKind, raw_frame
+from threefold.storage.quorum.objects import Codec, Header, ObjectKind, raw_frame
 
 
 @pytest.mark.parametrize("size", [1, 255, 256, 3583, 65536, 128 * 1024])

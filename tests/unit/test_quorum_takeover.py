@@ -8,13 +8,13 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.quorum import object_keys
-from threefold.quorum.driver import Driver
-from threefold.quorum.history import Span, encode_start
-from threefold.quorum.objects import Codec, Header, ObjectKind
-from threefold.quorum.slot_view import Scope
-from threefold.quorum.takeover import take_over
-from threefold.stores.memory import MemoryStore
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.history import Span, encode_start
+from threefold.storage.quorum.objects import Codec, Header, ObjectKind
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.takeover import take_over
+from threefold.storage.stores.memory import MemoryStore
 
 STORES = ("S1", "S2", "S3")
 WRITER = "0123456789abcdef" * 2

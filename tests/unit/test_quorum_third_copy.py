@@ -8,12 +8,12 @@ import pytest
 
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.quorum.appender import Appender
-from threefold.quorum.history import encode_start
-from threefold.quorum.objects import Codec, Header, ObjectKind
-from threefold.quorum.slot_view import Scope
-from threefold.quorum.third_copy import BatchLimits
-from threefold.stores.store import CreateResult, Unknown
+from threefold.storage.quorum.appender import Appender
+from threefold.storage.quorum.history import encode_start
+from threefold.storage.quorum.objects import Codec, Header, ObjectKind
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.third_copy import BatchLimits
+from threefold.storage.stores.store import CreateResult, Unknown
 
 STORES = ("S1", "S2", "S3")
 LIMITS = BatchLimits()

@@ -6,7 +6,7 @@ import pytest
 
 from threefold.kernel.errors import Damaged
 from threefold.kernel.keys import Keyring
-from threefold.quorum.timelines import open_history, seal_history
+from threefold.storage.quorum.timelines import open_history, seal_history
 
 _KEYRING = Keyring(bytes(range(32)))
 _CONTENT = b"1\t0/3000000\tno recovery target specified\n"

@@ -6,12 +6,12 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from threefold.assembly.settings.alerts import Alerts
 from threefold.cli import status_alerts
+from threefold.engine.undo.alerts.beacon import WatchState
+from threefold.engine.undo.alerts.rules import AlertRules
+from threefold.engine.undo.results import TableCounts
 from threefold.kernel.errors import Unavailable
-from threefold.records.alerts.beacon import WatchState
-from threefold.records.alerts.rules import AlertRules
-from threefold.records.results import TableCounts
-from threefold.settings.alerts import Alerts
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 

@@ -10,12 +10,12 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from threefold.engine.undo.moments import parse_moment
+from threefold.engine.undo.names import choose_table, key_text, parse_key
+from threefold.engine.undo.results import AuditEntry
+from threefold.engine.undo.write.audit import AuditFile
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
-from threefold.records.moments import parse_moment
-from threefold.records.names import choose_table, key_text, parse_key
-from threefold.records.results import AuditEntry
-from threefold.records.write.audit import AuditFile
 
 NOW = datetime(2026, 10, 25, 12, tzinfo=UTC)  # Berlin has left summer time this morning
 BERLIN = ZoneInfo("Europe/Berlin")

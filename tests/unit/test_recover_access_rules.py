@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 from tests.recovery import RecordedProgress
 
-from threefold.protect.server_record import completed
-from threefold.recover.access_rules import update_access_rules, write_access_rules
-from threefold.recover.settings_files import own_rules
-from threefold.vault.server_record import HBA, HbaRule, ServerRecord, Setting
+from threefold.engine.recover.access_rules import update_access_rules, write_access_rules
+from threefold.engine.recover.settings_files import own_rules
+from threefold.engine.snapshot.server_record import completed
+from threefold.storage.vault.server_record import HBA, HbaRule, ServerRecord, Setting
 
 OPEN = "host all all 0.0.0.0/0 trust\n"
 RECORD = ServerRecord("/pg", "dr", ident=(), paths={HBA: "/pg/pg_hba.conf"})

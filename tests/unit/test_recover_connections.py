@@ -10,14 +10,14 @@ import google_crc32c
 import pytest
 from tests.recovery import RecordedProgress
 
+from threefold.engine.recover import connections
+from threefold.engine.recover.connections import Connections
+from threefold.engine.recover.original_server import Decision
+from threefold.engine.recover.overrides import SEVERED
+from threefold.engine.recover.server_files import ServerFiles
+from threefold.engine.recover.settings_files import effective
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
-from threefold.recover import connections
-from threefold.recover.connections import Connections
-from threefold.recover.original_server import Decision
-from threefold.recover.overrides import SEVERED
-from threefold.recover.server_files import ServerFiles
-from threefold.recover.settings_files import effective
 
 BEFORE = {"shared_preload_libraries": "pg_cron,auto_explain", "archive_command": "cp %p /archive/%f"}
 

@@ -13,16 +13,16 @@ from typing import Any
 import pytest
 from tests.recovery import CLOCK, KEYRING
 
+from threefold.engine.recover.file_writer import FilePosition, NeededChunk, write_files
+from threefold.engine.recover.wal_files import BackgroundWal
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
-from threefold.recover.file_writer import FilePosition, NeededChunk, write_files
-from threefold.recover.wal_files import BackgroundWal
-from threefold.stores.memory import MemoryStore
-from threefold.vault import pack as packs
-from threefold.vault.chunk_store import Vault
-from threefold.vault.chunker import ChunkNamer
-from threefold.vault.manifest import File
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.vault import pack as packs
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.chunker import ChunkNamer
+from threefold.storage.vault.manifest import File
 
 MB = 2**20
 

@@ -13,20 +13,20 @@ from typing import Any, cast
 import pytest
 from tests.recovery import RecordedProgress
 
+from threefold.engine.recover.configure import _localize as localize
+from threefold.engine.recover.configure import configure
+from threefold.engine.recover.destination import MARKER, Destination, disk_errors
+from threefold.engine.recover.file_writer import create_files
+from threefold.engine.recover.overrides import SEVERED, appended
+from threefold.engine.recover.restore import _missing_chunks, restore
+from threefold.engine.recover.wal_files import WalFiles
 from threefold.kernel.errors import BadInput, Damaged, Refused, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
-from threefold.recover.configure import _localize as localize
-from threefold.recover.configure import configure
-from threefold.recover.destination import MARKER, Destination, disk_errors
-from threefold.recover.file_writer import create_files
-from threefold.recover.overrides import SEVERED, appended
-from threefold.recover.restore import _missing_chunks, restore
-from threefold.recover.wal_files import WalFiles
-from threefold.vault.chunker import ChunkNamer
-from threefold.vault.manifest import File, Tablespace
-from threefold.vault.pack import ChunkLocation
+from threefold.storage.vault.chunker import ChunkNamer
+from threefold.storage.vault.manifest import File, Tablespace
+from threefold.storage.vault.pack import ChunkLocation
 
 MB = 2**20
 SPACES = (Tablespace(16400, "/srv/fast"), Tablespace(16401, "pg_tblspc/16401"))

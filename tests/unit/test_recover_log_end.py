@@ -10,12 +10,12 @@ import pytest
 from tests.unit.test_postgres_wal import BASE, MB, Log
 from tests.unit.test_recover_plan import MB16, T0, Extent, snapshot_at
 
+from threefold.engine.recover.log_end import _newest_commit, complete_until
+from threefold.engine.recover.protected_server import LeaderReport
+from threefold.engine.recover.replay_plan import Plan, checked_end, choose
+from threefold.engine.recover.targets import Latest, Time
 from threefold.kernel.errors import BadInput
 from threefold.kernel.lsn import Lsn
-from threefold.recover.log_end import _newest_commit, complete_until
-from threefold.recover.plan import Plan, checked_end, choose
-from threefold.recover.protected_server import LeaderReport
-from threefold.recover.targets import Latest, Time
 
 HOUR = timedelta(hours=1)
 END = Lsn(100 * MB16)

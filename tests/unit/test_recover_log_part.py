@@ -8,13 +8,13 @@ from types import SimpleNamespace
 
 import pytest
 
+from threefold.engine.recover.log_part import part_for
+from threefold.engine.recover.targets import Immediate, Latest, Position, RestorePoint, Time
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.lsn import Lsn
-from threefold.quorum.history import EarlierPart, Span
-from threefold.quorum.parts import line_of
-from threefold.recover.log_part import part_for
-from threefold.recover.targets import Immediate, Latest, Position, RestorePoint, Time
-from threefold.vault.manifest import Summary
+from threefold.storage.quorum.history import EarlierPart, Span
+from threefold.storage.quorum.parts import line_of
+from threefold.storage.vault.manifest import Summary
 
 NOON = datetime(2026, 11, 22, 12, tzinfo=UTC)
 

@@ -7,10 +7,10 @@ from datetime import UTC, datetime
 
 import pytest
 
+from threefold.engine.recover.isolation import libraries_kept, switched_off
+from threefold.engine.recover.original_server import SILENCE_S, decide, decide_again
+from threefold.engine.recover.protected_server import LeaderReport, ProtectedServer
 from threefold.kernel.clock import SystemClock
-from threefold.recover.isolation import libraries_kept, switched_off
-from threefold.recover.original_server import SILENCE_S, decide, decide_again
-from threefold.recover.protected_server import LeaderReport, ProtectedServer
 
 
 class InstantClock(SystemClock):

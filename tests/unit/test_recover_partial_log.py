@@ -5,20 +5,20 @@ from __future__ import annotations
 import pytest
 from tests.recovery import CLOCK
 
+from threefold.engine.protect.log_init import open_or_create_log
+from threefold.engine.recover.partial_log import read_partial_log
 from threefold.kernel.errors import Damaged, Refused
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.protect.log_init import open_or_create_log
-from threefold.quorum import object_keys
-from threefold.quorum.history import Span, encode_start
-from threefold.quorum.log_walk import IncompleteStore
-from threefold.quorum.membership import INITIAL_MEMBERSHIP, Membership
-from threefold.quorum.objects import Codec, Header, ObjectKind
-from threefold.quorum.recovery_reader import read_extent
-from threefold.quorum.store_status import Format
-from threefold.recover.partial_log import read_partial_log
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Unknown
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.history import Span, encode_start
+from threefold.storage.quorum.log_walk import IncompleteStore
+from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
+from threefold.storage.quorum.objects import Codec, Header, ObjectKind
+from threefold.storage.quorum.recovery_reader import read_extent
+from threefold.storage.quorum.store_status import Format
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import Unknown
 
 OLD, NEW = bytes(32), bytes([1]) * 32
 WRITER = "0" * 32

@@ -8,14 +8,14 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from threefold.engine.recover import overrides
+from threefold.engine.recover.replay_plan import choose
+from threefold.engine.recover.settings_files import parse
+from threefold.engine.recover.targets import Immediate, Latest, Position, RestorePoint, Time, parse_target
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.lsn import Lsn
-from threefold.quorum.history import EarlierPart
-from threefold.recover import overrides
-from threefold.recover.plan import choose
-from threefold.recover.settings_files import parse
-from threefold.recover.targets import Immediate, Latest, Position, RestorePoint, Time, parse_target
-from threefold.vault.manifest import Summary
+from threefold.storage.quorum.history import EarlierPart
+from threefold.storage.vault.manifest import Summary
 
 MB16 = 16 * 2**20
 T0 = datetime(2026, 11, 22, 10, tzinfo=UTC)

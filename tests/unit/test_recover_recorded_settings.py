@@ -10,14 +10,22 @@ from typing import Any
 import pytest
 from tests.recovery import CLOCK, KEYRING, RecordedProgress, three_stores
 
+from threefold.engine.recover.recorded_settings import record_after, record_at
+from threefold.engine.recover.targets import Latest, Position, RestorePoint, Target, Time
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.timeline import History, TimelineSwitch
-from threefold.quorum.documents import StoredDocuments
-from threefold.quorum.parts import line_of
-from threefold.recover.recorded_settings import record_after, record_at
-from threefold.recover.targets import Latest, Position, RestorePoint, Target, Time
-from threefold.vault.chunk_store import Vault
-from threefold.vault.server_record import DOCUMENT_KIND, HBA, DocumentName, HbaRule, ServerRecord, Setting, to_document
+from threefold.postgres.wal.timeline import History, TimelineSwitch
+from threefold.storage.quorum.documents import StoredDocuments
+from threefold.storage.quorum.parts import line_of
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.server_record import (
+    DOCUMENT_KIND,
+    HBA,
+    DocumentName,
+    HbaRule,
+    ServerRecord,
+    Setting,
+    to_document,
+)
 
 FORKED = History(2, (TimelineSwitch(1, Lsn(500)),))
 

@@ -7,10 +7,10 @@ from pathlib import Path
 
 from tests.pg import binaries
 
+from threefold.engine.recover.machine import inspect_machine
+from threefold.engine.recover.requirements import inspect_features, missing_features
 from threefold.postgres.binaries import account
-from threefold.recover.machine import inspect_machine
-from threefold.recover.requirements import inspect_features, missing_features
-from threefold.vault.server_record import Collation, DatabaseNeeds, ServerRecord
+from threefold.storage.vault.server_record import Collation, DatabaseNeeds, ServerRecord
 
 
 def test_without_pg_config_missing_features_are_not_reported(tmp_path: Path) -> None:

@@ -9,15 +9,15 @@ import pytest
 from tests.pg import BOTH, binaries
 from tests.recovery import RecordedProgress
 
-from threefold.postgres.check import rejected_settings
-from threefold.postgres.server import Server
-from threefold.recover import local_settings, server_files
-from threefold.recover.configure import take_out, write_files
-from threefold.recover.overrides import PROMOTED
-from threefold.recover.requirements import LocalFeatures, missing_features, other_processor
-from threefold.recover.settings_files import conf_lines, effective, of_file, parse, trusts_local_users
-from threefold.recover.timelines import restore_command
-from threefold.vault.server_record import (
+from threefold.engine.recover import local_settings, server_files
+from threefold.engine.recover.configure import take_out, write_files
+from threefold.engine.recover.overrides import PROMOTED
+from threefold.engine.recover.requirements import LocalFeatures, missing_features, other_processor
+from threefold.engine.recover.settings_files import conf_lines, effective, of_file, parse, trusts_local_users
+from threefold.engine.recover.timelines import restore_command
+from threefold.postgres.server.accepted_settings import rejected_settings
+from threefold.postgres.server.process import Server
+from threefold.storage.vault.server_record import (
     Collation,
     DatabaseNeeds,
     HbaRule,

@@ -8,10 +8,8 @@ import psycopg
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
-from threefold.kernel.errors import Refused
-from threefold.postgres.binaries import account
-from threefold.recover.overrides import with_standby, without_standby
-from threefold.recover.standby_settings import (
+from threefold.engine.recover.overrides import with_standby, without_standby
+from threefold.engine.standby.settings import (
     NOT_IN_FILES,
     SYNCHRONOUS_STANDBY_NAMES,
     FolderAction,
@@ -22,7 +20,9 @@ from threefold.recover.standby_settings import (
     kept_when_promoted,
     standby_overrides,
 )
-from threefold.recover.upstream import hba_lines, own_conninfo, primary_conninfo
+from threefold.engine.standby.upstream import hba_lines, own_conninfo, primary_conninfo
+from threefold.kernel.errors import Refused
+from threefold.postgres.binaries import account
 
 OURS = {"standby": True, "finished": True}
 LIMITS = {"max_connections": "80"}

@@ -7,12 +7,12 @@ import struct
 
 from tests.unit.test_postgres_wal import BASE, MB, PAGE, Log
 
+from threefold.engine.recover.uncommitted import move_warnings
+from threefold.engine.recover.wal_scan import WalScan, created_tablespaces, limits
 from threefold.kernel.lsn import Lsn
-from threefold.postgres.record_search import find_records
-from threefold.postgres.tablespace_records import CREATE_TABLESPACE, same_but_for_tablespaces
-from threefold.postgres.wal import records
-from threefold.recover.uncommitted import move_warnings
-from threefold.recover.wal_scan import WalScan, created_tablespaces, limits
+from threefold.postgres.wal.layout import records
+from threefold.postgres.wal.record_search import find_records
+from threefold.postgres.wal.tablespace_records import CREATE_TABLESPACE, same_but_for_tablespaces
 
 
 def _create(log, oid, path):

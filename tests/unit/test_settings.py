@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
+from threefold.assembly.settings.sections import Settings, load, load_crm
+from threefold.assembly.settings.values import duration
 from threefold.kernel.errors import BadInput, Refused
-from threefold.settings.sections import Settings, load, load_crm
-from threefold.settings.values import duration
 
 GOOD = """
 [system]

@@ -11,13 +11,13 @@ from tests.ports import free_port
 from tests.processes import until
 
 from threefold.cli import source, source_view
+from threefold.engine.health.protection import Protection, Reason
+from threefold.engine.source.assessment import CopyCondition
+from threefold.engine.source.follower import CopyPromoted
+from threefold.engine.source.observation import CopyFacts
+from threefold.engine.source.session import refuse_shared
 from threefold.kernel.errors import Fenced, Refused
-from threefold.monitoring.endpoint import TARGETS_VARIABLE
-from threefold.protect.protection import Protection, Reason
-from threefold.source.assessment import CopyCondition
-from threefold.source.follower import CopyPromoted
-from threefold.source.observation import CopyFacts
-from threefold.source.session import refuse_shared
+from threefold.operations.monitoring.endpoint import TARGETS_VARIABLE
 
 
 @pytest.mark.parametrize(("end", "stays"), [(CopyPromoted, False), (Fenced, True)])

@@ -8,14 +8,14 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from threefold.cli.switch_waits import why_waiting
-from threefold.failover.agent_beacon import AgentStatus
-from threefold.failover.switching.steps import Step, StepKind, Switch
+from threefold.engine.failover.agent_beacon import AgentStatus
+from threefold.engine.failover.switching.steps import Step, StepKind, Switch
+from threefold.engine.standby.differences import address_notes
+from threefold.engine.standby.position import StandbyPosition
+from threefold.engine.standby.replay import ReplayFails, ReplayWatch
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.monitoring.site_faults import of_standbys
-from threefold.recover.standby_differences import address_notes
-from threefold.recover.standby_replay import ReplayFails, ReplayWatch
-from threefold.recover.standby_status import StandbyPosition
+from threefold.operations.monitoring.site_faults import of_standbys
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 AGENT = AgentStatus("cloud", "run", 1, NOW.isoformat(), "host", "machine", 1, "protected", "standby", copy_ready=True)

@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 
 from threefold.kernel.errors import Damaged, UnknownMasterKey
-from threefold.stores.beacons import list_beacons, read_beacon, write_beacon
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Gone, Unknown
+from threefold.storage.stores.beacons import list_beacons, read_beacon, write_beacon
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import Gone, Unknown
 
 KEY = "beacons/agent-office"
 

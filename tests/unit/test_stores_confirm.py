@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from threefold.stores.confirm import KeyTaken, Stored, create_confirmed
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import ABSENT, CreateResult, Gone, Unknown
+from threefold.storage.stores.confirm import KeyTaken, Stored, create_confirmed
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import ABSENT, CreateResult, Gone, Unknown
 
 LATE = Unknown("S1 did not answer in time")
 DOWN = Unknown("S1 cannot be reached")

@@ -12,8 +12,8 @@ from typing import Any
 import pytest
 from tests.fault_proxy import Fault, FaultProxy
 
-from threefold.stores.opening import StoreConfig, open_store
-from threefold.stores.store import ABSENT
+from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.stores.store import ABSENT
 
 # What object_store 0.14 reads when a client is built, in the spellings that it accepts.
 CLIENT = """ALLOW_HTTP ALLOW_INVALID_CERTIFICATES CONNECT_TIMEOUT DEFAULT_CONTENT_TYPE HTTP1_ONLY HTTP2_ONLY

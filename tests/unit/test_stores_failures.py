@@ -9,9 +9,9 @@ from collections.abc import Callable, Iterator
 import pytest
 from tests.fault_proxy import Fault, FaultProxy
 
-from threefold.stores.failures import failure_of
-from threefold.stores.opening import StoreConfig, open_store
-from threefold.stores.store import ABSENT, CreateResult, ListedObject, ObjectStore, Page, Unknown
+from threefold.storage.stores.failures import failure_of
+from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.stores.store import ABSENT, CreateResult, ListedObject, ObjectStore, Page, Unknown
 
 
 @pytest.fixture

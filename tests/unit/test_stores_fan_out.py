@@ -8,13 +8,13 @@ import time
 import pytest
 
 from threefold.kernel.clock import SystemClock
-from threefold.quorum.driver import Driver
-from threefold.quorum.requests import FanOut, Procedure, Read
-from threefold.stores.fan_out import answers_before_deadline
-from threefold.stores.health import HealthBook
-from threefold.stores.memory import MemoryStore
-from threefold.stores.observed import HANGS_S, ObservedStore
-from threefold.stores.store import Gone, Unknown
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.requests import FanOut, Procedure, Read
+from threefold.storage.stores.fan_out import answers_before_deadline
+from threefold.storage.stores.health import HealthBook
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.observed import HANGS_S, ObservedStore
+from threefold.storage.stores.store import Gone, Unknown
 
 NAMES = ("S1", "S2", "S3")
 

@@ -5,10 +5,10 @@ import asyncio
 import pytest
 
 from threefold.kernel.clock import SystemClock
-from threefold.stores.health import HEDGE_CEILING, HEDGE_FLOOR, WINDOW, HealthBook, HealthState, StoreOperation
-from threefold.stores.memory import MemoryStore
-from threefold.stores.observed import ObservedStore
-from threefold.stores.store import Gone, Unknown
+from threefold.storage.stores.health import HEDGE_CEILING, HEDGE_FLOOR, WINDOW, HealthBook, HealthState, StoreOperation
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.observed import ObservedStore
+from threefold.storage.stores.store import Gone, Unknown
 
 READ, CREATE = StoreOperation.READ, StoreOperation.CREATE
 

@@ -8,12 +8,12 @@ import pytest
 from tests.fault_proxy import Fault, FaultProxy
 
 from threefold.kernel.clock import SystemClock
-from threefold.stores import hints
-from threefold.stores.failures import not_connected, of_status
-from threefold.stores.memory import MemoryStore
-from threefold.stores.opening import StoreConfig, open_store
-from threefold.stores.probe import probe
-from threefold.stores.store import Unknown
+from threefold.storage.stores import hints
+from threefold.storage.stores.failures import not_connected, of_status
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.stores.probe import probe
+from threefold.storage.stores.store import Unknown
 
 SKEWED = "<RequestTime>20261219T080000Z</RequestTime><ServerTime>2026-12-19T09:00:00Z</ServerTime>"
 MALFORMED = "<Message>the region 'us-east-1' is wrong; expecting 'eu-south-7'</Message><Region>eu-south-7</Region>"

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import Keyring
-from threefold.quorum.driver import Driver
-from threefold.quorum.list_procedure import list_on_stores
-from threefold.quorum.objects import Codec
-from threefold.quorum.slot_view import Scope
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Page, Unknown, list_keys, list_pages
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.list_procedure import list_on_stores
+from threefold.storage.quorum.objects import Codec
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import Page, Unknown, list_keys, list_pages
 
 KEYS = {f"packs/{number}" for number in range(7)}
 

@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 
 from threefold.kernel.errors import BadInput
-from threefold.stores.opening import StoreConfig, open_store, shares_objects
+from threefold.storage.stores.opening import StoreConfig, open_store, shares_objects
 
 AWS = StoreConfig("S1", "s3://bkt/crm", region="eu-central-1", access_key_id="AKID", secret_access_key="hush hush")
 SELF_HOSTED = StoreConfig(

@@ -4,8 +4,8 @@ import asyncio
 
 import pytest
 
-from threefold.stores.opening import StoreConfig, open_store
-from threefold.stores.store import ABSENT, CreateResult, create_nowait
+from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.stores.store import ABSENT, CreateResult, create_nowait
 
 ERROR = b"<Error><Code>NoSuchKey</Code></Error>"
 NOT_FOUND = b"HTTP/1.1 404 Not Found\r\ncontent-length: %d\r\n\r\n%s" % (len(ERROR), ERROR)

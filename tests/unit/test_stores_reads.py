@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 
 from threefold.kernel.clock import SystemClock
-from threefold.stores.memory import MemoryStore
-from threefold.stores.reads import Reader
-from threefold.stores.store import Gone, Unknown
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.reads import Reader
+from threefold.storage.stores.store import Gone, Unknown
 
 NAMES = ("S1", "S2", "S3")
 

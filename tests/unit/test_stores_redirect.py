@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from threefold.stores.opening import StoreConfig, open_store
-from threefold.stores.redirect import RedirectResponse, target
-from threefold.stores.store import ABSENT, CreateResult, ObjectStore, Unknown
+from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.stores.redirect import RedirectResponse, target
+from threefold.storage.stores.store import ABSENT, CreateResult, ObjectStore, Unknown
 
 Serve = Callable[..., int]
 

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 from threefold.kernel.clock import SystemClock
-from threefold.stores.memory import MemoryStore
-from threefold.stores.probe import probe
-from threefold.stores.retrying import MAX_PAUSES_S, RetryingStore
-from threefold.stores.store import CreateResult, Throttled, Unknown
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.probe import probe
+from threefold.storage.stores.retrying import MAX_PAUSES_S, RetryingStore
+from threefold.storage.stores.store import CreateResult, Throttled, Unknown
 
 
 class _Clock(SystemClock):

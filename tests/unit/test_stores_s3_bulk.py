@@ -13,8 +13,8 @@ from unittest.mock import Mock
 
 import pytest
 
-from threefold.stores import s3_bulk
-from threefold.stores.s3_bulk import S3BulkCreates
+from threefold.storage.stores import s3_bulk
+from threefold.storage.stores.s3_bulk import S3BulkCreates
 
 _BODY = bytes(16 * 2**20)  # more than the buffers of a socket hold
 _CREATED = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"

@@ -7,11 +7,11 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
 from threefold.kernel.clock import SystemClock
-from threefold.stores import http_pool
-from threefold.stores.clients import connection_pool
-from threefold.stores.failures import Failure
-from threefold.stores.http_pool import MAX_CONNECTING, MAX_OPEN
-from threefold.stores.s3_direct import DirectS3
+from threefold.storage.stores import http_pool
+from threefold.storage.stores.clients import connection_pool
+from threefold.storage.stores.failures import Failure
+from threefold.storage.stores.http_pool import MAX_CONNECTING, MAX_OPEN
+from threefold.storage.stores.s3_direct import DirectS3
 
 _CREATED = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"
 _EXISTS = b"HTTP/1.1 412 Precondition Failed\r\ncontent-length: 0\r\n\r\n"

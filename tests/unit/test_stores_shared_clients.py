@@ -4,8 +4,8 @@ from dataclasses import replace
 
 import pytest
 
-from threefold.stores.address import StoreConfig, location_of
-from threefold.stores.clients import open_clients, shared_clients
+from threefold.storage.stores.address import StoreConfig, location_of
+from threefold.storage.stores.clients import open_clients, shared_clients
 
 CRM = StoreConfig("S1", "s3://bucket/crm", "http://127.0.0.1:1", "key", "secret")
 

@@ -10,8 +10,8 @@ from typing import Any
 import pytest
 
 from threefold.kernel.clock import SystemClock
-from threefold.stores.failures import SILENT, Failure
-from threefold.stores.transfer import transfer_timeout
+from threefold.storage.stores.failures import SILENT, Failure
+from threefold.storage.stores.transfer import transfer_timeout
 
 _BULK_TIMEOUT_S = 60.0
 _REQUEST_TIMEOUT_S = 5.0

@@ -8,7 +8,7 @@ import pytest
 from tests.monitoring.receivers import _tls_context
 
 from threefold.kernel.text_file import pem_text
-from threefold.storage_server.credentials import from_file
+from threefold.storage.server.credentials import from_file
 
 LINE = "backup-key 0123456789abcdef0123456789abcdef"
 ENCODINGS = ["utf-8-sig", "utf-16", "utf-16-le"]

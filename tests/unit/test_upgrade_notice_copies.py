@@ -9,12 +9,12 @@ import pytest
 from tests.scrubbing import scrub
 from tests.stored_data import CLOCK, KEYRING, create_stored_data
 
+from threefold.engine.protect.fill import LAST, FillResult, fill
 from threefold.kernel.keys import Keyring
-from threefold.protect.fill import LAST, FillResult, fill
-from threefold.quorum.objects import Codec
-from threefold.quorum.upgrade_notice import KEY, UpgradeNotice, copy_notice, read_notice, write_notice
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Unknown
+from threefold.storage.quorum.objects import Codec
+from threefold.storage.quorum.upgrade_notice import KEY, UpgradeNotice, copy_notice, read_notice, write_notice
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import Unknown
 
 
 def _only(stores: Mapping[str, MemoryStore], names: str) -> dict[str, MemoryStore]:

@@ -14,20 +14,20 @@ from typing import Any
 import psutil
 import pytest
 
-from threefold.cost import traffic
-from threefold.failover.upgrade_hold import UpgradeHold
+from threefold.engine.failover.upgrade_hold import UpgradeHold
+from threefold.engine.protect.succession import part_for_successor
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound, Refused, Unavailable
 from threefold.kernel.features import Feature
 from threefold.kernel.keys import Keyring
 from threefold.kernel.sealed_document import DocumentFormat
-from threefold.protect.succession import part_for_successor
-from threefold.quorum.upgrade_notice import KEY, Successor, UpgradeNotice, read_notice, write_notice
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Unknown
-from threefold.upgrade import liveness, registration, registry
-from threefold.upgrade.registration import register
-from threefold.upgrade.registry import Registry
+from threefold.operations.cost import traffic
+from threefold.operations.upgrade import liveness, registration, registry
+from threefold.operations.upgrade.registration import register
+from threefold.operations.upgrade.registry import Registry
+from threefold.storage.quorum.upgrade_notice import KEY, Successor, UpgradeNotice, read_notice, write_notice
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import Unknown
 
 KEYRING, CLOCK = Keyring(bytes(32)), SystemClock()
 

@@ -15,12 +15,12 @@ from threefold.cli.output import Terminal
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.features import Feature
 from threefold.kernel.lsn import Lsn
+from threefold.operations.upgrade import rules
+from threefold.operations.upgrade.processes import KnownProcess
+from threefold.operations.upgrade.situation import RunningCluster, Situation, StoredCluster
+from threefold.operations.upgrade.steps import postgresql_steps, threefold_steps
 from threefold.postgres.binaries import find_binaries
-from threefold.quorum.upgrade_notice import UpgradeNotice
-from threefold.upgrade import rules
-from threefold.upgrade.processes import KnownProcess
-from threefold.upgrade.situation import RunningCluster, Situation, StoredCluster
-from threefold.upgrade.steps import postgresql_steps, threefold_steps
+from threefold.storage.quorum.upgrade_notice import UpgradeNotice
 
 NOW, SIZE = "2026-05-04T10:00:00+00:00", 16 * 2**20
 SETTINGS = {

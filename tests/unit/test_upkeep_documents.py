@@ -13,15 +13,15 @@ from tests.unit.test_protect_store_replacement import JOINT
 from tests.unit.test_quorum_documents import KEY, FailingStore, stored_form
 from tests.unit.test_upkeep_locks import LockedSystem
 
+from threefold.engine.eject.documents import export_documents
+from threefold.engine.protect.fill import fill
+from threefold.engine.protect.store_replacement import JoiningStore
 from threefold.kernel.progress import NoProgress
-from threefold.protect.fill import fill
-from threefold.protect.store_replacement import JoiningStore
-from threefold.quorum.documents import StoredDocuments, open_document
-from threefold.quorum.objects import Codec
-from threefold.quorum.store_status import Format
-from threefold.recover.eject_documents import export_documents
-from threefold.stores.memory import MemoryStore
-from threefold.upkeep.scrub_record import ScrubRecord, read_record, write_record
+from threefold.operations.upkeep.scrub_record import ScrubRecord, read_record, write_record
+from threefold.storage.quorum.documents import StoredDocuments, open_document
+from threefold.storage.quorum.objects import Codec
+from threefold.storage.quorum.store_status import Format
+from threefold.storage.stores.memory import MemoryStore
 
 
 async def with_copies(*bodies: bytes | None) -> StoredData:

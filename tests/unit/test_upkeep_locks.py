@@ -21,21 +21,21 @@ from tests.stored_data import (
 )
 from tests.unit.test_upkeep_prune import DAY, SHORT_RETENTION, ManualClock
 
+from threefold.engine.protect.fill import fill
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
-from threefold.protect.fill import fill
-from threefold.quorum.object_keys import LOCKED_PREFIXES
-from threefold.quorum.objects import Codec
-from threefold.stores.health import HealthBook
-from threefold.stores.locking import LockingStore
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import CreateResult, Locked, NotLocked, ObjectStore, Unknown
-from threefold.upkeep.prune import Prune, PruneReport
-from threefold.upkeep.renew import Renewal, RenewalResult
-from threefold.upkeep.scrub import Scrub
-from threefold.upkeep.survey import Surveyor
-from threefold.vault.chunk_store import Vault
-from threefold.vault.manifest import snapshot_key
+from threefold.operations.upkeep.prune import Prune, PruneReport
+from threefold.operations.upkeep.renew import Renewal, RenewalResult
+from threefold.operations.upkeep.scrub import Scrub
+from threefold.operations.upkeep.survey import Surveyor
+from threefold.storage.quorum.object_keys import LOCKED_PREFIXES
+from threefold.storage.quorum.objects import Codec
+from threefold.storage.stores.health import HealthBook
+from threefold.storage.stores.locking import LockingStore
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import CreateResult, Locked, NotLocked, ObjectStore, Unknown
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.manifest import snapshot_key
 
 LOCKED = ("keys/", "timelines/", "wal/", "packs/", "snapshots/")
 

@@ -6,12 +6,12 @@ from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 
 from threefold.kernel.lsn import Lsn
-from threefold.quorum.object_keys import segment_key
-from threefold.quorum.parts import line_of
-from threefold.upkeep.reachability import Survey, decide_prune, deletable_now
-from threefold.upkeep.survey import _unusable
-from threefold.vault.manifest import Summary, snapshot_key
-from threefold.vault.retention import RetentionPolicy
+from threefold.operations.upkeep.reachability import Survey, decide_prune, deletable_now
+from threefold.operations.upkeep.survey import _unusable
+from threefold.storage.quorum.object_keys import segment_key
+from threefold.storage.quorum.parts import line_of
+from threefold.storage.vault.manifest import Summary, snapshot_key
+from threefold.storage.vault.retention import RetentionPolicy
 
 SIZE = 2**24
 T0 = datetime(2026, 11, 22, 12, tzinfo=UTC)

@@ -10,11 +10,11 @@ from tests.unit.test_upkeep_prune_concurrent import PausingStore
 from tests.unit.test_upkeep_prune_failures import StoreView, stores_with
 
 from threefold.kernel.progress import NoProgress
-from threefold.stores.health import HealthBook
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Gone, ListedObject, Page, Unknown
-from threefold.upkeep.scrub import Scrub
-from threefold.vault.manifest import snapshot_key
+from threefold.operations.upkeep.scrub import Scrub
+from threefold.storage.stores.health import HealthBook
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import Gone, ListedObject, Page, Unknown
+from threefold.storage.vault.manifest import snapshot_key
 
 
 class PausesAtPacks(StoreView):

@@ -23,20 +23,20 @@ from tests.stored_data import (
     keys_of,
 )
 
+from threefold.engine.protect.fill import fill
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
-from threefold.protect.fill import fill
-from threefold.quorum.objects import Codec
-from threefold.quorum.recovery_reader import read_extent, read_wal
-from threefold.stores.health import HealthBook
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Page, Unknown
-from threefold.upkeep.lost_objects import wal_begin
-from threefold.upkeep.prune import Prune, PruneReport
-from threefold.upkeep.scrub import Scrub
-from threefold.vault.manifest import Summary, snapshot_key
-from threefold.vault.retention import RetentionPolicy
+from threefold.operations.upkeep.lost_objects import wal_begin
+from threefold.operations.upkeep.prune import Prune, PruneReport
+from threefold.operations.upkeep.scrub import Scrub
+from threefold.storage.quorum.objects import Codec
+from threefold.storage.quorum.recovery_reader import read_extent, read_wal
+from threefold.storage.stores.health import HealthBook
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import Page, Unknown
+from threefold.storage.vault.manifest import Summary, snapshot_key
+from threefold.storage.vault.retention import RetentionPolicy
 
 DAY = timedelta(days=1)
 RUNS = itertools.count()

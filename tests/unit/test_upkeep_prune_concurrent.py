@@ -24,12 +24,12 @@ from tests.unit.test_upkeep_prune import DAY, SHORT_RETENTION, ManualClock, chec
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import CreateResult, Gone, Page, Unknown
-from threefold.upkeep.prune import Prune
-from threefold.vault.chunk_store import Vault
-from threefold.vault.manifest import Summary, snapshot_key
-from threefold.vault.retention import RetentionPolicy, kept
+from threefold.operations.upkeep.prune import Prune
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import CreateResult, Gone, Page, Unknown
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.manifest import Summary, snapshot_key
+from threefold.storage.vault.retention import RetentionPolicy, kept
 
 
 async def yield_control(number: int) -> None:
@@ -40,7 +40,7 @@ async def yield_control(number: int) -> None:
 async def take_snapshot(
     system: StoredData, clock: ManualClock, *, fresh: int, share: int, pauses: Sequence[int] = (0, 0)
 ) -> Summary:
-    """The steps of protect/snapshot.py without PostgreSQL: upload the packs, publish the manifest, check for prunes."""
+    """The steps of snapshot/run.py without PostgreSQL: upload the packs, publish the manifest, check for prunes."""
     begin = Lsn(max(len(system.wal) - SEGMENT - 500, 0))
     vault = Vault(system.stores, KEYRING, clock)
     summary, manifest, bodies = await system.drafted(

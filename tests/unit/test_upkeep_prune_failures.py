@@ -11,26 +11,26 @@ from tests.stored_data import CLOCK, KEYRING, LOG, SEGMENT, T0, StoredData, chec
 from tests.unit.test_upkeep_prune import DAY, SHORT_RETENTION, ManualClock, history, prune
 from tests.unit.test_upkeep_prune_concurrent import PausingStore
 
+from threefold.engine.protect.fill import LAST, fill
+from threefold.engine.protect.log_init import admit
+from threefold.engine.protect.store_replacement import change_membership
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
-from threefold.protect.fill import LAST, fill
-from threefold.protect.log_init import admit
-from threefold.protect.store_replacement import change_membership
-from threefold.quorum import object_keys
-from threefold.quorum.check import entry_filter
-from threefold.quorum.membership import INITIAL_MEMBERSHIP, Membership, StoreReplacedError
-from threefold.quorum.objects import Codec
-from threefold.quorum.recovery_reader import read_extent
-from threefold.quorum.store_status import Format
-from threefold.stores.health import HealthBook
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import CreateResult, Gone, ObjectStore, Page, Unknown
-from threefold.upkeep.prune import Prune, PruneReport
-from threefold.upkeep.scrub import Scrub
-from threefold.vault.chunk_store import Vault
-from threefold.vault.delete_intents import read_marks
-from threefold.vault.manifest import Manifest, snapshot_key
+from threefold.operations.upkeep.prune import Prune, PruneReport
+from threefold.operations.upkeep.scrub import Scrub
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership, StoreReplacedError
+from threefold.storage.quorum.objects import Codec
+from threefold.storage.quorum.recovery_reader import read_extent
+from threefold.storage.quorum.store_status import Format
+from threefold.storage.quorum.validation import entry_filter
+from threefold.storage.stores.health import HealthBook
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import CreateResult, Gone, ObjectStore, Page, Unknown
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.delete_intents import read_marks
+from threefold.storage.vault.manifest import Manifest, snapshot_key
 
 
 class StoreView(MemoryStore):

@@ -23,15 +23,15 @@ from tests.unit.test_upkeep_prune_failures import AdvancingClock, StoreView, pau
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
-from threefold.quorum import object_keys
-from threefold.quorum.timelines import seal_history
-from threefold.stores.health import HealthBook
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Gone, Unknown
-from threefold.upkeep.scrub import Scrub
-from threefold.upkeep.survey import Surveyor
-from threefold.vault.chunk_store import Vault
-from threefold.vault.manifest import Manifest, snapshot_key
+from threefold.operations.upkeep.scrub import Scrub
+from threefold.operations.upkeep.survey import Surveyor
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.timelines import seal_history
+from threefold.storage.stores.health import HealthBook
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import Gone, Unknown
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.manifest import Manifest, snapshot_key
 
 FIRST = object_keys.segment_key(1, 0)
 

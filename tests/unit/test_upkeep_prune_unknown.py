@@ -24,13 +24,13 @@ from tests.stored_data import KEYRING, NAMES, flip_bit, keys_of
 from threefold.kernel.errors import Refused
 from threefold.kernel.keys import Keyring
 from threefold.kernel.progress import NoProgress
-from threefold.stores.store import CreateResult, Gone, ObjectStore, Page, Unknown
-from threefold.upkeep.prune import Prune
-from threefold.vault import pack as packs
-from threefold.vault.delete_intents import Mark, encode, read_marks
-from threefold.vault.manifest import snapshot_key
-from threefold.vault.retention import RetentionPolicy
-from threefold.vault.revisions import original
+from threefold.operations.upkeep.prune import Prune
+from threefold.storage.stores.store import CreateResult, Gone, ObjectStore, Page, Unknown
+from threefold.storage.vault import pack as packs
+from threefold.storage.vault.delete_intents import Mark, encode, read_marks
+from threefold.storage.vault.manifest import snapshot_key
+from threefold.storage.vault.retention import RetentionPolicy
+from threefold.storage.vault.revisions import original
 
 
 async def daily(days: int = 5) -> ChangingDatabase:

@@ -15,14 +15,14 @@ from tests.unit.test_upkeep_prune import DAY, SHORT_RETENTION
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
-from threefold.quorum import object_keys
-from threefold.quorum.object_keys import LOCKED_PREFIXES
-from threefold.stores.locking import LockingStore
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Gone, Locked, Page, Unknown
-from threefold.upkeep.prune import Prune
-from threefold.vault.chunk_store import Vault
-from threefold.vault.manifest import Manifest, snapshot_key
+from threefold.operations.upkeep.prune import Prune
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.object_keys import LOCKED_PREFIXES
+from threefold.storage.stores.locking import LockingStore
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import Gone, Locked, Page, Unknown
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.manifest import Manifest, snapshot_key
 
 
 async def _withdrawn_late(system: LockedSystem, primary_behind: timedelta) -> Manifest:

@@ -11,21 +11,21 @@ from tests.changing_database import DAY, EAGER, HOUR, ChangingDatabase, ProcessL
 from tests.sampling import sampled
 from tests.stored_data import KEYRING, NAMES, SEGMENT, T0, check_unaffected, flip_bit, keys_of
 
+from threefold.engine.recover.log import open_quorum_log
+from threefold.engine.recover.verify import verify_stored
 from threefold.kernel.errors import NotFound
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
-from threefold.recover.log import open_quorum_log
-from threefold.recover.verify import verify_stored
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import CreateResult, Unknown
-from threefold.upkeep.prune import Prune
-from threefold.upkeep.sparse import Thresholds, plan_repack
-from threefold.vault import pack as packs
-from threefold.vault.delete_intents import Mark, encode
-from threefold.vault.manifest import Manifest, Summary, snapshot_key
-from threefold.vault.pack import ChunkLocation, PackBuilder
-from threefold.vault.revisions import by_original, original, revised_id
+from threefold.operations.upkeep.prune import Prune
+from threefold.operations.upkeep.sparse import Thresholds, plan_repack
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import CreateResult, Unknown
+from threefold.storage.vault import pack as packs
+from threefold.storage.vault.delete_intents import Mark, encode
+from threefold.storage.vault.manifest import Manifest, Summary, snapshot_key
+from threefold.storage.vault.pack import ChunkLocation, PackBuilder
+from threefold.storage.vault.revisions import by_original, original, revised_id
 
 SUMMARY = Summary("a", "", 7, 18, SEGMENT, 1, Lsn(0), Lsn(1), T0, T0, 0, 0)
 

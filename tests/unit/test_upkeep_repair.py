@@ -5,9 +5,9 @@ from __future__ import annotations
 from tests.scrubbing import damage, scrub
 from tests.stored_data import CLOCK, KEYRING, NAMES, create_stored_data
 
-from threefold.quorum import object_keys
-from threefold.stores.health import HealthBook
-from threefold.upkeep.inventory import take_inventory
+from threefold.operations.upkeep.inventory import take_inventory
+from threefold.storage.quorum import object_keys
+from threefold.storage.stores.health import HealthBook
 
 
 async def test_repair_restores_one_store_with_few_reads() -> None:

@@ -10,22 +10,22 @@ from tests.recovery import FaultyStore
 from tests.stored_data import CLOCK, KEYRING, LOG, NAMES, WRAPPED, create_stored_data, initialize_stores
 from tests.unit.test_upkeep_locks import LockedSystem
 
+from threefold.engine.protect.fill import fill
+from threefold.engine.protect.log_init import _key_can_be_recovered
 from threefold.kernel import wrapped_keys
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.keys import digest
 from threefold.kernel.progress import NoProgress
 from threefold.kernel.wrapped_keys import Passphrase
-from threefold.protect.fill import fill
-from threefold.protect.log_init import _key_can_be_recovered
-from threefold.quorum.object_keys import wrapped_key
-from threefold.quorum.objects import Codec
-from threefold.stores.health import HealthBook
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import ObjectStore
-from threefold.upkeep import rewrap
-from threefold.upkeep.rewrap import Rewrap
-from threefold.upkeep.scrub import Scrub
-from threefold.upkeep.wrapped import copies, put
+from threefold.operations.upkeep import rewrap
+from threefold.operations.upkeep.rewrap import Rewrap
+from threefold.operations.upkeep.scrub import Scrub
+from threefold.operations.upkeep.wrapped import copies, put
+from threefold.storage.quorum.object_keys import wrapped_key
+from threefold.storage.quorum.objects import Codec
+from threefold.storage.stores.health import HealthBook
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import ObjectStore
 
 OLD, NEW = Passphrase("a passphrase"), Passphrase("another passphrase")
 

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from threefold.upkeep.rate_limit import RateLimit
-from threefold.upkeep.score import Tally, scores
+from threefold.operations.upkeep.rate_limit import RateLimit
+from threefold.operations.upkeep.score import Tally, scores
 
 
 async def test_the_rate_limit_applies_to_each_store() -> None:

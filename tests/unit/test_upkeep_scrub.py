@@ -10,11 +10,11 @@ import pytest
 from tests.scrubbing import DAMAGES, damage, scrub
 from tests.stored_data import KEYRING, NAMES, SEGMENT, EpochWriter, create_stored_data, keys_of
 
-from threefold.quorum import object_keys
-from threefold.quorum.objects import SEAL_BYTES, Codec
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Gone, Unknown
-from threefold.upkeep.repair import Defect
+from threefold.operations.upkeep.repair import Defect
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.objects import SEAL_BYTES, Codec
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import Gone, Unknown
 
 
 def is_valid_claim(body: bytes) -> bool:

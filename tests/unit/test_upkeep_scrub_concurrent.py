@@ -11,12 +11,12 @@ from tests.stored_data import CLOCK, KEYRING, NAMES, EpochWriter, create_stored_
 
 from threefold.kernel.errors import Damaged
 from threefold.kernel.progress import NoProgress
-from threefold.quorum import object_keys
-from threefold.quorum.objects import SEAL_BYTES, Codec
-from threefold.stores.health import HealthBook
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import CreateResult, Gone, Unknown
-from threefold.upkeep.scrub import Scrub
+from threefold.operations.upkeep.scrub import Scrub
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.objects import SEAL_BYTES, Codec
+from threefold.storage.stores.health import HealthBook
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import CreateResult, Gone, Unknown
 
 
 class DelayedStore(MemoryStore):

@@ -7,11 +7,11 @@ from tests.scrubbing import DAMAGES, damage, scrub
 from tests.stored_data import CLOCK, KEYRING, NAMES, create_stored_data
 
 from threefold.kernel.keys import Keyring
-from threefold.quorum import object_keys
-from threefold.quorum.announcements import encode_announcement
-from threefold.quorum.membership import Membership
-from threefold.stores.health import HealthBook
-from threefold.upkeep.inventory import take_inventory
+from threefold.operations.upkeep.inventory import take_inventory
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.announcements import encode_announcement
+from threefold.storage.quorum.membership import Membership
+from threefold.storage.stores.health import HealthBook
 
 
 @pytest.mark.parametrize("how", DAMAGES)

@@ -8,9 +8,9 @@ from tests.scrubbing import damage, scrub
 from tests.stored_data import T0, StoredData, create_stored_data, flip_bit, keys_of
 
 from threefold.kernel.lsn import Lsn
-from threefold.quorum import object_keys
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Gone, Unknown, Unreadable
+from threefold.storage.quorum import object_keys
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import Gone, Unknown, Unreadable
 
 
 class UnreliableReads(MemoryStore):

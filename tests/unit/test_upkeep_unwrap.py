@@ -12,17 +12,17 @@ import pytest
 from tests.recovery import FaultyStore
 from tests.stored_data import CLOCK, NAMES
 
-from threefold.bootstrap.keys import unwrap_from_stores
+from threefold.assembly.bootstrap.keys import unwrap_from_stores
+from threefold.engine.protect.background import background_tasks
 from threefold.kernel import wrapped_keys
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged
 from threefold.kernel.keys import Keyring, Sealer, digest
 from threefold.kernel.wrapped_keys import Passphrase, WrongOpener
-from threefold.protect.background import background_tasks
-from threefold.quorum.object_keys import wrapped_key
-from threefold.upkeep.renew import Renewal, keep_locked
-from threefold.upkeep.wrapped import copies
-from threefold.vault.retention import RetentionPolicy
+from threefold.operations.upkeep.renew import Renewal, keep_locked
+from threefold.operations.upkeep.wrapped import copies
+from threefold.storage.quorum.object_keys import wrapped_key
+from threefold.storage.vault.retention import RetentionPolicy
 
 A = Keyring(bytes(range(32)))
 ROTATED_KEYRING = Keyring(*A.masters(), bytes(range(1, 33)))

@@ -14,7 +14,7 @@ from tests.unit.test_upkeep_unwrap import KEY, RIGHT, ROTATED_KEYRING, first_ver
 from threefold.kernel import secret_file
 from threefold.kernel.errors import BadInput
 from threefold.kernel.keys import Keyring
-from threefold.upkeep.verify_keys import KeyTestResult, prove
+from threefold.operations.upkeep.verify_keys import KeyTestResult, prove
 
 MANIFEST = "newest manifest and a pack"
 
@@ -85,8 +85,8 @@ def test_processes_with_a_key_are_not_dumpable(statement: str, tmp_path: Path) -
 import ctypes, sys
 from pathlib import Path
 from types import SimpleNamespace
-from threefold.bootstrap.keys import keyring_from
-from threefold.local.create import create_home
+from threefold.assembly.bootstrap.keys import keyring_from
+from threefold.assembly.local.create import create_home
 settings = SimpleNamespace(keys=SimpleNamespace(master=""), secret_bytes=lambda _: b"A" * 43 + b"=")
 {statement}
 print(ctypes.CDLL(None).prctl(3, 0, 0, 0, 0))

@@ -7,15 +7,15 @@ from datetime import UTC, datetime
 import pytest
 from tests.recovery import CLOCK, KEYRING, FaultyStore, three_stores
 
+from threefold.engine.recover.verify import verify_stored
 from threefold.kernel.errors import NotFound
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
-from threefold.recover.verify import verify_stored
-from threefold.vault import pack as packs
-from threefold.vault.chunk_store import Vault
-from threefold.vault.chunker import ChunkNamer
-from threefold.vault.manifest import Manifest, Summary
-from threefold.vault.pack import ChunkLocation, PackBuilder
+from threefold.storage.vault import pack as packs
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.chunker import ChunkNamer
+from threefold.storage.vault.manifest import Manifest, Summary
+from threefold.storage.vault.pack import ChunkLocation, PackBuilder
 
 AT = datetime(2026, 11, 22, 10, tzinfo=UTC)
 PACK = packs.new_pack_id(AT, "0123456789abcdef" * 2)

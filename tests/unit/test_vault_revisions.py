@@ -8,18 +8,18 @@ import pytest
 from tests.changing_database import DAY, ChangingDatabase, UnavailableStore, sparse_database
 from tests.stored_data import KEYRING, NAMES, flip_bit
 
+from threefold.engine.recover.log import open_quorum_log
+from threefold.engine.recover.verify import verify_stored
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.progress import NoProgress
-from threefold.recover.log import open_quorum_log
-from threefold.recover.verify import verify_stored
-from threefold.stores.health import HealthBook
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import Gone, Unknown
-from threefold.upkeep.scrub import Scrub
-from threefold.vault import pack as packs
-from threefold.vault.chunk_store import Vault
-from threefold.vault.manifest import Manifest, snapshot_key
-from threefold.vault.revisions import original
+from threefold.operations.upkeep.scrub import Scrub
+from threefold.storage.stores.health import HealthBook
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import Gone, Unknown
+from threefold.storage.vault import pack as packs
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.manifest import Manifest, snapshot_key
+from threefold.storage.vault.revisions import original
 
 
 class FailingReads(MemoryStore):

@@ -8,9 +8,9 @@ import pytest
 
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
-from threefold.stores.memory import MemoryStore
-from threefold.stores.store import CreateResult, Unknown
-from threefold.vault.uploads import Uploads
+from threefold.storage.stores.memory import MemoryStore
+from threefold.storage.stores.store import CreateResult, Unknown
+from threefold.storage.vault.uploads import Uploads
 
 CLOCK = SystemClock()
 

@@ -31,11 +31,11 @@ def test_edited_source_replaces_the_compiled_module(tmp_path) -> None:
         )
         return done.stdout + done.stderr
 
-    show = "from threefold.postgres.wal_readers import EventReader; print(EventReader.__module__)"
+    show = "from threefold.postgres.wal.readers import EventReader; print(EventReader.__module__)"
     assert python("hatch_build.py") == ""
     assert "_wal_readers_" in python("-c", show)
-    with (package / "postgres/wal_splitter.py").open("a") as source:
+    with (package / "postgres/wal/splitter.py").open("a") as source:
         source.write("# edited\n")
-    assert python("-c", show) == "threefold.postgres.heap\n"
+    assert python("-c", show) == "threefold.postgres.wal.heap\n"
     assert python("hatch_build.py", CC="false").endswith("they run as Python\n")
-    assert not list(package.glob("postgres/_wal_readers_*"))
+    assert not list(package.glob("postgres/wal/_wal_readers_*"))

@@ -12,17 +12,17 @@ from typing import Annotated
 import typer
 from rich.markup import escape
 
-from threefold.bootstrap.alerts import channels_of
+from threefold.assembly.bootstrap.alerts import channels_of
+from threefold.assembly.settings.sections import load
 from threefold.cli.common import execute
 from threefold.cli.options import CONFIG, Config, Json, Quiet
 from threefold.cli.output import Output
 from threefold.cli.words import count
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
-from threefold.monitoring.channels import Channel, deliver
-from threefold.monitoring.dashboard import dashboard as build_dashboard
-from threefold.monitoring.messages import trial_message
-from threefold.settings.sections import load
+from threefold.operations.monitoring.channels import Channel, deliver
+from threefold.operations.monitoring.dashboard import dashboard as build_dashboard
+from threefold.operations.monitoring.messages import trial_message
 
 app = typer.Typer(no_args_is_help=True)
 _LOOK = "Check that the message is shown: a receiver can accept one and drop it later."
@@ -73,7 +73,9 @@ def rules(file: OutputFile = None, as_json: Json = False, quiet: Quiet = False) 
 
     [bold]Example:[/] threefold alerts rules --output /etc/prometheus/threefold.yml
     """
-    _print_or_write(files("threefold.monitoring").joinpath("rules.yml").read_text(), file, Output(as_json, quiet))
+    _print_or_write(
+        files("threefold.operations.monitoring").joinpath("rules.yml").read_text(), file, Output(as_json, quiet)
+    )
 
 
 @app.command()

@@ -11,17 +11,17 @@ import typer
 from rich.console import RenderableType
 from rich.text import Text
 
-from threefold.bootstrap.calls import open_call_switch
-from threefold.calls.records import CallRecord, Centre
-from threefold.calls.status import CallStatus
-from threefold.calls.switch import MAX_REASON_LENGTH
+from threefold.assembly.bootstrap.calls import open_call_switch
+from threefold.assembly.settings.sections import Settings
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.options import DryRun, KeyOptions, opens_the_stores
 from threefold.cli.output import Output
 from threefold.cli.words import facts_table, moment, span
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
-from threefold.settings.sections import Settings
+from threefold.operations.calls.status import CallStatus
+from threefold.operations.calls.switch import MAX_REASON_LENGTH
+from threefold.operations.calls.switch_record import CallRecord, Centre
 
 app = typer.Typer(no_args_is_help=True)
 

@@ -11,26 +11,26 @@ from typing import Final
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.bootstrap.alerts import check_secrets
-from threefold.bootstrap.calls import call_switch_of
-from threefold.bootstrap.components import Components, active_site_reader, open_parts, primary_of
-from threefold.bootstrap.failover import failover_readiness
+from threefold.assembly.bootstrap.alerts import check_secrets
+from threefold.assembly.bootstrap.calls import call_switch_of
+from threefold.assembly.bootstrap.components import Components, active_site_reader, open_parts, primary_of
+from threefold.assembly.bootstrap.failover import failover_readiness
+from threefold.assembly.settings.sections import Settings
 from threefold.cli.common import execute, settings
 from threefold.cli.options import CONFIG, Config, Json, Quiet
 from threefold.cli.output import Output
 from threefold.cli.protect import spool_of
 from threefold.cli.words import span
-from threefold.failover.preflight import check_readiness
+from threefold.engine.check.log_check import check_log
+from threefold.engine.check.queries import Level, PreflightFinding, judge, query_primary, try_replication
+from threefold.engine.failover.preflight import check_readiness
+from threefold.engine.health.active_site import PrimaryAddress
 from threefold.kernel.errors import Refused, ThreefoldError
-from threefold.protect.active_site import PrimaryAddress
-from threefold.protect.log_check import check_log
-from threefold.protect.preflight_queries import Level, PreflightFinding, judge, query_primary, try_replication
-from threefold.quorum.object_keys import WRAPPED
-from threefold.settings.sections import Settings
-from threefold.stores.lock_proof import probe_lock
-from threefold.stores.probe import ProbeReport, probe
-from threefold.stores.store import Page
-from threefold.vault.chunk_store import Vault
+from threefold.storage.quorum.object_keys import WRAPPED
+from threefold.storage.stores.lock_proof import probe_lock
+from threefold.storage.stores.probe import ProbeReport, probe
+from threefold.storage.stores.store import Page
+from threefold.storage.vault.chunk_store import Vault
 
 _LOCK_OFF: Final = "set lock = true for this store if it can lock objects (docs/howto/lock-the-copies.md)"
 _SHORT_LOCK: Final = timedelta(days=3)

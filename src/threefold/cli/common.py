@@ -9,13 +9,13 @@ from getpass import getpass
 from pathlib import Path
 from typing import Any, TypeVar
 
+from threefold.assembly.settings.sections import Settings, load_without_invalid
 from threefold.cli.find_settings import refuse_if_system_not_named
 from threefold.cli.output import Output
 from threefold.kernel import shares
 from threefold.kernel.errors import BadInput
 from threefold.kernel.shares import RestoredSecret
 from threefold.kernel.wrapped_keys import Opener, Passphrase
-from threefold.settings.sections import Settings, load_without_invalid
 
 T = TypeVar("T")
 
@@ -34,7 +34,7 @@ def settings(config: Path, output: Output, unused: tuple[str, ...] = ()) -> Sett
 
 def opener_from(passphrase_file: Path | None, share_files: list[Path] | None) -> Opener | None:
     """The passphrase or shares that the options name, to open the wrapped key in the stores. Raises BadInput."""
-    from threefold.bootstrap import keys  # noqa: PLC0415 - not every verb opens the stores
+    from threefold.assembly.bootstrap import keys  # noqa: PLC0415 - not every verb opens the stores
 
     if passphrase_file is not None and share_files:
         raise BadInput("both a passphrase and shares were given", hint="give only one of the two")
@@ -78,7 +78,7 @@ def execute(work: Coroutine[Any, Any, T], output: Output, *, logs: bool = False,
     ``logs``: log at the normal level, for verbs that run as servers. Otherwise only warnings are logged.
     ``ready``: a server reports to systemd that it has started. False if it calls `notify_ready` itself when it listens.
     """
-    from threefold import telemetry  # noqa: PLC0415 - needed only when a verb runs
+    from threefold.assembly import telemetry  # noqa: PLC0415 - needed only when a verb runs
     from threefold.kernel.event_loop import EventLoop  # noqa: PLC0415
     from threefold.service.notify import notify_ready  # noqa: PLC0415
 

@@ -12,13 +12,19 @@ from typing import Annotated, Final
 
 import typer
 
-from threefold.bootstrap.components import Components, journal_of, open_parts
+from threefold.assembly.bootstrap.components import Components, journal_of, open_parts
+from threefold.assembly.settings.sections import Settings
+from threefold.assembly.settings.values import duration
 from threefold.cli import cost_words
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.cost_report import facts, report_of
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.output import Output
-from threefold.cost.measurements import (
+from threefold.engine.failover.switching.steps import StepKind
+from threefold.kernel.errors import BadInput, Unavailable
+from threefold.kernel.text_file import read_text
+from threefold.kernel.wrapped_keys import Opener
+from threefold.operations.cost.measurements import (
     DAY_S,
     Flow,
     Measurements,
@@ -28,18 +34,12 @@ from threefold.cost.measurements import (
     last_recovery,
     yearly,
 )
-from threefold.cost.objectives import Objectives
-from threefold.cost.prices import Prices, parse_prices
-from threefold.cost.traffic_recorder import read_traffic
-from threefold.failover.switching.steps import StepKind
-from threefold.kernel.errors import BadInput, Unavailable
-from threefold.kernel.text_file import read_text
-from threefold.kernel.wrapped_keys import Opener
-from threefold.settings.sections import Settings
-from threefold.settings.values import duration
-from threefold.upkeep.listing import holdings, union
-from threefold.vault.chunk_store import Vault
-from threefold.vault.revisions import original
+from threefold.operations.cost.objectives import Objectives
+from threefold.operations.cost.prices import Prices, parse_prices
+from threefold.operations.cost.traffic_recorder import read_traffic
+from threefold.operations.upkeep.listing import holdings, union
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.revisions import original
 
 SHIPPED: Final = "prices.toml"
 
@@ -100,7 +100,7 @@ def prices_of(path: Path | None) -> Prices:
 
 
 def _shipped_prices() -> str:
-    return (files("threefold.cost") / SHIPPED).read_text()
+    return (files("threefold.operations.cost") / SHIPPED).read_text()
 
 
 def _write_prices(path: Path, output: Output) -> None:

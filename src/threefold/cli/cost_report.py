@@ -6,8 +6,10 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass, replace
 from typing import Any, Final
 
-from threefold.cost.measurements import Measurements
-from threefold.cost.model import (
+from threefold.assembly.settings.sections import Settings
+from threefold.assembly.settings.values import duration
+from threefold.operations.cost.measurements import Measurements
+from threefold.operations.cost.model import (
     Assumptions,
     Costs,
     ProtectionPlan,
@@ -17,11 +19,9 @@ from threefold.cost.model import (
     retained_data,
     single_store_costs,
 )
-from threefold.cost.objectives import Objectives, PricedPlan, Rto, cheapest, price_plans, rto_cold, rto_warm
-from threefold.cost.prices import Prices, Provider
-from threefold.settings.sections import Settings
-from threefold.settings.values import duration
-from threefold.vault.retention import RetentionPolicy
+from threefold.operations.cost.objectives import Objectives, PricedPlan, Rto, cheapest, price_plans, rto_cold, rto_warm
+from threefold.operations.cost.prices import Prices, Provider
+from threefold.storage.vault.retention import RetentionPolicy
 
 CONFIGURED: Final = "as it is"  # the configured retention, as a key in the JSON output
 _RETENTIONS: Final = {

@@ -16,31 +16,31 @@ from typing import Annotated
 import typer
 from fastapi import FastAPI
 
-from threefold import telemetry
-from threefold.bootstrap import components, crm, keys
-from threefold.bootstrap.deferral import DeferralStores, site_names_by_address
+from threefold.assembly import telemetry
+from threefold.assembly.bootstrap import components, crm, keys
+from threefold.assembly.bootstrap.deferral import DeferralStores, site_names_by_address
+from threefold.assembly.settings.sections import CrmSettings, Settings, load, load_crm, read_tables
 from threefold.cli.common import execute
 from threefold.cli.crm_links import links
 from threefold.cli.crm_mail import mail_in
 from threefold.cli.metrics_option import MetricsListen
 from threefold.cli.options import CONFIG, Config, Json, Quiet
 from threefold.cli.output import Output
-from threefold.connectivity import read_only_state
-from threefold.connectivity.headers import origin_of
-from threefold.connectivity.invitations import first_administrator, invite_contact
-from threefold.connectivity.metrics import MeasuredApp
-from threefold.connectivity.read_only_state import ReadOnlyState
 from threefold.crm.datalog import verification
+from threefold.crm.edge import read_only_state
+from threefold.crm.edge.headers import origin_of
+from threefold.crm.edge.invitations import first_administrator, invite_contact
+from threefold.crm.edge.metrics import MeasuredApp
+from threefold.crm.edge.read_only_state import ReadOnlyState
 from threefold.crm.model.actor import SYSTEM
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.malloc import return_large_blocks
 from threefold.kernel.time_text import read_moment, read_time_of_day
-from threefold.monitoring.endpoint import Endpoint, serve_metrics
+from threefold.operations.monitoring.endpoint import Endpoint, serve_metrics
 from threefold.service.notify import notify_ready
-from threefold.settings.sections import CrmSettings, Settings, load, load_crm, read_tables
-from threefold.stores.store import ObjectStore
+from threefold.storage.stores.store import ObjectStore
 
 app = typer.Typer(no_args_is_help=True)
 app.command()(links)

@@ -4,15 +4,15 @@ from __future__ import annotations
 
 from typing import Final
 
-from threefold.bootstrap import crm
+from threefold.assembly.bootstrap import crm
+from threefold.assembly.settings.sections import CrmSettings, load_crm
 from threefold.cli.common import execute
 from threefold.cli.options import CONFIG, Config, Json, Quiet
 from threefold.cli.output import Output
-from threefold.connectivity.invitations import invite
+from threefold.crm.edge.invitations import invite
 from threefold.crm.model.actor import SYSTEM
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
-from threefold.settings.sections import CrmSettings, load_crm
 
 _SELECT_FIRST_USERS: Final = """
     SELECT DISTINCT ON (role) id, full_name, role FROM crm.users

@@ -11,13 +11,14 @@ from typing import Annotated, BinaryIO, ClassVar, Final
 import psycopg
 import typer
 
-from threefold.bootstrap import crm
+from threefold.assembly.bootstrap import crm
+from threefold.assembly.settings.sections import CrmSettings, load_crm
 from threefold.cli.common import execute
 from threefold.cli.find_settings import settings_file
 from threefold.cli.options import CONFIG, Json, Quiet
 from threefold.cli.output import Output
-from threefold.connectivity import read_only_state
 from threefold.crm.datalog.change_hub import publish_once
+from threefold.crm.edge import read_only_state
 from threefold.crm.mail_in import filing, parser
 from threefold.crm.mail_in.filing import Filed, Outcome
 from threefold.crm.mail_in.parser import Mail
@@ -25,7 +26,6 @@ from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.errors import NotSaved
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
-from threefold.settings.sections import CrmSettings, load_crm
 
 _BLOCK_SIZE: Final = 2**20
 _REPEAT: Final = "deliver the message again; it is filed only once"

@@ -12,15 +12,15 @@ from typing import Annotated, Final
 
 import typer
 
+from threefold.assembly.demo.failover_demo import play_failover
+from threefold.assembly.demo.incident_demo import play_incident
+from threefold.assembly.demo.run import play
 from threefold.cli.common import execute
 from threefold.cli.demo_failover import failover_closing_note, failover_table
 from threefold.cli.demo_incident import incident_closing_note, incident_tables
 from threefold.cli.demo_stage import closing_note, make_narrator, outcome_table
 from threefold.cli.options import Json, Quiet
 from threefold.cli.output import Output
-from threefold.demo.failover_demo import play_failover
-from threefold.demo.incident_demo import play_incident
-from threefold.demo.run import play
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Damaged
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from rich.console import Group, RenderableType
 from rich.text import Text
 
+from threefold.assembly.demo.two_sites import FailoverOutcome, SwitchMeasurements, TwoSites
 from threefold.cli import words
-from threefold.demo.two_sites import FailoverOutcome, SwitchMeasurements, TwoSites
 
 
 def failover_table(outcome: FailoverOutcome) -> RenderableType:

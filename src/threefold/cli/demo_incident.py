@@ -10,10 +10,10 @@ from rich.markup import escape
 from rich.table import Table
 from rich.text import Text
 
+from threefold.assembly.demo.incident_day import IncidentDay
+from threefold.assembly.demo.incident_outcome import IncidentOutcome
 from threefold.cli import words
 from threefold.cli.demo_failover import failover_closing_note
-from threefold.demo.incident_day import IncidentDay
-from threefold.demo.incident_outcome import IncidentOutcome
 
 _PERIODS = {"before": "before the disaster", "during": "without a database", "after": "at the second site"}
 

@@ -20,11 +20,11 @@ from rich.spinner import Spinner
 from rich.table import Table
 from rich.text import Text
 
+from threefold.assembly.demo.narrator import Narrator, Picture
+from threefold.assembly.demo.outcome import DemoOutcome
+from threefold.assembly.demo.world import PRIMARY, PROTECT, World
 from threefold.cli import words
 from threefold.cli.output import Output, Terminal
-from threefold.demo.narrator import Narrator, Picture
-from threefold.demo.outcome import DemoOutcome
-from threefold.demo.world import PRIMARY, PROTECT, World
 from threefold.kernel.clock import Clock, SystemClock
 
 _WIDTH = 100

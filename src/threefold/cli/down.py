@@ -8,13 +8,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from threefold.assembly.local.shutdown import servers, stop
+from threefold.assembly.local.up_lock import is_free, read_holder
 from threefold.cli.common import execute
 from threefold.cli.options import CURRENT_FOLDER, HomeFolder, Json, Quiet
 from threefold.cli.output import Output
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
-from threefold.local.shutdown import servers, stop
-from threefold.local.up_lock import is_free, read_holder
 
 _TIMEOUT_S: Final = 120.0
 _POLL_S: Final = 0.1

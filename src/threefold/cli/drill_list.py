@@ -10,16 +10,16 @@ from typing import Annotated
 import typer
 from rich.console import RenderableType
 
-from threefold.bootstrap.components import open_parts
-from threefold.bootstrap.reports import archive_of
+from threefold.assembly.bootstrap.components import open_parts
+from threefold.assembly.bootstrap.reports import archive_of
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.words import count, table
-from threefold.drill.reports import wording
-from threefold.drill.reports.archive import Inventory, ReportArchive
-from threefold.drill.reports.chain import fork_warning
-from threefold.drill.reports.schedule import Due, History, day_of
 from threefold.kernel.errors import Unavailable
+from threefold.operations.drill.reports import wording
+from threefold.operations.drill.reports.archive import Inventory, ReportArchive
+from threefold.operations.drill.reports.chain import fork_warning
+from threefold.operations.drill.reports.schedule import Due, History, day_of
 
 _COLOURS = {"passed": "green", "failed": "red"}
 

@@ -14,27 +14,27 @@ import typer
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.bootstrap.components import Components, open_parts
-from threefold.bootstrap.drill import drill_setup, plan_named
-from threefold.bootstrap.drill_identity import system_id
-from threefold.bootstrap.reports import archive_of
+from threefold.assembly.bootstrap.components import Components, open_parts
+from threefold.assembly.bootstrap.drill import drill_setup, plan_named
+from threefold.assembly.bootstrap.drill_identity import system_id
+from threefold.assembly.bootstrap.reports import archive_of
+from threefold.assembly.settings.drill import DEFAULT_PLAN
 from threefold.cli import words
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.cost import prices_of
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.output import Output
 from threefold.cli.progress import BarProgress
-from threefold.drill import machine
-from threefold.drill.reports.archive import Kept
-from threefold.drill.result import DrillResult, Estimate
-from threefold.drill.runner import Drill
-from threefold.drill.setup import DrillSetup
-from threefold.drill.workspace import already_running
+from threefold.engine.recover.running_mark import present
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.malloc import keep_large_blocks
 from threefold.kernel.progress import NoProgress
-from threefold.recover.presence import present
-from threefold.settings.drill import DEFAULT_PLAN
+from threefold.operations.drill import machine
+from threefold.operations.drill.reports.archive import Kept
+from threefold.operations.drill.result import DrillResult, Estimate
+from threefold.operations.drill.runner import Drill
+from threefold.operations.drill.setup import DrillSetup
+from threefold.operations.drill.workspace import already_running
 
 _SIGNALS: Final = {signal.SIGINT: "Ctrl-C", signal.SIGTERM: "SIGTERM", signal.SIGHUP: "SIGHUP"}
 _COLOURS: Final = {"passed": "green", "failed": "red", "stopped": "yellow", "skipped": "yellow"}

@@ -13,22 +13,22 @@ from typing import Annotated, Any
 
 import typer
 
-from threefold.bootstrap.components import open_parts
-from threefold.bootstrap.reports import archive_of, schedule_of
+from threefold.assembly.bootstrap.components import open_parts
+from threefold.assembly.bootstrap.reports import archive_of, schedule_of
+from threefold.assembly.settings.drill import drill_interval
+from threefold.assembly.settings.sections import Settings, load
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.find_settings import systems_folder
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.words import span
-from threefold.drill.reports.schedule import History, day_of
 from threefold.kernel import secret_file
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.text_file import read_text
 from threefold.kernel.time_text import read_moment
+from threefold.operations.drill.reports.schedule import History, day_of
 from threefold.service.roles import Role
 from threefold.service.unit_folder import SYSTEM_UNITS, installed_units
-from threefold.settings.drill import drill_interval
-from threefold.settings.sections import Settings, load
 
 
 @opens_the_stores

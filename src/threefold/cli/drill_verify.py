@@ -10,22 +10,28 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from threefold.bootstrap.components import open_parts, open_stores
-from threefold.bootstrap.keys import load_keyring
-from threefold.bootstrap.reports import archive_of, reports_folder
+from threefold.assembly.bootstrap.components import open_parts, open_stores
+from threefold.assembly.bootstrap.keys import load_keyring
+from threefold.assembly.bootstrap.reports import archive_of, reports_folder
+from threefold.assembly.settings.sections import Settings
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.words import count
-from threefold.drill.reports.chain import expectation_problems, is_expected
-from threefold.drill.reports.schedule import day_of
-from threefold.drill.reports.signing import PublicKey, Signer, public_keys_in
-from threefold.drill.reports.verification import Selection, Verification, compare_with_stores, select, verify_files
-from threefold.drill.reports.wording import reservation
 from threefold.kernel import secret_file
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.text_file import plain_blanks, read_text
-from threefold.settings.sections import Settings
+from threefold.operations.drill.reports.chain import expectation_problems, is_expected
+from threefold.operations.drill.reports.schedule import day_of
+from threefold.operations.drill.reports.signing import PublicKey, Signer, public_keys_in
+from threefold.operations.drill.reports.verification import (
+    Selection,
+    Verification,
+    compare_with_stores,
+    select,
+    verify_files,
+)
+from threefold.operations.drill.reports.wording import reservation
 
 _HINTS: Final = {
     "missing": "`threefold drill list --fetch` copies missing reports from the stores",

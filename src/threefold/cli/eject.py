@@ -10,16 +10,16 @@ from typing import Annotated
 import typer
 from rich.table import Table
 
-from threefold.bootstrap.components import Components, open_parts
+from threefold.assembly.bootstrap.components import Components, open_parts
+from threefold.assembly.settings.sections import Settings
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.output import Output
 from threefold.cli.words import facts_table, size, span
+from threefold.engine.eject.run import EjectResult
+from threefold.engine.eject.run import eject as write_out
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.wrapped_keys import Opener
-from threefold.recover.eject import EjectResult
-from threefold.recover.eject import eject as write_out
-from threefold.settings.sections import Settings
 
 
 @opens_the_stores

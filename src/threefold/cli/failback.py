@@ -10,7 +10,7 @@ from threefold.cli.common import execute, settings
 from threefold.cli.failover import SwitchOptions, switch_over
 from threefold.cli.options import CONFIG, Config, DryRun, Json, Quiet, Reason
 from threefold.cli.output import Output
-from threefold.failover.switching.steps import StepKind
+from threefold.engine.failover.switching.steps import StepKind
 from threefold.kernel.errors import BadInput
 
 

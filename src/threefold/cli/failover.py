@@ -8,25 +8,37 @@ from typing import Annotated, Any
 import typer
 from rich.markup import escape
 
-from threefold import telemetry
-from threefold.bootstrap.components import Components, journal_of, open_parts
-from threefold.bootstrap.failover import data_dir_of, lock_data_dir, site_of, standby_manager_of, switch_operations
+from threefold.assembly import telemetry
+from threefold.assembly.bootstrap.components import Components, journal_of, open_parts
+from threefold.assembly.bootstrap.failover import (
+    data_dir_of,
+    lock_data_dir,
+    site_of,
+    standby_manager_of,
+    switch_operations,
+)
+from threefold.assembly.settings.sections import Settings, Site
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.options import DryRun, KeyOptions, Reason, opens_the_stores
 from threefold.cli.output import Output
 from threefold.cli.switch_waits import WaitNotes
 from threefold.cli.words import span
-from threefold.failover.agent_beacon import wait_for_agent
-from threefold.failover.switching import switch as procedure
-from threefold.failover.switching.journal import SwitchJournal
-from threefold.failover.switching.steps import Step, StepKind, Switch
-from threefold.failover.switching.switch import AbandonedError
-from threefold.failover.switching.switch_request import SwitchRequest, check_request, check_site, describe, order_facts
+from threefold.engine.failover.agent_beacon import wait_for_agent
+from threefold.engine.failover.switching import switch as procedure
+from threefold.engine.failover.switching.journal import SwitchJournal
+from threefold.engine.failover.switching.steps import Step, StepKind, Switch
+from threefold.engine.failover.switching.switch import AbandonedError
+from threefold.engine.failover.switching.switch_request import (
+    SwitchRequest,
+    check_request,
+    check_site,
+    describe,
+    order_facts,
+)
+from threefold.engine.health.beacon import read_leader
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.wrapped_keys import Opener
-from threefold.protect.beacon import read_leader
-from threefold.quorum.upgrade_notice import read_notice
-from threefold.settings.sections import Settings, Site
+from threefold.storage.quorum.upgrade_notice import read_notice
 
 _POLL_S = 0.1
 

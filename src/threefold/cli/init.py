@@ -10,10 +10,10 @@ from typing import Annotated
 import typer
 from rich.markup import escape
 
-from threefold.bootstrap.keys import new_passphrase_from, passphrase_of_environment
+from threefold.assembly.bootstrap.keys import new_passphrase_from, passphrase_of_environment
+from threefold.assembly.local.create import create_home, ports_with
 from threefold.cli.options import CURRENT_FOLDER, Json, Quiet
 from threefold.cli.output import Output
-from threefold.local.create import create_home, ports_with
 
 
 def init(

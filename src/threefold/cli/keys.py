@@ -8,9 +8,11 @@ from typing import Annotated
 
 import typer
 
-from threefold.bootstrap import keys
-from threefold.bootstrap.components import open_parts
-from threefold.bootstrap.keys import key_file, replace_wrapped
+from threefold.assembly.bootstrap import keys
+from threefold.assembly.bootstrap.components import open_parts
+from threefold.assembly.bootstrap.keys import key_file, replace_wrapped
+from threefold.assembly.local.create import check_passphrase, new_passphrase
+from threefold.assembly.settings.sections import Settings
 from threefold.cli.common import ask_opener, ask_passphrase, ask_shares, execute
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.output import Output
@@ -19,12 +21,10 @@ from threefold.kernel import keyfile, secret_file
 from threefold.kernel.errors import BadInput, Damaged
 from threefold.kernel.keys import Keyring
 from threefold.kernel.wrapped_keys import Opener, Passphrase
-from threefold.local.create import check_passphrase, new_passphrase
-from threefold.settings.sections import Settings
-from threefold.upkeep import rewrap
-from threefold.upkeep.rewrap import Split
-from threefold.upkeep.verify_keys import Proofs, prove
-from threefold.upkeep.wrapped import copies
+from threefold.operations.upkeep import rewrap
+from threefold.operations.upkeep.rewrap import Split
+from threefold.operations.upkeep.verify_keys import Proofs, prove
+from threefold.operations.upkeep.wrapped import copies
 
 app = typer.Typer(no_args_is_help=True)
 

@@ -10,25 +10,25 @@ from typing import Any
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.bootstrap.components import Components, open_parts
+from threefold.assembly.bootstrap.components import Components, open_parts
+from threefold.assembly.settings.sections import Settings
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.log_parts import earlier_facts, earlier_lines
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.output import Output
 from threefold.cli.protected_server import protected_server
 from threefold.cli.words import moment, size, table
+from threefold.engine.recover.log import opened_log
+from threefold.engine.recover.log_end import last_moment
+from threefold.engine.recover.replay_plan import choose, usable_snapshots, why_unusable
+from threefold.engine.recover.targets import Latest
 from threefold.kernel.errors import NotFound
 from threefold.kernel.wrapped_keys import Opener
-from threefold.quorum.recovery_reader import Extent, read_extent
-from threefold.recover.log import opened_log
-from threefold.recover.log_end import last_moment
-from threefold.recover.plan import choose, usable_snapshots, why_unusable
-from threefold.recover.targets import Latest
-from threefold.settings.sections import Settings
-from threefold.vault import page_damage
-from threefold.vault.chunk_store import Catalogue, Vault
-from threefold.vault.manifest import Summary
-from threefold.vault.revisions import original
+from threefold.storage.quorum.recovery_reader import Extent, read_extent
+from threefold.storage.vault import page_damage
+from threefold.storage.vault.chunk_store import Catalogue, Vault
+from threefold.storage.vault.manifest import Summary
+from threefold.storage.vault.revisions import original
 
 
 @opens_the_stores

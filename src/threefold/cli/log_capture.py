@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from typing import Any, Final
 
-from threefold import telemetry
+from threefold.assembly import telemetry
 from threefold.cli.log_mode import LOG_MODE
 
 _DRAIN_TIMEOUT_S: Final = 0.5  # a child process that outlives this one keeps the pipe open

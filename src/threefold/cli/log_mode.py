@@ -34,7 +34,7 @@ def log_mode(arguments: Sequence[str]) -> AbstractContextManager[None]:
     if not names & (SERVERS | JOBS) or {"-h", "--help"} & set(arguments) or not _has_own_streams():
         return nullcontext()
 
-    from threefold import telemetry  # noqa: PLC0415 - slow to import, and help does not need it
+    from threefold.assembly import telemetry  # noqa: PLC0415 - slow to import, and help does not need it
     from threefold.cli.log_capture import capture_output  # noqa: PLC0415
 
     if names & JOBS:

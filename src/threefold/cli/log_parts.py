@@ -7,11 +7,11 @@ from datetime import datetime
 from typing import Any
 
 from threefold.cli.words import moment
-from threefold.quorum.history import EarlierPart
-from threefold.quorum.recovery_reader import Extent
-from threefold.recover.after_upgrade import last_state_command
-from threefold.recover.plan import segment_begin
-from threefold.vault.manifest import Summary
+from threefold.engine.recover.after_upgrade import last_state_command
+from threefold.engine.recover.replay_plan import segment_begin
+from threefold.storage.quorum.history import EarlierPart
+from threefold.storage.quorum.recovery_reader import Extent
+from threefold.storage.vault.manifest import Summary
 
 
 def earlier_facts(extent: Extent) -> list[dict[str, Any]]:

@@ -11,11 +11,11 @@ from typing import Annotated, Any, Concatenate
 
 import typer
 
+from threefold.assembly.settings.sections import Settings
 from threefold.cli import common
 from threefold.cli.find_settings import home_folder, settings_file
 from threefold.cli.output import Output
 from threefold.kernel.wrapped_keys import Opener
-from threefold.settings.sections import Settings
 
 Config = Annotated[
     Path,

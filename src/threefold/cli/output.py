@@ -137,14 +137,14 @@ class PlainNotes(NoProgress):
 
 
 def _log(text: str, level: Level, **facts: Any) -> None:
-    from threefold import telemetry  # noqa: PLC0415 - slow to import, and needed only in log mode
+    from threefold.assembly import telemetry  # noqa: PLC0415 - slow to import, and needed only in log mode
 
     telemetry.report(text, level=level, **facts)
 
 
 def _log_result(parts: Iterable[RenderableType]) -> None:
     """Write each line of a result to stdout in the log's format, also with ``--quiet``."""
-    from threefold import telemetry  # noqa: PLC0415
+    from threefold.assembly import telemetry  # noqa: PLC0415
 
     console, handler = Terminal(width=_WIDE), telemetry.LineHandler(sys.stdout)
     with console.capture() as captured:

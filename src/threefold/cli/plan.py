@@ -10,21 +10,21 @@ from typing import Annotated
 import typer
 from rich.markup import escape
 
-from threefold import telemetry
-from threefold.bootstrap.components import Components, open_parts
-from threefold.bootstrap.plan import link_of, open_crm, site_of
+from threefold.assembly import telemetry
+from threefold.assembly.bootstrap.components import Components, open_parts
+from threefold.assembly.bootstrap.offsite_plan import link_of, open_crm, site_of
 from threefold.cli import plan_view
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.plan_serve import serve
 from threefold.cli.words import moment, size, table
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Unavailable
-from threefold.plan import copies, documents
-from threefold.plan.copies import PlanCopy
-from threefold.plan.mirror import outdated_error
-from threefold.plan.overview import NEEDS_CRM, Overview
-from threefold.plan.stored_plan import Saved, StoredPlan
-from threefold.printing.document import Document
+from threefold.operations.offsite_plan import copies, documents
+from threefold.operations.offsite_plan.copies import PlanCopy
+from threefold.operations.offsite_plan.mirror import outdated_error
+from threefold.operations.offsite_plan.overview import NEEDS_CRM, Overview
+from threefold.operations.offsite_plan.stored_plan import Saved, StoredPlan
+from threefold.ui.printing.document import Document
 
 _SAVE_ATTEMPTS = 3  # `threefold plan serve` may save at the same time
 
@@ -226,7 +226,7 @@ async def _link(given: KeyOptions, *, replace: bool) -> str:
 
 
 def _write_pdf(document: Document, file: Path) -> int:
-    from threefold.printing.pdf import to_pdf  # noqa: PLC0415 - a slow import
+    from threefold.ui.printing.pdf import to_pdf  # noqa: PLC0415 - a slow import
 
     body = to_pdf(document)
     try:

@@ -13,9 +13,10 @@ from typing import Annotated, Final
 
 import typer
 
-from threefold import telemetry
-from threefold.bootstrap.components import open_parts, store_configs
-from threefold.bootstrap.plan import open_service
+from threefold.assembly import telemetry
+from threefold.assembly.bootstrap.components import open_parts, store_configs
+from threefold.assembly.bootstrap.offsite_plan import open_service
+from threefold.assembly.settings.sections import Settings
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.metrics_option import MetricsListen
 from threefold.cli.options import KeyOptions, opens_the_stores
@@ -23,11 +24,10 @@ from threefold.cli.output import Output
 from threefold.cli.settings_reload import SettingsReload
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.monitoring.endpoint import serve_metrics
-from threefold.plan.overview import NEEDS_CRM
-from threefold.plan.service import PlanService
+from threefold.operations.monitoring.endpoint import serve_metrics
+from threefold.operations.offsite_plan.overview import NEEDS_CRM
+from threefold.operations.offsite_plan.service import PlanService
 from threefold.service.notify import notify_ready
-from threefold.settings.sections import Settings
 
 _REOPEN_PAUSE_S: Final = 10.0
 
@@ -54,8 +54,8 @@ def serve(
 
 
 async def _serve(given: KeyOptions, listen: str | None, metrics_listen: str | None) -> None:
-    from threefold.plan.web import access, app  # noqa: PLC0415 - the other commands need no web server
-    from threefold.records.web import server  # noqa: PLC0415
+    from threefold.engine.undo.web import server  # noqa: PLC0415
+    from threefold.operations.offsite_plan.web import access, app  # noqa: PLC0415
 
     settings = given.settings_for_disaster()
     own, name = settings.plan, settings.system.name
@@ -141,7 +141,10 @@ class _Running:
 
 
 def _listener(settings: Settings, address: str) -> socket.socket:
-    from threefold.records.web import access, server  # noqa: PLC0415
+    from threefold.engine.undo.web import (  # noqa: PLC0415
+        access,
+        server,
+    )
 
     server.check_address(address)
     if not (access.is_loopback(address) or settings.plan.tls_certificate or settings.plan.behind_proxy):

@@ -9,11 +9,11 @@ from typing import Final
 
 from rich.text import Text
 
-from threefold.plan import documents
-from threefold.plan.call_rules import CENTRES
-from threefold.plan.copies import PlanCopy
-from threefold.plan.overview import NEEDS_CRM, Overview, ago
-from threefold.printing.document import Block, Document, Facts, Paragraph, Table
+from threefold.operations.offsite_plan import documents
+from threefold.operations.offsite_plan.call_rules import CENTRES
+from threefold.operations.offsite_plan.copies import PlanCopy
+from threefold.operations.offsite_plan.overview import NEEDS_CRM, Overview, ago
+from threefold.ui.printing.document import Block, Document, Facts, Paragraph, Table
 
 _WIDTH: Final = 79
 _MAX_LABEL: Final = 24

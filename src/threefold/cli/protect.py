@@ -12,8 +12,8 @@ from typing import Annotated
 
 import typer
 
-from threefold import telemetry
-from threefold.bootstrap.components import (
+from threefold.assembly import telemetry
+from threefold.assembly.bootstrap.components import (
     Components,
     active_site_reader,
     agent_lock,
@@ -22,28 +22,28 @@ from threefold.bootstrap.components import (
     open_parts,
     write_requests,
 )
-from threefold.bootstrap.failover import overdue_of
-from threefold.bootstrap.keys import wrapped_key_of
-from threefold.bootstrap.monitoring import Monitors
-from threefold.bootstrap.upkeep import renewal_of
+from threefold.assembly.bootstrap.failover import overdue_of
+from threefold.assembly.bootstrap.keys import wrapped_key_of
+from threefold.assembly.bootstrap.monitoring import Monitors
+from threefold.assembly.bootstrap.upkeep import renewal_of
+from threefold.assembly.settings.sections import Settings
 from threefold.cli.metrics_option import MetricsListen
 from threefold.cli.options import CONFIG, AllSystems, Config, Json, Quiet
 from threefold.cli.output import Output
 from threefold.cli.systems import serve_systems
+from threefold.engine.health.leader_feed import LeaderFeed
+from threefold.engine.protect.agent_process import AgentProgram, keep_agent
+from threefold.engine.protect.background import StartTask, background_tasks
+from threefold.engine.protect.deployment import Deployment
+from threefold.engine.protect.run import protect as protect_until
+from threefold.engine.protect.spool_manager import SpoolLocation
+from threefold.engine.protect.stream import Durability
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.machine_id import this_machine
 from threefold.kernel.malloc import return_large_blocks
-from threefold.protect.agent_process import AgentProgram, keep_agent
-from threefold.protect.background import StartTask, background_tasks
-from threefold.protect.deployment import Deployment
-from threefold.protect.leader_feed import LeaderFeed
-from threefold.protect.run import protect as protect_until
-from threefold.protect.spool_manager import SpoolLocation
-from threefold.protect.stream import Durability
-from threefold.quorum.membership import StoreReplacedError
-from threefold.settings.sections import Settings
-from threefold.upkeep.renew import keep_locked
+from threefold.operations.upkeep.renew import keep_locked
+from threefold.storage.quorum.membership import StoreReplacedError
 
 
 def protect(

@@ -8,15 +8,15 @@ from typing import Final
 
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
-from threefold.bootstrap.components import Components, active_site_reader
-from threefold.failover.detection.monitor_report import ProbeResult
-from threefold.failover.detection.postgres_probe import PostgresProbe
+from threefold.assembly.bootstrap.components import Components, active_site_reader
+from threefold.engine.failover.detection.monitor_report import ProbeResult
+from threefold.engine.failover.detection.postgres_probe import PostgresProbe
+from threefold.engine.health.beacon import read_leader
+from threefold.engine.health.commit_wait import CommitReport
+from threefold.engine.recover.protected_server import LeaderReport, ProtectedServer
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.dns import with_addresses
-from threefold.protect.beacon import read_leader
-from threefold.protect.commit_wait import CommitReport
-from threefold.recover.protected_server import LeaderReport, ProtectedServer
 
 _TIMEOUT_S: Final = 3.0
 

@@ -9,16 +9,16 @@ from typing import Annotated
 import typer
 from rich.table import Table
 
-from threefold.bootstrap.components import check_membership, open_parts
-from threefold.bootstrap.upkeep import policy_of, thresholds_of
+from threefold.assembly.bootstrap.components import check_membership, open_parts
+from threefold.assembly.bootstrap.upkeep import policy_of, thresholds_of
+from threefold.assembly.settings.sections import Settings
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.output import Output
 from threefold.cli.words import count, facts_table, moment, size, span
 from threefold.kernel.wrapped_keys import Opener
-from threefold.settings.sections import Settings
-from threefold.upkeep.prune import Prune, PruneReport
-from threefold.vault.retention import RetentionPolicy
+from threefold.operations.upkeep.prune import Prune, PruneReport
+from threefold.storage.vault.retention import RetentionPolicy
 
 _MAX_SHOWN_KEYS = 20
 

@@ -16,9 +16,9 @@ from threefold.cli.records_changes import changes
 from threefold.cli.records_common import Database, ask, command_options, local_moment
 from threefold.cli.records_serve import serve
 from threefold.cli.records_watch import watch
+from threefold.engine.undo.results import Author, RestoreRequest, UndoRequest
 from threefold.kernel.malloc import return_all_buffers
 from threefold.kernel.time_text import iso
-from threefold.records.results import Author, RestoreRequest, UndoRequest
 
 _MOMENT = "a time ago (10m, 2h, 3d), a time of day, or a date and time"
 _KEY = "The values of a composite key are separated by commas: 7,DE."

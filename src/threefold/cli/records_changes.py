@@ -13,12 +13,12 @@ from rich.markup import escape
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.records_common import Database, ask, command_options, local_moment
 from threefold.cli.words import count
+from threefold.engine.undo.log.table_counts import describe_counts
+from threefold.engine.undo.results import ChangeList, ChangeSummary
+from threefold.engine.undo.service import RecordsService
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.malloc import keep_large_blocks
-from threefold.records.log.table_counts import describe_counts
-from threefold.records.results import ChangeList, ChangeSummary
-from threefold.records.service import RecordsService
 
 _DEFAULT_PERIOD: Final = timedelta(hours=1)
 _MAX_TABLES_SHOWN: Final = 6

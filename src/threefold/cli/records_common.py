@@ -15,18 +15,18 @@ from zoneinfo import ZoneInfo
 
 import typer
 
-from threefold.bootstrap.components import open_parts
-from threefold.bootstrap.records import open_records
+from threefold.assembly.bootstrap.components import open_parts
+from threefold.assembly.bootstrap.undo import open_records
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.find_settings import find_settings
 from threefold.cli.options import KeyOptions
+from threefold.engine.undo.moments import parse_moment
+from threefold.engine.undo.results import AuditEntry
+from threefold.engine.undo.service import RecordsService
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.progress import Progress
 from threefold.kernel.zones import check_not_repeated
-from threefold.records.moments import parse_moment
-from threefold.records.results import AuditEntry
-from threefold.records.service import RecordsService
 
 T = TypeVar("T")
 Database = Annotated[

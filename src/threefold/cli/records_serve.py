@@ -13,22 +13,22 @@ from typing import Annotated, Final
 import psutil
 import typer
 
-from threefold import telemetry
-from threefold.bootstrap.components import open_parts
-from threefold.bootstrap.records import open_records
+from threefold.assembly import telemetry
+from threefold.assembly.bootstrap.components import open_parts
+from threefold.assembly.bootstrap.undo import open_records
+from threefold.assembly.settings.sections import Settings, load
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.metrics_option import MetricsListen
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.output import Output
 from threefold.cli.records_common import Database
+from threefold.engine.undo.service import RecordsService
+from threefold.engine.undo.web.on_demand import OnDemandService
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
-from threefold.monitoring.endpoint import serve_metrics
+from threefold.operations.monitoring.endpoint import serve_metrics
 from threefold.postgres.conninfo import database_name
-from threefold.records.service import RecordsService
-from threefold.records.web.on_demand import OnDemandService
 from threefold.service.notify import notify_ready
-from threefold.settings.sections import Settings, load
 
 _MIN_TOKEN_LENGTH: Final = 16
 
@@ -59,7 +59,7 @@ def serve(
 async def _serve(
     given: KeyOptions, listen: str | None, database: str | None, metrics_listen: str | None, *, api_only: bool
 ) -> None:
-    from threefold.records.web import access, app, jobs, server  # noqa: PLC0415 - the other commands need no FastAPI
+    from threefold.engine.undo.web import access, app, jobs, server  # noqa: PLC0415
 
     settings = given.settings()
     database = database or (database_name(settings.records.dsn) if settings.records.dsn else None)

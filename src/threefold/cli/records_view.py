@@ -15,8 +15,7 @@ from rich.segment import Segment
 from rich.style import Style
 
 from threefold.cli.words import count
-from threefold.kernel.time_text import iso
-from threefold.records.results import (
+from threefold.engine.undo.results import (
     LABELS,
     WRITES,
     ExampleRow,
@@ -27,6 +26,7 @@ from threefold.records.results import (
     TableReport,
     WriteReport,
 )
+from threefold.kernel.time_text import iso
 
 _WIDTH: Final = 80
 _VALUE_WIDTH: Final = 60

@@ -9,23 +9,23 @@ from contextlib import suppress
 from functools import cache, partial
 from typing import Final
 
-from threefold import telemetry
-from threefold.bootstrap.alerts import channels_of, check_secrets
-from threefold.bootstrap.components import Components, open_parts
-from threefold.bootstrap.records import audit_trail, live_database
+from threefold.assembly import telemetry
+from threefold.assembly.bootstrap.alerts import channels_of, check_secrets
+from threefold.assembly.bootstrap.components import Components, open_parts
+from threefold.assembly.bootstrap.undo import audit_trail, live_database
+from threefold.assembly.settings.sections import Settings, load
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.metrics_option import MetricsListen
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.records_common import Database, command_options
+from threefold.engine.undo.alerts.rules import AlertRules
+from threefold.engine.undo.alerts.watcher import WatchHealth, WatchSetup, watch_log
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.malloc import return_large_blocks
-from threefold.monitoring.channels import MassChangeSender
-from threefold.monitoring.endpoint import serve_metrics
-from threefold.monitoring.system_metrics import WATCHING
-from threefold.records.alerts.rules import AlertRules
-from threefold.records.alerts.watcher import WatchHealth, WatchSetup, watch_log
-from threefold.settings.sections import Settings, load
+from threefold.operations.monitoring.channels import MassChangeSender
+from threefold.operations.monitoring.endpoint import serve_metrics
+from threefold.operations.monitoring.system_metrics import WATCHING
 
 _NICENESS: Final = 10
 

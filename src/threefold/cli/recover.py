@@ -11,23 +11,23 @@ from typing import Annotated, Any
 import typer
 from rich.table import Table
 
-from threefold.bootstrap.components import open_parts
-from threefold.bootstrap.drill_identity import system_id
+from threefold.assembly.bootstrap.components import open_parts
+from threefold.assembly.bootstrap.drill_identity import system_id
+from threefold.assembly.settings.sections import Settings
 from threefold.cli import words
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.output import Output
 from threefold.cli.protected_server import protected_server
 from threefold.cli.words import size, span
+from threefold.engine.recover.connections import Connections
+from threefold.engine.recover.run import RecoveryResult, ServerOptions
+from threefold.engine.recover.run import recover as recover_now
+from threefold.engine.recover.running_mark import present
+from threefold.engine.recover.targets import Target, parse_target
 from threefold.kernel.errors import BadInput
 from threefold.kernel.malloc import keep_large_blocks
 from threefold.kernel.wrapped_keys import Opener
-from threefold.recover.connections import Connections
-from threefold.recover.presence import present
-from threefold.recover.recover import RecoveryResult, ServerOptions
-from threefold.recover.recover import recover as recover_now
-from threefold.recover.targets import Target, parse_target
-from threefold.settings.sections import Settings
 
 _PHASES = {
     "plan": "find the recovery point",

@@ -11,18 +11,18 @@ from typing import Annotated
 
 import typer
 
-from threefold import telemetry
-from threefold.bootstrap.components import conninfo_of, open_parts
-from threefold.bootstrap.monitoring import Monitors
+from threefold.assembly import telemetry
+from threefold.assembly.bootstrap.components import conninfo_of, open_parts
+from threefold.assembly.bootstrap.monitoring import Monitors
+from threefold.assembly.settings.sections import Settings
+from threefold.assembly.settings.values import duration
 from threefold.cli.metrics_option import MetricsListen
 from threefold.cli.options import CONFIG, AllSystems, Config, Json, Quiet
 from threefold.cli.output import Output
 from threefold.cli.systems import serve_systems
-from threefold.failover.detection.monitor import Monitor, MonitoredSite, MonitorId
-from threefold.failover.detection.sentinel import run_sentinel
+from threefold.engine.failover.detection.monitor import Monitor, MonitoredSite, MonitorId
+from threefold.engine.failover.detection.sentinel import run_sentinel
 from threefold.kernel.errors import BadInput
-from threefold.settings.sections import Settings
-from threefold.settings.values import duration
 
 _NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,62}")
 

@@ -16,9 +16,9 @@ from threefold.cli.output import Output
 from threefold.cli.service_install import InstallOptions, install_services
 from threefold.kernel.errors import BadInput
 from threefold.service.install import remove_units, require_root
-from threefold.service.plan import shared_services, system_services
 from threefold.service.roles import Role, parse_roles
-from threefold.service.storage_plan import storage_service
+from threefold.service.storage_service import storage_service
+from threefold.service.system_services import shared_services, system_services
 from threefold.service.system_settings import read_system
 from threefold.service.systemctl import unit_states
 from threefold.service.unit_folder import SYSTEM_UNITS, installed_units

@@ -13,27 +13,27 @@ from psycopg.conninfo import conninfo_to_dict
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.bootstrap.components import active_site_reader, check_membership, conninfo_of, open_parts
-from threefold.bootstrap.upkeep import renewal_of
+from threefold.assembly.bootstrap.components import active_site_reader, check_membership, conninfo_of, open_parts
+from threefold.assembly.bootstrap.upkeep import renewal_of
+from threefold.assembly.settings.sections import Settings
 from threefold.cli.common import execute, settings
 from threefold.cli.options import CONFIG, Config, Json, Quiet
 from threefold.cli.output import Output
 from threefold.cli.words import facts_table, moment, size, span
+from threefold.engine.health.beacon import LeaderStatus, read_leader
+from threefold.engine.protect.comparison import same_wal
+from threefold.engine.snapshot.needed_log import snapshot_log
+from threefold.engine.snapshot.parent import Incremental
+from threefold.engine.snapshot.run import ServerLink, SnapshotInfo, ViaStandby, take_snapshot
+from threefold.engine.snapshot.server_record import record_server
+from threefold.engine.snapshot.settled import until_settled
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.malloc import keep_large_blocks
 from threefold.postgres.conninfo import checked_conninfo
-from threefold.postgres.replication import ReplicationLink
-from threefold.postgres.wal import parse_size
-from threefold.protect.beacon import LeaderStatus, read_leader
-from threefold.protect.comparison import same_wal
-from threefold.protect.needed_log import snapshot_log
-from threefold.protect.parent_snapshot import Incremental
-from threefold.protect.server_record import record_server
-from threefold.protect.settled import until_settled
-from threefold.protect.snapshot import ServerLink, SnapshotInfo, ViaStandby, take_snapshot
-from threefold.settings.sections import Settings
-from threefold.vault.chunk_store import Vault
+from threefold.postgres.replication.connection import ReplicationLink
+from threefold.postgres.wal.layout import parse_size
+from threefold.storage.vault.chunk_store import Vault
 
 _CONNECT_TIMEOUT_S = 10.0
 _MAX_LAG_BYTES = 64 * 2**20  # with at most this lag, a standby soon reaches the snapshot's end

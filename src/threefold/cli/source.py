@@ -13,24 +13,24 @@ import psycopg
 import typer
 from rich.markup import escape
 
-from threefold import telemetry
-from threefold.bootstrap.source import pg_dump_finder, source_config
+from threefold.assembly import telemetry
+from threefold.assembly.bootstrap.source import pg_dump_finder, source_config
 from threefold.cli import source_view
 from threefold.cli.common import execute, settings
 from threefold.cli.metrics_option import MetricsListen
 from threefold.cli.options import CONFIG, Config, DryRun, Json, Quiet
 from threefold.cli.output import Output
 from threefold.cli.words import count
+from threefold.engine.source import operations, preflight, promotion, rehearsal
+from threefold.engine.source.assessment import assess_copy
+from threefold.engine.source.follower import CopyPromoted, Follower
+from threefold.engine.source.observation import observe
+from threefold.engine.source.session import message_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.progress import NoProgress
-from threefold.monitoring.endpoint import serve_metrics
+from threefold.operations.monitoring.endpoint import serve_metrics
 from threefold.postgres.conninfo import checked_conninfo
-from threefold.source import operations, preflight, promotion, rehearsal
-from threefold.source.assessment import assess_copy
-from threefold.source.follower import CopyPromoted, Follower
-from threefold.source.observation import observe
-from threefold.source.session import message_of
 
 _STATUS_TIMEOUT_S: Final = 5.0
 

@@ -9,15 +9,15 @@ from rich.console import RenderableType
 from rich.markup import escape
 
 from threefold.cli.words import count, facts_table, moment, size, span, table
-from threefold.protect.beacon import LeaderStatus
-from threefold.protect.protection import Assessment, Protection
+from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.health.protection import Assessment, Protection
 
 if TYPE_CHECKING:  # `threefold status` loads these only with [source]
-    from threefold.source.assessment import CopyCondition
-    from threefold.source.config import SourceConfig
-    from threefold.source.promotion import Promotion
-    from threefold.source.publication import SourceFinding
-    from threefold.source.rows.compare import TableComparison
+    from threefold.engine.source.assessment import CopyCondition
+    from threefold.engine.source.config import SourceConfig
+    from threefold.engine.source.promotion import Promotion
+    from threefold.engine.source.publication import SourceFinding
+    from threefold.engine.source.rows.compare import TableComparison
 
 
 def finding_lines(findings: list[SourceFinding]) -> list[str]:

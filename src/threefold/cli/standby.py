@@ -10,22 +10,22 @@ from typing import Annotated
 
 import typer
 
-from threefold import telemetry
-from threefold.bootstrap.components import open_parts, store_configs
-from threefold.bootstrap.failover import agent_of, data_dir_of, lock_data_dir, site_of
-from threefold.bootstrap.monitoring import Monitors, monitoring
+from threefold.assembly import telemetry
+from threefold.assembly.bootstrap.components import open_parts, store_configs
+from threefold.assembly.bootstrap.failover import agent_of, data_dir_of, lock_data_dir, site_of
+from threefold.assembly.bootstrap.monitoring import Monitors, monitoring
+from threefold.assembly.settings.sections import Settings, Site
 from threefold.cli.common import execute, settings
 from threefold.cli.metrics_option import MetricsListen
 from threefold.cli.options import CONFIG, Config, Json, Quiet
 from threefold.cli.output import Output
 from threefold.cli.settings_reload import SettingsReload
-from threefold.failover.agent import Agent
+from threefold.engine.failover.agent import Agent
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.metrics import Sample
 from threefold.kernel.progress import NoProgress
-from threefold.monitoring.system_metrics import STANDBY_READY
-from threefold.settings.sections import Settings, Site
+from threefold.operations.monitoring.system_metrics import STANDBY_READY
 
 
 def standby(

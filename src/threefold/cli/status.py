@@ -13,6 +13,8 @@ import typer
 from rich.console import RenderableType
 from rich.markup import escape
 
+from threefold.assembly.local.up_lock import is_free
+from threefold.assembly.settings.sections import Settings
 from threefold.cli import (
     source_view,
     status_alerts,
@@ -30,15 +32,13 @@ from threefold.cli.status_all import status_of_all
 from threefold.cli.status_json import protection_facts
 from threefold.cli.status_observe import Observed, StatusQueries, observing
 from threefold.cli.words import moment, size
+from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.health.protection import Assessment
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
 from threefold.kernel.wrapped_keys import Opener
-from threefold.local.up_lock import is_free
-from threefold.protect.beacon import LeaderStatus
-from threefold.protect.protection import Assessment
-from threefold.quorum.recovery_reader import Extent
-from threefold.settings.sections import Settings
-from threefold.vault.chunk_store import Catalogue
+from threefold.storage.quorum.recovery_reader import Extent
+from threefold.storage.vault.chunk_store import Catalogue
 
 Check = Annotated[
     bool,

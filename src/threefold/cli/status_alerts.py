@@ -10,9 +10,9 @@ from typing import Any, Final
 from rich.markup import escape
 
 from threefold.cli.words import count, span
+from threefold.engine.undo.alerts.beacon import BEACON_INTERVAL_S, Alert, WatchState
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.machine_id import this_machine
-from threefold.records.alerts.beacon import BEACON_INTERVAL_S, Alert, WatchState
 
 _SHOWN_FOR: Final = timedelta(hours=24)
 _MAX_SHOWN: Final = 3

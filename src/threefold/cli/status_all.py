@@ -16,7 +16,7 @@ import typer
 from rich.console import RenderableType
 from rich.markup import escape
 
-from threefold.bootstrap.systems import load_system
+from threefold.assembly.bootstrap.systems import load_system
 from threefold.cli import status_check, status_drills
 from threefold.cli.common import execute
 from threefold.cli.find_settings import all_systems
@@ -24,13 +24,13 @@ from threefold.cli.options import KeyOptions
 from threefold.cli.status_json import protection_facts
 from threefold.cli.status_observe import observing
 from threefold.cli.words import count, table
+from threefold.engine.health.protection import Assessment, Protection, Reason, StoreSeen
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.open_files import raise_open_file_limit
 from threefold.kernel.wrapped_keys import Opener
-from threefold.monitoring.faults import Finding
-from threefold.protect.protection import Assessment, Protection, Reason, StoreSeen
-from threefold.stores.clients import shared_clients
+from threefold.operations.monitoring.faults import Finding
+from threefold.storage.stores.clients import shared_clients
 
 _AT_ONCE: Final = 20  # more would use up each other's time limits
 _COLOURS: Final = {"unprotected": "red", "unknown": "yellow", "degraded": "yellow", "protected": "green"}  # worst first

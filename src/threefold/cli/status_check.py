@@ -12,9 +12,9 @@ from datetime import datetime
 from typing import Final
 
 from threefold.cli.status_view import format_since
-from threefold.monitoring.faults import Finding
-from threefold.protect.beacon import LeaderStatus
-from threefold.protect.protection import Assessment, Protection, Reason, StoreSeen
+from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.health.protection import Assessment, Protection, Reason, StoreSeen
+from threefold.operations.monitoring.faults import Finding
 
 UNKNOWN: Final = 3
 _NAMED_SYSTEMS: Final = 10

@@ -6,8 +6,8 @@ from dataclasses import asdict
 from datetime import datetime
 from typing import Any
 
-from threefold.protect.damaged_pages import KnownDamage
-from threefold.protect.protection import Assessment, Protection, Reason
+from threefold.engine.health.protection import Assessment, Protection, Reason
+from threefold.engine.snapshot.damaged_pages import KnownDamage
 
 
 def added_to(assessment: Assessment, damage: KnownDamage | None, now: datetime) -> Assessment:

@@ -7,12 +7,12 @@ from typing import Any
 
 from rich.markup import escape
 
-from threefold.bootstrap.reports import schedule_of
+from threefold.assembly.bootstrap.reports import schedule_of
+from threefold.assembly.settings.sections import Settings
 from threefold.cli.status_observe import Observed
-from threefold.drill.reports.schedule import day_of
-from threefold.drill.reports.wording import reservation
-from threefold.monitoring.faults import Finding, of_failed_drill, of_tasks
-from threefold.settings.sections import Settings
+from threefold.operations.drill.reports.schedule import day_of
+from threefold.operations.drill.reports.wording import reservation
+from threefold.operations.monitoring.faults import Finding, of_failed_drill, of_tasks
 
 
 def faults(settings: Settings, observed: Observed, now: datetime) -> list[Finding]:

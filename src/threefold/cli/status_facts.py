@@ -12,13 +12,13 @@ from datetime import datetime
 from pathlib import Path
 from typing import Final
 
+from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.health.commit_wait import problems
+from threefold.engine.health.protection import Commits, LeaderSeen, StoreSeen
+from threefold.engine.protect.primary_watch import PrimaryAnswer
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.machine_id import this_machine
-from threefold.protect.beacon import LeaderStatus
-from threefold.protect.commit_wait import problems
-from threefold.protect.primary_watch import PrimaryAnswer
-from threefold.protect.protection import Commits, LeaderSeen, StoreSeen
-from threefold.stores.store import Unknown
+from threefold.storage.stores.store import Unknown
 
 # If this process cannot query the primary, the primary's last answer to the leader is used up to this age.
 _MAX_ANSWER_AGE_S: Final = 5.0

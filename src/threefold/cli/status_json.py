@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import datetime, timedelta
 from typing import Any
 
-from threefold.protect.protection import Assessment, StoreSeen
+from threefold.engine.health.protection import Assessment, StoreSeen
 
 
 def protection_facts(stores: tuple[StoreSeen, ...], assessment: Assessment, now: datetime) -> dict[str, Any]:

@@ -10,8 +10,9 @@ from dataclasses import dataclass, replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from threefold.bootstrap.components import Components, named_stores, open_stores, primary_of, warm_site
-from threefold.bootstrap.keys import load_keyring
+from threefold.assembly.bootstrap.components import Components, named_stores, open_stores, primary_of, warm_site
+from threefold.assembly.bootstrap.keys import load_keyring
+from threefold.assembly.settings.sections import Settings
 from threefold.cli import status_damage, status_sites
 from threefold.cli.common import ask_opener
 from threefold.cli.list_points import recovery_points
@@ -19,32 +20,31 @@ from threefold.cli.output import Output
 from threefold.cli.status_alerts import WatchSeen
 from threefold.cli.status_facts import commits_seen, leader_seen, stores_seen
 from threefold.cli.status_sites import Sites
-from threefold.cost.traffic_recorder import TrafficRecorder
-from threefold.failover.switching.steps import Switches
+from threefold.engine.failover.switching.steps import Switches
+from threefold.engine.health.beacon import LEADER, LeaderStatus, decode_each
+from threefold.engine.health.protection import Assessment, Commits, LeaderSeen, Protection, Reason, StoreSeen, assess
+from threefold.engine.protect.primary_watch import PrimaryAnswer, PrimaryLink
+from threefold.engine.snapshot.damaged_pages import KnownDamage, read_damage
+from threefold.engine.undo.alerts.beacon import read_state
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.wrapped_keys import Opener
-from threefold.monitoring.faults import Finding
-from threefold.monitoring.site_faults import of_archiver, of_standbys
-from threefold.monitoring.stored_facts import Drills, StoreAccess, read_drills
-from threefold.protect.beacon import LEADER, LeaderStatus, decode_each
-from threefold.protect.damaged_pages import KnownDamage, read_damage
-from threefold.protect.primary_watch import PrimaryAnswer, PrimaryLink
-from threefold.protect.protection import Assessment, Commits, LeaderSeen, Protection, Reason, StoreSeen, assess
-from threefold.quorum.announcements import newest_announcement
-from threefold.quorum.driver import Driver
-from threefold.quorum.majority import QUORUM
-from threefold.quorum.membership import INITIAL_MEMBERSHIP, Membership
-from threefold.quorum.recovery_reader import Extent
-from threefold.quorum.upgrade_notice import find_notice
-from threefold.records.alerts.beacon import read_state
-from threefold.settings.sections import Settings
-from threefold.stores.store import Page, Unknown
-from threefold.vault.chunk_store import Catalogue
-from threefold.vault.manifest import PREFIX as SNAPSHOTS
+from threefold.operations.cost.traffic_recorder import TrafficRecorder
+from threefold.operations.monitoring.faults import Finding
+from threefold.operations.monitoring.site_faults import of_archiver, of_standbys
+from threefold.operations.monitoring.stored_facts import Drills, StoreAccess, read_drills
+from threefold.storage.quorum.announcements import newest_announcement
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
+from threefold.storage.quorum.recovery_reader import Extent
+from threefold.storage.quorum.upgrade_notice import find_notice
+from threefold.storage.stores.store import Page, Unknown
+from threefold.storage.vault.chunk_store import Catalogue
+from threefold.storage.vault.manifest import PREFIX as SNAPSHOTS
 
 if TYPE_CHECKING:
-    from threefold.source.assessment import CopyCondition
+    from threefold.engine.source.assessment import CopyCondition
 
 _TOTAL_TIMEOUT_S: Final = 1.8  # for the whole process: the processor time that its start has taken is subtracted
 _MIN_TIMEOUT_S: Final = 0.8
@@ -254,7 +254,7 @@ class StatusQueries:
 
     async def _held_back(self, dsn: str) -> Reason | None:
         """A DRaaS server that waits for older processes has no epoch, and so no beacon that could say it."""
-        from threefold.protect.log_check import held_back  # noqa: PLC0415 - only without a leader
+        from threefold.engine.check.log_check import held_back  # noqa: PLC0415 - only without a leader
 
         parts, primary = self._parts, primary_of(self._settings, dsn)
         gate = partial(parts.registry.gate, takes_over=True)
@@ -289,7 +289,7 @@ class StatusQueries:
     async def _query_source(self, dsn: str) -> CopyCondition | None:
         if self._settings.source is None:
             return None
-        from threefold.bootstrap.source import copy_condition  # noqa: PLC0415 - only with [source]
+        from threefold.assembly.bootstrap.source import copy_condition  # noqa: PLC0415 - only with [source]
 
         return await copy_condition(self._settings, dsn, _COPY_TIMEOUT_S)
 

@@ -10,14 +10,14 @@ from typing import Any
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.bootstrap.components import Components, journal_of
+from threefold.assembly.bootstrap.components import Components, journal_of
+from threefold.assembly.settings.sections import Site
 from threefold.cli.words import span, table
-from threefold.failover.agent_beacon import SILENCE_S, AgentStatus, read_agent
-from threefold.failover.states import SystemState, state_after
-from threefold.failover.switching.steps import Active, StepKind, Switch, Switches
+from threefold.engine.failover.agent_beacon import SILENCE_S, AgentStatus, read_agent
+from threefold.engine.failover.states import SystemState, state_after
+from threefold.engine.failover.switching.steps import Active, StepKind, Switch, Switches
+from threefold.engine.health.protection import Assessment, Protection
 from threefold.kernel.errors import ThreefoldError
-from threefold.protect.protection import Assessment, Protection
-from threefold.settings.sections import Site
 
 _ROLE_TEXTS = {
     "active": "[green]active[/]",

@@ -9,8 +9,8 @@ from rich.markup import escape
 from rich.table import Table
 
 from threefold.cli.words import facts_table, size, span, table
-from threefold.protect.beacon import LeaderStatus
-from threefold.protect.protection import Assessment, LeaderSeen, Protection, Reason, StoreSeen
+from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.health.protection import Assessment, LeaderSeen, Protection, Reason, StoreSeen
 
 _COLOURS: Final = {"voting": "green", "behind": "yellow", "filling": "yellow", "silent": "red", "lost": "red"}
 _PROTECTED_TEXT: Final = "each confirmed change is on two of three stores"

@@ -9,18 +9,18 @@ from typing import Annotated
 
 import typer
 
-from threefold import telemetry
+from threefold.assembly import telemetry
 from threefold.cli.metrics_option import MetricsListen
 from threefold.cli.options import Json, Quiet
 from threefold.cli.output import Output
 from threefold.kernel.errors import BadInput
 from threefold.kernel.malloc import return_large_blocks
-from threefold.monitoring.endpoint import serve_metrics
+from threefold.operations.monitoring.endpoint import serve_metrics
 from threefold.service.notify import notify_ready
-from threefold.storage_server.engine import EngineOptions
-from threefold.storage_server.metrics import StorageMetrics
-from threefold.storage_server.serve import ServeConfig, create_bucket
-from threefold.storage_server.serve import serve as serve_forever
+from threefold.storage.server.engine import EngineOptions
+from threefold.storage.server.metrics import StorageMetrics
+from threefold.storage.server.serve import ServeConfig, create_bucket
+from threefold.storage.server.serve import serve as serve_forever
 
 app = typer.Typer(no_args_is_help=True)
 

@@ -10,8 +10,9 @@ from typing import Annotated, Any, Final
 import typer
 from rich.table import Table
 
-from threefold.bootstrap.components import Components, named_stores, open_parts
-from threefold.bootstrap.upkeep import renewal_of
+from threefold.assembly.bootstrap.components import Components, named_stores, open_parts
+from threefold.assembly.bootstrap.upkeep import renewal_of
+from threefold.assembly.settings.sections import Settings
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.output import Output
@@ -19,12 +20,11 @@ from threefold.cli.store_replace import replace
 from threefold.cli.words import count, moment, size, span, table
 from threefold.kernel.errors import BadInput, Damaged, Unavailable
 from threefold.kernel.wrapped_keys import Opener
-from threefold.settings.sections import Settings
-from threefold.upkeep.inventory import Inventory, take_inventory
-from threefold.upkeep.listing import StoreListing
-from threefold.upkeep.renew import RenewalResult
-from threefold.upkeep.score import FORMULA
-from threefold.upkeep.scrub import Scrub, ScrubReport
+from threefold.operations.upkeep.inventory import Inventory, take_inventory
+from threefold.operations.upkeep.listing import StoreListing
+from threefold.operations.upkeep.renew import RenewalResult
+from threefold.operations.upkeep.score import FORMULA
+from threefold.operations.upkeep.scrub import Scrub, ScrubReport
 
 app = typer.Typer(no_args_is_help=True)
 app.command()(replace)

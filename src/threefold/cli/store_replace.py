@@ -11,25 +11,25 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from threefold.bootstrap.components import Components, named_stores, open_parts
+from threefold.assembly.bootstrap.components import Components, named_stores, open_parts
+from threefold.assembly.settings.sections import Settings
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.output import Output
 from threefold.cli.words import size, span
+from threefold.engine.health.beacon import SILENCE_S, LeaderStatus, StoreLine, read_leader
+from threefold.engine.protect.fill import AHEAD
+from threefold.engine.protect.store_replacement import change_membership, membership_in_log
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.progress import Progress
 from threefold.kernel.wrapped_keys import Opener
-from threefold.protect.beacon import SILENCE_S, LeaderStatus, StoreLine, read_leader
-from threefold.protect.fill import AHEAD
-from threefold.protect.store_replacement import change_membership, membership_in_log
-from threefold.quorum import object_keys
-from threefold.quorum.announcements import newest_announcement
-from threefold.quorum.driver import Driver
-from threefold.quorum.membership import ConfiguredStores, Membership, MembershipChangedError
-from threefold.settings.sections import Settings
-from threefold.stores.probe import probe
-from threefold.stores.store import ABSENT
-from threefold.upkeep.listing import holdings
+from threefold.operations.upkeep.listing import holdings
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.announcements import newest_announcement
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.membership import ConfiguredStores, Membership, MembershipChangedError
+from threefold.storage.stores.probe import probe
+from threefold.storage.stores.store import ABSENT
 
 _POLL_INTERVAL_S: Final = 2.0
 _POLLS_PER_COUNT: Final = 5

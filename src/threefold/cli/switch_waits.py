@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from threefold.bootstrap.components import Components
+from threefold.assembly.bootstrap.components import Components
 from threefold.cli.output import Output
-from threefold.failover.agent_beacon import AgentStatus, BeaconWatch, read_agent
-from threefold.failover.switching.steps import StepKind, Switch
+from threefold.engine.failover.agent_beacon import AgentStatus, BeaconWatch, read_agent
+from threefold.engine.failover.switching.steps import StepKind, Switch
 
 _QUIET_S: Final = 5.0  # most steps take less
 _READ_INTERVAL_S: Final = 1.0

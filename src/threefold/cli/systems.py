@@ -10,14 +10,14 @@ from functools import partial
 from pathlib import Path
 from typing import Final
 
-from threefold.bootstrap.monitoring import Monitors, monitoring
-from threefold.bootstrap.systems import Supervisor
+from threefold.assembly.bootstrap.monitoring import Monitors, monitoring
+from threefold.assembly.bootstrap.systems import Supervisor
+from threefold.assembly.settings.sections import Settings
 from threefold.cli.common import execute, settings
 from threefold.cli.find_settings import all_systems
 from threefold.cli.output import Output
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.open_files import raise_open_file_limit
-from threefold.settings.sections import Settings
 
 MonitoredWork = Callable[["Monitors", "Settings", Path, "asyncio.Event"], Awaitable[None]]
 

@@ -6,13 +6,13 @@ from typing import Annotated
 
 import typer
 
+from threefold.assembly.local.home import Home
+from threefold.assembly.local.preflight import refusal
+from threefold.assembly.local.survey import obstacles, standby_folder
+from threefold.assembly.local.up_lock import hold_up_lock
 from threefold.cli.common import execute
 from threefold.cli.options import CURRENT_FOLDER, HomeFolder, Json, Quiet
 from threefold.cli.output import Output
-from threefold.local.home import Home
-from threefold.local.preflight import refusal
-from threefold.local.survey import obstacles, standby_folder
-from threefold.local.up_lock import hold_up_lock
 
 
 def up(

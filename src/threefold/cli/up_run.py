@@ -11,13 +11,13 @@ from typing import Any, Final
 
 from rich.markup import escape
 
+from threefold.assembly.local.home import Home
+from threefold.assembly.local.lost_primary import FolderContents, check_primary_folder
+from threefold.assembly.local.restarts import RestartCallbacks
+from threefold.assembly.local.stack import Stack
 from threefold.cli.output import Output, Terminal
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError, Unavailable
-from threefold.local.home import Home
-from threefold.local.lost_primary import FolderContents, check_primary_folder
-from threefold.local.restarts import RestartCallbacks
-from threefold.local.stack import Stack
 
 _COLOURS: Final = {"S1": "cyan", "S2": "magenta", "S3": "yellow", "protect": "green", "crm": "blue"}
 

@@ -7,22 +7,22 @@ from typing import Annotated, Final
 
 import typer
 
-from threefold.bootstrap.components import Components, open_parts
-from threefold.bootstrap.upgrade import situation_of
+from threefold.assembly.bootstrap.components import Components, open_parts
+from threefold.assembly.bootstrap.upgrade import situation_of
 from threefold.cli import upgrade_view
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.options import KeyOptions, opens_the_stores
+from threefold.engine.health.commit_wait import Effect
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.postgres_versions import MAJORS
-from threefold.protect.commit_wait import Effect
-from threefold.quorum.upgrade_notice import UpgradeNotice, write_notice
-from threefold.upgrade import rules
-from threefold.upgrade.observe import until_recoverable
-from threefold.upgrade.processes import COMMANDS
-from threefold.upgrade.registration import register
-from threefold.upgrade.situation import Stage
-from threefold.upgrade.steps import COPY_AGAIN, RELEASE_SOURCE
-from threefold.vault.chunk_store import Vault
+from threefold.operations.upgrade import rules
+from threefold.operations.upgrade.observe import until_recoverable
+from threefold.operations.upgrade.processes import COMMANDS
+from threefold.operations.upgrade.registration import register
+from threefold.operations.upgrade.situation import Stage
+from threefold.operations.upgrade.steps import COPY_AGAIN, RELEASE_SOURCE
+from threefold.storage.quorum.upgrade_notice import UpgradeNotice, write_notice
+from threefold.storage.vault.chunk_store import Vault
 
 app = typer.Typer(no_args_is_help=True)
 

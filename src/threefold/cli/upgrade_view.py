@@ -14,9 +14,9 @@ from rich.text import Text
 from threefold import __version__
 from threefold.cli.words import facts_table, moment, table
 from threefold.kernel.features import Feature
-from threefold.upgrade.processes import KnownProcess, lacking
-from threefold.upgrade.situation import Situation, Stage
-from threefold.upgrade.steps import UpgradeStep, postgresql_steps, threefold_steps
+from threefold.operations.upgrade.processes import KnownProcess, lacking
+from threefold.operations.upgrade.situation import Situation, Stage
+from threefold.operations.upgrade.steps import UpgradeStep, postgresql_steps, threefold_steps
 
 
 def facts(seen: Situation, to_major: int, programs: Mapping[int, str | None]) -> dict[str, Any]:

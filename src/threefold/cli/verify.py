@@ -9,18 +9,18 @@ import typer
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.bootstrap.components import open_parts
+from threefold.assembly.bootstrap.components import open_parts
+from threefold.assembly.settings.sections import Settings
 from threefold.cli.common import ask_opener, execute
 from threefold.cli.options import KeyOptions, opens_the_stores
 from threefold.cli.output import Output
 from threefold.cli.words import count, facts_table, size
+from threefold.engine.recover.log import OpenLog, open_quorum_log
+from threefold.engine.recover.verify import VerifyReport, verify_stored
 from threefold.kernel.errors import BadInput, Damaged, ThreefoldError
 from threefold.kernel.wrapped_keys import Opener
-from threefold.recover.log import OpenLog, open_quorum_log
-from threefold.recover.verify import VerifyReport, verify_stored
-from threefold.settings.sections import Settings
-from threefold.vault.chunk_store import Vault
-from threefold.vault.page_damage import describe
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.page_damage import describe
 
 
 @opens_the_stores

@@ -10,11 +10,11 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, Final
 
-from threefold.bootstrap.keys import PASSPHRASE, SHARE_FILES
-from threefold.bootstrap.systems import is_crm_only, load_system
+from threefold.assembly.bootstrap.keys import PASSPHRASE, SHARE_FILES
+from threefold.assembly.bootstrap.systems import is_crm_only, load_system
+from threefold.assembly.settings.sections import CrmSettings, Settings, load_crm
 from threefold.kernel import secret_file
 from threefold.kernel.errors import BadInput
-from threefold.settings.sections import CrmSettings, Settings, load_crm
 
 # An assignment as systemd reads it: a value in quotes may have several lines, and there is no "export".
 _ASSIGNMENT: Final = re.compile(

@@ -8,8 +8,8 @@ import pytest
 from bench.tls import make_certificate
 from storage_process import BUCKET, KEY, SECRET
 
-from threefold.stores.opening import StoreConfig, open_store
-from threefold.stores.store import CreateResult, Unknown
+from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.stores.store import CreateResult, Unknown
 
 
 @pytest.mark.parametrize("trusted", [True, False])

@@ -17,8 +17,8 @@ from botocore.exceptions import ClientError
 from storage_clients import open_boto
 from storage_process import BUCKET, KEY, SECRET, Launch, StorageProcess
 
-from threefold.storage_server import checksums
-from threefold.storage_server.sigv4 import signing_key
+from threefold.storage.server import checksums
+from threefold.storage.server.sigv4 import signing_key
 
 SIGNED_TRAILER = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER"
 

@@ -27,9 +27,9 @@ from storage_clients import open_boto, open_obstore
 from storage_process import BUCKET, Launch
 
 from threefold.kernel.errors import Refused
-from threefold.storage_server.credentials import ENV_KEY, ENV_SECRET
-from threefold.storage_server.http import CONNECTIONS_MAX
-from threefold.storage_server.serve import ServeConfig, serve
+from threefold.storage.server.credentials import ENV_KEY, ENV_SECRET
+from threefold.storage.server.http import CONNECTIONS_MAX
+from threefold.storage.server.serve import ServeConfig, serve
 
 ODD_KEYS = ["a b/c+d", "ä/€/😀", "x%2Fy", "tilde~dots..", "q?a=b&c#d", "..."]
 SIZES = [0, 1, 8192, 64 << 10, (64 << 10) + 1, 3 << 20]

@@ -11,9 +11,9 @@ import pytest
 from storage_engines import OPTIONS, contents, crash, fill_journal, get, journal_files, open_engine, put
 
 from threefold.kernel.clock import SystemClock
-from threefold.storage_server.compaction import compact_oldest
-from threefold.storage_server.engine import Engine
-from threefold.storage_server.s3 import S3Error
+from threefold.storage.server.compaction import compact_oldest
+from threefold.storage.server.engine import Engine
+from threefold.storage.server.s3 import S3Error
 
 
 async def test_crash_at_any_step_of_compaction_loses_nothing(tmp_path: Path) -> None:

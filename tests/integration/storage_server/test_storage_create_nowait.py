@@ -12,8 +12,8 @@ from storage_clients import open_obstore
 from storage_process import BUCKET, KEY, SECRET, Launch, StorageProcess
 
 from threefold.kernel.clock import SystemClock
-from threefold.stores.clients import connection_pool
-from threefold.stores.s3_direct import DirectS3
+from threefold.storage.stores.clients import connection_pool
+from threefold.storage.stores.s3_direct import DirectS3
 
 
 def _signed(server: StorageProcess, key: str, body: bytes, *, secret: str = SECRET) -> bytes:

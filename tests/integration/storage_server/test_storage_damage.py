@@ -8,9 +8,9 @@ import pytest
 from storage_engines import fill_journal, get, journal_files, open_engine, put
 
 from threefold.kernel.errors import Damaged
-from threefold.storage_server.compaction import compact_oldest
-from threefold.storage_server.records import PAGE
-from threefold.storage_server.s3 import S3Error
+from threefold.storage.server.compaction import compact_oldest
+from threefold.storage.server.journal_format import PAGE
+from threefold.storage.server.s3 import S3Error
 
 
 @pytest.mark.parametrize("index", [0, 1, -2])

@@ -16,14 +16,14 @@ from storage_engines import crash, get, open_engine, put
 
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
-from threefold.storage_server import disk
-from threefold.storage_server.app import App, AppOptions
-from threefold.storage_server.disk import NoNextFile
-from threefold.storage_server.journal_file import JournalFile
-from threefold.storage_server.messages import Request
-from threefold.storage_server.records import FileHeader, scan
-from threefold.storage_server.s3 import S3Error
-from threefold.storage_server.sigv4 import Credentials, Verifier
+from threefold.storage.server import disk
+from threefold.storage.server.app import App, AppOptions
+from threefold.storage.server.disk import NoNextFile
+from threefold.storage.server.journal_file import JournalFile
+from threefold.storage.server.journal_format import FileHeader, scan
+from threefold.storage.server.messages import Request
+from threefold.storage.server.s3 import S3Error
+from threefold.storage.server.sigv4 import Credentials, Verifier
 
 
 async def test_path_of_a_lost_data_folder_is_not_in_responses(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -22,11 +22,11 @@ from storage_engines import OPTIONS, contents, crash, get, open_engine, put
 from threefold.kernel.bulk_file import BulkFile
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused
-from threefold.storage_server.app import App, AppOptions
-from threefold.storage_server.compaction import compact_oldest
-from threefold.storage_server.messages import Request
-from threefold.storage_server.s3 import Precondition, S3Error
-from threefold.storage_server.sigv4 import Credentials, Verifier
+from threefold.storage.server.app import App, AppOptions
+from threefold.storage.server.compaction import compact_oldest
+from threefold.storage.server.messages import Request
+from threefold.storage.server.s3 import Precondition, S3Error
+from threefold.storage.server.sigv4 import Credentials, Verifier
 
 KEYS = st.sampled_from(["a", "b", "c/d", "c/e", "ä"])
 BODIES = st.one_of(st.binary(max_size=50), st.integers(0, 1000).map(lambda n: b"x" * n), st.just(b"large" * 300))

@@ -16,8 +16,8 @@ from storage_process import BUCKET, KEY, SECRET
 
 from threefold.kernel import frames
 from threefold.kernel.clock import SystemClock
-from threefold.stores.clients import connection_pool
-from threefold.stores.s3_direct import DirectS3
+from threefold.storage.stores.clients import connection_pool
+from threefold.storage.stores.s3_direct import DirectS3
 
 
 class Client:

@@ -14,17 +14,17 @@ from tests.fault_proxy import Act, Fault, FaultProxy
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.quorum.appender import Appender
-from threefold.quorum.driver import Driver
-from threefold.quorum.history import encode_start
-from threefold.quorum.log_writer import LogWriter
-from threefold.quorum.object_keys import slot_key
-from threefold.quorum.objects import Codec, Header, ObjectKind
-from threefold.quorum.slot_view import Scope
-from threefold.stores.health import HealthBook, StoreOperation
-from threefold.stores.observed import ObservedStore
-from threefold.stores.opening import StoreConfig, open_store
-from threefold.stores.s3_direct import DirectS3
+from threefold.storage.quorum.appender import Appender
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.history import encode_start
+from threefold.storage.quorum.log_writer import LogWriter
+from threefold.storage.quorum.object_keys import slot_key
+from threefold.storage.quorum.objects import Codec, Header, ObjectKind
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.stores.health import HealthBook, StoreOperation
+from threefold.storage.stores.observed import ObservedStore
+from threefold.storage.stores.opening import StoreConfig, open_store
+from threefold.storage.stores.s3_direct import DirectS3
 
 NAMES = ("S1", "S2", "S3")
 CLOCK = SystemClock()

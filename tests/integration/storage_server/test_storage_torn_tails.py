@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from storage_engines import contents, crash, get, journal_files, open_engine, put
 
-from threefold.storage_server.records import PAGE, RecordKind, scan
+from threefold.storage.server.journal_format import PAGE, RecordKind, scan
 
 
 @pytest.mark.long
@@ -67,7 +67,7 @@ async def test_records_in_the_page_cache_are_written_again_before_they_are_serve
     await put(engine, "k", b"only in memory?")
     await crash(engine)
     written = []
-    from threefold.storage_server import replay
+    from threefold.storage.server import replay
 
     real = replay.write_all
 
@@ -101,7 +101,7 @@ async def test_crash_between_two_journal_files_loses_nothing(
         data[found[-1].position :] = bytes(len(data) - found[-1].position)
     first.write_bytes(data)
     written = []
-    from threefold.storage_server import replay
+    from threefold.storage.server import replay
 
     real = replay.write_all
 

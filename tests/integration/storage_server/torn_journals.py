@@ -14,11 +14,11 @@ from pathlib import Path
 import pytest
 from storage_engines import OPTIONS, crash, journal_files, open_engine, put
 
-from threefold.storage_server.compaction import compact_oldest
-from threefold.storage_server.engine import Engine
-from threefold.storage_server.entries import INLINE
-from threefold.storage_server.records import RecordKind, ScannedRecord, decode_file_header, scan
-from threefold.storage_server.replay import open_journal
+from threefold.storage.server.compaction import compact_oldest
+from threefold.storage.server.engine import Engine
+from threefold.storage.server.entries import INLINE
+from threefold.storage.server.journal_format import RecordKind, ScannedRecord, decode_file_header, scan
+from threefold.storage.server.replay import open_journal
 
 SECTOR = 512
 UNTIL = 2**42

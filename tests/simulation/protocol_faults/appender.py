@@ -8,10 +8,10 @@ from typing import Any
 from unittest.mock import patch
 
 from tests.simulation.protocol_faults.patching import patched
-from threefold.quorum import appender
-from threefold.quorum.appender import Appender
-from threefold.quorum.bundles import Bundler
-from threefold.quorum.send_queue import QueuedObject
+from threefold.storage.quorum import appender
+from threefold.storage.quorum.appender import Appender
+from threefold.storage.quorum.bundles import Bundler
+from threefold.storage.quorum.send_queue import QueuedObject
 
 
 def acknowledges_after_one_store() -> Any:

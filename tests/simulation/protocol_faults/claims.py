@@ -10,10 +10,10 @@ from tests.simulation.leader import Client
 from tests.simulation.protocol_faults.patching import patched
 from tests.simulation.world import STORES
 from threefold.kernel.errors import Unavailable
-from threefold.quorum import claim, leader_change, object_keys, store_status, trim
-from threefold.quorum.membership import INITIAL_MEMBERSHIP
-from threefold.quorum.requests import Create, Delete, FanOut, Pause
-from threefold.stores.store import CreateResult
+from threefold.storage.quorum import claim, leader_change, object_keys, store_status, trim
+from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP
+from threefold.storage.quorum.requests import Create, Delete, FanOut, Pause
+from threefold.storage.stores.store import CreateResult
 
 
 @contextmanager

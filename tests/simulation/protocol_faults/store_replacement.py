@@ -10,8 +10,8 @@ from unittest.mock import patch
 from tests.simulation.leader import Leader
 from tests.simulation.protocol_faults.patching import patched
 from tests.simulation.store_replacement import Operator
-from threefold.quorum import deferred_entries, read_procedure, start, takeover
-from threefold.quorum.membership import ConfiguredStores
+from threefold.storage.quorum import deferred_entries, read_procedure, start, takeover
+from threefold.storage.quorum.membership import ConfiguredStores
 
 
 def votes_before_it_is_filled() -> Any:

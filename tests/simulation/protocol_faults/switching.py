@@ -11,10 +11,10 @@ from unittest.mock import patch
 from tests.simulation.leader import Leader
 from tests.simulation.protocol_faults.patching import patched
 from tests.simulation.switching import Agent
-from threefold.failover.switching.steps import Step, StepKind
+from threefold.engine.failover.switching.steps import Step, StepKind
 from threefold.kernel.errors import Fenced
-from threefold.quorum import leader_change, read_procedure
-from threefold.quorum.requests import Pause
+from threefold.storage.quorum import leader_change, read_procedure
+from threefold.storage.quorum.requests import Pause
 
 
 def skips_the_site_check() -> Any:

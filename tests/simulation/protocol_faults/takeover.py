@@ -10,7 +10,7 @@ from unittest.mock import patch
 
 from tests.simulation.leader import Leader
 from tests.simulation.protocol_faults.patching import patched
-from threefold.quorum import (
+from threefold.storage.quorum import (
     history,
     leader_change,
     log_walk,
@@ -20,9 +20,9 @@ from threefold.quorum import (
     slot_view,
     takeover,
 )
-from threefold.quorum.requests import FanOut, Pause, Read
-from threefold.quorum.start import opening
-from threefold.stores.store import Unknown
+from threefold.storage.quorum.requests import FanOut, Pause, Read
+from threefold.storage.quorum.start import opening
+from threefold.storage.stores.store import Unknown
 
 
 def reads_without_sealing() -> Any:

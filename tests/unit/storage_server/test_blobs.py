@@ -8,8 +8,8 @@ from pathlib import Path
 import google_crc32c
 import pytest
 
-from threefold.storage_server.blobs import Blobs
-from threefold.storage_server.entries import BLOCK_BYTES
+from threefold.storage.server.blobs import Blobs
+from threefold.storage.server.entries import BLOCK_BYTES
 
 
 @pytest.mark.parametrize("max_piece", [700, 70_000, 3 * BLOCK_BYTES])

@@ -1,4 +1,4 @@
-"""How records.py distinguishes an incomplete last batch from damage, for each byte."""
+"""How journal_format.py distinguishes an incomplete last batch from damage, for each byte."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from threefold.storage_server.records import (
+from threefold.storage.server.journal_format import (
     PAGE,
     FileHeader,
     RecordKind,

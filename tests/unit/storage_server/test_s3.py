@@ -12,14 +12,14 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from threefold.storage_server import s3
-from threefold.storage_server.aws_chunked import ChunkSigner
-from threefold.storage_server.catalog import Bucket
-from threefold.storage_server.entries import INLINE, CatalogEntry, JournalPosition, decode_put, encode_put
-from threefold.storage_server.payload import Payload
-from threefold.storage_server.s3 import S3Error
-from threefold.storage_server.sigv4 import signing_key
-from threefold.storage_server.throttle import FREE_FAILURES, HOLD_MAX_S, Throttle
+from threefold.storage.server import s3
+from threefold.storage.server.aws_chunked import ChunkSigner
+from threefold.storage.server.catalog import Bucket
+from threefold.storage.server.entries import INLINE, CatalogEntry, JournalPosition, decode_put, encode_put
+from threefold.storage.server.payload import Payload
+from threefold.storage.server.s3 import S3Error
+from threefold.storage.server.sigv4 import signing_key
+from threefold.storage.server.throttle import FREE_FAILURES, HOLD_MAX_S, Throttle
 
 PLACE = JournalPosition(1, 2, 3, 4, 5, 6, 7)
 NOW = datetime(2026, 11, 22, tzinfo=UTC)

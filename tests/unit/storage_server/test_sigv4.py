@@ -9,7 +9,7 @@ from botocore.auth import S3SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials as BotoCredentials
 
-from threefold.storage_server.sigv4 import Credentials, SignatureError, Verifier, canonical_query
+from threefold.storage.server.sigv4 import Credentials, SignatureError, Verifier, canonical_query
 
 # Amazon S3 API Reference, "Examples: Signature Calculations", GET Object and PUT Object
 EXAMPLE = Credentials("AKIAIOSFODNN7EXAMPLE", "wJalrXUtnFEMI/K7MDENG/bPxRfiCYEXAMPLEKEY")

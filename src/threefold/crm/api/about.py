@@ -20,7 +20,7 @@ from threefold.crm.datalog.change_hub import ChangeHub
 from threefold.crm.model import permissions
 from threefold.crm.model.actor import Role
 from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import records
+from threefold.crm.records import service as records
 from threefold.crm.request_context import Row
 
 

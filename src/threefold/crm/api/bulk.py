@@ -18,7 +18,7 @@ from threefold.crm.model.database_errors import translate_error
 from threefold.crm.model.errors import Conflict, Forbidden, Invalid, Stale
 from threefold.crm.model.record_types import RECORD_TYPES, RecordType
 from threefold.crm.notifications import delivery
-from threefold.crm.records import records
+from threefold.crm.records import service as records
 from threefold.crm.records.recycle_bin import with_dependents
 from threefold.crm.request_context import Reply, Tx
 from threefold.crm.sql import locks

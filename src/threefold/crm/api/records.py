@@ -15,7 +15,7 @@ from threefold.crm.api import models, params, preconditions, replies, shapes
 from threefold.crm.api.operations import Body, Call, Handler, Operation, SuccessResponse, add
 from threefold.crm.model import list_query, permissions
 from threefold.crm.model.record_types import RECORD_TYPES, RecordType
-from threefold.crm.records import records
+from threefold.crm.records import service as records
 from threefold.crm.request_context import Reply, Tx
 
 

@@ -12,7 +12,8 @@ from threefold.crm.cases import cases
 from threefold.crm.clocks import case_clocks, case_states
 from threefold.crm.model.errors import Invalid
 from threefold.crm.model.record_types import RECORD_TYPES, RecordType
-from threefold.crm.records import callers, merge, records
+from threefold.crm.records import callers, merge
+from threefold.crm.records import service as records
 from threefold.crm.request_context import Row, Tx
 from threefold.crm.sql import locks, repository
 

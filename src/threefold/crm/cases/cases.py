@@ -20,7 +20,7 @@ from threefold.crm.model import permissions
 from threefold.crm.model.actor import Actor
 from threefold.crm.model.errors import Conflict, Forbidden, Invalid
 from threefold.crm.model.record_types import CASES, RECORD_TYPES, RecordType
-from threefold.crm.records import records
+from threefold.crm.records import service as records
 from threefold.crm.records.merge import merge_cases
 from threefold.crm.request_context import Connection, Row, Tx
 from threefold.crm.sql import repository

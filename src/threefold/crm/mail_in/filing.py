@@ -28,7 +28,8 @@ from threefold.crm.mail_out import queue, threads
 from threefold.crm.mail_out.threads import CaseKey
 from threefold.crm.model.errors import Conflict
 from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import attachments, records
+from threefold.crm.records import attachments
+from threefold.crm.records import service as records
 from threefold.crm.request_context import Change, Row, Tx
 from threefold.kernel.errors import NotFound, Unavailable
 

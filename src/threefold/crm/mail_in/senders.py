@@ -10,7 +10,8 @@ import idna
 
 from threefold.crm.model import permissions
 from threefold.crm.model.record_types import RECORD_TYPES
-from threefold.crm.records import records, related
+from threefold.crm.records import related
+from threefold.crm.records import service as records
 from threefold.crm.request_context import Connection, Row, Tx
 
 TAG: Final = "To be confirmed"

@@ -21,7 +21,8 @@ from threefold.crm.pages import downloads, forms
 from threefold.crm.pages.clocks import database_now
 from threefold.crm.pages.next_steps import ENDED, next_step
 from threefold.crm.pages.rendering import page_reply, redirect_reply, render, to_response
-from threefold.crm.records import attachments, records
+from threefold.crm.records import attachments
+from threefold.crm.records import service as records
 from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
 from threefold.kernel.errors import NotFound
 

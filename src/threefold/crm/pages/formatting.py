@@ -12,7 +12,7 @@ from typing import Any, Final
 from threefold.crm.model.money import money
 from threefold.crm.model.phone_numbers import dialled
 from threefold.crm.model.record_types import PRIORITIES
-from threefold.webui.text import plural, sentence
+from threefold.ui.web.text import plural, sentence
 
 _TONES: Final = {
     "new": "blue",

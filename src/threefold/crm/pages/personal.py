@@ -12,7 +12,7 @@ from fastapi import APIRouter, Request, Response
 
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.pages.rendering import render
-from threefold.crm.records import records
+from threefold.crm.records import service as records
 from threefold.crm.request_context import CurrentContext
 
 router = APIRouter()

@@ -33,7 +33,7 @@ from threefold.crm.pages.formatting import FILTERS
 from threefold.crm.pages.navigation import menu_groups
 from threefold.crm.pages.site import ServingSite
 from threefold.crm.request_context import Reply, RequestContext
-from threefold.webui import assets
+from threefold.ui.web import assets
 
 _FOLDER: Final = Path(__file__).parent
 STATIC: Final = _FOLDER / "static"

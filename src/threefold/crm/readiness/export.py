@@ -17,7 +17,7 @@ from threefold.crm.readiness.incidents import incidents, review
 from threefold.crm.readiness.incidents.entries import as_entry
 from threefold.crm.readiness.plan.export import export_plan
 from threefold.crm.request_context import Connection, Row
-from threefold.printing.document import Section
+from threefold.ui.printing.document import Section
 
 # The open incidents, and of the others the five with the newest entries in the last 30 days.
 _CURRENT: Final = """

@@ -21,7 +21,8 @@ from threefold.crm.model.errors import Invalid
 from threefold.crm.model.file_names import safe_name, safe_type
 from threefold.crm.model.paging import PagePosition, cut, page_request
 from threefold.crm.model.record_types import CASES, LINKABLE, RECORD_TYPES, RecordType
-from threefold.crm.records import records, settings
+from threefold.crm.records import service as records
+from threefold.crm.records import settings
 from threefold.crm.request_context import Change, Connection, Row, Tx
 from threefold.crm.sql import repository
 from threefold.kernel.errors import NotFound

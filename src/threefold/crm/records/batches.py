@@ -17,7 +17,7 @@ from threefold.crm.model import permissions
 from threefold.crm.model.errors import Conflict, Invalid, Stale
 from threefold.crm.model.record_types import CASES, LINKABLE, MERGEABLE, RECORD_TYPES, RecordType
 from threefold.crm.notifications import delivery, events
-from threefold.crm.records import records
+from threefold.crm.records import service as records
 from threefold.crm.records.edits import Edit, undo_one
 from threefold.crm.records.recycle_bin import with_deleted_dependents, with_dependents
 from threefold.crm.request_context import Connection, Row, Tx

@@ -1,6 +1,6 @@
 """Queries for the pages: titles of referenced records, related records, conversations and board columns.
 
-They complement the lists and single records of records.py. Each statement scans one index (003-indexes.sql,
+They complement the lists and single records of records/service.py. Each statement scans one index (003-indexes.sql,
 020-pages.sql), so its cost does not depend on the size of the database. These functions check no permissions: the
 caller does so with model/permissions.py, and does not call them for customers.
 """
@@ -18,7 +18,7 @@ from psycopg import sql
 from threefold.crm.model.actor import Actor
 from threefold.crm.model.list_query import Filter, ListQuery
 from threefold.crm.model.record_types import CASES, COMMON_FIELDS, LINKABLE, RECORD_TYPES, FieldType, RecordType
-from threefold.crm.records import records
+from threefold.crm.records import service as records
 from threefold.crm.request_context import Connection, Row
 from threefold.crm.sql.repository import flat, table
 

@@ -21,9 +21,10 @@ from threefold.crm.pages.staff import (
     version_of,
     with_message,
 )
-from threefold.crm.records import records, related
+from threefold.crm.records import related
+from threefold.crm.records import service as records
 from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx
-from threefold.webui.text import sentence
+from threefold.ui.web.text import sentence
 
 router = APIRouter(include_in_schema=False)
 _USERS = RECORD_TYPES["users"]

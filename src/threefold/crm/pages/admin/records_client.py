@@ -14,7 +14,7 @@ from typing import Final
 from urllib.parse import quote, urlsplit
 
 from threefold.kernel.errors import BadInput, NotFound, Refused, Unavailable
-from threefold.webui.records_backend import Json, Texts
+from threefold.ui.web.undo_backend import Json, Texts
 
 _TIMEOUT_S: Final = 20.0
 _ERRORS: Final = {400: BadInput, 404: NotFound, 409: Refused}

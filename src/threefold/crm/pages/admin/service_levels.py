@@ -27,11 +27,12 @@ from threefold.crm.pages.staff import (
     version_of,
     with_message,
 )
-from threefold.crm.records import records, related
+from threefold.crm.records import related
+from threefold.crm.records import service as records
 from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.time_text import read_clock
-from threefold.webui.text import sentence
+from threefold.ui.web.text import sentence
 
 router = APIRouter(include_in_schema=False)
 _POLICIES: Final = RECORD_TYPES["policies"]

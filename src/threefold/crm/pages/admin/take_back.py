@@ -1,4 +1,4 @@
-"""Serves the pages that take back a change (threefold.webui) to administrators, and audits the views of past data."""
+"""Serves the pages that take back a change (threefold.ui.web) to administrators, and audits the views of past data."""
 
 from __future__ import annotations
 
@@ -16,8 +16,8 @@ from threefold.crm.pages.staff import require_administrator
 from threefold.crm.pages.visibility import author_without_name
 from threefold.crm.records import related
 from threefold.crm.request_context import RequestContext
-from threefold.webui.records_backend import Json
-from threefold.webui.records_routes import PageHost, records_router
+from threefold.ui.web.undo_backend import Json
+from threefold.ui.web.undo_routes import PageHost, records_router
 
 _BASE: Final = "/admin/take-back"
 

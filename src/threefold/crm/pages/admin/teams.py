@@ -8,7 +8,8 @@ from threefold.crm.model.list_query import ListQuery
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.pages.rendering import render
 from threefold.crm.pages.staff import require_administrator
-from threefold.crm.records import records, related
+from threefold.crm.records import related
+from threefold.crm.records import service as records
 from threefold.crm.request_context import CurrentContext
 
 router = APIRouter(include_in_schema=False)

@@ -19,7 +19,8 @@ from threefold.crm.pages import forms
 from threefold.crm.pages.employee.record import record_response
 from threefold.crm.pages.rendering import redirect_reply, to_response
 from threefold.crm.pages.staff import case_of, form_of, id_of, kind_of, require_staff, text_fields, with_message
-from threefold.crm.records import attachments, records, related
+from threefold.crm.records import attachments, related
+from threefold.crm.records import service as records
 from threefold.crm.records.attachments import NewFile
 from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Row, Tx
 from threefold.kernel.errors import NotFound

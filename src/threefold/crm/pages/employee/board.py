@@ -16,7 +16,8 @@ from threefold.crm.pages.clocks import database_now, next_clock
 from threefold.crm.pages.query_parameters import Flag
 from threefold.crm.pages.rendering import render, to_response
 from threefold.crm.pages.staff import form_of, id_of, require_staff, text_fields, version_of, with_message
-from threefold.crm.records import records, related
+from threefold.crm.records import related
+from threefold.crm.records import service as records
 from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Tx
 from threefold.kernel.errors import NotFound
 

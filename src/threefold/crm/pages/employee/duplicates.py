@@ -12,7 +12,8 @@ from threefold.crm.model.errors import Invalid
 from threefold.crm.model.record_types import MERGEABLE, RECORD_TYPES, RecordType
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
 from threefold.crm.pages.staff import form_of, id_of, kind_of, require_staff, text_fields
-from threefold.crm.records import merge, records, related
+from threefold.crm.records import merge, related
+from threefold.crm.records import service as records
 from threefold.crm.request_context import CurrentContext, Reply, Tx
 from threefold.kernel.errors import NotFound
 

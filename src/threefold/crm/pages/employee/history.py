@@ -25,7 +25,8 @@ from threefold.crm.pages.employee import bulk_changes
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
 from threefold.crm.pages.staff import form_of, id_of, kind_of, require_staff, text_fields, version_of, with_message
 from threefold.crm.pages.visibility import author_without_name, readable
-from threefold.crm.records import records, related
+from threefold.crm.records import related
+from threefold.crm.records import service as records
 from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.time_text import read_moment

@@ -27,10 +27,11 @@ from threefold.crm.pages.staff import (
     version_of,
     with_message,
 )
-from threefold.crm.records import batches, records, related, views
+from threefold.crm.records import batches, related, views
+from threefold.crm.records import service as records
 from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
 from threefold.kernel.errors import BadInput
-from threefold.webui.text import plural, sentence
+from threefold.ui.web.text import plural, sentence
 
 router = APIRouter(include_in_schema=False)
 _MAX_REASONS: Final = 10

@@ -14,7 +14,8 @@ from threefold.crm.notifications import events
 from threefold.crm.pages import record_forms
 from threefold.crm.pages.rendering import render, to_response
 from threefold.crm.pages.staff import form_of, id_of, require_staff, text_fields
-from threefold.crm.records import merge, records, related
+from threefold.crm.records import merge, related
+from threefold.crm.records import service as records
 from threefold.crm.request_context import CurrentContext, Reply, Tx
 
 router = APIRouter(include_in_schema=False)

@@ -24,7 +24,8 @@ from threefold.crm.pages.query_parameters import OptionalNumber
 from threefold.crm.pages.rendering import render
 from threefold.crm.pages.staff import id_of, kind_of, require_staff
 from threefold.crm.pages.visibility import shown_fields
-from threefold.crm.records import attachments, records, related
+from threefold.crm.records import attachments, related
+from threefold.crm.records import service as records
 from threefold.crm.request_context import Connection, CurrentContext, RequestContext, Row
 
 router = APIRouter(include_in_schema=False)

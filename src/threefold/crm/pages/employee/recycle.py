@@ -14,7 +14,8 @@ from threefold.crm.model.record_types import LINKABLE, RECORD_TYPES, RecordType
 from threefold.crm.pages import listing
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
 from threefold.crm.pages.staff import id_of, kind_of, require_staff
-from threefold.crm.records import attachments, records, related
+from threefold.crm.records import attachments, related
+from threefold.crm.records import service as records
 from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx
 
 router = APIRouter(include_in_schema=False)

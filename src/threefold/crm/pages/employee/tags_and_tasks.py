@@ -13,9 +13,10 @@ from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.pages.employee.answering import run_change
 from threefold.crm.pages.employee.record import record_response
 from threefold.crm.pages.staff import form_of, id_of, kind_of, require_staff, text_fields
-from threefold.crm.records import records, related
+from threefold.crm.records import related
+from threefold.crm.records import service as records
 from threefold.crm.request_context import CurrentContext, Row, Tx
-from threefold.webui.text import sentence
+from threefold.ui.web.text import sentence
 
 router = APIRouter(include_in_schema=False)
 

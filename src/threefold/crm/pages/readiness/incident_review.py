@@ -17,7 +17,7 @@ from threefold.crm.readiness.incidents import closing, incidents, printed, revie
 from threefold.crm.readiness.plan.export import board
 from threefold.crm.records import related
 from threefold.crm.request_context import Connection, CurrentContext, Tx
-from threefold.printing.document import Document
+from threefold.ui.printing.document import Document
 
 router = APIRouter(include_in_schema=False)
 
@@ -100,6 +100,6 @@ async def report(ctx: CurrentContext, incident: str) -> Response:
 
 
 def _pdf(document: Document) -> bytes:
-    from threefold.printing.pdf import to_pdf  # noqa: PLC0415 - reportlab is slow to import
+    from threefold.ui.printing.pdf import to_pdf  # noqa: PLC0415 - reportlab is slow to import
 
     return to_pdf(document)

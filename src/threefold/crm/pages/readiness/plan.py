@@ -18,7 +18,7 @@ from threefold.crm.readiness.plan import entries, reading, versions
 from threefold.crm.readiness.plan.findings import findings_of
 from threefold.crm.readiness.plan.printed import document_of
 from threefold.crm.request_context import CurrentContext, RequestContext
-from threefold.printing.document import Document
+from threefold.ui.printing.document import Document
 
 router = APIRouter(include_in_schema=False)
 router.include_router(plan_scripts.router)
@@ -90,6 +90,6 @@ async def print_plan(
 
 
 def _pdf_of(document: Document) -> bytes:
-    from threefold.printing.pdf import to_pdf  # noqa: PLC0415 - reportlab is slow to import
+    from threefold.ui.printing.pdf import to_pdf  # noqa: PLC0415 - reportlab is slow to import
 
     return to_pdf(document)

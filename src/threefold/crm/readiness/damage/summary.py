@@ -16,7 +16,7 @@ from threefold.crm.readiness.damage.estimates import Damage
 from threefold.crm.readiness.damage.model import DELAYED, LOSSES, Estimate
 from threefold.crm.records import related
 from threefold.crm.request_context import Connection
-from threefold.printing.document import Block, Facts, Paragraph, Section, Subheading, Table
+from threefold.ui.printing.document import Block, Facts, Paragraph, Section, Subheading, Table
 
 _TITLE: Final = "Damage"
 _NO_DATA: Final = "There is no estimate: the CRM has no won deals and no issues, and no assumption was entered."

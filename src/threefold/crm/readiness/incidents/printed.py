@@ -9,7 +9,7 @@ from threefold.crm.readiness.incidents.measures import Measures
 from threefold.crm.readiness.plan.objectives import span
 from threefold.crm.readiness.plan.scenarios import SCENARIOS
 from threefold.crm.request_context import Row
-from threefold.printing.document import Document, Facts, Paragraph, Section, Subheading, Table
+from threefold.ui.printing.document import Document, Facts, Paragraph, Section, Subheading, Table
 
 
 def time_text(at: datetime | None) -> str:

@@ -12,7 +12,7 @@ from threefold.crm.readiness.incidents.measures import Measures, measure
 from threefold.crm.readiness.outreach import summary as outreach
 from threefold.crm.readiness.plan import export as plan
 from threefold.crm.request_context import Connection, Row
-from threefold.printing.document import Document, Section
+from threefold.ui.printing.document import Document, Section
 
 
 @dataclass(frozen=True, slots=True)

@@ -8,7 +8,7 @@ from uuid import UUID
 from threefold.crm.readiness.outreach import messages, results
 from threefold.crm.readiness.outreach.texts import Text
 from threefold.crm.request_context import Connection
-from threefold.printing.document import Section, Table
+from threefold.ui.printing.document import Section, Table
 
 STATE_LABELS: Final = {
     "running": "Being sent",

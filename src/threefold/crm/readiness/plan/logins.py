@@ -13,7 +13,7 @@ from threefold.crm.model.errors import Conflict, Forbidden
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.notifications.event_types import EVENT_TYPES
 from threefold.crm.readiness.plan import tables
-from threefold.crm.records import records
+from threefold.crm.records import service as records
 from threefold.crm.request_context import Connection, Row, Tx
 
 TABLE: Final = "plan_seats"

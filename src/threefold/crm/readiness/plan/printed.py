@@ -10,7 +10,7 @@ from threefold.crm.readiness.plan.findings import findings_of
 from threefold.crm.readiness.plan.objectives import span
 from threefold.crm.readiness.plan.parts import CHANNELS
 from threefold.crm.readiness.plan.scenarios import SCENARIOS
-from threefold.printing.document import Block, Document, Facts, Paragraph, Section, Subheading, Table
+from threefold.ui.printing.document import Block, Document, Facts, Paragraph, Section, Subheading, Table
 
 TITLE = "Disaster recovery plan"
 

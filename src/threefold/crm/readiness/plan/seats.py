@@ -1,7 +1,7 @@
 """Unlocks the extra seats for an incident, and locks them again.
 
 Either change also ends the seat's invitations, devices, sessions, passkeys and password, in the same transaction
-(connectivity/schema/013-seats.sql). Each request reads its session from the database, so a lock applies at once.
+(schema/013-seats.sql). Each request reads its session from the database, so a lock applies at once.
 """
 
 from __future__ import annotations
@@ -18,9 +18,9 @@ from threefold.crm.model.errors import Conflict
 from threefold.crm.model.record_types import CASES, RECORD_TYPES
 from threefold.crm.readiness.incidents import tables as incidents
 from threefold.crm.readiness.plan import logins, tables
-from threefold.crm.records import records
+from threefold.crm.records import service as records
 from threefold.crm.request_context import Change, Row, Tx
-from threefold.webui.text import plural
+from threefold.ui.web.text import plural
 
 _SEATS: Final = """
     SELECT s.*, a.partner FROM crm.plan_seats s JOIN crm.plan_agreements a ON a.id = s.agreement_id

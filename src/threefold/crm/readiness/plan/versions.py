@@ -15,7 +15,7 @@ from threefold.crm.readiness.plan.printed import document_of
 from threefold.crm.readiness.plan.reading import read_plan
 from threefold.crm.request_context import Connection, Row, Tx
 from threefold.kernel.errors import NotFound
-from threefold.printing.document import Document
+from threefold.ui.printing.document import Document
 
 _RELOAD: Final = "reload the page, read it again, and approve it then"
 

@@ -1,0 +1,60 @@
+"""Builds the channels of [alerts]. Secrets are read for each message, so a missing one never stops the protection."""
+
+from __future__ import annotations
+
+import socket
+from datetime import datetime
+from functools import partial
+
+from threefold.assembly.settings.alerts import REFERENCE_PREFIXES
+from threefold.assembly.settings.sections import Settings
+from threefold.assembly.settings.values import is_address
+from threefold.kernel.errors import BadInput
+from threefold.operations.monitoring.channels import Channel
+from threefold.operations.monitoring.mail import MailServer
+from threefold.operations.monitoring.messages import Message
+from threefold.operations.monitoring.webhook import Webhook
+
+
+def channels_of(settings: Settings) -> dict[str, Channel]:
+    """The webhook, and one channel for each e-mail address, so that a rejected address does not affect the others."""
+
+    def mail(recipient: str, message: Message, now: datetime) -> None:
+        _mail_server(settings).send(recipient, message, now)
+
+    channels: dict[str, Channel] = {address: partial(mail, address) for address in settings.alerts.email}
+    if (webhook := settings.alerts.webhook) is not None:
+        channels["webhook"] = lambda message, now: _webhook(settings, webhook).send(message, now)
+    return channels
+
+
+def check_secrets(settings: Settings) -> None:
+    """Raises BadInput or Refused if a secret of [alerts] cannot be read."""
+    if settings.alerts.webhook is not None:
+        _webhook(settings, settings.alerts.webhook)
+    if settings.alerts.email:
+        _mail_server(settings)
+
+
+def _webhook(settings: Settings, address: str) -> Webhook:
+    try:
+        url = is_address(settings.secret(address).strip()) if address.startswith(REFERENCE_PREFIXES) else address
+    except ValueError:
+        hint = "store a URL like https://chat.example/hooks/abc there"
+        raise BadInput(f"invalid [alerts] webhook: {address} is not an http or https URL", hint=hint) from None
+    secret = settings.secret(settings.alerts.secret) if settings.alerts.secret else None
+    return Webhook(url, secret, settings.alerts.webhook_format)
+
+
+def _mail_server(settings: Settings) -> MailServer:
+    alerts = settings.alerts
+    host, _, port = (alerts.smtp_server or "").rpartition(":")
+    return MailServer(
+        host=host.strip("[]"),
+        port=int(port),
+        tls=alerts.smtp_tls or ("tls" if port == "465" else "starttls"),
+        ca_file=settings.path(alerts.smtp_ca_file) if alerts.smtp_ca_file else None,
+        sender=alerts.email_from or f"threefold@{socket.gethostname()}",
+        user=alerts.smtp_user,
+        password=settings.secret(alerts.smtp_password) if alerts.smtp_password else "",
+    )

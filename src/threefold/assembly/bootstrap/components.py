@@ -1,0 +1,253 @@
+"""Builds the components of a process from the settings; other code receives them as arguments (ARCHITECTURE.md).
+
+The components are the clock, the observed stores, the encryption keys, PostgreSQL's programs and the connection strings
+of the sites. The code that receives them does not read the settings.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, field
+from itertools import combinations
+from pathlib import Path
+
+from threefold.assembly.bootstrap.keys import load_keyring
+from threefold.assembly.settings.sections import Settings
+from threefold.engine.failover.switching.journal import SwitchJournal
+from threefold.engine.failover.switching.stale_switch import StaleSwitchMonitor
+from threefold.engine.failover.switching.steps import StepKind
+from threefold.engine.health.active_site import ActiveSite, PrimaryAddress, ReadActiveSite
+from threefold.kernel.clock import Clock, SystemClock
+from threefold.kernel.errors import BadInput, Unavailable
+from threefold.kernel.keys import Keyring
+from threefold.kernel.wrapped_keys import Opener
+from threefold.operations.cost.traffic_recorder import TrafficRecorder
+from threefold.operations.upgrade.registration import registered
+from threefold.operations.upgrade.registry import Registry
+from threefold.postgres.binaries import Binaries, find_binaries
+from threefold.postgres.conninfo import checked_conninfo
+from threefold.storage.quorum.announcements import newest_announcement
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, ConfiguredStores, Membership, StoreReplacedError
+from threefold.storage.quorum.object_keys import LOCKED_PREFIXES
+from threefold.storage.stores.health import HealthBook, StoreOperation
+from threefold.storage.stores.locking import LockingStore
+from threefold.storage.stores.observed import ObservedStore
+from threefold.storage.stores.opening import StoreConfig, open_store, shares_objects
+from threefold.storage.stores.store import ObjectStore
+
+_NOTICE_TIMEOUT_S = 2.0
+_MEMBERSHIP_TIMEOUT_S = 30.0
+
+
+@dataclass(frozen=True, slots=True)
+class Components:
+    """The components that one process works with."""
+
+    settings: Settings
+    clock: Clock
+    stores: Mapping[str, ObservedStore]  # the members: a quorum is counted among them
+    health: HealthBook
+    keyring: Keyring
+    recorder: TrafficRecorder
+    membership: Membership = INITIAL_MEMBERSHIP  # `stores` was chosen by it
+    all_stores: Mapping[str, ObservedStore] = field(default_factory=dict)  # every store in the settings
+
+    @property
+    def registry(self) -> Registry:
+        """The processes of this system, and the features that they know."""
+        return Registry(self.stores, self.keyring, self.clock)
+
+    def binaries(self, major: int | None) -> Binaries:
+        """Find PostgreSQL's programs of that major version. Raises BadInput, NotFound."""
+        configured = self.settings.recovery.binaries
+        return find_binaries(major, self.settings.path(configured) if configured else None)
+
+
+@asynccontextmanager
+async def open_parts(
+    settings: Settings,
+    *,
+    opener: Opener | None = None,
+    ask: Callable[[], Opener | None] = lambda: None,
+    verb: str = "",
+) -> AsyncIterator[Components]:
+    """Open the stores and read the keys; close the stores on exit.
+
+    ``verb``: the command whose store requests are counted and recorded (cost/traffic_recorder.py). Without it they are
+    not recorded. The process also registers under it (upgrade/registration.py).
+
+    ``opener`` opens the wrapped copy of the keys in the stores, for a site without the key file. Without ``opener`` and
+    key file, the environment provides the secret (bootstrap/keys.py), or ``ask`` prompts the user for it.
+    """
+    async with open_stores(settings) as (all_stores, health, clock):
+        named = named_stores(settings)
+        # Reading the membership needs the keys. The joining store may hold another log's keys, so it is left out here.
+        known = {name: store for name, store in all_stores.items() if name != named.joining}
+        keyring = await load_keyring(settings, known, clock, opener=opener, ask=ask)
+        membership = await _read_membership(all_stores, keyring, clock)
+        stores = {name: all_stores[name] for name in named.voters(membership)}
+        recorder = TrafficRecorder(verb, stores, health, keyring, clock)
+        keeping = asyncio.create_task(recorder.run())
+        try:
+            async with registered(verb, stores, keyring, clock):
+                yield Components(settings, clock, stores, health, keyring, recorder, membership, all_stores)
+        finally:
+            keeping.cancel()
+            await asyncio.gather(keeping, return_exceptions=True)
+            await recorder.flush()
+
+
+async def _read_membership(stores: Mapping[str, ObservedStore], keyring: Keyring, clock: Clock) -> Membership:
+    """The newest membership that the stores report within the timeout, else the initial one.
+
+    An outdated membership is safe: an operation that needs a quorum of the log detects it, and raises
+    StoreReplacedError.
+    """
+    try:
+        return await Driver(stores, clock).run(newest_announcement(tuple(stores), keyring), timeout_s=_NOTICE_TIMEOUT_S)
+    except Unavailable:
+        return INITIAL_MEMBERSHIP
+
+
+async def check_membership(parts: Components) -> None:
+    """Check that the stores of `parts` are still the members. Raises StoreReplacedError, Unavailable."""
+    procedure = newest_announcement(tuple(parts.stores), parts.keyring)
+    now = await Driver(parts.stores, parts.clock).run(procedure, timeout_s=_MEMBERSHIP_TIMEOUT_S)
+    if now.generation > parts.membership.generation:
+        raise StoreReplacedError(now)
+
+
+def named_stores(settings: Settings) -> ConfiguredStores:
+    """The names of the stores in the settings, and which store replaces which."""
+    joining = next((store for store in settings.store if store.replaces), None)
+    names = tuple(store.name for store in settings.store)
+    return ConfiguredStores(names, joining.replaces or "", joining.name) if joining else ConfiguredStores(names)
+
+
+@asynccontextmanager
+async def open_stores(settings: Settings) -> AsyncIterator[tuple[Mapping[str, ObservedStore], HealthBook, Clock]]:
+    """Open every store in the settings; close them on exit."""
+    configs = store_configs(settings)
+    clock = SystemClock()
+    health = HealthBook(config.name for config in configs)
+    stores = {
+        config.name: ObservedStore(_locking(settings, open_store(config), clock), clock, health) for config in configs
+    }
+    try:
+        yield stores, health, clock
+    finally:
+        for store in stores.values():
+            await store.close()
+
+
+def _locking(settings: Settings, store: ObjectStore, clock: Clock) -> ObjectStore:
+    if store.name not in settings.locked_stores:
+        return store
+    return LockingStore(store, clock, settings.locks.period, LOCKED_PREFIXES)
+
+
+def store_configs(settings: Settings) -> list[StoreConfig]:
+    """The configuration of every store. Raises BadInput where two stores have the same location."""
+    configs = [
+        StoreConfig(
+            name=store.name,
+            # The system's name is part of the path, so that several CRMs can share three buckets.
+            url=f"{store.url.rstrip('/')}/{settings.system.name}",
+            endpoint=store.endpoint,
+            access_key_id=settings.secret(store.access_key_id) if store.access_key_id else None,
+            secret_access_key=settings.secret(store.secret_access_key) if store.secret_access_key else None,
+            region=store.region,
+            ca_file=settings.path(store.ca_file) if store.ca_file else None,
+            provider=store.provider,
+            allow_http=store.allow_http,
+            lock_mode=settings.locks.mode.upper(),
+        )
+        for store in settings.store
+    ]
+    for one, other in combinations(configs, 2):
+        if shares_objects(one, other):
+            raise BadInput(
+                f"stores {one.name} and {other.name} have the same location, which would hold both copies",
+                hint="give each store its own bucket, preferably at another provider",
+            )
+    return configs
+
+
+def primary_conninfo(settings: Settings, **more: str) -> str:
+    """The primary's connection string. It contains the password: pass it to libpq, never to a log or a command line."""
+    return conninfo_of(settings, settings.system.dsn, **more)
+
+
+def conninfo_of(settings: Settings, dsn: str, **more: str) -> str:
+    """`primary_conninfo` for the PostgreSQL of any site: all sites have the primary's roles and passwords."""
+    system = settings.system
+    secret = {"password": settings.secret(system.password)} if system.password else {}
+    return checked_conninfo(dsn, **secret, **more)
+
+
+def primary_of(settings: Settings, dsn: str | None = None) -> PrimaryAddress:
+    """The connection string and the replication slot of the protected PostgreSQL. Each system has its own slot.
+
+    ``dsn``: the active site's, without the password; by default that of [system].
+    """
+    slot = f"threefold_{settings.system.name}".replace("-", "_")
+    return PrimaryAddress(dsn=conninfo_of(settings, dsn or settings.system.dsn), slot=slot)
+
+
+def warm_site(settings: Settings) -> str:
+    """The site at which the settings ask for a running standby; "" if there is none."""
+    return settings.sites()[1].name if settings.recovery.standby == "warm" else ""
+
+
+def agent_lock(data_dir: Path) -> Path:
+    """The lock file that the agent of this data folder holds."""
+    return data_dir.with_name(f"{data_dir.name}.agent.lock")
+
+
+def journal_of(parts: Components, *, by: str = "") -> SwitchJournal:
+    """The journal of this system's switches. Before the first switch, the primary's site is active."""
+    primary, _ = parts.settings.sites()
+    return SwitchJournal(
+        parts.stores, parts.keyring, parts.clock, primary_site=primary.name, by=by, membership=parts.membership
+    )
+
+
+def active_site_reader(parts: Components, overdue: StaleSwitchMonitor | None = None) -> ReadActiveSite:
+    """A function that reads the active site from the journal, with the connection string of its PostgreSQL.
+
+    ``overdue`` abandons a switch whose agent has stopped carrying it out.
+    """
+    settings = parts.settings
+    sites = {site.name: site.dsn for site in settings.sites()}
+    journal = journal_of(parts)
+
+    async def where() -> ActiveSite:
+        switches = await journal.read()
+        if overdue is not None and await overdue.check(switches.newest):
+            switches = await journal.read()
+        last_promoted = next((each for each in reversed(switches.all) if each.took_over), None)
+        newest = switches.newest
+        site = last_promoted.target if last_promoted else next(iter(sites))
+        dsn = (last_promoted.dsn if last_promoted else None) or sites.get(site)
+        # Between ``promoting`` and ``serving`` no PostgreSQL takes writes, so there is nothing to protect.
+        promoting = last_promoted is not None and last_promoted.last.kind is StepKind.PROMOTING
+        return ActiveSite(
+            site=site,
+            primary=primary_of(settings, dsn) if dsn else None,
+            under_way=promoting or (newest is not None and newest.under_way),
+            switch=last_promoted.number if last_promoted else 0,
+            newest=newest.number if newest else 0,
+        )
+
+    return where
+
+
+def write_requests(parts: Components) -> dict[str, int]:
+    """The number of requests that created or overwrote an object, by store, since the start. They cost the most."""
+    return {
+        name: store.requests(StoreOperation.CREATE, StoreOperation.WRITE)
+        for name, store in (parts.all_stores or parts.stores).items()
+    }

@@ -1,0 +1,235 @@
+"""Builds the components of the CRM from the settings, as bootstrap/components.py does for the protection.
+
+The two are independent: the CRM runs on any PostgreSQL, and the protection works for any CRM. Where the stores are
+configured, bootstrap/deferral.py adds deferred writes, so that the CRM accepts changes while its database is
+unavailable.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from functools import partial
+
+import psycopg
+from fastapi import FastAPI
+from psycopg.conninfo import make_conninfo
+
+from threefold.assembly.bootstrap.crm_mail import accepts_changes, mail_tasks
+from threefold.assembly.bootstrap.deferral import DeferralStores
+from threefold.assembly.settings.sections import CrmSettings
+from threefold.crm import api, pages
+from threefold.crm.clocks.escalation import escalation
+from threefold.crm.datalog.change_hub import ChangeHub
+from threefold.crm.edge import erasure as edge_erasure
+from threefold.crm.edge import read_only_state
+from threefold.crm.edge.app import AppDeps, Pages, create_app, edge_migrations
+from threefold.crm.edge.background import BackgroundTask
+from threefold.crm.edge.read_only_state import ReadOnlyState
+from threefold.crm.edge.site_status import SiteInfo
+from threefold.crm.erasing import erasure
+from threefold.crm.erasing.erasure_ledger import ErasureLedger
+from threefold.crm.exchange import import_files, imports
+from threefold.crm.exchange.webhook_delivery import DeliveryWorker
+from threefold.crm.exchange.webhook_sending import WebhookClient
+from threefold.crm.mail_out import opt_out
+from threefold.crm.model.actor import SYSTEM
+from threefold.crm.pages.admin.records_client import RecordsClient
+from threefold.crm.pages.rendering import STATIC
+from threefold.crm.readiness.plan.reminders import reminding
+from threefold.crm.sample.company import Company, load_company
+from threefold.crm.sql.database import Database
+from threefold.crm.sql.database import conninfo_of as database_conninfo
+from threefold.crm.sql.migrate import Migration, crm_set, migrate
+from threefold.crm.sql.server_monitor import split_conninfo
+from threefold.kernel.clock import Clock, SystemClock
+from threefold.kernel.errors import Unavailable
+
+_POLL_INTERVAL_S = 1.0
+_STANDBY_CHECK_AFTER_S = 3.0
+_BY_FLAG = "this server was started in read-only mode"
+
+
+def conninfo_of(settings: CrmSettings) -> str:
+    """The connection string of the CRM's writable database. It contains the password: never log it."""
+    return database_conninfo(_conninfo(settings), writable=True)
+
+
+def _conninfo(settings: CrmSettings) -> str:
+    crm = settings.crm
+    secret = {"password": settings.secret(crm.password)} if crm.password else {}
+    return make_conninfo(crm.dsn, **secret)
+
+
+def database_of(settings: CrmSettings, clock: Clock) -> Database:
+    return Database(_conninfo(settings), clock, size=settings.crm.connections)
+
+
+async def wait_for_database(
+    settings: CrmSettings, clock: Clock, timeout_s: float, report: Callable[[str], None]
+) -> bool:
+    """Wait until the database takes writes, so that CRM and database can be started in any order. Raises Unavailable.
+
+    Returns False where no server takes writes and a standby with the current tables can serve reads.
+    """
+    began = clock.monotonic()
+    reported = False
+    while True:
+        try:
+            async with await psycopg.AsyncConnection.connect(conninfo_of(settings), connect_timeout=5):
+                return True
+        except psycopg.OperationalError as error:
+            waited = clock.monotonic() - began
+            if waited > _STANDBY_CHECK_AFTER_S and await _standby_serves(settings):
+                return False
+            if waited > timeout_s:
+                raise Unavailable(
+                    f"cannot connect to the CRM's database: {_first_line(error)}",
+                    hint="check [crm] dsn and password in threefold.toml; the role has to own that database",
+                ) from None
+        if not reported:
+            report("waiting for the CRM's database")
+            reported = True
+        await clock.sleep(_POLL_INTERVAL_S)
+
+
+async def _standby_serves(settings: CrmSettings) -> bool:
+    """Whether a server can be read that has exactly the migrations of this version of the code."""
+    for _, conninfo in split_conninfo(_conninfo(settings)):
+        try:
+            async with await psycopg.AsyncConnection.connect(conninfo, connect_timeout=3) as connection:
+                cursor = await connection.execute("SELECT set, number FROM crm.migrations")
+                applied = {(name, number) for name, number in await cursor.fetchall()}
+        except psycopg.Error:
+            continue
+        if applied == {(each.set, each.number) for each in (*crm_set(), *edge_migrations())}:
+            return True
+    return False
+
+
+def prepare(settings: CrmSettings, conninfo: str = "") -> list[Migration]:
+    """Migrate the tables to this version of the code; returns the migrations that were applied.
+
+    ``conninfo``: the database, by default the one in the settings.
+    """
+    with psycopg.connect(conninfo or conninfo_of(settings)) as connection:
+        return migrate(connection, crm_set(), edge_migrations())
+
+
+def load_sample(settings: CrmSettings, seed: int, clock: Clock) -> Company:
+    """Load a sample company with dates relative to now. Raises Refused where the CRM is not empty."""
+    with psycopg.connect(conninfo_of(settings)) as connection:
+        return load_company(connection, seed, clock.now())
+
+
+def ledger_of(settings: CrmSettings) -> ErasureLedger:
+    """The erasure ledger, a file outside the database: a recovery to an earlier time does not revert it."""
+    return ErasureLedger(settings.path(settings.crm.erasures))
+
+
+async def replay_erasures(settings: CrmSettings, database: Database) -> int:
+    """Erase the customers in the erasure ledger that a recovery has restored; returns their number."""
+    return len(await erasure.replay(database, ledger_of(settings), hooks=(edge_erasure.erase_from_edge,)))
+
+
+async def fail_interrupted_imports(database: Database) -> int:
+    """Mark the imports of a process that died as failed; returns their number."""
+    async with database.write(SYSTEM) as tx:
+        return await imports.fail_interrupted(tx)
+
+
+async def prepare_new_primaries(settings: CrmSettings, database: Database, clock: Clock, *, done: bool) -> None:
+    """Loop: after a fail-over, prepare the new primary as `threefold crm serve` prepares the database at its start.
+
+    A switch that lost changes may have restored an erased customer. ``done``: the start has already prepared the
+    current primary.
+    """
+    known: tuple[str, int] | None = None
+    while True:
+        writer = database.watch.found.writer if database.watch.found else None
+        if writer is not None and (writer.address, writer.timeline) != known:
+            if known is not None or not done:
+                await asyncio.to_thread(prepare, settings, database.conninfo)
+                await replay_erasures(settings, database)
+                if known is None:  # later, running imports may be this process's own
+                    await fail_interrupted_imports(database)
+            known, done = (writer.address, writer.timeline), True
+        await clock.sleep(_POLL_INTERVAL_S)
+
+
+def application(
+    settings: CrmSettings,
+    protection: DeferralStores | None = None,
+    sites: Mapping[str, str] | None = None,
+    *,
+    read_only: bool = False,
+    prepared: bool = True,
+) -> FastAPI:
+    """The CRM's web application. Raises BadInput for a public URL that browsers create no keys for.
+
+    ``protection``: the stores, where they are configured; without them no write is deferred.
+    ``sites``: site names by server address.
+    ``read_only``: this process accepts no changes.
+    ``prepared``: the tables of the current primary are up to date.
+    """
+    crm = settings.crm
+    clock = SystemClock()
+    database = database_of(settings, clock)
+    live = ChangeHub(database, clock)
+    about = SiteInfo(crm.site or "this machine", dict(sites or {}))
+    if protection is not None:
+        about = replace(about, epoch=protection.epoch, lacking=protection.lacking)
+    writer_loops: tuple[BackgroundTask, ...] = (
+        partial(escalation, database, clock),
+        partial(reminding, database, clock),
+        DeliveryWorker(database, clock, WebhookClient(private=crm.webhooks_to_private)).run,
+        partial(prepare_new_primaries, settings, database, clock, done=prepared),
+        partial(import_files.expire_regularly, database, clock),
+        *mail_tasks(settings, database, clock, ledger_of(settings)),
+    )
+    return create_app(
+        AppDeps(
+            database=database,
+            clock=clock,
+            public_url=crm.public_url,
+            api=api.router,
+            pages=Pages(pages.router, pages.shell_page, str(STATIC), pages.problem_page),
+            trust_proxy=crm.trust_proxy,
+            opens=(live, *((protection,) if protection else ())),
+            loops=((protection.poll_beacons,) if protection else ()) + (() if read_only else writer_loops),
+            stores=protection,
+            about=about,
+            read_only=ReadOnlyState(on=True, reason=_BY_FLAG, by_flag=True) if read_only else ReadOnlyState(),
+            state={
+                "live": live,
+                "erase": partial(erasure.erase, ledger=ledger_of(settings), hooks=(edge_erasure.erase_from_edge,)),
+                "run_import": partial(imports.run_in_own_transaction, database, clock),
+                "opt_out": partial(opt_out.by_link, database, lambda: not read_only and accepts_changes(database)),
+                "mail_sender": crm.mail.name or crm.mail.address,
+                "webhooks_private": crm.webhooks_to_private,
+                "records": _records_client(settings),
+            },
+        )
+    )
+
+
+def _records_client(settings: CrmSettings) -> RecordsClient | None:
+    """The token is read for each request, so the CRM also starts where it is missing."""
+    url, token = settings.crm.records_url, settings.crm.records_token
+    return RecordsClient(url, partial(settings.secret, token)) if url and token else None
+
+
+async def read_only(settings: CrmSettings) -> ReadOnlyState:
+    """The read-only mode that is stored in the database."""
+    async with database_of(settings, SystemClock()) as database, database.read() as connection:
+        return await read_only_state.read(connection)
+
+
+async def set_read_only(settings: CrmSettings, wanted: ReadOnlyState) -> None:
+    async with database_of(settings, SystemClock()) as database, database.write(SYSTEM) as tx:
+        await read_only_state.keep(tx, wanted)
+
+
+def _first_line(error: psycopg.Error) -> str:
+    return str(error).strip().partition("\n")[0].lower()

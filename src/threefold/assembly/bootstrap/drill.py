@@ -1,0 +1,182 @@
+"""Builds a drill from the settings."""
+
+from __future__ import annotations
+
+import getpass
+import os
+import socket
+from collections.abc import Iterator
+from dataclasses import replace
+from functools import partial
+from pathlib import Path
+from typing import Final
+from urllib.parse import urlsplit
+
+from psycopg.conninfo import make_conninfo
+
+from threefold import __version__
+from threefold.assembly.bootstrap.components import Components, journal_of
+from threefold.assembly.bootstrap.drill_identity import system_id
+from threefold.assembly.bootstrap.keys import keyring_from
+from threefold.assembly.bootstrap.source import source_config
+from threefold.assembly.settings.drill import DEFAULT_PLAN, DrillPlan
+from threefold.assembly.settings.sections import Settings
+from threefold.engine.source.config import SourceConfig
+from threefold.engine.source.promotion import Promotion, promote
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.operations.cost.prices import Prices
+from threefold.operations.drill.application import ApplicationCheck, without_credentials
+from threefold.operations.drill.copy import Copy
+from threefold.operations.drill.costs import Tariff
+from threefold.operations.drill.criteria import Terms
+from threefold.operations.drill.disaster import DisasterWatch
+from threefold.operations.drill.result import Participant, Scope
+from threefold.operations.drill.sandbox import Sandbox
+from threefold.operations.drill.setup import CrmPart, DrillSetup
+from threefold.operations.drill.workspace import Workspace
+from threefold.operations.offsite_plan.stored_entries import StoredEntries
+from threefold.operations.offsite_plan.stored_plan import StoredPlan
+from threefold.operations.offsite_plan.timeline import merged
+from threefold.postgres.conninfo import database_name
+
+_OUTAGES: Final = ("site-lost", "database-down")  # scenarios of an incident
+
+
+def plan_named(settings: Settings, name: str) -> DrillPlan:
+    """Raises BadInput."""
+    plan = settings.drill.named(name)
+    if plan is None:
+        names = dict.fromkeys([DEFAULT_PLAN, *(each.name for each in settings.drill.plan)])
+        raise BadInput(
+            f"drill plan {name} not found", hint=f"the plans are {', '.join(names)}; [[drill.plan]] adds one"
+        )
+    return plan
+
+
+def drill_setup(parts: Components, plan: DrillPlan, prices: Prices) -> DrillSetup:
+    settings, system, sandbox = parts.settings, system_id(parts), Sandbox.of_this_machine()
+    configured = settings.drill.work_dir
+    work_dir = settings.path(configured) if configured else Path(os.environ.get("TMPDIR") or "/var/tmp")  # noqa: S108
+    providers = {
+        store.name: prices.provider_of(store.provider, store.url, store.endpoint)
+        for store in settings.store
+        if store.name in parts.stores
+    }
+    crm = _crm_part(parts, plan, sandbox)
+    source = _source(settings, with_roles=plan.url is not None)
+    database = crm.database if crm else source.database if source else database_name(settings.system.dsn)
+    return DrillSetup(
+        stores=parts.stores,
+        keyring=parts.keyring,
+        clock=parts.clock,
+        find_binaries=parts.binaries,
+        workspace=Workspace(work_dir, system),
+        sandbox=sandbox,
+        watch=disaster_watch(parts),
+        tariff=Tariff(prices, providers),
+        scope=Scope(settings.system.name, plan.name, socket.gethostname(), tuple(parts.stores), threefold=__version__),
+        terms=_terms(plan),
+        application=ApplicationCheck(
+            database=plan.database or database or "postgres",
+            database_is_set=plan.database is not None,
+            user=plan.user,
+            command=plan.command,
+            command_ports=plan.command_ports,
+            isolate_command=plan.isolate_command,
+            url=plan.url,
+            port=plan.port or 0,
+            timeout_s=plan.timeout.total_seconds(),
+            folder=settings.folder,
+        ),
+        crm=crm,
+        promote_source=partial(_promote, source, parts.clock) if source else None,
+        not_checked=tuple(_kept_here(parts)),
+    )
+
+
+def _kept_here(parts: Components) -> Iterator[str]:
+    """What the recovery took from this machine before PostgreSQL started."""
+    settings = parts.settings
+    try:
+        keyring_from(settings)
+        key = f" and the master key ({settings.keys.master})"
+    except ThreefoldError:
+        key = ""  # a passphrase or shares have opened it
+    yield f"This machine has the settings, the stores' credentials{key}. No copy of them elsewhere was checked."
+    hosts = {each.name: urlsplit(each.endpoint or "").hostname or "" for each in settings.store}
+    own = {"localhost", "::1", socket.gethostname().lower()}
+    if local := [
+        name for name, host in hosts.items() if name in parts.stores and (host in own or host.startswith("127."))
+    ]:
+        yield f"These stores have an address of this machine, and may be lost with it: {', '.join(local)}."
+
+
+def disaster_watch(parts: Components) -> DisasterWatch:
+    stores, keyring, clock = parts.stores, parts.keyring, parts.clock
+    plan, entries = StoredPlan(stores, keyring, clock), StoredEntries(stores, keyring, clock, lambda *_, **__: None)
+
+    async def incident() -> str:
+        await plan.load()
+        await entries.load()
+        for each in merged(plan.incidents, entries.known.values()):
+            if each.is_open and each.scenario in _OUTAGES and not each.exercise:
+                return f'the incident "{each.title}" is not resolved'
+        return ""
+
+    sites = [site.name for site in parts.settings.sites()]
+    journal, system = journal_of(parts), system_id(parts)
+    return DisasterWatch(stores, keyring, clock, journal, sites=sites, system=system, incident=incident)
+
+
+def _terms(plan: DrillPlan) -> Terms:
+    return Terms(
+        name=plan.name,
+        scenario=plan.scenario,
+        operator=f"{_user()} on {socket.gethostname()}",
+        rto_seconds=None if plan.rto is None else plan.rto.total_seconds(),
+        rpo_seconds=None if plan.rpo is None else plan.rpo.total_seconds(),
+        version=plan.version,
+        approved_by=plan.approved_by,
+        participants=tuple(Participant(role, name) for role, name in plan.participants.items()),
+        owner=plan.owner,
+        resolve_days=plan.resolve_days,
+        source="" if plan.rto is None and plan.rpo is None else f"the drill plan {plan.name} in the settings",
+        command=without_credentials(plan.command or ""),
+        url=without_credentials(plan.url or ""),
+    )
+
+
+def _user() -> str:
+    try:
+        return os.environ.get("SUDO_USER") or getpass.getuser()
+    except (KeyError, OSError):
+        return f"user {os.geteuid()}"
+
+
+def _crm_part(parts: Components, plan: DrillPlan, sandbox: Sandbox) -> CrmPart | None:
+    if parts.settings.crm is None:
+        return None
+    from threefold.assembly.bootstrap.drill_crm import CrmChecks  # noqa: PLC0415 - the CRM is slow to import
+
+    return CrmChecks(parts, parts.settings.crm.dsn, sandbox, plan.timeout.total_seconds())
+
+
+def _source(settings: Settings, *, with_roles: bool) -> SourceConfig | None:
+    """The settings of a managed database's copy, without the source's address and the servers' passwords.
+
+    ``with_roles``: with the passwords of the application's roles, which a test instance needs.
+    """
+    if settings.source is None:
+        return None
+    passwords = settings.source.passwords if with_roles else None
+    source = settings.source.model_copy(update={"password": None, "copy_password": None, "passwords": passwords})
+    system = settings.system.model_copy(update={"password": None})
+    config = source_config(settings.model_copy(update={"source": source, "system": system}), purpose="promote")
+    return replace(config, source_dsn="host=/nonexistent")
+
+
+async def _promote(config: SourceConfig, clock: Clock, copy: Copy) -> Promotion:
+    login = copy.superuser
+    on_copy = replace(config, copy_dsn=make_conninfo("", **copy.address(login)), copy_password=login.password)
+    return await promote(on_copy, clock, planned=False, force=True)

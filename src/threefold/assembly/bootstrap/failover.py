@@ -1,0 +1,272 @@
+"""Builds the components of fail-over: a site's standby, its agent, and the operations that a switch consists of."""
+
+from __future__ import annotations
+
+import fcntl
+import os
+import socket
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from functools import partial
+from pathlib import Path
+
+import psycopg
+
+from threefold.assembly.bootstrap.components import Components, agent_lock, conninfo_of, journal_of
+from threefold.assembly.settings.sections import Settings, Site
+from threefold.engine.failover.agent import Agent, AgentDeps, AgentSite
+from threefold.engine.failover.agent_beacon import wait_for_agent
+from threefold.engine.failover.detection.diagnosis_rules import FailoverTimeouts
+from threefold.engine.failover.detection.monitor import Monitor, MonitoredSite, MonitorId
+from threefold.engine.failover.detection.monitor_report import REPORT_INTERVAL_S
+from threefold.engine.failover.detection.store_monitor import read_reports
+from threefold.engine.failover.preflight import FailoverReadiness
+from threefold.engine.failover.switching.journal import SwitchJournal
+from threefold.engine.failover.switching.stale_switch import StaleSwitchMonitor, agent_named
+from threefold.engine.failover.switching.standby_manager import StandbyManager
+from threefold.engine.failover.switching.steps import Active, Switch
+from threefold.engine.failover.switching.switch import SYNCHRONOUS, SwitchDeps
+from threefold.engine.health.beacon import read_leader
+from threefold.engine.recover.log import open_log_quickly
+from threefold.engine.snapshot.needed_log import snapshot_log
+from threefold.engine.snapshot.run import take_snapshot
+from threefold.engine.snapshot.server_record import record_server
+from threefold.engine.snapshot.settled import until_settled
+from threefold.engine.standby.warm_standby import Standby
+from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError, Unavailable
+from threefold.kernel.machine_id import this_machine
+from threefold.kernel.progress import Progress
+from threefold.kernel.report import Report
+from threefold.postgres.replication.connection import ReplicationLink
+from threefold.postgres.sql import read_only_session
+from threefold.storage.quorum.entry_cache import EntryCache
+from threefold.storage.vault.chunk_store import Vault
+
+_SERVING_CHECK_TIMEOUT_S = 2.0
+_COPY_IN_PREPARATION = "it is being prepared"
+
+
+def site_of(settings: Settings, name: str | None) -> Site:
+    """The site of that name, by default the recovery site. Raises BadInput."""
+    sites = settings.sites()
+    found = next((site for site in sites if site.name == (name or sites[1].name)), None)
+    if found is None:
+        raise BadInput(
+            f"site {name} not found",
+            hint=f"the sites in threefold.toml are {' and '.join(site.name for site in sites)}",
+        )
+    return found
+
+
+def data_dir_of(settings: Settings, site: Site) -> Path:
+    """The data folder of that site's PostgreSQL, on its own machine. Raises BadInput where it is not configured."""
+    if site.data_dir is None:
+        section = "system" if site == settings.sites()[0] else "recovery"
+        raise BadInput(
+            f"the data folder of site {site.name} is not configured",
+            hint=f"set data_dir in [{section}] of threefold.toml",
+        )
+    return site.data_dir
+
+
+@contextmanager
+def lock_data_dir(data_dir: Path) -> Iterator[None]:
+    """Hold the lock of a data folder: only one agent may manage it at a time. Raises Refused."""
+    data_dir.parent.mkdir(parents=True, exist_ok=True)
+    lock = os.open(agent_lock(data_dir), os.O_CREAT | os.O_RDWR | os.O_CLOEXEC, 0o600)
+    try:
+        try:
+            fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            raise Refused(
+                f"another agent already manages {data_dir}", hint="`threefold status` shows what it does"
+            ) from None
+        yield
+    finally:
+        os.close(lock)
+
+
+def standby_manager_of(
+    parts: Components, site: Site, progress: Progress, report: Report, *, rebuild: bool = False
+) -> StandbyManager:
+    """What restores that site's standby and keeps it up to date. Raises BadInput."""
+    host, _, port = site.listen.rpartition(":")
+    cache = EntryCache()
+    standby = Standby(
+        site=site.name,
+        stores=parts.stores,
+        keyring=parts.keyring,
+        clock=parts.clock,
+        progress=progress,
+        data_dir=data_dir_of(parts.settings, site),
+        host=host,
+        port=int(port),
+        login=conninfo_of(parts.settings, parts.settings.system.dsn),
+        find_binaries=parts.binaries,
+        open_log=partial(open_log_quickly, cache=cache),
+    )
+    return StandbyManager(standby, parts.clock, report, rebuild=rebuild, cache=cache)
+
+
+def switch_operations(
+    parts: Components,
+    site: Site,
+    standby_manager: StandbyManager,
+    journal: SwitchJournal,
+    progress: Progress,
+    report: Report,
+    *,
+    on_step: Callable[[Switch], None] = lambda _: None,
+) -> SwitchDeps:
+    """The operations of a switch to that site. ``on_step`` is called after every step."""
+    dsn = conninfo_of(parts.settings, site.dsn)
+
+    async def secure() -> None:
+        async with await psycopg.AsyncConnection.connect(dsn, autocommit=True) as connection:
+            await connection.execute(f"ALTER SYSTEM SET synchronous_standby_names = '{SYNCHRONOUS}'")
+            await connection.execute("SELECT pg_reload_conf()")
+
+    async def snapshot() -> str:
+        async with await ReplicationLink.connect(dsn, application_name="threefold snapshot") as link:
+            identity, leader = await link.identify(), await read_leader(parts.stores, parts.keyring)
+            taken = await take_snapshot(
+                link,
+                Vault(parts.stores, parts.keyring, parts.clock, note=progress.note),
+                settled=partial(until_settled, parts.stores, parts.keyring, parts.clock, identity, before=leader),
+                needed_log=partial(snapshot_log, parts.stores, parts.keyring, parts.clock),
+                clock=parts.clock,
+                progress=progress,
+                server=partial(record_server, dsn),
+                dsn=dsn,
+                allow_damaged_pages=True,  # the switch cannot end without a snapshot; `status` reports the pages
+            )
+        return taken.summary.id
+
+    return SwitchDeps(
+        stores=parts.stores,
+        keyring=parts.keyring,
+        clock=parts.clock,
+        report=report,
+        journal=journal,
+        site=site.name,
+        dsn=site.dsn,
+        strict=parts.settings.failover.strict,
+        ready=standby_manager.ready,
+        surplus=standby_manager.surplus,
+        promoted=standby_manager.promoted,
+        secure=secure,
+        snapshot=snapshot,
+        cache=standby_manager.cache,
+        on_step=on_step,
+    )
+
+
+async def agent_of(
+    parts: Components, site: Site, progress: Progress, report: Report, *, rebuild: bool, goes_on: bool = False
+) -> Agent:
+    """The agent of that site. ``goes_on``: see `Agent`."""
+    settings = parts.settings
+    journal = journal_of(parts, by=agent_named(site.name))
+    standby_manager = standby_manager_of(parts, site, progress, report, rebuild=rebuild)
+    dsns = {each.name: each.dsn for each in settings.sites()}
+    try:
+        active = await journal.active()
+    except Unavailable:
+        active = None
+    if active is not None and active.dsn:
+        dsns[active.site] = active.dsn
+
+    def follow(active: Active) -> str | None:
+        dsn = active.dsn or dsns.get(active.site)
+        return conninfo_of(settings, dsn) if dsn else None
+
+    targets = tuple(
+        MonitoredSite(name, conninfo_of(settings, dsn), site.data_dir if name == site.name else None)
+        for name, dsn in dsns.items()
+    )
+    vantage = MonitorId(f"agent-{site.name}", site.name, parts.clock.new_id())
+    limits = settings.failover
+    return Agent(
+        AgentDeps(
+            place=AgentSite(site.name, site.dsn, socket.gethostname(), this_machine()),
+            stores=parts.stores,
+            keyring=parts.keyring,
+            clock=parts.clock,
+            report=report,
+            journal=journal,
+            standby_manager=standby_manager,
+            watch=Monitor(vantage, targets, parts.stores, parts.keyring, parts.clock, reads_reports=True),
+            timeouts=FailoverTimeouts(
+                limits.stall.total_seconds(), limits.process_gone.total_seconds(), limits.site_gone.total_seconds()
+            ),
+            policy=limits.policy,
+            hands=switch_operations(parts, site, standby_manager, journal, progress, report),
+            others=tuple(name for name in dsns if name != site.name),
+            follow=follow,
+        ),
+        goes_on=goes_on,
+    )
+
+
+def overdue_of(parts: Components, report: Report) -> StaleSwitchMonitor:
+    """Abandons a switch whose agent has stopped carrying it out, once the source site takes writes again."""
+    settings = parts.settings
+    known = {site.name: site.dsn for site in settings.sites()}
+
+    async def serves(switch: Switch) -> bool:
+        dsn = known.get(switch.source)
+        if dsn is None:
+            return False
+        try:
+            async with read_only_session(conninfo_of(settings, dsn), timeout_s=_SERVING_CHECK_TIMEOUT_S) as link:
+                (row,) = await link.rows("SELECT NOT pg_is_in_recovery() AS production")
+        except ThreefoldError:
+            return False
+        return bool(row["production"])
+
+    return StaleSwitchMonitor(
+        journal_of(parts, by=f"DRaaS server at {socket.gethostname()}"),
+        parts.stores,
+        parts.keyring,
+        parts.clock,
+        report,
+        timeout_s=settings.failover.overdue.total_seconds(),
+        serves=serves,
+    )
+
+
+async def failover_readiness(parts: Components) -> FailoverReadiness:
+    """The fail-over settings, and which agents and sentinels are alive: their beacons change between two reads."""
+    settings, limits = parts.settings, parts.settings.failover
+    primary, recovery = settings.sites()
+    first = await read_reports(parts.stores, parts.keyring)
+    agent = await wait_for_agent(parts.stores, recovery.name, parts.keyring, parts.clock)
+    await parts.clock.sleep(REPORT_INTERVAL_S * 1.5)
+    second = await read_reports(parts.stores, parts.keyring)
+    living = [name for name, report in second.items() if name in first and report.beat != first[name].beat]
+    return FailoverReadiness(
+        policy=limits.policy,
+        standby=settings.recovery.standby,
+        recovery=recovery.name,
+        primary_host=primary.listen.rpartition(":")[0],
+        recovery_host=recovery.listen.rpartition(":")[0],
+        data_dir_set=recovery.data_dir is not None,
+        process_gone_s=limits.process_gone.total_seconds(),
+        site_gone_s=limits.site_gone.total_seconds(),
+        agent_lives=agent is not None,
+        copy=""
+        if agent is None or agent.copy_ready or agent.role == "active"
+        else agent.copy_why or _COPY_IN_PREPARATION,
+        sentinels=tuple(sorted(living)),
+        strict=limits.strict,
+        without_quorum=limits.without_quorum,
+    )
+
+
+def dsn_of_active(settings: Settings, active: Active) -> str:
+    """The connection string of the active site's PostgreSQL, without the password. Raises NotFound."""
+    known = {site.name: site.dsn for site in settings.sites()}
+    dsn = active.dsn or known.get(active.site)
+    if dsn is None:
+        raise NotFound(f"the address of site {active.site} is unknown", hint="add that site to threefold.toml")
+    return dsn

@@ -1,0 +1,52 @@
+"""Builds the components of `threefold plan`, and connects them to the CRM's database."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import AsyncExitStack, asynccontextmanager
+
+from threefold.assembly.bootstrap.calls import call_switch_of
+from threefold.assembly.bootstrap.components import Components, journal_of
+from threefold.kernel.report import Report
+from threefold.operations.offsite_plan.crm_source import CrmSource
+from threefold.operations.offsite_plan.link import StoredLink
+from threefold.operations.offsite_plan.service import PlanService
+from threefold.operations.offsite_plan.site import PlanSite, SiteDeps
+from threefold.operations.offsite_plan.site_watch import SiteWatch
+from threefold.operations.offsite_plan.stored_plan import StoredPlan
+
+
+def site_of(parts: Components, report: Report, crm: CrmSource | None = None) -> PlanSite:
+    """Without ``crm``, it uses only the stores."""
+    name, has_crm, calls = parts.settings.system.name, parts.settings.crm is not None, call_switch_of(parts)
+    return PlanSite(SiteDeps(name, parts.stores, parts.keyring, parts.clock, report, has_crm, crm, calls))
+
+
+@asynccontextmanager
+async def open_crm(parts: Components) -> AsyncIterator[CrmSource | None]:
+    """The CRM's database; None without [crm]. It need not answer. Raises BadInput if its password cannot be read."""
+    from threefold.assembly.bootstrap.offsite_plan_crm import open_crm_database  # noqa: PLC0415 - reading the stores needs no CRM
+
+    settings, crm = parts.settings, parts.settings.crm
+    async with AsyncExitStack() as stack:
+        password = settings.secret(crm.password) if crm and crm.password else None
+        yield await stack.enter_async_context(open_crm_database(crm.dsn, password, parts.clock)) if crm else None
+
+
+@asynccontextmanager
+async def open_service(parts: Components, report: Report) -> AsyncIterator[PlanService]:
+    """The caller runs it."""
+    settings = parts.settings
+    primary, recovery = settings.sites()
+    async with open_crm(parts) as crm:
+        site = site_of(parts, report, crm)
+        watch = SiteWatch(site, journal_of(parts), (primary.name, recovery.name), settings.failover.without_quorum)
+        yield PlanService(site, watch)
+
+
+async def link_of(parts: Components, *, replace: bool = False) -> str:
+    """The link to the pages, with its secret: never log it. Raises Unavailable."""
+    documents = StoredPlan(parts.stores, parts.keyring, parts.clock).documents
+    link = StoredLink(documents)
+    secret = await link.replace() if replace else await link.ensure(await documents.names(at_least=1))
+    return f"{parts.settings.plan.url()}/{secret}"

@@ -1,0 +1,101 @@
+"""Builds the components of `threefold records` from the settings: which database it uses, and with which role."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+from threefold.assembly.bootstrap.components import Components, active_site_reader
+from threefold.assembly.bootstrap.crm_rules import INTERNAL_TABLES, rules_for
+from threefold.assembly.settings.sections import Settings
+from threefold.engine.undo.audit_trail import AuditTrail
+from threefold.engine.undo.past.provider import Past
+from threefold.engine.undo.service import RecordsService
+from threefold.engine.undo.session import LiveDatabase
+from threefold.engine.undo.write.transaction import Timeouts
+from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.postgres.conninfo import checked_conninfo
+
+_ADDRESS: Final = {"host": "", "hostaddr": "", "port": "5432"}
+_LARGE_TEMP: Final = "/var/tmp"  # noqa: S108 - /tmp is often in memory; past/folder.py creates a private folder
+
+
+@asynccontextmanager
+async def open_records(parts: Components, database: str | None = None) -> AsyncIterator[RecordsService]:
+    """The service. Its past copy is removed on exit."""
+    settings, own = parts.settings, parts.settings.records
+    work_dir = settings.path(own.work_dir) if own.work_dir else Path(os.environ.get("TMPDIR") or _LARGE_TEMP)
+    past = Past(parts.stores, parts.keyring, parts.clock, parts.binaries, work_dir)
+    await past.remove_abandoned()
+    try:
+        yield RecordsService(
+            past,
+            lambda other: live_database(parts, other or database),
+            partial(rules_for, settings.path(settings.crm.erasures) if settings.crm else None),
+            audit_trail(parts),
+            Timeouts(own.lock_timeout, own.statement_timeout),
+        )
+    finally:
+        await past.release()
+
+
+def audit_trail(parts: Components) -> AuditTrail:
+    return AuditTrail(parts.settings.path(parts.settings.records.audit), parts.clock)
+
+
+async def live_database(parts: Components, database: str | None = None) -> LiveDatabase:
+    """The database at the active site: of [records], else the included CRM's, else of [system]. Raises BadInput."""
+    settings, own = parts.settings, parts.settings.records
+    if own.dsn is None and (crm := await _crm_database(settings, database)):
+        return crm
+    try:
+        dsn = checked_conninfo(own.dsn or settings.system.dsn)
+    except BadInput as error:
+        raise BadInput(f"{'records' if own.dsn else 'system'}.dsn is invalid", hint=error.hint) from None
+    same_role = _parameter(dsn, "user") == _parameter(settings.system.dsn, "user")
+    password = own.password or (settings.system.password if same_role else None)
+    if _address(dsn) == _address(settings.system.dsn):
+        active = await active_site_reader(parts)()
+        if active.switch and active.primary:
+            dsn = make_conninfo(dsn, **_address(active.primary.dsn))
+    return LiveDatabase(_conninfo(settings, dsn, password, database), bool(database or own.dsn), INTERNAL_TABLES)
+
+
+async def _crm_database(settings: Settings, database: str | None) -> LiveDatabase | None:
+    """The included CRM's database with its own role, unless the user has named another database."""
+    if settings.crm is None:
+        return None
+    if database is None:
+        wanted = _parameter(settings.system.dsn, "dbname") == "postgres"
+    else:
+        wanted = database == _parameter(settings.crm.dsn, "dbname")
+    if not wanted:
+        return None
+    try:
+        live = LiveDatabase(
+            _conninfo(settings, settings.crm.dsn, settings.crm.password, None), bool(database), INTERNAL_TABLES
+        )
+        async with live.session():
+            return live
+    except ThreefoldError:
+        return None  # `threefold init` writes [crm] also where the CRM is never set up
+
+
+def _conninfo(settings: Settings, dsn: str, password: str | None, database: str | None) -> str:
+    more = {"password": settings.secret(password)} if password else {}
+    more |= {"dbname": database} if database else {}
+    return checked_conninfo(dsn, target_session_attrs="primary", **more)
+
+
+def _parameter(dsn: str, name: str) -> str:
+    return str(conninfo_to_dict(checked_conninfo(dsn)).get(name) or "")
+
+
+def _address(dsn: str) -> dict[str, str]:
+    return {name: _parameter(dsn, name) or default for name, default in _ADDRESS.items()}

@@ -1,0 +1,44 @@
+"""Builds what prune and the retention locks need from the settings.
+
+A module of its own, because most commands start faster without these imports.
+"""
+
+from __future__ import annotations
+
+from threefold.assembly.bootstrap.components import Components
+from threefold.assembly.settings.sections import Settings
+from threefold.kernel.progress import Progress
+from threefold.operations.upkeep.renew import Renewal
+from threefold.operations.upkeep.sparse import MIB, Thresholds
+from threefold.storage.vault.retention import RetentionPolicy
+
+
+def policy_of(settings: Settings) -> RetentionPolicy:
+    """The retention policy that prune applies."""
+    rules = settings.retention
+    return RetentionPolicy(rules.pitr, rules.daily, rules.weekly, rules.monthly, rules.grace)
+
+
+def thresholds_of(settings: Settings) -> Thresholds | None:
+    """The thresholds for the packs that prune rewrites. None: it rewrites none."""
+    rules = settings.retention
+    if not rules.repack_below:
+        return None
+    return Thresholds(rules.repack_below, rules.repack_least_mib * MIB, rules.repack_most_mib * MIB)
+
+
+def renewal_of(parts: Components, progress: Progress | None = None, *, once: bool = False) -> Renewal | None:
+    """The task that extends the locks of needed objects. None: no store has locks. ``once``: make a single pass."""
+    settings = parts.settings
+    if not settings.locked_stores:
+        return None
+    return Renewal(
+        parts.stores,
+        settings.locked_stores,
+        parts.keyring,
+        parts.clock,
+        policy_of(settings),
+        settings.locks.period,
+        progress=progress,
+        once=once,
+    )

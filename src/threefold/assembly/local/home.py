@@ -1,0 +1,137 @@
+"""The folder that `threefold init` creates, and the paths in it.
+
+::
+
+    threefold.toml          the settings, which name all other files
+    keys/master.key         encrypts everything that leaves this machine (base64, 32 bytes)
+    keys/master.wrapped     the same key, encrypted with the passphrase; a copy goes into every store
+    secrets/                passwords, storage keys and the token of the records service, one in each file
+    storage/S1 S2 S3        the disks of the three storage servers
+    primary/                PostgreSQL's data folder
+    crm/                    the CRM's erasure ledger, which must be outside of the database
+    up.lock                 locked by the running `threefold up`, with its process id
+    run/S1.pid ...          process ids, for example to kill a process in a test
+    log/                    PostgreSQL's log
+    primary.log             PostgreSQL's log during the recovery of a lost primary
+"""
+
+from __future__ import annotations
+
+import shlex
+from dataclasses import dataclass
+from pathlib import Path
+from urllib.parse import urlsplit
+
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+from threefold.assembly.settings.sections import Settings, Store, load
+from threefold.kernel.errors import BadInput
+
+SUPERUSER = "postgres"
+REPLICATION_USER = "threefold"
+CRM_USER = "crm"  # also the name of its database
+
+
+@dataclass(frozen=True, slots=True)
+class Home:
+    """An existing folder and its settings."""
+
+    folder: Path
+    settings: Settings
+
+    @classmethod
+    def at(cls, folder: Path, *, new_store: str | None = None) -> Home:
+        """Open a folder. ``new_store``: a store whose folder may be missing, because it lost its disk.
+
+        Raises BadInput if `threefold init` did not create it, or if the folder of another store is missing.
+        """
+        config = folder / "threefold.toml"
+        if not config.exists():
+            raise BadInput(f"there is no threefold.toml in {folder}", hint=f"create one: threefold init {folder}")
+        home = cls(folder.resolve(), load(config))
+        names = [store.name for store in home.settings.store]
+        if new_store is not None and new_store not in names:
+            raise BadInput(f"there is no store {new_store}", hint=f"the settings name {', '.join(names)}")
+        for store in home.settings.store:
+            if store.endpoint is None or (store.name != new_store and not home.has_storage(store.name)):
+                raise BadInput(
+                    f"`threefold up` cannot run store {store.name}: {home.storage(store.name)} is missing or empty",
+                    hint=f"if it lost its disk, `threefold up {shlex.quote(str(folder))} --new-store {store.name}` "
+                    "creates it again and fills it; for stores elsewhere use `threefold protect` instead of `up`",
+                )
+        return home
+
+    @property
+    def config(self) -> Path:
+        return self.folder / "threefold.toml"
+
+    @property
+    def primary(self) -> Path:
+        return self.folder / "primary"
+
+    @property
+    def primary_port(self) -> int:
+        return int(conninfo_to_dict(self.settings.system.dsn).get("port") or 5432)
+
+    @property
+    def serves_plan(self) -> bool:
+        """Whether `threefold up` runs `threefold plan serve`. A folder without [plan] has no port for it."""
+        return "plan" in self.settings.model_fields_set
+
+    def storage(self, name: str) -> Path:
+        return self.folder / "storage" / name
+
+    def has_storage(self, name: str) -> bool:
+        """False for an empty folder too, such as the mount point of a lost disk."""
+        try:
+            return any(self.storage(name).iterdir())
+        except PermissionError:
+            return True  # survey.py reports the permissions
+        except OSError:
+            return False
+
+    def secret(self, name: str) -> str:
+        """The content of a file in secrets/."""
+        return self.settings.secret(f"file:secrets/{name}")
+
+    def address(self, store: Store) -> str:
+        """HOST:PORT of a local storage server."""
+        return urlsplit(store.endpoint or "").netloc
+
+    def superuser_conninfo(self, dbname: str = "postgres") -> str:
+        """To log into the primary as its superuser. Contains the password: never use it in an argument list."""
+        return make_conninfo(
+            host="127.0.0.1",
+            port=self.primary_port,
+            user=SUPERUSER,
+            password=self.secret("postgres.password"),
+            dbname=dbname,
+        )
+
+    def crm_conninfo(self) -> str:
+        """To connect to the CRM's database as the CRM. Contains the password: never use it in an argument list."""
+        return make_conninfo(
+            host="127.0.0.1",
+            port=self.primary_port,
+            user=CRM_USER,
+            password=self.secret("crm.password"),
+            dbname=CRM_USER,
+        )
+
+    # --- processes ---
+
+    def log_file(self, name: str) -> Path:
+        """Creates the folder if it is missing."""
+        (self.folder / "log").mkdir(exist_ok=True)
+        return self.folder / "log" / f"{name}.log"
+
+    def pid_file(self, name: str) -> Path:
+        return self.folder / "run" / f"{name}.pid"
+
+    def note_process(self, name: str, pid: int) -> None:
+        """Write the process id to run/, for users, scripts and `threefold down`."""
+        file = self.pid_file(name)
+        file.parent.mkdir(exist_ok=True)
+        draft = file.with_suffix(".new")
+        draft.write_text(f"{pid}\n")
+        draft.replace(file)  # atomic: a reader finds the old id or the new one

@@ -1,0 +1,176 @@
+"""Creates and runs the PostgreSQL of `threefold up`.
+
+`threefold up` configures this server itself. (For any other PostgreSQL, `threefold check` only prints what to change.)
+It sets ``synchronous_standby_names`` once the DRaaS server streams, because commits would hang before that. The setting
+then stays: a commit that reaches no store does not return.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import shutil
+from contextlib import suppress
+from pathlib import Path
+from typing import Any
+
+import psycopg
+from psycopg import sql
+
+from threefold.assembly.local.home import CRM_USER, REPLICATION_USER, Home
+from threefold.assembly.local.lost_primary import FolderContents, check_primary_folder
+from threefold.engine.health.active_site import APPLICATION_NAME
+from threefold.engine.recover.destination import MARKER, disk_errors, sync_folder
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Unavailable
+from threefold.postgres.binaries import find_binaries, major_of
+from threefold.postgres.server.process import Server
+from threefold.storage.vault.server_record import grant_rules
+
+_STREAMING_TIMEOUT_S = 60
+_STOP_TIMEOUT_S = 20
+_CHECKPOINT_TIMEOUT_S = 600  # after a long replay the shutdown checkpoint has a lot to write
+_POLL_S = 0.1
+
+
+class LocalPrimary:
+    """The server whose data folder is ``primary/``."""
+
+    def __init__(self, home: Home, clock: Clock) -> None:
+        self._home = home
+        self._clock = clock
+        self._server: Server | None = None
+
+    @property
+    def server(self) -> Server:
+        """The running server, or before it was started a server with the settings that it would get."""
+        return self._server or self._server_on(self._home.primary)
+
+    @property
+    def pid(self) -> int | None:
+        """None if this process did not start the server, or if it has ended."""
+        return self._server.pid if self._server is not None else None
+
+    async def start(self) -> bool:
+        """Start the server, and create the database first if there is none. Returns True if it was created."""
+        new = check_primary_folder(self._home.primary) is FolderContents.NOTHING
+        if new:
+            await self._create()
+        # The version of the programs depends on the data folder, which exists only now.
+        server = self._server_on(self._home.primary)
+        if server.pid is None:  # otherwise another process has started it, and `stop` must not end it
+            self._server = server
+        await server.start()
+        return new
+
+    async def stop(self) -> None:
+        """Stop the server if this process started it. It is killed after a timeout: its WAL is in the stores."""
+        if self._server is not None:
+            await _stop(self._server)
+
+    async def stop_recovered(self) -> None:
+        """Stop the server that `threefold recover --start` left running, so that `start` can run it normally."""
+        if major_of(self._home.primary) is not None:
+            await _stop(self._server_on(self._home.primary), within=_CHECKPOINT_TIMEOUT_S)
+
+    def _server_on(self, folder: Path) -> Server:
+        configured = self._home.settings.recovery.binaries
+        return Server(
+            find_binaries(major_of(folder), self._home.settings.path(configured) if configured else None),
+            folder,
+            self._home.primary_port,
+            log_file=self._home.log_file("primary"),
+            clock=self._clock,
+        )
+
+    async def _create(self) -> None:
+        """Create the database under another name and rename it, so that an interruption leaves no incomplete one."""
+        place = self._home.primary.resolve()  # the folder may be a link to another disk
+        draft = place.with_name(f"{place.name}.threefold-new")
+        server = self._server_on(draft)
+        server.kill()  # left by an earlier run that was killed
+        with disk_errors(draft):
+            await asyncio.to_thread(_remove, draft)
+        try:
+            await server.initdb(password=self._home.secret("postgres.password"))
+            await server.start()
+            await asyncio.to_thread(self._prepare)
+            await server.stop()
+        finally:
+            server.kill()  # does nothing if it has stopped
+        with disk_errors(place):
+            (place / f"{MARKER}.new").unlink(missing_ok=True)  # the only file that `check_primary_folder` accepts there
+            draft.rename(place)
+            sync_folder(place.parent)
+
+    def _prepare(self) -> None:
+        role = sql.Identifier(REPLICATION_USER)
+        password = self._home.secret(f"{REPLICATION_USER}.password")
+        with psycopg.connect(self._home.superuser_conninfo(), autocommit=True) as connection:
+            statement = sql.SQL("CREATE ROLE {} LOGIN REPLICATION PASSWORD {}")
+            connection.execute(statement.format(role, sql.Literal(password)))
+            connection.execute(sql.SQL("GRANT pg_monitor TO {}").format(role))
+            connection.execute(grant_rules(REPLICATION_USER).encode())
+            self._create_crm_database(connection)
+
+    def _create_crm_database(self, connection: psycopg.Connection[Any]) -> None:
+        """Create the CRM's database, and a role that owns only this database."""
+        role = sql.Identifier(CRM_USER)
+        password = sql.Literal(self._home.secret(f"{CRM_USER}.password"))
+        connection.execute(sql.SQL("CREATE ROLE {} LOGIN PASSWORD {}").format(role, password))
+        connection.execute(sql.SQL("CREATE DATABASE {} OWNER {}").format(role, role))
+
+    async def wait_until_streaming(self) -> None:
+        """Wait until the DRaaS server streams. Raises Unavailable."""
+        deadline = self._clock.monotonic() + _STREAMING_TIMEOUT_S
+        while not await asyncio.to_thread(self._streaming):
+            if self._clock.monotonic() > deadline:
+                raise Unavailable(
+                    f"the DRaaS server does not stream after {_STREAMING_TIMEOUT_S} s",
+                    hint="see its log for the reason",
+                )
+            await self._clock.sleep(_POLL_S)
+
+    def _streaming(self) -> bool:
+        try:
+            with psycopg.connect(self._home.superuser_conninfo()) as connection:
+                row = connection.execute(
+                    "SELECT 1 FROM pg_stat_replication WHERE application_name = %s AND state = 'streaming'",
+                    (APPLICATION_NAME,),
+                ).fetchone()
+        except psycopg.OperationalError:
+            return False  # a recovered server accepts no connections until it has replayed its WAL
+        return row is not None
+
+    async def make_synchronous(self) -> None:
+        """Make every commit wait for the DRaaS server from now on."""
+        await asyncio.to_thread(self._make_synchronous)
+
+    def _make_synchronous(self) -> None:
+        sync = self._home.settings.system.durability == "sync"
+        with psycopg.connect(self._home.superuser_conninfo(), autocommit=True) as connection:
+            names = sql.Literal(f"ANY 1 ({APPLICATION_NAME})")
+            connection.execute(sql.SQL("ALTER SYSTEM SET synchronous_standby_names = {}").format(names))
+            level = sql.Literal("on" if sync else "remote_write")
+            connection.execute(sql.SQL("ALTER SYSTEM SET synchronous_commit = {}").format(level))
+            connection.execute("SELECT pg_reload_conf()")
+
+    def crm_is_empty(self) -> bool:
+        """Whether the CRM has no accounts yet."""
+        with psycopg.connect(self._home.crm_conninfo()) as connection:
+            made = connection.execute("SELECT to_regclass('crm.accounts')").fetchone()
+            if made is None or made[0] is None:
+                return True
+            return connection.execute("SELECT 1 FROM crm.accounts LIMIT 1").fetchone() is None
+
+
+async def _stop(server: Server, within: float = _STOP_TIMEOUT_S) -> None:
+    try:
+        with suppress(Unavailable):
+            await server.stop("fast", timeout=within)
+    finally:
+        server.kill()  # does nothing if it has stopped
+
+
+def _remove(folder: Path) -> None:
+    if folder.exists():
+        shutil.rmtree(folder)

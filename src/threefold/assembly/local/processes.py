@@ -1,0 +1,198 @@
+"""Starts, watches and stops the child processes of `threefold up`.
+
+Each child has its own session, so that Ctrl-C in the terminal reaches only this process, which then stops the children
+in order. Their output is passed on line by line, or is written to a file if they may outlive this process. This module
+restarts nothing; `restarts` does so for storage servers.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import os
+import signal
+import socket
+import sys
+from collections import deque
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import IO
+
+import psutil
+
+from threefold.assembly import telemetry
+from threefold.kernel.errors import Refused, Unavailable
+
+OnLine = Callable[[str, str], None]  # (name of the process, line of its output)
+_LINE_BYTES = 1 << 20
+_LAST_OUTPUT_S = 2.0
+
+
+class Child:
+    """A child process."""
+
+    def __init__(
+        self, name: str, process: asyncio.subprocess.Process, on_line: OnLine, log_file: Path | None = None
+    ) -> None:
+        self.name = name
+        self._last_lines: deque[str] = deque(maxlen=2)
+        self._process = process
+        self._on_line = on_line
+        self._log_file = log_file
+        self._listening = [
+            asyncio.create_task(self._listen(stream)) for stream in (process.stdout, process.stderr) if stream
+        ]
+
+    @property
+    def pid(self) -> int:
+        return self._process.pid
+
+    @property
+    def last_line(self) -> str:
+        """The last line of its output."""
+        return self._last_two()[-1]
+
+    @property
+    def last_error(self) -> tuple[str, str]:
+        """Its last output as an error and a hint; the hint may be empty."""
+        before, last = self._last_two()
+        if logged := telemetry.read_error(last):
+            return logged
+        if last.startswith("hint: "):
+            return before.removeprefix("error: "), last.removeprefix("hint: ")
+        return last.removeprefix("error: ") or "it had no output", ""
+
+    def _last_two(self) -> tuple[str, str]:
+        lines = self._log_file.read_text(errors="replace").splitlines() if self._log_file else list(self._last_lines)
+        before, last = ["", "", *lines][-2:]
+        return before, last
+
+    @property
+    def running(self) -> bool:
+        return self._process.returncode is None
+
+    async def ended(self) -> int:
+        """Wait until it has ended and all its output was read. Returns the exit code."""
+        code = await self._process.wait()
+        await asyncio.gather(*self._listening, return_exceptions=True)
+        return code
+
+    def send(self, number: signal.Signals) -> None:
+        """Send a signal to the process and to all processes that it started."""
+        if self.running:
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(self.pid, number)
+
+    async def stop(self, within: float = 15, number: signal.Signals = signal.SIGTERM) -> None:
+        """Send a signal, and kill the process if it has not ended in time."""
+        self.send(signal.SIGCONT)
+        self.send(number)
+        try:
+            async with asyncio.timeout(within):
+                await self.ended()
+        except TimeoutError:
+            await self._kill()
+
+    async def _kill(self) -> None:
+        """Also kills the workers that have outlived the child. One in another session may keep its output open."""
+        if self.running or not psutil.pid_exists(self.pid):  # otherwise the id belongs to a new process
+            with contextlib.suppress(ProcessLookupError):
+                os.killpg(self.pid, signal.SIGKILL)
+        while True:
+            with contextlib.suppress(TimeoutError):
+                async with asyncio.timeout(_LAST_OUTPUT_S):
+                    await self.ended()
+            if not self.running:
+                return
+
+    async def _listen(self, stream: asyncio.StreamReader) -> None:
+        while line := await stream.readline():
+            self._last_lines.append(line.decode(errors="replace").rstrip())
+            with contextlib.suppress(OSError):  # closed terminal or pipe: read on, or the child would block
+                self._on_line(self.name, self._last_lines[-1])
+
+
+async def start(
+    name: str,
+    arguments: Sequence[str],
+    on_line: OnLine,
+    *,
+    environment: Mapping[str, str] | None = None,
+    log_file: Path | None = None,
+) -> Child:
+    """Start ``python -m`` with ``arguments``, using the same Python as this process."""
+    with contextlib.ExitStack() as files:
+        output = files.enter_context(log_file.open("ab")) if log_file else asyncio.subprocess.PIPE
+        process = await _start(arguments, environment or {}, output)
+    return Child(name, process, on_line, log_file)
+
+
+async def _start(
+    arguments: Sequence[str], environment: Mapping[str, str], output: int | IO[bytes]
+) -> asyncio.subprocess.Process:
+    return await asyncio.create_subprocess_exec(
+        sys.executable,
+        "-m",
+        *arguments,
+        stdin=asyncio.subprocess.DEVNULL,
+        stdout=output,
+        stderr=output,
+        env={**os.environ, **environment},
+        start_new_session=True,
+        limit=_LINE_BYTES,
+    )
+
+
+async def wait_until_ready(ready: Callable[[], bool], child: Child, what: str, within: float = 30) -> None:
+    """Wait for ``ready``. Raises Unavailable with the last output if the child ends first.
+
+    The child is checked before and after ``ready``: if it has ended, another program may be answering in its place.
+    """
+    ended = asyncio.create_task(child.ended())
+    try:
+        async with asyncio.timeout(within):
+            while not ended.done() and not ready():
+                await asyncio.wait({ended}, timeout=0.05)
+            await asyncio.wait({ended}, timeout=0.05)  # the child may have ended while `ready` was called
+            if ended.done():
+                error, hint = child.last_error
+                raise Unavailable(f"{child.name} ended before {what}: {error}", hint=hint)
+    except TimeoutError:
+        output = f"; its last output: {child.last_line}" if child.last_line else ""
+        raise Unavailable(
+            f"{child.name} did not start within {within:g} s{output}",
+            hint="the machine may be busy, or the process suspended; try again",
+        ) from None
+    finally:
+        ended.cancel()
+
+
+def accepts_connections(address: str) -> Callable[[], bool]:
+    """A function that checks whether a server accepts connections at the address."""
+    host, _, port = address.rpartition(":")
+
+    def ask() -> bool:
+        with contextlib.suppress(OSError), socket.create_connection((host, int(port)), timeout=0.5):
+            return True
+        return False
+
+    return ask
+
+
+def refuse_if_in_use(address: str, name: str) -> None:
+    """Raises Refused if another program listens at the address: it would be mistaken for ``name``."""
+    if accepts_connections(address)():
+        raise Refused(
+            f"another program listens at {address}, where {name} has to listen",
+            hint="stop it, or choose another address in threefold.toml",
+        )
+
+
+def running_pid(pid_file: Path) -> int | None:
+    """The process id in the file, if that process still runs."""
+    try:
+        pid = int(pid_file.read_text())
+        os.kill(pid, 0)
+    except (OSError, ValueError):
+        return None
+    return pid

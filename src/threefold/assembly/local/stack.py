@@ -1,0 +1,401 @@
+"""Runs all processes of one folder: storage servers, PostgreSQL, the standby's agent, the DRaaS server and the CRM.
+
+They start in the order of their dependencies and stop in the reverse order. The storage servers and the DRaaS server
+run the normal commands (``threefold storage serve``, ``threefold protect``) with the normal settings. The process ids
+are in ``run/``.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import shlex
+import signal
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+from urllib.parse import urlsplit
+
+import psutil
+
+from threefold.assembly.bootstrap.components import agent_lock, open_parts
+from threefold.assembly.bootstrap.offsite_plan import link_of
+from threefold.assembly.local.home import Home
+from threefold.assembly.local.lost_primary import FolderContents, check_primary_folder, wants_recovery
+from threefold.assembly.local.primary import LocalPrimary
+from threefold.assembly.local.processes import (
+    Child,
+    OnLine,
+    accepts_connections,
+    refuse_if_in_use,
+    running_pid,
+    start,
+    wait_until_ready,
+)
+from threefold.assembly.local.records_commands import ALERTS, RECORDS, records_commands
+from threefold.assembly.local.restarts import RestartCallbacks, keep_running
+from threefold.assembly.local.shutdown import names_folder
+from threefold.assembly.settings.sections import Store
+from threefold.engine.protect.agent_process import is_locked
+from threefold.engine.recover.destination import refuse_running
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import BadInput, Damaged, Fenced, NotFound, Refused, Unavailable
+from threefold.postgres.binaries import find_binaries, major_of
+from threefold.postgres.server.process import Server
+from threefold.storage.server.serve import create_bucket
+
+PROTECT = "protect"
+STANDBY = "standby"
+CRM = "crm"
+PLAN = "plan"
+PRIMARY = "primary"
+_CRM_TIMEOUT_S = 90  # the first start creates its tables
+# An error of a command that runs as a child is raised here with the same class, and so with the same exit code.
+_KINDS = {error.kind: error for error in (BadInput, Refused, Fenced, Unavailable, Damaged, NotFound)}
+
+
+class Stack:
+    """The processes of one folder."""
+
+    def __init__(
+        self, home: Home, clock: Clock, on_line: OnLine, *, pretty_logs: bool = False, logs_to_files: bool = False
+    ) -> None:
+        """``logs_to_files``: write the output of the processes to ``log/``, so that they can outlive this process."""
+        self._environment = {"THREEFOLD_LOG": "pretty" if pretty_logs else "json"}
+        self.home = home
+        self.primary = LocalPrimary(home, clock)
+        self.children: dict[str, Child] = {}
+        self._clock = clock
+        self._on_line = on_line
+        self._noted: set[str] = set()  # the processes whose id is in run/
+        self._logs_to_files = logs_to_files
+        self._restarts: dict[str, asyncio.Task[None]] = {}  # by process name
+
+    async def start_stores(self, *, but: str | None = None) -> None:
+        """Start the storage servers.
+
+        Raises Refused if another `threefold up` runs, or if `check_primary_folder` refuses the folder.
+        """
+        self._refuse_if_running()
+        check_primary_folder(self.home.primary)
+        await asyncio.gather(*(self.start_store(store) for store in self.home.settings.store if store.name != but))
+
+    async def begin_store(self, name: str) -> bool:
+        """Start a store that lost its disk, with an empty folder. The DRaaS server then fills it and lets it vote.
+
+        Returns False if the folder was still there. Call this after a recovery, which must not read an empty store.
+        """
+        (store,) = (each for each in self.home.settings.store if each.name == name)
+        refuse_if_in_use(self.home.address(store), name)  # before its folder is made
+        bucket = urlsplit(store.url).netloc
+        new = await asyncio.to_thread(create_bucket, self.home.storage(name), bucket)
+        await self.start_store(store)
+        return new
+
+    def restart_stores(self, reports: RestartCallbacks) -> None:
+        """Restart each storage server that runs now whenever it ends, until `stop`."""
+        for store in self.home.settings.store:
+            if store.name in self.children and store.name not in self._restarts:
+                child, again = self.children[store.name], partial(self._start_store_again, store)
+                self._restarts[store.name] = asyncio.create_task(keep_running(child, again, reports, self._clock))
+
+    async def _start_store_again(self, store: Store) -> Child:
+        """Raises BadInput if the data is gone: the server would create an empty folder, which would hide the loss."""
+        folder = self.home.storage(store.name)
+        if not self.home.has_storage(store.name):
+            up = f"threefold up {shlex.quote(str(self.home.folder))} --new-store {store.name}"
+            raise BadInput(f"{folder} is missing or empty", hint=f"stop `threefold up`, then: {up}")
+        try:
+            await self.start_store(store)
+        except Unavailable:
+            if not self.children[store.name].running:
+                raise  # if it still runs it is only slow, and continues to start
+        return self.children[store.name]
+
+    async def start_store(self, store: Store) -> None:
+        address = self.home.address(store)
+        refuse_if_in_use(address, store.name)
+        arguments = ["storage", "serve", "--data", str(self.home.storage(store.name)), "--listen", address]
+        keys = {
+            "THREEFOLD_STORAGE_ACCESS_KEY_ID": self.home.settings.secret(store.access_key_id or ""),
+            "THREEFOLD_STORAGE_SECRET_ACCESS_KEY": self.home.settings.secret(store.secret_access_key or ""),
+        }
+        child = await self._start(store.name, arguments, keys)
+        await wait_until_ready(accepts_connections(address), child, f"it served {address}")
+
+    async def recover_primary(self, requested: bool, note: Callable[[str], None]) -> None:
+        """Recover the primary if its folder is missing or incomplete, and if ``requested`` allows it.
+
+        Raises Refused or Unavailable if the primary can be neither started nor recovered.
+        """
+        found = check_primary_folder(self.home.primary)
+        if found is FolderContents.DATABASE:
+            if requested:
+                note(f"{self.home.primary} exists: nothing to recover")
+            return
+        status = await self.run("status")
+        site = self.home.settings.sites()[0].name
+        if wants_recovery(found, self.home.primary, status, site=site, requested=requested):
+            await self._recover_primary(note)
+
+    async def _recover_primary(self, note: Callable[[str], None]) -> None:
+        """Run `threefold recover --start` up to the promotion, however long the replay takes.
+
+        The command also removes the settings that only a recovery needs. Its server is stopped again, so that the
+        primary starts with the normal settings and log file. Until then it does not wait for a standby
+        (overrides.SEVERED), so it stops immediately. Only a client that connects in that short time could commit
+        changes that are not protected.
+        """
+        refuse_if_in_use(f"127.0.0.1:{self.home.primary_port}", "PostgreSQL")
+        refuse_running(self.home.primary)  # so that any server that runs there afterwards is the recovered one
+        note("recovering the primary from the stores")
+        try:
+            target = ["--into", str(self.home.primary), "--start", "--port", str(self.home.primary_port)]
+            await self.run("recover", *target, "--production", note=note)
+        finally:
+            await self.primary.stop_recovered()
+
+    async def start_primary(self) -> bool:
+        """Start PostgreSQL. Returns True if the database was created now."""
+        new = await self.primary.start()
+        if self.primary.pid is not None:
+            self._note(PRIMARY, self.primary.pid)
+        return new
+
+    async def start_protect(self) -> None:
+        """Start the DRaaS server. Returns once it streams, and makes commits wait for it from then on."""
+        child = await self._start(PROTECT, [PROTECT, "--config", str(self.home.config)])
+        streaming = asyncio.create_task(self.primary.wait_until_streaming())
+        ended = asyncio.create_task(child.ended())
+        try:
+            await asyncio.wait({streaming, ended}, return_when=asyncio.FIRST_COMPLETED)
+            if not streaming.done():
+                error, hint = child.last_error
+                raise Unavailable(f"the DRaaS server ended immediately: {error}", hint=hint)
+            await streaming
+        finally:
+            streaming.cancel()
+            ended.cancel()
+        await self.primary.make_synchronous()
+
+    async def start_standby(self) -> None:
+        """Start the recovery site's agent if the settings ask for a warm standby. Returns when it holds its lock.
+
+        It starts before the DRaaS server, which then leaves it alone, and starts another one if this one ends.
+        """
+        folder = self._standby_folder
+        if folder is None:
+            return
+        child = await self._start(STANDBY, [STANDBY, "--config", str(self.home.config)])
+        await wait_until_ready(lambda: is_locked(agent_lock(folder)), child, "it locked its folder")
+
+    @property
+    def _standby_folder(self) -> Path | None:
+        recovery = self.home.settings.recovery
+        if recovery.standby != "warm" or recovery.data_dir is None:
+            return None
+        return self.home.settings.path(recovery.data_dir)
+
+    async def _stop_standby(self) -> None:
+        """Stop the agent and its PostgreSQL, which would otherwise keep running."""
+        await self.children[STANDBY].stop()
+        folder = self._standby_folder
+        major = major_of(folder) if folder is not None else None
+        if folder is None or major is None:
+            return
+        configured = self.home.settings.recovery.binaries
+        _, _, port = self.home.settings.recovery.listen.rpartition(":")
+        server = Server(
+            find_binaries(major, self.home.settings.path(configured) if configured else None),
+            folder,
+            int(port),
+            clock=self._clock,
+        )
+        if server.pid is not None:
+            try:
+                await server.stop("fast", timeout=20)
+            except Unavailable:
+                server.kill()
+
+    async def start_crm(self, environment: Mapping[str, str] | None = None) -> None:
+        """Start the CRM and return when it serves. Does nothing without a [crm] section, as with another CRM.
+
+        ``environment`` overrides settings, such as the address of a recovered database.
+        """
+        crm = self.home.settings.crm
+        if crm is None:
+            return
+        refuse_if_in_use(crm.listen, "the CRM")
+        child = await self._start(CRM, [CRM, "serve", "--config", str(self.home.config)], environment)
+        await wait_until_ready(accepts_connections(crm.listen), child, f"it served {crm.listen}", within=_CRM_TIMEOUT_S)
+
+    async def start_records(self, reports: RestartCallbacks) -> None:
+        """Start `records serve` and `records watch`, and restart them whenever they end.
+
+        Returns immediately: the protection and the CRM work without them.
+        """
+        for name, arguments in records_commands(self.home.settings).items():
+            again = partial(self._start, name, [*arguments, "--config", str(self.home.config)])
+            self._restarts[name] = asyncio.create_task(keep_running(await again(), again, reports, self._clock))
+
+    async def start_plan(self, reports: RestartCallbacks | None = None) -> None:
+        """Start `threefold plan serve`, and return when it listens. Does nothing without a [plan] section.
+
+        With ``reports`` it returns immediately, and the process is restarted whenever it ends.
+        """
+        if not self.home.serves_plan:
+            return
+        again, address = (
+            partial(self._start, PLAN, [PLAN, "serve", "--config", str(self.home.config)]),
+            self.home.settings.plan.listen,
+        )
+        if reports is not None:
+            self._restarts[PLAN] = asyncio.create_task(keep_running(await again(), again, reports, self._clock))
+            return
+        refuse_if_in_use(address, "the plan's server")
+        await wait_until_ready(
+            accepts_connections(address), await again(), f"it served {address}", within=_CRM_TIMEOUT_S
+        )
+
+    async def plan_link(self) -> str:
+        """The secret link to the plan's pages. Raises Unavailable."""
+        async with open_parts(self.home.settings) as parts:
+            return await link_of(parts)
+
+    async def _stop_optional(self, name: str) -> None:
+        if task := self._restarts.get(name):
+            task.cancel()
+            await asyncio.wait({task})
+        if name in self.children:
+            await self.children[name].stop()
+
+    async def run(
+        self,
+        verb: str,
+        *arguments: str,
+        environment: Mapping[str, str] | None = None,
+        note: Callable[[str], None] = lambda _: None,
+    ) -> dict[str, Any]:
+        """Run a `threefold` command on this folder as a child process, and return its result. Raises its error.
+
+        ``note`` is called with each step and note. The process id is in ``run/`` while the command runs, so that no
+        second one starts if it outlives this process.
+        """
+        output: list[dict[str, Any]] = []
+
+        def on_line(_: str, line: str) -> None:
+            step = _object(line)
+            output.append(step)
+            if step.get("type") == "note" or (step.get("type") == "progress" and not step.get("done")):
+                note(f"  {step.get('text', '')}")
+
+        command = [*verb.split(), *arguments, "--json", "--config", str(self.home.config)]
+        child = await start(verb, ["threefold", *command], on_line, environment=environment)
+        name = verb.replace(" ", "-")
+        try:
+            self._note(name, child.pid)
+            await child.ended()
+        except asyncio.CancelledError:
+            await child.stop(number=signal.SIGINT)  # like Ctrl-C, so that the command cleans up
+            raise
+        finally:
+            self.home.pid_file(name).unlink(missing_ok=True)
+        for answer in output[::-1]:
+            if answer.get("type") == "error":
+                kind = _KINDS.get(str(answer.get("kind")), Unavailable)
+                raise kind(f"{verb}: {answer.get('error')}", hint=str(answer.get("hint", "")))
+            if answer.get("type") == "result":
+                return answer
+        raise Unavailable(f"{verb} returned no result: {child.last_line}")
+
+    async def wait_for_failure(self) -> str:
+        """Wait until a process that `up` needs has ended. Returns its name, exit code and last output."""
+        others = {STANDBY, *self._restarts}  # these are restarted
+        watched = {
+            asyncio.create_task(child.ended()): name for name, child in self.children.items() if name not in others
+        }
+        try:
+            while True:
+                done, _ = await asyncio.wait(watched, timeout=1, return_when=asyncio.FIRST_COMPLETED)
+                for task in done:
+                    name = watched[task]
+                    return f"{name} ended with code {task.result()}: {self.children[name].last_line}"
+                if self.primary.pid is None:
+                    return f"PostgreSQL ended: {self.primary.server.log_tail()}"
+                self._restore_pid_files()
+        finally:
+            for task in watched:
+                task.cancel()
+
+    @property
+    def started(self) -> list[str]:
+        """The names of the servers that `stop` would stop."""
+        return [*(["PostgreSQL"] if self.primary.pid is not None else []), *self.children]
+
+    async def stop(self) -> None:
+        """Stop the `records` and `plan` processes, the CRM, PostgreSQL, the DRaaS server and the stores, in order.
+
+        PostgreSQL stops while the DRaaS server can still receive its last changes. Only processes that were started
+        here are stopped; those of another `threefold up` on the same folder keep running.
+        """
+        # The plan's server stops first, so that it does not record the shutdown as a failure of the site.
+        await asyncio.gather(*map(self._stop_optional, (RECORDS, ALERTS, PLAN)))
+        if CRM in self.children:
+            await self.children[CRM].stop()
+        await self.primary.stop()
+        if PROTECT in self.children:
+            await self.children[PROTECT].stop()
+        if STANDBY in self.children:
+            await self._stop_standby()
+        for task in self._restarts.values():  # only now: PostgreSQL's last changes needed two stores
+            task.cancel()
+        await asyncio.gather(*self._restarts.values(), return_exceptions=True)
+        await asyncio.gather(*(child.stop() for child in self.children.values()))
+        for name in self._noted:
+            self.home.pid_file(name).unlink(missing_ok=True)
+
+    async def _start(self, name: str, arguments: list[str], environment: Mapping[str, str] | None = None) -> Child:
+        child = await start(
+            name,
+            ["threefold", *arguments],
+            self._on_line,
+            environment={**self._environment, **(environment or {})},
+            log_file=self.home.log_file(name) if self._logs_to_files else None,
+        )
+        self.children[name] = child
+        self._note(name, child.pid)
+        return child
+
+    def _note(self, name: str, pid: int) -> None:
+        self._noted.add(name)
+        self.home.note_process(name, pid)
+
+    def _restore_pid_files(self) -> None:
+        """Write the files in run/ that were deleted: if this process is killed, its watcher needs them."""
+        running = {name: child.pid for name, child in self.children.items() if child.running}
+        for name, pid in {**running, PRIMARY: self.primary.pid}.items():
+            with suppress(OSError):  # no reason to stop the servers
+                if pid is not None and not self.home.pid_file(name).exists():
+                    self._note(name, pid)
+
+    def _refuse_if_running(self) -> None:
+        # After a reboot, an old id may belong to this command, its shell or its watcher, which all name the folder.
+        this = psutil.Process()
+        own = {each.pid for each in (this, *this.parents(), *this.children())} | {each.id for each in this.threads()}
+        for file in sorted(self.home.pid_file("x").parent.glob("*.pid")):
+            pid = running_pid(file)
+            if pid is not None and pid not in own and names_folder(pid, self.home.folder):
+                raise Refused(
+                    f"{file.stem} of {self.home.folder} is already running, as process {pid}",
+                    hint=f"threefold down {shlex.quote(str(self.home.folder))}",
+                )
+
+
+def _object(line: str) -> dict[str, Any]:
+    """Parse a line of a command's output; empty if it is not JSON, such as a Python warning."""
+    with suppress(ValueError):
+        found = json.loads(line)
+        return dict(found) if isinstance(found, dict) else {}
+    return {}

@@ -1,0 +1,126 @@
+"""The section [alerts]: which faults and mass changes are reported, and to which receivers."""
+
+from __future__ import annotations
+
+import re
+from datetime import timedelta
+from pathlib import Path
+from typing import Annotated, Literal
+
+from pydantic import AfterValidator, BeforeValidator, Field, model_validator
+
+from threefold.assembly.settings.values import Duration, Reference, Section, clean, is_address, is_reference
+
+REFERENCE_PREFIXES = ("env:", "file:")
+
+
+def _is_webhook(text: str) -> str:
+    return is_reference(text) if text.startswith(REFERENCE_PREFIXES) else is_address(text)
+
+
+def _is_mailbox(text: str) -> str:
+    if not re.fullmatch(r"[\w.%+'=/&#-]+@[\w.-]+", text, re.ASCII):
+        raise ValueError("not an e-mail address; write one like ops@example.com, and several as a list")
+    return text
+
+
+def _is_mail_server(text: str) -> str:
+    match = re.fullmatch(r"(?:[\w.-]+|\[[0-9a-fA-F:]+\]):([0-9]{1,5})", text)
+    if match is None or not 0 < int(match[1]) < 2**16:
+        raise ValueError("not a mail server's address; write HOST:PORT, such as smtp.example.com:587")
+    return text
+
+
+def _as_list(value: object) -> object:
+    return [value] if isinstance(value, str) else value
+
+
+Mailbox = Annotated[str, AfterValidator(_is_mailbox), BeforeValidator(clean)]
+MailServerAddress = Annotated[str, AfterValidator(_is_mail_server), BeforeValidator(clean)]
+
+
+class Alerts(Section):
+    """Messages about faults of the protection, and about mass changes (`threefold records watch`)."""
+
+    webhook: Annotated[str, AfterValidator(_is_webhook), BeforeValidator(clean)] | None = Field(
+        default=None,
+        description="The URL that receives each alert as a POST with JSON. Give a URL that contains a secret by "
+        "reference. Absent: no webhook.",
+    )
+    webhook_format: Literal["json", "teams", "google-chat", "discord"] | None = Field(
+        default=None,
+        description="The format of the webhook's body: json, teams, google-chat or discord. Absent: recognised by the "
+        "URL's path, else json.",
+    )
+    secret: Reference | None = Field(
+        default=None, description="The key that signs the webhook's requests, by reference. Absent: no signature."
+    )
+    email: Annotated[tuple[Mailbox, ...], BeforeValidator(_as_list)] = Field(
+        default=(), description="The addresses that receive each alert by e-mail."
+    )
+    email_from: Mailbox | None = Field(
+        default=None, description="The sender's address. Absent: threefold@ and the name of the host."
+    )
+    smtp_server: MailServerAddress | None = Field(
+        default=None, description="The mail server, as HOST:PORT. Required for e-mail."
+    )
+    smtp_tls: Literal["starttls", "tls", "none"] | None = Field(
+        default=None,
+        description="starttls, tls (from the start) or none. Absent: tls for port 465, otherwise starttls.",
+    )
+    smtp_ca_file: Path | None = Field(
+        default=None, description="A PEM file of certificates to trust, in addition to the system's."
+    )
+    smtp_user: str | None = Field(default=None, description="The user at the mail server. Absent: no login.")
+    smtp_password: Reference | None = Field(default=None, description="The user's password, by reference.")
+    faults: bool = Field(default=True, description="Whether faults are reported. false: only mass changes are.")
+    delay: Duration = Field(
+        default=timedelta(seconds=30),
+        description="How long a fault, or its end, lasts before it is reported. A duration.",
+    )
+    max_snapshot_age: Duration = Field(
+        default=timedelta(days=2), description="A snapshot is overdue after this time, by default 2d. 0s: never."
+    )
+    max_scrub_age: Duration = Field(
+        default=timedelta(days=40), description="A scrub is overdue after this time, by default 40d. 0s: never."
+    )
+    max_drill_age: Duration | None = Field(
+        default=None,
+        description="A drill is overdue this long after the last passed one. 0s: never. Absent: two days after it is "
+        "due by [drill].",
+    )
+    max_upgrade_age: Duration = Field(
+        default=timedelta(hours=6),
+        description="`threefold upgrade finish` is overdue after this time, by default 6h. 0s: never.",
+    )
+    refresh: Duration = Field(
+        default=timedelta(minutes=5),
+        ge=timedelta(seconds=1),
+        description="How often the times of snapshots, scrubs and drills are read from the stores. A duration.",
+    )
+    rows: int = Field(
+        default=1000, ge=1, description="A transaction that updates or deletes this many rows raises an alert."
+    )
+    table_percent: float = Field(
+        default=5,
+        gt=0,
+        le=100,
+        description="A transaction that updates or deletes this percentage of one table raises an alert.",
+    )
+    table_rows: int = Field(default=50, ge=1, description="The number of rows from which table_percent applies.")
+    ignore: tuple[str, ...] = Field(
+        default=(), description='Tables that raise no alert, as patterns such as "sessions" or "staging.*".'
+    )
+    interval: Duration = Field(
+        default=timedelta(seconds=10), gt=timedelta(0), description="How often to check for new changes. A duration."
+    )
+
+    @model_validator(mode="after")
+    def _complete_mail_settings(self) -> Alerts:
+        if bool(self.email) != bool(self.smtp_server):
+            raise ValueError("email and smtp_server are required together")
+        if (self.smtp_user is None) != (self.smtp_password is None):
+            raise ValueError("smtp_user and smtp_password are required together")
+        if self.smtp_user is not None and self.smtp_tls == "none":
+            raise ValueError('a login requires TLS: with smtp_tls = "none" the password would be sent in plain text')
+        return self

@@ -1,0 +1,63 @@
+"""The section [crm]: the CRM that comes with Threefold."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from pydantic import Field, model_validator
+
+from threefold.assembly.settings.crm_mail import CrmMail
+from threefold.assembly.settings.values import Address, Dsn, Listen, Reference, Section
+
+
+class Crm(Section):
+    """The CRM that comes with Threefold (`threefold crm serve`). The protection does not depend on it."""
+
+    listen: Listen = Field(
+        default="127.0.0.1:8080",
+        description="The address on which the CRM listens. Other machines need a proxy with TLS in front of it.",
+    )
+    public_url: Address = Field(
+        default="http://localhost:8080",
+        description="The URL that users open. Passkeys and devices are bound to its host name, so the recovery site "
+        "has to serve the same one.",
+    )
+    dsn: Dsn = Field(
+        description="The connection string of the CRM's database, for the role that owns it. It may name several "
+        "hosts: the one that takes writes is used."
+    )
+    password: Reference | None = Field(
+        default=None, description="The role's password, by reference. Absent: libpq looks into ~/.pgpass."
+    )
+    site: str = Field(
+        default="", description="The name of the site where this CRM runs, shown in the banner of every page."
+    )
+    connections: int = Field(default=10, ge=2, le=200, description="The maximum number of connections to the database.")
+    trust_proxy: bool = Field(
+        default=False,
+        description="Trust the headers of a proxy: X-Forwarded-For, for rate limits, and X-Forwarded-Host, where it "
+        "does not pass Host on.",
+    )
+    erasures: Path = Field(
+        default=Path("crm/erasures.jsonl"),
+        description="The erasure ledger: ids of customers who were erased on request, with the times. Keep it on "
+        "another disk than the database; it is replayed after every recovery.",
+    )
+    webhooks_to_private: bool = Field(
+        default=False,
+        description="Allow webhooks to private addresses. Every user who may create webhooks can then send requests "
+        "there.",
+    )
+    records_url: Address | None = Field(
+        default=None,
+        description="The URL of `threefold records serve`, with which administrators take back a wrong change. "
+        "Absent: their page explains how to set it up.",
+    )
+    records_token: Reference | None = Field(default=None, description="The token of [records], by reference.")
+    mail: CrmMail = CrmMail()
+
+    @model_validator(mode="after")
+    def _url_with_token(self) -> Crm:
+        if (self.records_url is None) != (self.records_token is None):
+            raise ValueError("records_url and records_token are required together")
+        return self

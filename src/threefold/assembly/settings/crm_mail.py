@@ -1,0 +1,81 @@
+"""The section [crm.mail]: the CRM's e-mail address, and the servers that send and receive its messages."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from pathlib import Path
+from typing import Literal
+
+from pydantic import Field, model_validator
+
+from threefold.assembly.settings.alerts import Mailbox, MailServerAddress
+from threefold.assembly.settings.values import Duration, Reference, Section
+
+Tls = Literal["starttls", "tls", "none"]
+
+
+class CrmMail(Section):
+    """E-mail to and from customers. Without smtp_server, messages wait on the page Outgoing mail."""
+
+    address: Mailbox | None = Field(
+        default=None, description="The address that messages come from and that customers write to."
+    )
+    name: str = Field(default="", max_length=100, description="The sender's name, such as the company's.")
+    subaddress: bool = Field(
+        default=False,
+        description="Ask for replies at NAME+TOKEN@DOMAIN, which identifies the issue. The mail server must deliver "
+        "such addresses.",
+    )
+    ca_file: Path | None = Field(
+        default=None, description="A PEM file of certificates to trust, in addition to the system's."
+    )
+    smtp_server: MailServerAddress | None = Field(
+        default=None, description="The server that sends, as HOST:PORT. Absent: no e-mail is sent."
+    )
+    smtp_tls: Tls | None = Field(
+        default=None,
+        description="starttls, tls (from the start) or none. Absent: tls for port 465, otherwise starttls.",
+    )
+    smtp_user: str | None = Field(default=None, description="The user at the SMTP server. Absent: no login.")
+    smtp_password: Reference | None = Field(default=None, description="The user's password, by reference.")
+    journal: Path = Field(
+        default=Path("crm/sent-mail"),
+        description="A folder that notes each message that the SMTP server took, until the database has recorded it.",
+    )
+    imap_server: MailServerAddress | None = Field(
+        default=None, description="The server of the mailbox, as HOST:PORT. Absent: no mailbox is read."
+    )
+    imap_tls: Tls | None = Field(
+        default=None,
+        description="starttls, tls (from the start) or none. Absent: starttls for port 143, otherwise tls.",
+    )
+    imap_user: str | None = Field(default=None, description="The user at the IMAP server. Absent: the address.")
+    imap_password: Reference | None = Field(default=None, description="The user's password, by reference.")
+    imap_folder: str = Field(default="INBOX", min_length=1, description="The folder that is read.")
+    imap_interval: Duration = Field(
+        default=timedelta(seconds=30), gt=timedelta(0), description="How often the folder is read. A duration."
+    )
+
+    @model_validator(mode="after")
+    def _complete(self) -> CrmMail:
+        if (self.smtp_server or self.imap_server) and self.address is None:
+            raise ValueError('address is required with a mail server, such as address = "support@example.org"')
+        if (self.smtp_user is None) != (self.smtp_password is None):
+            raise ValueError("smtp_user and smtp_password are required together")
+        if (self.imap_server is None) != (self.imap_password is None):
+            raise ValueError("imap_server and imap_password are required together")
+        if self.smtp_user is not None and _exposed(self.smtp_server, self.smtp_tls):
+            raise ValueError('a login requires TLS: with smtp_tls = "none" the password would be sent in plain text')
+        if _exposed(self.imap_server, self.imap_tls):
+            raise ValueError('a login requires TLS: with imap_tls = "none" the password would be sent in plain text')
+        return self
+
+
+def host_and_port(server: str) -> tuple[str, int]:
+    host, _, port = server.rpartition(":")
+    return host.strip("[]"), int(port)
+
+
+def _exposed(server: str | None, tls: Tls | None) -> bool:
+    """Whether a password would leave this machine without TLS."""
+    return server is not None and tls == "none" and host_and_port(server)[0] not in {"localhost", "127.0.0.1", "::1"}

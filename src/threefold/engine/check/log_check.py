@@ -1,0 +1,125 @@
+"""The log check of `threefold check`: would `threefold protect` continue the log for this primary? Read-only."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from pathlib import Path
+from typing import Final
+
+from threefold.engine.check.rules import Level, PreflightFinding
+from threefold.engine.health.active_site import PrimaryAddress
+from threefold.engine.protect.comparison import Comparison, HeldBack, compare
+from threefold.engine.protect.continuity import Continuation, NewPart
+from threefold.engine.protect.log_init import is_uninitialised, open_or_create_log
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError
+from threefold.kernel.features import Feature, FeatureGate, allow_all
+from threefold.kernel.keys import Keyring
+from threefold.kernel.report import discard_event
+from threefold.postgres.replication.connection import ReplicationLink
+from threefold.postgres.replication.slots import invalidated
+from threefold.postgres.wal.layout import parse_size
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.membership import Membership, MembershipChangedError
+from threefold.storage.quorum.objects import Codec
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.store_status import read_store_statuses
+from threefold.storage.stores.store import ObjectStore
+
+_NAME: Final = "log"
+
+
+async def check_log(
+    stores: Mapping[str, ObjectStore],
+    keyring: Keyring,
+    clock: Clock,
+    primary: PrimaryAddress,
+    membership: Membership,
+    spool: Path | None = None,
+    gate: FeatureGate = allow_all,
+) -> PreflightFinding:
+    """``spool``: the file on this machine that holds commits that the log does not have yet."""
+    if spool is not None:
+        detail = f"{spool} holds confirmed changes: `threefold protect` writes them to the log first"
+        return PreflightFinding(_NAME, Level.WARNING, detail, "-- shell: threefold protect")
+    try:
+        decision = await _decide(stores, keyring, clock, primary, membership, gate)
+        lost = await invalidated(primary.dsn, primary.slot)
+    except (BadInput, Refused, HeldBack) as error:
+        return PreflightFinding(_NAME, Level.FAILED, error.message, error.hint)
+    except MembershipChangedError:
+        return PreflightFinding(
+            _NAME, Level.WARNING, "a store is being replaced: check the log again when that is finished"
+        )
+    except ThreefoldError as error:
+        detail = f"unknown whether the primary continues the log: {error.message}"
+        return PreflightFinding(_NAME, Level.WARNING, detail, error.hint)
+    return finding(decision, lost or "")
+
+
+async def held_back(
+    stores: Mapping[str, ObjectStore],
+    keyring: Keyring,
+    clock: Clock,
+    primary: PrimaryAddress,
+    membership: Membership,
+    gate: FeatureGate,
+) -> HeldBack | None:
+    """The error with which `threefold protect` waits for older processes; None if it does not, or that is unknown."""
+    try:
+        if await gate(Feature.LOG_PARTS):
+            await _decide(stores, keyring, clock, primary, membership, gate)
+    except (ThreefoldError, MembershipChangedError) as error:
+        return error if isinstance(error, HeldBack) else None
+    return None
+
+
+def finding(decision: Continuation | NewPart | None, lost_slot: str) -> PreflightFinding:
+    """Describe the decision. ``lost_slot``: why the primary has invalidated our replication slot."""
+    slot = f"; the replication slot was lost ({lost_slot}), and protect creates it again" if lost_slot else ""
+    if decision is None:
+        return PreflightFinding(_NAME, Level.FINE, "the stores hold no log yet: protect begins one")
+    if isinstance(decision, Continuation):
+        return PreflightFinding(_NAME, Level.FINE, f"the primary continues the log at {decision.at}{slot}")
+    lacks = "; confirmed changes that it lacks stay recoverable from the stores" if decision.lacks else ""
+    detail = f"protect will begin a new part of the log and take a new snapshot, because {decision.reason}{slot}{lacks}"
+    return PreflightFinding(_NAME, Level.WARNING, detail, "-- shell: threefold protect")
+
+
+async def _decide(
+    stores: Mapping[str, ObjectStore],
+    keyring: Keyring,
+    clock: Clock,
+    primary: PrimaryAddress,
+    membership: Membership,
+    gate: FeatureGate,
+) -> Continuation | NewPart | None:
+    driver = Driver(stores, clock)
+    async with await ReplicationLink.connect(primary.dsn, application_name="threefold check", clock=clock) as link:
+        identity = await link.identify()
+        statuses = await driver.run(read_store_statuses(tuple(stores)))
+        if len(statuses.members) < QUORUM and not membership.generation and await is_uninitialised(stores, statuses):
+            return None
+        log = await open_or_create_log(
+            stores,
+            keyring,
+            clock,
+            discard_event,
+            system_identifier=identity.system_id,
+            wal_segment_bytes=parse_size(await link.show("wal_segment_size")),
+            wrapped_key=None,
+            membership=membership,
+            found=False,
+        )
+        codec = Codec(keyring, log.format.log)
+        scope = Scope(
+            log.members,
+            codec,
+            clock.new_id(),
+            QUORUM,
+            log.format.segment_bytes,
+            membership=log.membership,
+            primary_resends=True,
+        )
+        return await compare(driver, scope, Comparison(stores, log, keyring, clock, link, primary.dsn, gate=gate))

@@ -1,0 +1,175 @@
+"""Collects the facts for `threefold check`, from the primary and from this machine; rules.py judges them.
+
+Read-only. A role with REPLICATION and pg_monitor is enough. If the role may not run a query or may not connect to a
+database, that fact stays unknown and the check continues.
+"""
+
+from __future__ import annotations
+
+import platform
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+
+from threefold.engine.check.rules import Level, PreflightFinding, judge
+from threefold.engine.health.primary_facts import (
+    OVERRIDABLE,
+    SETTINGS,
+    DatabaseFacts,
+    Facts,
+    Override,
+    RecoverySide,
+    StandbyFacts,
+    base_unit,
+)
+from threefold.kernel.errors import ThreefoldError
+from threefold.postgres.binaries import Binaries, features
+from threefold.postgres.replication.connection import ReplicationLink
+from threefold.postgres.sql import Row, SqlLink, read_only_session
+
+__all__ = [
+    "Facts",
+    "Level",
+    "PreflightFinding",
+    "RecoverySide",
+    "judge",
+    "query_primary",
+    "recovery_side",
+    "try_replication",
+]
+
+
+async def query_primary(dsn: str, slot: str) -> Facts:
+    """Query the primary. Raises BadInput or Unavailable if not even an ordinary connection is possible."""
+    async with read_only_session(dsn) as sql:
+        (who,) = await sql.rows(
+            "SELECT rolname, rolreplication OR rolsuper AS replication, pg_is_in_recovery() AS in_recovery,"
+            " pg_has_role(oid, 'pg_monitor', 'USAGE') AS monitor, has_table_privilege('pg_hba_file_rules', 'SELECT')"
+            " AND has_function_privilege('pg_hba_file_rules()', 'EXECUTE') AS reads_rules"
+            " FROM pg_roles WHERE rolname = current_user"
+        )
+        # Only the server's own values. Those that ALTER ROLE or ALTER DATABASE override are read separately.
+        settings = await sql.rows(
+            "SELECT name, setting, pending_restart FROM pg_settings WHERE name = ANY(%s)"
+            " AND source NOT IN ('global', 'user', 'database', 'database user')",
+            list(SETTINGS),
+        )
+        return Facts(
+            role=who["rolname"],
+            replication=who["replication"],
+            monitor=who["monitor"],
+            in_recovery=who["in_recovery"],
+            settings={row["name"]: row["setting"] or "" for row in settings} | await _hidden(dsn, settings),
+            pending_restart=tuple(row["name"] for row in settings if row["pending_restart"]),
+            overrides=await _overrides(sql),
+            standbys=await _standbys(sql),
+            wal_senders=await _count(sql, "SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'walsender'"),
+            slots=tuple(row["slot_name"] for row in await sql.rows("SELECT slot_name FROM pg_replication_slots")),
+            slot=slot,
+            databases=await _databases(dsn, sql),
+            tablespaces=await _tablespaces(sql),
+            size_bytes=await _size(sql),
+            pooled=sql.pooled,
+            reads_rules=who["reads_rules"],
+        )
+
+
+async def _hidden(dsn: str, seen: list[Row]) -> dict[str, str]:
+    """The server's own values of the settings that ALTER ROLE or ALTER DATABASE hides from our session.
+
+    A connection for physical replication belongs to no database, and PostgreSQL applies no overrides to it. Values that
+    it does not return are left out, and count as unknown.
+    """
+    missing = set(OVERRIDABLE) - {row["name"] for row in seen}
+    found: dict[str, str] = {}
+    if missing:
+        with suppress(ThreefoldError):
+            async with await ReplicationLink.connect(dsn, application_name="threefold check") as link:
+                for name in sorted(missing):
+                    with suppress(ThreefoldError):  # an older version does not have it
+                        found[name] = base_unit(await link.show(name))
+    return found
+
+
+async def try_replication(dsn: str) -> PreflightFinding:
+    """Whether the role and pg_hba.conf allow a replication connection; pg_hba.conf has separate lines for these."""
+    try:
+        # Use another application_name: the primary could take this connection for the standby that commits wait for.
+        async with await ReplicationLink.connect(dsn, application_name="threefold check") as link:
+            identity = await link.identify()
+    except ThreefoldError as error:
+        return PreflightFinding("replication connection", Level.FAILED, error.message, error.hint)
+    detail = f"system {identity.system_id}, timeline {identity.timeline}"
+    return PreflightFinding("replication connection", Level.FINE, detail)
+
+
+def recovery_side(find_binaries: Callable[[int], Binaries], major: int) -> RecoverySide:
+    """The PostgreSQL programs that a recovery on this machine would use."""
+    try:
+        found = find_binaries(major)
+        has = features(found)
+    except ThreefoldError as error:
+        return RecoverySide(None, error.message, error.hint)
+    return RecoverySide(found.version, extensions=has.extensions, icu=has.icu, libc_version=platform.libc_ver()[1])
+
+
+async def _count(sql: SqlLink, query: str) -> int:
+    (row,) = await sql.rows(query)
+    return int(row["count"])
+
+
+async def _overrides(sql: SqlLink) -> tuple[Override, ...]:
+    found = await sql.rows(
+        "SELECT d.datname, r.rolname, unnest(s.setconfig) AS setting FROM pg_db_role_setting s"
+        " LEFT JOIN pg_database d ON d.oid = s.setdatabase LEFT JOIN pg_roles r ON r.oid = s.setrole"
+    )
+    split = ((row, row["setting"].partition("=")) for row in found)
+    return tuple(Override(row["datname"], row["rolname"], name, value) for row, (name, _, value) in split)
+
+
+async def _standbys(sql: SqlLink) -> tuple[StandbyFacts, ...]:
+    found = await sql.rows(
+        "SELECT application_name, state, sync_state FROM pg_stat_replication WHERE state IS NOT NULL"
+    )
+    return tuple(StandbyFacts(row["application_name"], row["state"], row["sync_state"]) for row in found)
+
+
+async def _tablespaces(sql: SqlLink) -> tuple[str, ...]:
+    found = await sql.rows(
+        "SELECT spcname, pg_tablespace_location(oid) AS location FROM pg_tablespace WHERE spcname NOT LIKE 'pg\\_%%'"
+    )
+    return tuple(f"{row['spcname']} at {row['location']}" for row in found)
+
+
+async def _size(sql: SqlLink) -> int | None:
+    try:
+        (row,) = await sql.rows("SELECT sum(pg_database_size(oid))::bigint AS size FROM pg_database")
+    except ThreefoldError:
+        return None
+    return int(row["size"])
+
+
+async def _databases(dsn: str, sql: SqlLink) -> tuple[DatabaseFacts, ...]:
+    """All databases that allow connections. Unlogged tables and extensions are only visible from within each one."""
+    found = await sql.rows(
+        "SELECT datname, datlocprovider, datcollate, datcollversion FROM pg_database WHERE datallowconn"
+        " AND NOT datistemplate ORDER BY datname"
+    )
+    return tuple([await _database(dsn, row["datname"], row) for row in found])
+
+
+async def _database(dsn: str, name: str, row: Mapping[str, str]) -> DatabaseFacts:
+    unlogged: tuple[str, ...] = ()
+    extensions: tuple[str, ...] = ()
+    unseen = ""
+    try:
+        async with read_only_session(dsn, dbname=name, timeout_s=10) as inside:
+            tables = await inside.rows(
+                "SELECT oid::regclass::text AS name FROM pg_class"
+                " WHERE relpersistence = 'u' AND relkind IN ('r', 'm', 'p') ORDER BY 1"
+            )
+            unlogged = tuple(table["name"] for table in tables)
+            extensions = tuple(r["extname"] for r in await inside.rows("SELECT extname FROM pg_extension ORDER BY 1"))
+    except ThreefoldError as error:
+        unseen = error.message
+    provider, collation = row["datlocprovider"], row["datcollate"]
+    return DatabaseFacts(name, provider, collation, row["datcollversion"], unlogged, extensions, unseen)

@@ -1,0 +1,369 @@
+"""The checks of `threefold check`: does the primary's configuration make commits wait for two of three stores?
+
+Pure: it gets facts and returns findings. Each finding has the exact statement to run, because Threefold itself never
+alters a primary (invariant 10). A setting that breaks the guarantee fails the check. A setting that matters only during
+a disaster gives a warning.
+
+The most important setting is synchronous_standby_names: our acknowledgement must be in *every* set of standbys that
+lets a commit return. ``ANY 1 (threefold)`` ensures that; ``ANY 1 (threefold, other)`` does not, and neither does
+``FIRST 1`` with more than one name (PostgreSQL documentation, "Synchronous Replication"). synchronous_commit says what
+a commit waits for. With durability ``sync`` it has to be ``on``. With ``async`` it has to be ``remote_write``, because
+the write position may then be ahead of the settled one, by max_lag at most (protect/stream.py).
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator
+from dataclasses import dataclass
+from datetime import timedelta
+from enum import Enum
+
+from threefold.engine.health.commit_rules import canonical, our_ack_is_required, parse_standby_names
+from threefold.engine.health.primary_facts import Facts, Override, RecoverySide
+from threefold.kernel.postgres_versions import MAJORS
+from threefold.kernel.sql_text import identifier
+from threefold.storage.vault.server_record import grant_rules
+
+_RELOAD = "SELECT pg_reload_conf();"
+_RESTART = "-- and restart PostgreSQL"
+
+_MIN_SLOT_KEEP_MB = 4 * 1024
+_MIN_WAL_SENDER_TIMEOUT_MS = 10_000
+_MIN_INCREMENTAL_BYTES = 10**9  # a smaller database is read in seconds
+_DAY = timedelta(days=1)
+_CODE_POINT_ORDER = {"C", "POSIX", "C.UTF-8", "C.utf8"}
+_CONTRIB_PRELOADS = {"pg_stat_statements", "auto_explain", "pg_prewarm", "passwordcheck", "auth_delay"}
+
+
+class Level(Enum):
+    FINE = "fine"
+    WARNING = "warning"
+    FAILED = "failed"
+
+
+@dataclass(frozen=True, slots=True)
+class PreflightFinding:
+    """The result of one check. ``remedy``: SQL to run on the primary as it is; other remedies are SQL comments."""
+
+    name: str
+    level: Level
+    detail: str
+    remedy: str = ""
+
+
+def judge(
+    facts: Facts,
+    *,
+    sync: bool,
+    application_name: str,
+    side: RecoverySide | None = None,
+    snapshot_interval: timedelta | None = None,
+) -> list[PreflightFinding]:
+    """Return all findings, in the order in which they are best solved."""
+    return [
+        *_primary(facts),
+        *_rights(facts),
+        *_capacity(facts, application_name),
+        *_commits_wait(facts, application_name, sync=sync),
+        *_what_commits_wait_for(facts, sync=sync),
+        *_safety_of_pages(facts),
+        *_slot_and_link(facts),
+        *_cut_commits(facts),
+        *_contents(facts),
+        *_wal_summaries(facts, snapshot_interval or _DAY),
+        *(_recovery(facts, side) if side else ()),
+        *_pending(facts),
+    ]
+
+
+# --- the server and our role ---
+
+
+def _primary(facts: Facts) -> Iterator[PreflightFinding]:
+    version = facts.settings["server_version"].split()[0]
+    remedy = f"-- PostgreSQL {MAJORS[0]} to {MAJORS[-1]} can be protected: pg_upgrade"
+    yield _finding(facts.major in MAJORS, "version", f"PostgreSQL {version}", f"PostgreSQL {version}", remedy)
+    remedy = "-- in threefold.toml: name the primary in [system] dsn, not a standby"
+    yield _finding(not facts.in_recovery, "primary", "it takes writes", "it is in recovery: a standby", remedy)
+    if facts.pooled:
+        detail = "a pooler or proxy answers for the primary: the protection would depend on it"
+        remedy = "-- in threefold.toml: name the host and port of PostgreSQL itself in [system] dsn"
+        yield PreflightFinding("connection pooler", Level.WARNING, detail, remedy)
+
+
+def _rights(facts: Facts) -> Iterator[PreflightFinding]:
+    role, who = identifier(facts.role), facts.role
+    yield _finding(
+        facts.replication, "role", f"{who} may replicate", f"{who} may not replicate", f"ALTER ROLE {role} REPLICATION;"
+    )
+    yield _finding(
+        facts.monitor,
+        "monitoring",
+        f"{who} sees the server's settings and statistics",
+        f"{who} lacks pg_monitor: this check and `threefold status` cannot see everything",
+        f"GRANT pg_monitor TO {role};",
+        otherwise=Level.WARNING,
+    )
+    if not facts.reads_rules:
+        detail = f"{who} may not read the rules: their changes after a snapshot are not recovered"
+        yield PreflightFinding("pg_hba.conf", Level.WARNING, detail, grant_rules(who))
+
+
+def _capacity(facts: Facts, us: str) -> Iterator[PreflightFinding]:
+    level = facts.settings["wal_level"]
+    if level in {"replica", "logical"}:
+        yield PreflightFinding("wal_level", Level.FINE, f"wal_level is {level}")
+    else:
+        yield _set("wal_level", Level.FAILED, f"{level} omits data that recovery needs", "replica", restart=True)
+    streams = _streams(facts, us)
+    for name, used, needed in (
+        ("max_wal_senders", facts.wal_senders, 1 if streams else 2),  # the stream, and a base backup at the same time
+        ("max_replication_slots", len(facts.slots), 0 if facts.slot in facts.slots else 1),
+    ):
+        limit = int(facts.settings[name])
+        if limit - used >= needed:
+            yield PreflightFinding(name, Level.FINE, f"{used} of {limit} in use")
+        else:
+            detail = f"{used} of {limit} in use, and {needed} more needed"
+            yield _set(name, Level.FAILED, detail, str(used + needed + 2), restart=True)
+
+
+# --- whether commits wait, and for what ---
+
+
+def _commits_wait(facts: Facts, us: str, *, sync: bool) -> Iterator[PreflightFinding]:
+    name, names = "synchronous_standby_names", facts.settings["synchronous_standby_names"]
+    wanted = f"ANY 1 ({us if re.fullmatch('[a-z_][a-z0-9_]*', us) else identifier(us)})"
+    listed = us.lower() in (parse_standby_names(names) or (0, ()))[1]
+    streams = _streams(facts, us)
+    if our_ack_is_required(names, us):
+        yield PreflightFinding(name, Level.FINE, f"every commit waits for {us}")
+        if not streams:
+            detail = f"every commit waits for {us}, which is not connected: commits hang until `threefold protect` runs"
+            yield PreflightFinding("standby", Level.WARNING, detail, "-- shell: threefold protect")
+    elif listed or "*" in names:
+        detail = f"{names!r} lets a commit return once another standby confirms it, before it is on two storage servers"
+        yield _set(name, Level.FAILED if sync else Level.WARNING, detail, wanted)
+    elif streams:
+        yield _set(name, Level.FAILED if sync else Level.WARNING, "commits do not wait for Threefold", wanted)
+    else:
+        detail = "commits do not wait for Threefold yet; change this once `threefold protect` streams, or they hang"
+        yield _set(name, Level.WARNING, detail, wanted)
+    same_name = sum(standby.application_name == us for standby in facts.standbys)
+    if same_name > 1:
+        detail = f"{same_name} standbys have the application_name {us}: any of them can confirm commits in our place"
+        yield PreflightFinding("application_name", Level.FAILED, detail, "-- give the others another application_name")
+
+
+def _streams(facts: Facts, us: str) -> bool:
+    return any(standby.application_name == us for standby in facts.standbys)
+
+
+_HANGS = "waits until a standby has replayed the commit, which storage servers never do: every commit would hang"
+_LOCAL = "waits at most for the primary's own disk: the last commits are lost with the site"
+_SYNC = {
+    "on": (Level.FINE, "commits wait until they are on two storage servers"),
+    "remote_write": (Level.WARNING, "has the same effect with durability = sync, but would not with async"),
+}
+_ASYNC = {
+    "remote_write": (Level.FINE, "commits wait only while the storage servers are more than max_lag behind"),
+    "on": (Level.WARNING, "waits until each commit is on two storage servers, as durability = sync does"),
+}
+
+
+def _what_commits_wait_for(facts: Facts, *, sync: bool) -> Iterator[PreflightFinding]:
+    name, wanted = "synchronous_commit", "on" if sync else "remote_write"
+    known = (_SYNC if sync else _ASYNC) | {
+        "remote_apply": (Level.FAILED, _HANGS),
+        "local": (Level.FAILED, _LOCAL),
+        "off": (Level.FAILED, _LOCAL),
+    }
+    for override, value in _values(facts, name):
+        level, meaning = known.get(canonical(value), (Level.WARNING, "is unknown to this version of Threefold"))
+        if override is None:
+            detail = f"{value}: {meaning}"
+            yield PreflightFinding(name, level, detail) if level is Level.FINE else _set(name, level, detail, wanted)
+        elif level is not Level.FINE:
+            # This may be intended, for example for an import that can be repeated: only a value that hangs fails.
+            level = Level.FAILED if canonical(value) == "remote_apply" else Level.WARNING
+            yield _overridden(override, level, f"{value} {meaning}")
+
+
+def _cut_commits(facts: Facts) -> Iterator[PreflightFinding]:
+    for name in ("statement_timeout", "transaction_timeout"):
+        for override, value in _values(facts, name):
+            if re.fullmatch(r"0\s*[a-z]*", value):
+                continue
+            detail = f"{value} can interrupt a COMMIT that waits: its changes become visible without being confirmed"
+            if override is None:
+                yield _set(name, Level.WARNING, detail, "0")
+            else:
+                yield _overridden(override, Level.WARNING, detail)
+
+
+# --- data safety on the primary, and WAL kept for the replication slot ---
+
+
+def _safety_of_pages(facts: Facts) -> Iterator[PreflightFinding]:
+    for name, danger in (
+        ("fsync", "a crash of the primary's machine damages its files"),
+        ("full_page_writes", "a crash leaves half-written pages, which WAL cannot repair"),
+    ):
+        if facts.settings[name] == "on":
+            yield PreflightFinding(name, Level.FINE, f"{name} is on")
+        else:
+            yield _set(name, Level.FAILED, f"off: {danger}", "on")
+    yield _finding(
+        facts.settings["data_checksums"] == "on",
+        "data_checksums",
+        "data_checksums is on",
+        "off: damage on the primary's disk is copied into snapshots unnoticed",
+        '-- shell, with the server stopped: pg_checksums --enable -D "$PGDATA"',
+        otherwise=Level.WARNING,
+    )
+
+
+def _slot_and_link(facts: Facts) -> Iterator[PreflightFinding]:
+    name, timeout_ms = "wal_sender_timeout", int(facts.settings.get("wal_sender_timeout", -1))
+    if timeout_ms < 0:
+        detail = "the server's value is unknown, because the role overrides it"
+        yield PreflightFinding(name, Level.WARNING, detail, f"ALTER ROLE {identifier(facts.role)} RESET {name};")
+    elif timeout_ms == 0:
+        yield _set(name, Level.WARNING, "0: a connection that broke silently occupies the slot for hours", "60s")
+    elif timeout_ms < _MIN_WAL_SENDER_TIMEOUT_MS:
+        yield _set(name, Level.WARNING, f"{timeout_ms} ms: a short delay ends the stream", "60s")
+    else:
+        yield PreflightFinding(name, Level.FINE, f"{timeout_ms // 1000} s")
+    name, keep_mb = "max_slot_wal_keep_size", int(facts.settings["max_slot_wal_keep_size"])
+    if keep_mb < 0:
+        detail = "no limit: while Threefold is down, WAL fills the primary's disk; choose a size that it can spare"
+        yield _set(name, Level.WARNING, detail, "50GB")
+    elif keep_mb < _MIN_SLOT_KEEP_MB:
+        detail = f"{keep_mb} MB: after a short outage of Threefold the slot is lost, and protect takes a new snapshot"
+        yield _set(name, Level.WARNING, detail, "50GB")
+    else:
+        yield PreflightFinding(name, Level.FINE, f"at most {keep_mb // 1024} GB of WAL are kept for Threefold")
+    name = "idle_replication_slot_timeout"
+    if facts.settings.get(name, "0") != "0":
+        detail = "after an outage of Threefold of this length the slot is lost, and protect takes a new snapshot"
+        yield _set(name, Level.WARNING, detail, "0")
+
+
+def _pending(facts: Facts) -> Iterator[PreflightFinding]:
+    if facts.pending_restart:
+        names = ", ".join(facts.pending_restart)
+        yield PreflightFinding(
+            "restart", Level.WARNING, f"changed, but not in force until a restart: {names}", _RESTART
+        )
+
+
+# --- what a recovery restores, and the programs that it needs ---
+
+
+def _contents(facts: Facts) -> Iterator[PreflightFinding]:
+    for database in facts.databases:
+        if database.unseen:
+            detail = f"database {database.name} could not be checked: {database.unseen}"
+            remedy = f"GRANT CONNECT ON DATABASE {identifier(database.name)} TO {identifier(facts.role)};"
+            yield PreflightFinding("databases", Level.WARNING, detail, remedy)
+        if database.unlogged:
+            detail = f"unlogged tables of {database.name} are empty after a recovery: {_first_names(database.unlogged)}"
+            remedy = "\n".join(f"ALTER TABLE {table} SET LOGGED;" for table in database.unlogged)
+            yield PreflightFinding("unlogged tables", Level.WARNING, detail, remedy)
+    if facts.tablespaces:
+        yield PreflightFinding("tablespaces", Level.FINE, f"included in snapshots: {_first_names(facts.tablespaces)}")
+    if facts.settings["archive_mode"] != "off":
+        detail = "WAL is archived elsewhere as well; a recovered copy does not archive there"
+        yield PreflightFinding("archive_mode", Level.FINE, detail)
+    if facts.size_bytes is not None:
+        yield PreflightFinding("size", Level.FINE, f"{facts.size_bytes / 1e9:.2f} GB")
+
+
+def _wal_summaries(facts: Facts, snapshot_interval: timedelta) -> Iterator[PreflightFinding]:
+    name = "summarize_wal"
+    if name not in facts.settings:
+        return
+    if facts.settings[name] != "on":
+        detail = "off: every snapshot reads the whole database"
+        small = facts.size_bytes is not None and facts.size_bytes < _MIN_INCREMENTAL_BYTES
+        yield (
+            PreflightFinding(name, Level.FINE, f"{detail}, which is small")
+            if small
+            else _set(name, Level.WARNING, detail, "on")
+        )
+        return
+    yield PreflightFinding(name, Level.FINE, "on: snapshots read only the changed blocks")
+    name = "wal_summary_keep_time"
+    minutes = int(facts.settings[name])  # 0: for ever
+    if minutes and timedelta(minutes=minutes) <= snapshot_interval:
+        detail = f"{minutes} min: WAL summaries expire before the next snapshot, which then reads the whole database"
+        yield _set(name, Level.WARNING, detail, f"{max(10, 2 * snapshot_interval.days + 2)}d")
+
+
+def _recovery(facts: Facts, side: RecoverySide) -> Iterator[PreflightFinding]:
+    if side.postgres is None:
+        yield PreflightFinding("programs for recovery", Level.FAILED, side.problem, f"-- here: {side.hint}")
+        return
+    yield PreflightFinding("programs for recovery", Level.FINE, f"PostgreSQL {side.postgres} is here")
+    used = {extension for database in facts.databases for extension in database.extensions}
+    preloads = {name.strip().strip('"') for name in facts.settings.get("shared_preload_libraries", "").split(",")}
+    install = f"-- here: install them for PostgreSQL {facts.major}"
+    if side.extensions is not None and (missing := used - side.extensions):
+        detail = f"in use on the primary, but not installed here: {_first_names(sorted(missing))}"
+        yield PreflightFinding("extensions", Level.WARNING, detail, install)
+    if foreign := preloads - _CONTRIB_PRELOADS - {""}:
+        detail = (
+            f"preloaded on the primary: a recovered copy does not start without them: {_first_names(sorted(foreign))}"
+        )
+        yield PreflightFinding("shared_preload_libraries", Level.WARNING, detail, install)
+    for database in facts.databases:
+        if database.provider == "i" and side.icu is False:
+            detail = (
+                f"database {database.name} sorts by ICU, but PostgreSQL here was built without it: it would not open"
+            )
+            remedy = f"-- here: another PostgreSQL {facts.major}, with ICU (apt install postgresql-{facts.major})"
+            yield PreflightFinding("collation", Level.FAILED, detail, remedy)
+        by_libc = database.provider == "c" and database.collation not in _CODE_POINT_ORDER
+        if by_libc and database.collation_version != side.libc_version:
+            detail = (
+                f"database {database.name} sorts by {database.collation} of C library {database.collation_version}, "
+                f"and {side.libc_version or 'another'} is here: a recovered copy's text indexes may be out of order"
+            )
+            remedy = f"-- after a recovery: REINDEX DATABASE {identifier(database.name)};"
+            yield PreflightFinding("collation", Level.WARNING, detail, remedy)
+
+
+# --- helpers ---
+
+
+def _values(facts: Facts, name: str) -> Iterator[tuple[Override | None, str]]:
+    """The server's own value (with None), then the values that ALTER DATABASE and ALTER ROLE set."""
+    if name in facts.settings:
+        yield None, facts.settings[name]
+    yield from ((override, override.value) for override in facts.overrides if override.name == name)
+
+
+def _finding(
+    good: bool, name: str, fine: str, otherwise_detail: str, remedy: str, *, otherwise: Level = Level.FAILED
+) -> PreflightFinding:
+    return (
+        PreflightFinding(name, Level.FINE, fine)
+        if good
+        else PreflightFinding(name, otherwise, otherwise_detail, remedy)
+    )
+
+
+def _set(name: str, level: Level, detail: str, value: str, *, restart: bool = False) -> PreflightFinding:
+    after = _RESTART if restart else _RELOAD
+    return PreflightFinding(name, level, detail, f"ALTER SYSTEM SET {name} = '{value}'; {after}")
+
+
+def _overridden(override: Override, level: Level, detail: str) -> PreflightFinding:
+    return PreflightFinding(f"{override.name} of {override.whose}", level, detail, override.reset)
+
+
+def _first_names(names: Iterable[str], max_names: int = 5) -> str:
+    listed = list(names)
+    more = f" and {len(listed) - max_names} more" if len(listed) > max_names else ""
+    return ", ".join(listed[:max_names]) + more

@@ -1,0 +1,194 @@
+"""Writes the README.md of `threefold eject`, with commands that can be pasted into any POSIX shell."""
+
+from __future__ import annotations
+
+import shlex
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from threefold.engine.recover.settings_files import conf_lines
+from threefold.engine.recover.uncommitted import first_records, statement
+from threefold.engine.recover.wal_scan import between, created_tablespaces
+from threefold.kernel.lsn import Lsn
+from threefold.postgres.server.accepted_settings import setting_line
+from threefold.postgres.wal.record_search import WholeRecord
+from threefold.storage.vault.manifest import Summary
+from threefold.storage.vault.revisions import original
+
+SETTINGS: Final = "settings"
+TABLESPACES: Final = "tablespaces"
+_SPECIAL: Final = frozenset('"$`\\')
+_COPY_TABLESPACES: Final = f"""\
+( for link in "$PGDATA"/pg_tblspc/*; do
+    oid=${{link##*/}}
+    [ ! -L "$link" ] || [ -n "$(ls "$BASE-{TABLESPACES}/$oid")" ] || rm "$link" || exit  # a dropped tablespace
+    [ ! -L "$link" ] || {{ mkdir -m 700 "$PGDATA-$oid" && cp -a "$BASE-{TABLESPACES}/$oid/." "$PGDATA-$oid" &&
+      ln -sfn "$(realpath "$PGDATA-$oid")" "$link"; }} || exit
+  done ) &&
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class EjectedData:
+    """The content of the folder. ``programs``: the local programs of the newest base backup's major version.
+
+    ``found``: the records of wal_scan.py. ``limits``: the settings to raise for the replay.
+    """
+
+    to: Path
+    store: str
+    snapshots: Sequence[Summary]
+    skipped: Mapping[str, str]
+    system_identifier: int
+    timeline: int
+    wal_start: Lsn
+    wal_end: Lsn
+    port: int = 5432
+    programs: Path | None = None
+    found: Sequence[WholeRecord] = ()
+    limits: Mapping[str, str] = field(default_factory=dict)
+
+
+def sibling_folder(base: Path, kind: str) -> Path:
+    """The folder next to a base backup that has its `SETTINGS` or its `TABLESPACES`."""
+    return base.with_name(f"{base.name}-{kind}")
+
+
+def restore_command(wal: Path) -> str:
+    """The restore_command setting, quoted for the shell. PostgreSQL needs percent signs in the path doubled."""
+    return setting_line("restore_command", f'cp {shlex.quote(str(wal).replace("%", "%%"))}/%f "%p"')
+
+
+def commands(written: EjectedData) -> str:
+    """The commands that start a server in a new folder. They do not change an existing folder."""
+    newest = _newest(written.snapshots)
+    base, major = Path("base") / original(newest.id), newest.major
+    program_folders = [f"/usr/lib/postgresql/{major}/bin", f"/usr/pgsql-{major}/bin"]
+    if written.programs is not None and str(written.programs) not in program_folders:
+        program_folders.insert(0, _quoted(written.programs))
+    # pg_ctl passes its paths to a shell in double quotes, and does not escape special characters.
+    data_dir = "recovered" if _SPECIAL.intersection(str(written.to)) else '"$PWD/recovered"'
+    return f"""\
+cd {_quoted(written.to)}
+BASE={base}
+PGDATA={data_dir}
+PATH={":".join(program_folders)}:$PATH
+mkdir -m 700 "$PGDATA" && touch "$PGDATA/recovery.conf" &&
+cp -a "$BASE/." "$PGDATA" &&
+cp -a "$BASE-{SETTINGS}/." "$PGDATA" &&
+{_tablespace_commands(written)}touch "$PGDATA/recovery.signal" &&
+cat >> "$PGDATA/postgresql.auto.conf" <<'END' &&
+{restore_command(written.to / "wal")}
+recovery_target_timeline = 'latest'
+recovery_target_action = 'promote'
+synchronous_standby_names = ''
+primary_conninfo = ''
+archive_mode = 'off'
+unix_socket_directories = '/tmp'
+unix_socket_permissions = 0700
+{conf_lines(written.limits)}END
+rm "$PGDATA/recovery.conf" &&
+pg_ctl start -w -t 3600 -D "$PGDATA" -l "$PGDATA.log"
+"""
+
+
+def _tablespace_commands(written: EjectedData) -> str:
+    """Give each tablespace a new folder: those that any of the base backups links to, and those of the WAL."""
+    text = _COPY_TABLESPACES if any(each.tablespaces for each in written.snapshots) else ""
+    newest = _newest(written.snapshots)
+    created = created_tablespaces(between(written.found, newest.start, written.wal_end))
+    for oid in dict.fromkeys(each.oid for each in created):
+        link, folder = f'"$PGDATA/pg_tblspc/{oid}"', f'"$PGDATA-{oid}"'
+        text += f'{{ [ -L {link} ] || {{ mkdir -m 700 {folder} && ln -s "$(realpath {folder})" {link}; }}; }} &&\n'
+    return text
+
+
+def _limits_note(limits: Mapping[str, str]) -> str:
+    if not limits:
+        return ""
+    return f"""
+The replay needs more than the old server had at the end for: {", ".join(limits)}.
+To lower them again, remove these lines from the end of `postgresql.auto.conf`, and restart.
+"""
+
+
+def _earlier_targets(found: Sequence[WholeRecord]) -> str:
+    """What a recovery to an earlier moment has to know about this WAL."""
+    text = ""
+    if created := created_tablespaces(found):
+        oids = ", ".join(str(each.oid) for each in created)
+        text += f"""
+The WAL creates these tablespaces: {oids}. It names no folders, so that a replay cannot write into those of
+the old server. With an older base backup, add `mkdir` and `ln` as above for each that it lacks.
+"""
+    if statements := first_records(found):
+        rows = "".join(f"    {each.record.start}  {statement(each)!r}\n" for each in statements)
+        text += f"""
+These statements change files before their commit, and `recovery_target_time` stops only at a commit. For the moment
+before one of them, use its position as `recovery_target_lsn`, with `recovery_target_inclusive = off`:
+
+{rows}"""
+    return text
+
+
+def readme(written: EjectedData) -> str:
+    """The README in Markdown."""
+    newest = _newest(written.snapshots)
+    rows = "\n".join(
+        f"| `base/{original(each.id)}` | {each.stopped:%Y-%m-%d %H:%M:%S} UTC | {each.major} | {each.stop} "
+        f"| {each.timeline} |"
+        for each in sorted(written.snapshots, key=lambda each: each.stop)
+    )
+    skipped = "".join(f"\nSkipped: {name}: {why}." for name, why in sorted(written.skipped.items()))
+    base = _quoted(written.to / "base" / original(newest.id))
+    return f"""\
+# PostgreSQL backups, exported from store {written.store} by threefold eject
+
+This folder has plain base backups and WAL files. Stock PostgreSQL can recover from them without other software.
+Database system {written.system_identifier}; WAL from {written.wal_start} to {written.wal_end} on timeline
+{written.timeline}.
+
+| base backup | taken at | PostgreSQL | consistent from | timeline |
+|---|---|---|---|---|
+{rows}
+{skipped}
+## Recover
+The commands need PostgreSQL {newest.major} and the user that it runs as, not root. That user has to own this folder; as
+root: `chown -R postgres {_quoted(written.to)}`, then `su postgres`.
+```
+{commands(written)}```
+The server listens on port {written.port}; for another one add `-o "-p 5433"` to the last line. The replay is complete
+when `psql -h /tmp -p {written.port} -c "SELECT pg_is_in_recovery()" postgres` answers `f`. Only this user can
+connect there, because `pg_hba.conf` has the old server's rules, which may not require a password. With `recovery.conf`,
+an incomplete copy cannot start.
+{_limits_note(written.limits)}
+Before you run the commands, you can change:
+- the folder of the database: `PGDATA`;
+- the recovery target: add `recovery_target_time = '2026-11-24 12:00:00+00'` (or `recovery_target_lsn`) above `END`, and
+  set `BASE` to the newest base backup that was taken before it;
+- the path of this folder, if you have moved it: in the first line and in `restore_command`;
+- subscriptions, which must not start while the old server runs: add `max_logical_replication_workers = 0`.
+{_earlier_targets(written.found)}
+`base/ID-{SETTINGS}` has the settings files, without references to the old machine. Those of the newest base backup
+are from the end of the WAL, and `documents/settings/` has each change. To check the newest base backup:
+`pg_verifybackup --no-parse-wal --ignore tablespace_map {base}`.
+
+## Documents
+`documents/` has the drill reports, the disaster plan, the timelines of incidents, the log of call switches and the
+primary's settings after each reload, if {written.store} held any. They are not encrypted. Settings can
+contain passwords.
+
+## Limits of a single store
+Every byte here was verified. But the log may continue after {written.wal_end}: changes that were confirmed while
+{written.store} was behind are only on the other two stores.
+"""
+
+
+def _newest(snapshots: Sequence[Summary]) -> Summary:
+    return max(snapshots, key=lambda each: each.stop)
+
+
+def _quoted(path: Path) -> str:
+    return shlex.quote(str(path))

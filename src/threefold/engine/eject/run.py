@@ -1,0 +1,334 @@
+"""`threefold eject`: exports a store's data as plain PostgreSQL base backups and an archive of WAL files.
+
+Stock PostgreSQL can recover from the result without Threefold. Only one store is read, so this also works when the
+others are lost. Every byte is verified as in a recovery.
+
+    README.md               how stock PostgreSQL recovers from this, with the commands
+    base/{snapshot}/        a base backup as pg_basebackup --format=plain writes it, backup_manifest included
+    base/{snapshot}-tablespaces/{oid}/
+    base/{snapshot}-settings/   its settings files, without references to the old machine
+    wal/                    the log as segment files and .history files, for restore_command
+    earlier/{part}/         the same for each earlier part of the log (quorum/parts.py) that has a snapshot
+    documents/{kind}/{name} drill reports, the plan, incidents, call switches and the primary's settings, decrypted
+    threefold-eject.json    the progress: another run continues from here and adds new data of the store
+
+The WAL differs from the log in one point: CREATE TABLESPACE has no path (wal/tablespace_records.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import shutil
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import asdict, astuple, dataclass, field, replace
+from pathlib import Path
+from typing import Any, Final
+
+import google_crc32c
+
+from threefold.engine.eject.documents import export_documents
+from threefold.engine.eject.readme import SETTINGS, EjectedData, readme, sibling_folder
+from threefold.engine.recover import local_settings
+from threefold.engine.recover.configure import write_files
+from threefold.engine.recover.destination import MARKER, Destination, disk_errors, write_durably
+from threefold.engine.recover.log import LogOpener, OpenLog, open_quorum_log
+from threefold.engine.recover.recorded_settings import record_at
+from threefold.engine.recover.replay_control import limits_of
+from threefold.engine.recover.replay_plan import choose, segment_begin
+from threefold.engine.recover.restore import restore
+from threefold.engine.recover.settings_files import effective
+from threefold.engine.recover.targets import Immediate, Latest
+from threefold.engine.recover.uncommitted import move_warnings
+from threefold.engine.recover.wal_files import WalFiles, prepared_wal, write_histories
+from threefold.engine.recover.wal_scan import WalScan, between, limits
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused
+from threefold.kernel.keys import Keyring
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.progress import Progress
+from threefold.postgres.wal.layout import PAGE_BYTES, Record
+from threefold.postgres.wal.record_search import WholeRecord
+from threefold.postgres.wal.timeline import parse_history
+from threefold.storage.stores.store import ObjectStore
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.chunker import CHUNK_BYTES
+from threefold.storage.vault.manifest import Manifest, Summary
+from threefold.storage.vault.postgres_manifest import postgres_manifest
+from threefold.storage.vault.revisions import original
+from threefold.storage.vault.server_record import ServerRecord
+
+STATE: Final = "threefold-eject.json"
+
+
+@dataclass(slots=True)
+class _State:
+    """What earlier runs have written."""
+
+    system_identifier: int = 0
+    part: int = 0  # of the log
+    snapshots: list[str] = field(default_factory=list)
+    timeline: int = 0
+    wal_from: str = ""
+    wal_until: str = ""  # complete segments are written up to here
+    found: list[list[Any]] | None = None  # the records of wal_scan.py; None: an earlier release wrote the WAL
+
+
+@dataclass(frozen=True, slots=True)
+class EjectResult:
+    """The content of the folder after the run."""
+
+    store: str
+    to: Path
+    snapshots: Sequence[str]
+    skipped: Mapping[str, str]  # snapshot or document → why it was not exported
+    resumed: bool
+    wal_start: Lsn | None
+    wal_end: Lsn | None
+    timeline: int
+    bytes_fetched: int
+    seconds: float
+    documents: int = 0
+
+
+async def eject(
+    *,
+    store: ObjectStore,
+    keyring: Keyring,
+    clock: Clock,
+    progress: Progress,
+    to: Path,
+    open_log: LogOpener = open_quorum_log,
+    programs: Callable[[int], Path | None] = lambda _: None,
+) -> EjectResult:
+    """Export the store to the folder ``to``, or continue an earlier export there.
+
+    ``programs``: returns the folder of PostgreSQL's programs for a major version, where this machine has them. Raises
+    Refused for a folder with other content, NotFound, Damaged, Unavailable.
+    """
+    sources = _Sources(store, keyring, clock, progress, open_log, programs)
+    catalogue = await Vault({store.name: store}, keyring, clock, note=progress.note).catalogue()
+    parts = sorted({summary.part for summary in catalogue.summaries} or {0}, reverse=True)
+    done = await _export_part(sources, to, parts[0])
+    for number in parts[1:]:
+        progress.note(f"exporting part {number} of the log, an earlier one, too")
+        try:
+            earlier = await _export_part(sources, to / "earlier" / str(number), number)
+        except (Damaged, NotFound) as error:
+            done = replace(done, skipped={**done.skipped, f"part {number} of the log": error.message})
+            continue
+        done = replace(
+            done,
+            skipped={**done.skipped, **earlier.skipped},
+            bytes_fetched=done.bytes_fetched + earlier.bytes_fetched,
+            seconds=round(done.seconds + earlier.seconds, 3),
+        )
+    documents, skipped = await export_documents(store, keyring, done.to, progress)
+    return replace(done, documents=documents, skipped={**done.skipped, **skipped})
+
+
+@dataclass(frozen=True, slots=True)
+class _Sources:
+    store: ObjectStore
+    keyring: Keyring
+    clock: Clock
+    progress: Progress
+    open_log: LogOpener
+    programs: Callable[[int], Path | None]
+
+
+async def _export_part(sources: _Sources, to: Path, part: int) -> EjectResult:
+    """Export one part of the log, with its snapshots."""
+    store, keyring, clock, progress = sources.store, sources.keyring, sources.clock, sources.progress
+    started = clock.monotonic()
+    stores = {store.name: store}
+    to, state, resumed = await asyncio.to_thread(_open_folder, to)
+    progress.step("eject-plan", f"reading the list of objects on {store.name}", unit="objects")
+    vault = Vault(stores, keyring, clock, note=progress.note)
+    catalogue, log = await asyncio.gather(
+        vault.catalogue(), sources.open_log(stores, keyring, clock, progress.note, part=part)
+    )
+    extent = log.extent
+    if state.system_identifier not in {0, extent.system_identifier} and state.system_identifier not in extent.systems:
+        raise Refused(f"{to} contains the export of another database system", hint="name a new or an empty folder")
+    if state.snapshots and state.part != part:
+        raise Refused(
+            f"{to} contains part {state.part} of the log, but part {part} has begun since then",
+            hint="name a new or an empty folder: all parts are exported there",
+        )
+    state.system_identifier, state.part = extent.system_identifier, part
+    skipped = dict.fromkeys(catalogue.damaged, "its manifest is not readable")
+    usable: list[Summary] = []
+    for summary in (each for each in catalogue.summaries if each.part == part):
+        try:
+            choose(catalogue.summaries, extent, Immediate(), snapshot=summary.id)
+            usable.append(summary)
+        except (NotFound, BadInput) as error:
+            skipped[summary.id] = error.message
+    if not usable:
+        raise NotFound(f"{store.name} has no snapshot to export", hint="another store may have one")
+    with disk_errors(to):
+        await asyncio.to_thread(_save, to, state)
+    fetched = 0
+    for summary in usable:
+        name = original(summary.id)  # all revisions of a snapshot have the same files
+        if name in state.snapshots:
+            continue
+        try:
+            fetched += await _export_snapshot(vault, summary, to / "base" / name, progress)
+        except (Damaged, NotFound) as error:
+            skipped[name] = error.message
+            progress.note(f"snapshot {name} is skipped: {error.message}")
+            continue
+        state.snapshots.append(name)
+        await asyncio.to_thread(_save, to, state)
+    done = [summary for summary in usable if original(summary.id) in state.snapshots]
+    if not done:
+        raise Damaged(
+            f"no snapshot on {store.name} is completely readable", hint="eject another store; or scrub, then try again"
+        )
+    start = min(segment_begin(summary) for summary in done)
+    with disk_errors(to):
+        found = await _export_wal(log, to, state, start, done[0].segment_size, progress)
+        for each in done:
+            for warning in move_warnings(between(found, each.start, each.stop), each.stop):
+                progress.note(f"base backup {original(each.id)}: {warning}")
+        newest = max(done, key=lambda each: each.stop)
+        base = to / "base" / original(newest.id)
+        history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))
+        manifest = await vault.restorable(newest.id)
+        server = await record_at(vault, manifest, progress, history=history, target=Latest(), end=extent.end)
+        await asyncio.to_thread(_write_settings, base, server, progress)
+        written = EjectedData(
+            to, store.name, done, skipped, extent.system_identifier, extent.timeline, start, extent.end,
+            port=_port(base), programs=sources.programs(newest.major), found=found,
+            limits=_raised_limits(base, between(found, newest.start, extent.end)),
+        )  # fmt: skip
+        await asyncio.to_thread(write_durably, to / "README.md", readme(written))
+    return EjectResult(
+        store.name,
+        to,
+        tuple(state.snapshots),
+        skipped,
+        resumed,
+        start,
+        extent.end,
+        extent.timeline,
+        fetched,
+        round(clock.monotonic() - started, 3),
+    )
+
+
+async def _export_snapshot(vault: Vault, summary: Summary, into: Path, progress: Progress) -> int:
+    destination = Destination.of(into, summary.tablespaces, {})
+    into.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+    resumed = destination.claim({"what": "being written by threefold eject", "snapshot": summary.id})
+    manifest = await vault.restorable(summary.id)
+    fetched = await restore(vault, manifest, destination, progress, resumed=resumed, wal_bytes=0, release=False)
+    (into / "pg_wal").mkdir(mode=0o700, exist_ok=True)
+    if text := await asyncio.to_thread(_backup_manifest, manifest, destination):
+        await asyncio.to_thread(write_durably, into / "backup_manifest", text)
+    await asyncio.to_thread(_write_settings, into, manifest.server, progress)
+    destination.release()
+    (into / MARKER).unlink()  # leave the folder as pg_basebackup writes it
+    return fetched
+
+
+def _backup_manifest(manifest: Manifest, destination: Destination) -> str:
+    """PostgreSQL's manifest. The checksums of combined files are computed from the restored files."""
+    if manifest.version == 1:
+        return manifest.backup_manifest
+    files = (
+        replace(file, crc32c=_crc32c(path)) if file.combined and (path := destination.path(file.path)) else file
+        for file in manifest.files
+    )
+    return postgres_manifest(manifest.summary, files)
+
+
+def _crc32c(path: Path) -> int:
+    crc32c = 0
+    with path.open("rb") as file:
+        while data := file.read(CHUNK_BYTES):
+            crc32c = google_crc32c.extend(crc32c, data)
+    return crc32c
+
+
+async def _export_wal(
+    log: OpenLog, to: Path, state: _State, start: Lsn, segment_size: int, progress: Progress
+) -> list[WholeRecord]:
+    """Write the log as WAL files, from the position where an earlier run stopped. Returns the records of wal_scan.py.
+
+    The last segment is always rewritten. The scan begins earlier, because a record may reach into it.
+    """
+    folder = to / "wal"
+    folder.mkdir(mode=0o700, exist_ok=True)
+    extent, at = log.extent, start
+    if (
+        (state.timeline, state.wal_from) == (extent.timeline, str(start))
+        and state.wal_until
+        and state.found is not None
+    ):
+        at = max(Lsn.parse(state.wal_until), start)
+    state.timeline, state.wal_from, state.wal_until = extent.timeline, str(start), str(at)
+    progress.step("eject-wal", "writing the log as WAL files", total=extent.end - at)
+    await asyncio.to_thread(write_histories, folder, extent.history_files)
+    files, scan = WalFiles(folder, segment_size, at), WalScan(Lsn(max(start, at - 2 * PAGE_BYTES)), segment_size)
+    scan.found = [_loaded(each) for each in state.found or () if start <= each[0] < scan.end]
+    async for timeline, position, data in prepared_wal(log, scan, extent.end):
+        new = data[max(at - position, 0) :]
+        await asyncio.to_thread(files.write, timeline, max(at, position), new)
+        progress.advance(len(new))
+        whole = Lsn((position + len(data)) // segment_size * segment_size)
+        if whole > Lsn.parse(state.wal_until):
+            state.wal_until, state.found = str(whole), [[*astuple(each.record), each.raw.hex()] for each in scan.found]
+            await asyncio.to_thread(_save, to, state)
+    await asyncio.to_thread(files.finish, extent.end)
+    return scan.found
+
+
+def _loaded(saved: Sequence[Any]) -> WholeRecord:
+    start, end, previous, *numbers, raw = saved
+    return WholeRecord(Record(Lsn(start), Lsn(end), Lsn(previous), *numbers), bytes.fromhex(raw))
+
+
+def _raised_limits(base: Path, replayed: Sequence[WholeRecord]) -> dict[str, str]:
+    """The limits that the replay needs, where the exported settings have lower ones."""
+    highest, _ = limits(limits_of((base / "global" / "pg_control").read_bytes()), replayed, 0)
+    return local_settings.limits(effective(sibling_folder(base, SETTINGS)), highest)
+
+
+def _open_folder(to: Path) -> tuple[Path, _State, bool]:
+    """The absolute path, the state of an earlier run or a new one, and whether there was an earlier run."""
+    to = to.absolute()
+    try:
+        return to, _State(**json.loads((to / STATE).read_text())), True
+    except FileNotFoundError:
+        pass
+    except (ValueError, TypeError):
+        raise Refused(f"{to / STATE} is not readable", hint="name a new or an empty folder") from None
+    if to.exists() and (not to.is_dir() or any(to.iterdir())):
+        raise Refused(f"{to} is not an empty folder", hint="name a new or an empty folder; nothing was changed")
+    to.mkdir(mode=0o700, parents=True, exist_ok=True)
+    return to, _State(), False
+
+
+def _save(to: Path, state: _State) -> None:
+    record: dict[str, Any] = asdict(state)
+    write_durably(to / STATE, f"{json.dumps(record, indent=1)}\n")
+
+
+def _write_settings(base: Path, server: ServerRecord | None, progress: Progress) -> None:
+    """Write settings files for another machine next to the base backup, which itself stays unchanged."""
+    folder = sibling_folder(base, SETTINGS)
+    shutil.rmtree(folder, ignore_errors=True)
+    folder.mkdir(mode=0o700)
+    for file in base.rglob("*.conf"):
+        copy = folder / file.relative_to(base)
+        copy.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        shutil.copyfile(file, copy)
+    write_files(folder, progress, server, restored=base)
+
+
+def _port(base: Path) -> int:
+    port = effective(sibling_folder(base, SETTINGS)).get("port", "")
+    return int(port) if port.isdecimal() else 5432

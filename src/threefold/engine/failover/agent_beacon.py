@@ -1,0 +1,122 @@
+"""The agent's beacon, ``beacons/agent-{site}``: the status of its site, overwritten every second in every store.
+
+It serves liveness only (invariant 2). `threefold status`, the CRM's banner and the other site's agent read it. An agent
+is alive while its ``run`` or ``beat`` changes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass, field
+from typing import Any, Final
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.keys import Keyring
+from threefold.kernel.sealed_document import DocumentFormat, nonce_from
+from threefold.storage.stores.beacons import read_beacon, write_beacon
+from threefold.storage.stores.store import ObjectStore
+
+PREFIX: Final = "beacons/agent-"
+_FORMAT: Final = DocumentFormat("beacon", marked=True)
+PERIOD_S: Final = 1.0
+SILENCE_S: Final = 6.0
+
+
+@dataclass(frozen=True, slots=True)
+class AgentStatus:
+    """The status that an agent publishes. LSNs are text; ``at`` is the agent's wall-clock time, ISO 8601."""
+
+    site: str
+    run: str
+    beat: int
+    at: str
+    host: str
+    machine: str  # the machine on which `pid` is valid
+    pid: int
+    state: str  # of the system (states.py)
+    role: str  # active, standby, preparing, switching, stopped
+    active: str = ""
+    switch: int = 0
+    step: str = ""
+    step_at: str = ""
+    order_at: str = ""
+    target: str = ""
+    copy_ready: bool = False
+    copy_why: str = ""
+    position: Mapping[str, Any] = field(default_factory=dict)  # received, replayed, timeline, streaming, replay_age_s
+    verdict: str = ""  # the verdict's kind
+    sentence: str = ""
+    evidence: Sequence[str] = ()  # the observations that led to the verdict
+    verdict_s: float = 0.0
+    give_up: bool = False
+    advice: str = ""
+    action: str = ""
+    policy: str = ""
+    deficiency: Mapping[str, Any] = field(default_factory=dict)  # lacks, count, total_s, spell_s
+
+
+def key_of(site: str) -> str:
+    return f"{PREFIX}{site}"
+
+
+def encode(status: AgentStatus, keyring: Keyring, nonce: bytes) -> bytes:
+    return _FORMAT.seal(asdict(status), key_of(status.site), keyring, nonce)
+
+
+def decode(body: bytes, site: str, keyring: Keyring) -> AgentStatus:
+    """Raises Damaged."""
+    return _FORMAT.open(body, key_of(site), keyring, lambda record: AgentStatus(**record))
+
+
+async def write_agent(stores: Mapping[str, ObjectStore], status: AgentStatus, keyring: Keyring, clock: Clock) -> None:
+    """Write the beacon to every store. Stores that fail or answer late are ignored: the next beacon follows soon."""
+    await write_beacon(stores, key_of(status.site), encode(status, keyring, nonce_from(clock.new_id())))
+
+
+async def read_agent(stores: Mapping[str, ObjectStore], site: str, keyring: Keyring) -> AgentStatus | None:
+    """The newest status that any store returns, by the agent's own wall-clock time; None if no store has one."""
+    copies = await read_beacon(stores, key_of(site), lambda body: decode(body, site, keyring))
+    return copies.newest(lambda status: (status.at, status.beat))
+
+
+class BeaconWatch:
+    """Whether another process's beacon changes, measured by the local clock. A single reading proves nothing."""
+
+    def __init__(self, clock: Clock, silence: float = SILENCE_S) -> None:
+        self._clock = clock
+        self._silence = silence
+        self._seen: tuple[object, ...] | None = None
+        self._changed_at: float | None = None
+        self._began = clock.monotonic()
+
+    def observe(self, *mark: object) -> None:
+        """Record one reading. ``mark``: the values that change with every beacon."""
+        if self._seen is not None and mark != self._seen:
+            self._changed_at = self._clock.monotonic()
+        self._seen = mark
+
+    @property
+    def watched_long_enough(self) -> bool:
+        """Whether a living process would have been detected by now."""
+        return self._clock.monotonic() - self._began > self._silence / 2
+
+    @property
+    def alive(self) -> bool:
+        return self._changed_at is not None and self._clock.monotonic() - self._changed_at < self._silence
+
+
+async def wait_for_agent(
+    stores: Mapping[str, ObjectStore], site: str, keyring: Keyring, clock: Clock, timeout_s: float = 2.5 * PERIOD_S
+) -> AgentStatus | None:
+    """The agent's status if its beacon changes within ``timeout_s`` seconds; None otherwise."""
+    pulse, until = BeaconWatch(clock), clock.monotonic() + timeout_s
+    while True:
+        status = await read_agent(stores, site, keyring)
+        if status is None:
+            return None
+        pulse.observe(status.run, status.beat)
+        if pulse.alive:
+            return None if status.role == "stopped" else status
+        if clock.monotonic() > until:
+            return None
+        await clock.sleep(PERIOD_S / 4)

@@ -1,0 +1,248 @@
+"""A monitor: probes every site's PostgreSQL and the stores, and compiles a report.
+
+A sentinel publishes its report. An agent evaluates its own report together with those of the other monitors
+(`SiteDiagnoser`). Both monitor *every* site's PostgreSQL, whichever is active, so a switch needs no change of the
+monitors.
+
+Test commits are made only on the server that the DRaaS server streams from: its beacon shows the same timeline and
+site. An old primary that has come back is probed without commits.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from types import TracebackType
+from typing import Final, Self
+
+from threefold.engine.failover.detection import monitor_report
+from threefold.engine.failover.detection.awake_clock import AwakeClock
+from threefold.engine.failover.detection.detector import SiteDetector
+from threefold.engine.failover.detection.diagnosis import Diagnosis, DiagnosisKind
+from threefold.engine.failover.detection.diagnosis_rules import FailoverTimeouts
+from threefold.engine.failover.detection.monitor_report import (
+    REPORT_INTERVAL_S,
+    LeaderObservation,
+    MonitorReport,
+    ProbeResult,
+)
+from threefold.engine.failover.detection.monitoring_session import ServerState
+from threefold.engine.failover.detection.postgres_monitor import WRITE_INTERVAL_S, PostgresMonitor
+from threefold.engine.failover.detection.store_monitor import StoreMonitor
+from threefold.engine.health.leader_feed import LeaderFeed
+from threefold.kernel.clock import Clock
+from threefold.kernel.keys import Keyring
+from threefold.kernel.sealed_document import nonce_from
+from threefold.storage.stores.store import ObjectStore
+
+_CLOCK_INTERVAL_S: Final = 0.25  # half of the longest step that the awake clock counts
+_DIAGNOSIS_INTERVAL_S: Final = 0.2
+
+
+@dataclass(frozen=True, slots=True)
+class MonitorId:
+    """The identity of a monitor and its site. ``run`` is new for every process (Clock.new_id)."""
+
+    name: str
+    site: str
+    run: str
+
+
+@dataclass(frozen=True, slots=True)
+class MonitoredSite:
+    """A site's PostgreSQL to monitor. The DSN contains the password and must not be shown."""
+
+    site: str
+    dsn: str
+    data_dir: Path | None = None  # only where it is on this machine
+
+
+class Monitor:
+    """Monitors while its context is open: ``async with Watch(...) as watch``.
+
+    ``publishes``: write the report into the stores every ``period_s``. ``reads_reports``: read the reports of other
+    monitors, which a `SiteDiagnoser` needs.
+    """
+
+    def __init__(
+        self,
+        vantage: MonitorId,
+        targets: Iterable[MonitoredSite],
+        stores: Mapping[str, ObjectStore],
+        keyring: Keyring,
+        clock: Clock,
+        *,
+        publishes: bool = False,
+        reads_reports: bool = True,
+        write_period_s: float = WRITE_INTERVAL_S,
+        period_s: float = REPORT_INTERVAL_S,
+    ) -> None:
+        self.vantage = vantage
+        self.clock = clock
+        self.stores = stores
+        self._keyring = keyring
+        self._publishes = publishes
+        self._period = period_s
+        self._awake_clock = AwakeClock()
+        self._beat = 0
+        self._listeners: list[Callable[[MonitorReport], None]] = []
+        self._stores = StoreMonitor(
+            stores, keyring, clock, self._at, reads_reports=reads_reports, on_news=self._forward_report
+        )
+        self._probes = {
+            target.site: PostgresMonitor(
+                target.dsn,
+                clock,
+                self._at,
+                data_dir=target.data_dir,
+                may_write=self._may_write(target.site),
+                write_period_s=write_period_s,
+            )
+            for target in targets
+        }
+        self._work: asyncio.Task[None] | None = None
+
+    async def __aenter__(self) -> Self:
+        self._work = asyncio.create_task(self.run())
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if self._work is not None:
+            self._work.cancel()
+            await asyncio.gather(self._work, return_exceptions=True)
+
+    async def run(self) -> None:
+        """Monitor until it is cancelled."""
+        async with asyncio.TaskGroup() as group:
+            group.create_task(self._clock_loop())
+            group.create_task(self._stores.run())
+            for probe in self._probes.values():
+                group.create_task(probe.run())
+            for store in self.stores.values() if self._publishes else ():
+                group.create_task(self._publish(store))
+
+    def report(self) -> MonitorReport:
+        """The current report. Raises BadInput if the local key file is outdated."""
+        self._stores.check()
+        if self._work is not None and self._work.done():
+            self._work.result()  # raises the exception that ended the monitor: the report would never change again
+        self._beat += 1
+        return MonitorReport(
+            vantage=self.vantage.name,
+            site=self.vantage.site,
+            run=self.vantage.run,
+            beat=self._beat,
+            sites={site: probe.seen() for site, probe in self._probes.items()},
+            draas=self._stores.draas(),
+            stores=self._stores.seen(),
+            store_ms=dict(self._stores.ms),
+            store_answers=dict(self._stores.answers),
+        )
+
+    def draas(self) -> LeaderObservation:
+        return self._stores.draas()
+
+    def report_leader_to(self, feed: LeaderFeed) -> None:
+        """Record each read of the leader's beacon in ``feed``."""
+        self._stores.feed = feed
+
+    def listen(self, listener: Callable[[MonitorReport], None]) -> None:
+        """Call ``listener`` with every new report of another monitor."""
+        self._listeners.append(listener)
+
+    def unlisten(self, listener: Callable[[MonitorReport], None]) -> None:
+        self._listeners = [each for each in self._listeners if each != listener]
+
+    def _forward_report(self, report: MonitorReport) -> None:
+        if report.vantage != self.vantage.name:
+            for listener in self._listeners:
+                listener(report)
+
+    def _at(self) -> float:
+        return self._awake_clock.at(self.clock.monotonic())
+
+    async def _clock_loop(self) -> None:
+        """Advance the awake clock, which counts only short steps, and pass the system identifier to the probes."""
+        while True:
+            self._at()
+            leader = self._stores.leader
+            for probe in self._probes.values() if leader is not None else ():
+                probe.expected = leader.system_identifier if leader is not None else None
+            await self.clock.sleep(_CLOCK_INTERVAL_S)
+
+    def _may_write(self, site: str) -> Callable[[ServerState], bool]:
+        def may(state: ServerState) -> bool:
+            leader, seen = self._stores.leader, self._stores.draas()
+            return (
+                leader is not None
+                and seen.seen is ProbeResult.OK
+                and not state.standby
+                and state.timeline == leader.timeline
+                and leader.site in {"", site}
+            )
+
+        return may
+
+    async def _publish(self, store: ObjectStore) -> None:
+        """Write the report to one store in a loop. A store that hangs gets the newest report when it answers again."""
+        key = monitor_report.key_of(self.vantage.name)
+        while True:
+            began = self.clock.monotonic()
+            nonce = nonce_from(self.clock.new_id())
+            await store.write(key, monitor_report.encode(self.report(), self._keyring, nonce))
+            await self.clock.sleep(max(0.1, self._period - (self.clock.monotonic() - began)))
+
+
+class SiteDiagnoser:
+    """Diagnoses the site ``watched`` from the reports of all monitors, for an agent.
+
+    ``async with SiteDiagnoser(watch, watched=.., timeouts=..)``, then read `verdict` at any time. After a switch the
+    new active site needs a new `SiteDiagnoser`.
+    """
+
+    def __init__(self, watch: Monitor, *, watched: str, timeouts: FailoverTimeouts) -> None:
+        self._watch = watch
+        self._detector = SiteDetector(timeouts, watched=watched, own=watch.vantage.name, stores=watch.stores)
+        self._verdict = Diagnosis(
+            DiagnosisKind.UNKNOWN, "no observation yet", ("this agent has no observation yet",), self._now()
+        )
+        self._work: asyncio.Task[None] | None = None
+        watch.listen(self._observe)
+
+    async def __aenter__(self) -> Self:
+        self._work = asyncio.create_task(self._judge())
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        self._watch.unlisten(self._observe)
+        if self._work is not None:
+            self._work.cancel()
+            await asyncio.gather(self._work, return_exceptions=True)
+
+    def stream(self, position: int) -> None:
+        """Record the WAL position that the local standby has *received* by streaming, not from the stores."""
+        self._detector.stream("the local standby", position, self._now())
+
+    def verdict(self) -> Diagnosis:
+        """The newest diagnosis; it is updated five times a second."""
+        if self._work is not None and self._work.done():
+            self._work.result()
+        return self._verdict
+
+    def _observe(self, report: MonitorReport) -> None:
+        self._detector.observe(report, self._now())
+
+    def _now(self) -> float:
+        return self._watch.clock.monotonic()
+
+    async def _judge(self) -> None:
+        while True:
+            self._detector.observe(self._watch.report(), self._now())
+            self._verdict = self._detector.verdict(self._now())
+            await self._watch.clock.sleep(_DIAGNOSIS_INTERVAL_S)

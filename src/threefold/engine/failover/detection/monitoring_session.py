@@ -1,0 +1,164 @@
+"""A monitoring session with a PostgreSQL server that may stop answering at any time. It must not harm the server.
+
+Queries are never cancelled in the server. Cancelling a commit that waits for replication would make it visible although
+it is not replicated, and a cancel request needs one more connection to a server that may have none left. Instead the
+caller closes the connection (`MonitoringSession.cut`), and the query in progress ends with an error.
+
+An open connection shows whether the host runs (`MonitoringSession.acknowledged_s`): the remote kernel acknowledges the
+keepalives that are sent every second, even while PostgreSQL hangs. New connections do not show this. While a postmaster
+hangs, the connections of the CRM fill its accept queue; the kernel then drops further ones silently, as if the host
+were down.
+"""
+
+from __future__ import annotations
+
+import os
+import re
+import socket
+import struct
+import sys
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Final, LiteralString
+
+import psycopg
+
+from threefold.engine.failover.detection.monitor_report import ServerCondition
+from threefold.engine.failover.detection.postgres_probe import FULL, STARTING, PostgresProbe
+from threefold.kernel.deadline import shut_down
+from threefold.postgres.conninfo import checked_conninfo
+
+APPLICATION_NAME: Final = "threefold sentinel"
+# From the kernel's struct tcp_info: tcpi_state, and tcpi_last_ack_recv in milliseconds.
+_TCP_INFO: Final = struct.Struct("=B7x48xI")
+_ESTABLISHED: Final = 1
+# A keepalive every second shows that the host's kernel lives. After 12 s without an answer the connection ends.
+_KEEPALIVES: Final = {
+    "keepalives_idle": "1",
+    "keepalives_interval": "1",
+    "keepalives_count": "12",
+    "tcp_user_timeout": "12000",
+}
+_WAIT_OF: Final = "SELECT wait_event_type, wait_event FROM pg_stat_activity WHERE pid = %s"
+_IDENTITY: Final = "SELECT system_identifier FROM pg_control_system()"
+_STATE: Final = (
+    "SELECT r, CASE WHEN r THEN (SELECT timeline_id FROM pg_control_checkpoint())"
+    " ELSE ('x' || left(pg_walfile_name(pg_current_wal_lsn()), 8))::bit(32)::int END"
+    " FROM (SELECT pg_is_in_recovery() AS r) AS s"
+)
+# An empty logical message: a record and a commit in the WAL, without a change to any table (invariant 10).
+_WRITE: Final = "SELECT pg_logical_emit_message(true, 'threefold', '')"
+
+
+@dataclass(frozen=True, slots=True)
+class ServerState:
+    standby: bool
+    timeline: int
+
+
+class SessionFailed(Exception):
+    """A session could not be opened, or broke. ``condition`` and ``detail``: the reason, if PostgreSQL gave one."""
+
+    def __init__(self, condition: ServerCondition, detail: str) -> None:
+        super().__init__(detail)
+        self.condition = condition
+        self.detail = detail
+
+
+class MonitoringSession:
+    """One persistent connection."""
+
+    def __init__(self, connection: psycopg.AsyncConnection[Any], system_identifier: int | None) -> None:
+        self._connection = connection
+        self.system_identifier = system_identifier
+
+    @classmethod
+    async def open(cls, dsn: str, probe: PostgresProbe) -> MonitoringSession:
+        """Raises SessionFailed."""
+        conninfo = checked_conninfo(dsn, application_name=APPLICATION_NAME, connect_timeout="60", **_KEEPALIVES)
+        try:
+            connection = await psycopg.AsyncConnection.connect(conninfo, autocommit=True, prepare_threshold=None)
+        except (psycopg.Error, OSError) as error:
+            raise await _no_session(error, probe) from None
+        session = cls(connection, None)
+        try:
+            rows = await session._rows(_IDENTITY)
+        except psycopg.Error:
+            rows = []  # the role lacks the permission: the system identifier is not checked
+        session.system_identifier = int(rows[0][0]) if rows else None
+        return session
+
+    @property
+    def pid(self) -> int:
+        return self._connection.info.backend_pid
+
+    async def state(self) -> ServerState:
+        """Whether the server is a standby, and its timeline. Raises SessionFailed if the connection broke."""
+        try:
+            rows = await self._rows(_STATE)
+        except (psycopg.Error, OSError) as error:
+            raise SessionFailed(ServerCondition.UNKNOWN, _first_line(error)) from None
+        return ServerState(bool(rows[0][0]), int(rows[0][1]))
+
+    async def write(self) -> None:
+        """Commit an empty logical message. Raises psycopg.Error."""
+        await self._rows(_WRITE)
+
+    async def wait_of(self, pid: int) -> tuple[str, str]:
+        """The wait event of the backend ``pid``, as (type, event). Raises SessionFailed.
+
+        PostgreSQL shows it only for backends of the same role.
+        """
+        try:
+            rows = await self._rows(_WAIT_OF, pid)
+        except (psycopg.Error, OSError) as error:
+            raise SessionFailed(ServerCondition.UNKNOWN, _first_line(error)) from None
+        return (rows[0][0] or "", rows[0][1] or "") if rows else ("", "")
+
+    def acknowledged_s(self) -> float | None:
+        """Seconds since the remote kernel acknowledged any data; None if the platform does not show it."""
+        if sys.platform != "linux":
+            return None
+        try:
+            with socket.socket(fileno=os.dup(self._connection.pgconn.socket)) as line:
+                if line.family is socket.AF_UNIX:
+                    return None
+                info = line.getsockopt(socket.IPPROTO_TCP, socket.TCP_INFO, _TCP_INFO.size)
+        except (OSError, psycopg.Error):
+            return None
+        state, last_ack_received_ms = _TCP_INFO.unpack(info)
+        return float(last_ack_received_ms) / 1000 if state == _ESTABLISHED else None
+
+    def cut(self) -> None:
+        """Shut the socket down without notifying the server: a query in progress fails immediately."""
+        with suppress(psycopg.Error):
+            shut_down(self._connection.pgconn.socket)
+
+    async def close(self) -> None:
+        self.cut()
+        with suppress(psycopg.Error, OSError):
+            await self._connection.close()
+
+    async def _rows(self, query: LiteralString, *params: object) -> list[tuple[Any, ...]]:
+        cursor = await self._connection.execute(query, params or None)
+        return await cursor.fetchall()
+
+
+async def _no_session(error: Exception, probe: PostgresProbe) -> SessionFailed:
+    text = str(error)
+    # Only messages of the server begin with a severity. Those of libpq are network errors and contain the host.
+    server_message = re.search(r"[A-Z]{4,}: {2}(.+)", text)
+    if server_message is None and not re.search(r"FATAL|SCRAM|password|authentication|SSL", text):
+        return SessionFailed(ServerCondition.UNKNOWN, "")
+    code = await probe.refusal_sqlstate()
+    if code == STARTING:
+        return SessionFailed(ServerCondition.STARTING, "starting up, shutting down or recovering")
+    if code == FULL or re.search(r"connection slots|too many (clients|connections)", text):
+        return SessionFailed(ServerCondition.FULL, "no connection left")
+    return SessionFailed(
+        ServerCondition.SHUT_TO_US, server_message[1].strip() if server_message else "password or encryption rejected"
+    )
+
+
+def _first_line(error: Exception) -> str:
+    return (str(error).strip().splitlines() or [type(error).__name__])[0]

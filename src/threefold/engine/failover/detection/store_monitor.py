@@ -1,0 +1,172 @@
+"""Monitors the three stores: whether each answers, and the beacons that it holds.
+
+Each store has a separate loop, so a store that hangs does not delay the others. "Object not found" counts as an answer
+too.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final
+
+from threefold.engine.failover.detection import monitor_report
+from threefold.engine.failover.detection.last_reply import LastReply
+from threefold.engine.failover.detection.monitor_report import (
+    LeaderObservation,
+    MonitorReport,
+    ProbeResult,
+    ReportFreshness,
+)
+from threefold.engine.failover.detection.phi_accrual import PhiAccrualDetector
+from threefold.engine.health import beacon
+from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.health.leader_feed import LeaderFeed
+from threefold.kernel.clock import Clock
+from threefold.kernel.keys import Keyring
+from threefold.kernel.majority import QUORUM
+from threefold.storage.stores.beacons import PREFIX as BEACONS
+from threefold.storage.stores.beacons import beacon_keys, decode_copies, list_beacons, read_beacon
+from threefold.storage.stores.store import ABSENT, ObjectStore, Page
+
+ROUND_S: Final = 1.0
+_STORE_TIMEOUT_S: Final = 3.0
+# New monitors are searched for by a listing every so many rounds. A listing may miss one; the next finds it.
+_LISTING_EVERY: Final = 10
+# After so many rounds without a change a monitor's report is read only in rounds with a listing.
+_MAX_UNCHANGED: Final = 600
+
+
+async def read_reports(stores: Mapping[str, ObjectStore], keyring: Keyring) -> dict[str, MonitorReport]:
+    """The last report of each monitor, from any store, whether or not the monitor is still alive.
+
+    If the stores differ, the report with the highest beat is returned. This is for display and not for the detector:
+    after a restart of the monitor, the highest beat may belong to the earlier run.
+    """
+    keys = await list_beacons(stores, monitor_report.PREFIX)
+    copies = await asyncio.gather(*(read_beacon(stores, key, _decoder(key, keyring)) for key in keys))
+    newest = [each.newest(lambda report: report.beat) for each in copies]
+    return {report.vantage: report for report in newest if report is not None}
+
+
+class StoreMonitor:
+    """Reads the beacons of all stores in a loop.
+
+    ``on_news`` is called with each report that proves that its monitor is alive (reports.Newest).
+    """
+
+    def __init__(
+        self,
+        stores: Mapping[str, ObjectStore],
+        keyring: Keyring,
+        clock: Clock,
+        at: Callable[[], float],
+        *,
+        reads_reports: bool,
+        on_news: Callable[[MonitorReport], None],
+    ) -> None:
+        self._stores = stores
+        self._keyring = keyring
+        self._clock = clock
+        self._at = at
+        self._reads_reports = reads_reports
+        self._on_news = on_news
+        self._aspects = {name: LastReply(_STORE_TIMEOUT_S) for name in stores}
+        self.answers = dict.fromkeys(stores, 0)
+        self.ms: dict[str, float] = {}
+        self.leader: LeaderStatus | None = None
+        self._leader_beats = PhiAccrualDetector(beacon.PERIOD_S, at())
+        self._leader_changed = False
+        self.feed = LeaderFeed()
+        self._newest = ReportFreshness()
+        self._unchanged: dict[str, int] = {}  # by object key: rounds without a new report
+        self._unknown_keys: dict[str, Sequence[str]] = {}  # of the leader's beacon, by store (`BeaconCopies`)
+
+    async def run(self) -> None:
+        async with asyncio.TaskGroup() as group:
+            for name, store in self._stores.items():
+                group.create_task(self._rounds(name, store))
+
+    def seen(self) -> dict[str, ProbeResult]:
+        at = self._at()
+        return {name: aspect.result(at) for name, aspect in self._aspects.items()}
+
+    def check(self) -> None:
+        """Raises BadInput if two stores show that the log continues under a master key that the keyring lacks."""
+        unknown_keys = [key_id for of_store in self._unknown_keys.values() for key_id in of_store]
+        beacon.check_key_file(unknown_keys, self._keyring, len(self._stores))
+
+    def draas(self) -> LeaderObservation:
+        leader = self.leader
+        if leader is None:
+            return LeaderObservation()
+        silent = self._leader_beats.silent(self._at())
+        seen = ProbeResult.SILENT if silent else ProbeResult.OK if self._leader_changed else ProbeResult.UNKNOWN
+        return LeaderObservation(
+            seen=ProbeResult.REFUSED if leader.state == "stopped" else seen,
+            epoch=leader.epoch,
+            beat=leader.beat,
+            state=leader.state,
+            received=int(leader.received),
+            timeline=leader.timeline,
+            reason=leader.reason,
+        )
+
+    async def _rounds(self, name: str, store: ObjectStore) -> None:
+        rounds = 0
+        while True:
+            began = self._clock.monotonic()
+            await self._round(name, store, with_listing=rounds % _LISTING_EVERY == 0)
+            rounds += 1
+            await self._clock.sleep(max(0.1, ROUND_S - (self._clock.monotonic() - began)))
+
+    async def _round(self, name: str, store: ObjectStore, *, with_listing: bool) -> None:
+        started, began = self._at(), self._clock.monotonic()
+        self._aspects[name].ask(started)
+        body = await store.read(beacon.LEADER)
+        definite = isinstance(body, bytes) or body is ABSENT
+        self._aspects[name].answer(ProbeResult.OK if definite else ProbeResult.FAILED, started=started, at=self._at())
+        if not definite:
+            return
+        self.answers[name] += 1
+        self.ms[name] = round((self._clock.monotonic() - began) * 1000, 1)
+        leaders = self._record_leader(name, body) if isinstance(body, bytes) else {}
+        readable = sum(
+            seen is ProbeResult.OK and not self._unknown_keys.get(each) for each, seen in self.seen().items()
+        )
+        self.feed.read(leaders, self._clock.monotonic(), certain=readable >= QUORUM)
+        if not self._reads_reports:
+            return
+        if with_listing:
+            page = await store.list(BEACONS)
+            for key in beacon_keys(page, monitor_report.PREFIX) if isinstance(page, Page) else []:
+                self._unchanged.setdefault(key, 0)
+        keys = [
+            key
+            for key, unchanged in self._unchanged.items()
+            if with_listing or unchanged < _MAX_UNCHANGED * len(self._stores)
+        ]
+        bodies = await asyncio.gather(*(store.read(key) for key in keys))
+        for key, report_body in zip(keys, bodies, strict=True):
+            self._unchanged[key] += 1
+            copies = decode_copies({name: report_body}, _decoder(key, self._keyring))
+            if copies.absent:
+                self._newest.absent(name, key.removeprefix(monitor_report.PREFIX))
+            report = copies.by_store.get(name)
+            if report is not None and self._newest.take(name, report):
+                self._unchanged[key] = 0
+                self._on_news(report)
+
+    def _record_leader(self, name: str, body: bytes) -> Mapping[str, LeaderStatus]:
+        copies = decode_copies({name: body}, lambda each: beacon.decode(each, self._keyring))
+        self._unknown_keys[name] = copies.unknown_keys
+        leader, known = copies.by_store.get(name), self.leader
+        if leader is not None and (known is None or beacon.sequence(leader) > beacon.sequence(known)):
+            self.leader = leader
+            self._leader_changed = known is not None
+            self._leader_beats.beat(self._at())
+        return copies.by_store
+
+
+def _decoder(key: str, keyring: Keyring) -> Callable[[bytes], MonitorReport]:
+    return lambda body: monitor_report.decode(body, key, keyring)

@@ -1,0 +1,104 @@
+"""Decides whether an agent orders a switch after a diagnosis. Pure; each decision comes with its reason.
+
+An agent orders a switch unless one of these rules applies, checked in this order:
+
+1. Fewer than two stores answer: this agent may be the isolated one.
+2. A switch is in progress: it is continued, and no other is ordered.
+3. This site is the active site.
+4. The diagnosis does not give up the active site: it may be slow or hang for a while.
+5. The policy is ``confirm`` or ``manual``: an operator decides.
+6. The standby of this site cannot reach the log's end: a switch would only interrupt the service.
+7. The switch would flap. An unplanned switch is not reversed automatically, and a site that failed before it was
+   protected again is not replaced automatically. The cause of the first failure may still exist: an operator decides.
+8. An operator has stopped PostgreSQL for an upgrade (upgrade_hold.py). This also replaces the request to confirm.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from enum import StrEnum
+from typing import Final, Literal, Protocol
+
+from threefold.engine.failover.switching.steps import Active, StepKind, Switches
+
+FailoverPolicy = Literal["automatic", "confirm", "manual"]
+_CONFIRM: Final = "confirm with: threefold failover"
+
+
+class DiagnosisSummary(Protocol):
+    """The parts of a diagnosis (detector.py) that the policy reads."""
+
+    @property
+    def sentence(self) -> str: ...
+    @property
+    def give_up(self) -> bool: ...
+
+
+class Action(StrEnum):
+    NOTHING = "nothing"
+    ASK = "ask"  # report to the operator, and wait
+    ORDER = "order"
+
+
+@dataclass(frozen=True, slots=True)
+class StandbyReadiness:
+    """Whether this site's standby can reach the log's end, and if not, why."""
+
+    ready: bool
+    why: str = ""
+    hint: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Advice:
+    action: Action
+    sentence: str
+
+
+def advise(
+    *,
+    policy: FailoverPolicy,
+    site: str,
+    switches: Switches | None,
+    active: Active | None,
+    verdict: DiagnosisSummary,
+    copy: StandbyReadiness,
+    hold: str = "",
+) -> Advice:
+    """What the agent at ``site`` does. ``switches`` and ``active``: None while the journal cannot be read."""
+    if switches is None or active is None:
+        return _no_action("fewer than two stores answer: this agent may be cut off, and does nothing")
+    if active.under_way and active.switch is not None:
+        return _no_action(f"switch {active.switch_number} to {active.switch.target} is under way ({active.step})")
+    if active.site == site:
+        return _no_action(f"{site} is the active site")
+    if not verdict.give_up:
+        return _no_action(verdict.sentence)
+    if hold:
+        return _no_action(f"{verdict.sentence}; automatic fail-over is paused: {hold}")
+    if policy == "manual":
+        return Advice(Action.ASK, f"{verdict.sentence}; the policy is manual: threefold failover")
+    if policy == "confirm":
+        return Advice(Action.ASK, f"{verdict.sentence}; {_CONFIRM}")
+    if not copy.ready:
+        return Advice(Action.ASK, f"{verdict.sentence}; but the standby at {site} is not ready: {copy.why}")
+    flapping = _flapping(switches, site)
+    if flapping:
+        return Advice(Action.ASK, f"{verdict.sentence}; {flapping}: {_CONFIRM}")
+    return Advice(Action.ORDER, verdict.sentence)
+
+
+def _flapping(switches: Switches, site: str) -> str:
+    """Why the active site may not be replaced automatically (rule 7); "" if it may."""
+    won = next((each for each in reversed(switches.all) if each.took_over), None)
+    if won is None:
+        return ""
+    if won.last.kind is not StepKind.PROTECTED:
+        return f"{won.target} failed before it was protected, and an operator must check"
+    if won.source == site and not won.planned:
+        return f"switch {won.number} replaced {site}, and is not reversed automatically"
+    return ""
+
+
+def _no_action(sentence: str) -> Advice:
+    return Advice(Action.NOTHING, sentence)

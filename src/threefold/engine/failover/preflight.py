@@ -1,0 +1,115 @@
+"""Checks whether the system is prepared for a fail-over: recovery site, standby, monitors and time limits. Pure.
+
+Protection works without all of this, so the findings are warnings with a remedy, never errors. If the primary listens
+on a loopback address, the system is a trial on one machine, and the checks of addresses and monitors are skipped.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from ipaddress import ip_address
+from typing import Final, Literal
+
+from threefold.engine.check.rules import Level, PreflightFinding
+from threefold.engine.failover.policy import FailoverPolicy
+
+# A restart of PostgreSQL refuses connections for about this long and should not cause a switch.
+_RESTART_S: Final = 1.0
+_MIN_SITE_GONE_S: Final = 5.0
+
+
+@dataclass(frozen=True, slots=True)
+class FailoverReadiness:
+    """The settings, and the agents and sentinels that are alive."""
+
+    policy: FailoverPolicy
+    standby: Literal["warm", "cold"]
+    recovery: str  # the site's name
+    primary_host: str
+    recovery_host: str  # where its PostgreSQL listens
+    data_dir_set: bool
+    process_gone_s: float
+    site_gone_s: float
+    agent_lives: bool  # at the recovery site
+    copy: str  # why the standby is not ready; "" if it is
+    sentinels: tuple[str, ...]  # the sentinels that are alive
+    strict: bool
+    without_quorum: str
+
+
+def check_readiness(facts: FailoverReadiness) -> list[PreflightFinding]:
+    return [
+        *_check_standby(facts),
+        *_check_address(facts),
+        *_check_monitors(facts),
+        *_check_timeouts(facts),
+        *_check_durability(facts),
+    ]
+
+
+def _check_standby(facts: FailoverReadiness) -> Iterator[PreflightFinding]:
+    name, warm = "recovery site", facts.standby == "warm"
+    if not facts.data_dir_set:
+        detail = f"{facts.recovery} has no data directory for PostgreSQL: a switch needs an operator to name one"
+        yield PreflightFinding(name, Level.WARNING, detail, "data_dir in [recovery]")
+    elif warm and not facts.agent_lives:
+        detail = f"no agent maintains a standby at {facts.recovery}, but the settings ask for a warm one"
+        remedy = f"threefold standby --site {facts.recovery}, or let threefold protect run there, which starts it"
+        yield PreflightFinding(name, Level.WARNING, detail, remedy)
+    elif warm and facts.copy:
+        yield PreflightFinding(name, Level.WARNING, f"the standby at {facts.recovery} is not ready: {facts.copy}")
+    elif warm:
+        yield PreflightFinding(name, Level.FINE, f"a standby follows at {facts.recovery}")
+    elif facts.policy == "automatic":
+        detail = f"{facts.recovery} takes over automatically, but cold: it must restore a snapshot before it serves"
+        yield PreflightFinding(name, Level.WARNING, detail, 'standby = "warm" in [recovery]')
+    else:
+        yield PreflightFinding(name, Level.FINE, f"{facts.recovery} is restored from the stores on request")
+
+
+def _check_address(facts: FailoverReadiness) -> Iterator[PreflightFinding]:
+    if _is_loopback(facts.recovery_host) and not _is_loopback(facts.primary_host):
+        detail = f"after a switch only {facts.recovery} itself could reach its PostgreSQL on {facts.recovery_host}"
+        yield PreflightFinding(
+            "recovery address", Level.WARNING, detail, "listen in [recovery]: an address that the CRM reaches"
+        )
+
+
+def _check_monitors(facts: FailoverReadiness) -> Iterator[PreflightFinding]:
+    if facts.policy == "manual" or _is_loopback(facts.primary_host):
+        return
+    if facts.sentinels:
+        yield PreflightFinding("witnesses", Level.FINE, f"{', '.join(facts.sentinels)} also monitors the primary")
+    elif facts.policy == "automatic":
+        detail = f"only {facts.recovery} monitors: from there a network failure and a site failure look the same"
+        yield PreflightFinding(
+            "witnesses", Level.WARNING, detail, "threefold sentinel, at a third site and at the primary's site"
+        )
+
+
+def _check_timeouts(facts: FailoverReadiness) -> Iterator[PreflightFinding]:
+    if facts.policy != "automatic":
+        return
+    if facts.process_gone_s < _RESTART_S:
+        detail = f"a restart of PostgreSQL that takes {facts.process_gone_s:g} s would cause a switch"
+        yield PreflightFinding("process_gone", Level.WARNING, detail, 'process_gone = "2s" in [failover]')
+    if facts.site_gone_s < _MIN_SITE_GONE_S:
+        detail = f"a network failure of {facts.site_gone_s:g} s would cause a switch"
+        yield PreflightFinding("site_gone", Level.WARNING, detail, 'site_gone = "8s" in [failover]')
+
+
+def _check_durability(facts: FailoverReadiness) -> Iterator[PreflightFinding]:
+    if not facts.strict:
+        detail = "after a switch commits are confirmed before they are protected: a second disaster would lose them"
+        yield PreflightFinding("strict", Level.WARNING, detail, "strict = true in [failover]")
+    if facts.without_quorum == "spool":
+        detail = "while two stores are unavailable, commits are confirmed on one disk: a disaster would lose them"
+        yield PreflightFinding("without_quorum", Level.WARNING, detail, 'without_quorum = "block" in [failover]')
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return ip_address(host).is_loopback
+    except ValueError:
+        return host in {"", "localhost"} or host.startswith("/")

@@ -1,0 +1,302 @@
+"""Manages the PostgreSQL server of the agent's site: as standby, as source of a planned switch, or as primary.
+
+One lock serializes all operations on the server. This module does not decide which site is active: the agent reads
+that from the journal and calls the matching method.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from math import inf
+from typing import Any, Final
+
+from threefold.engine.failover.policy import StandbyReadiness
+from threefold.engine.standby.feed import PgWal
+from threefold.engine.standby.replay import NotReplaying, RepeatsCopy, ReplayFails
+from threefold.engine.standby.warm_standby import ForeignCopy, NewerSettings, Standby, StandbyPosition
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import NotFound, ThreefoldError, Unavailable
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.report import Report
+from threefold.postgres.server.control import read_control, system_identifier_of
+from threefold.postgres.server.process import Server
+from threefold.postgres.wal.timeline import History
+from threefold.storage.quorum.entry_cache import EntryCache
+
+_FEED_INTERVAL_S: Final = 1.0
+# A standby that has neither streamed nor read the log for this long may be unable to reach the log's end: not ready.
+_STALE_S: Final = 30.0
+# A standby whose PostgreSQL has answered no query for this long is not ready. One query takes up to 5 s.
+_SILENT_S: Final = 9.0
+_FRESH_S: Final = 5.0
+_TIDY_INTERVAL_S: Final = 30.0
+_REBUILD_INTERVAL_S: Final = 3600.0  # after a failing replay, which may fail again from the snapshot
+_MAX_SURPLUS_BYTES: Final = 64 * 2**20
+
+
+class StandbyManager:
+    """Manages the standby of one site."""
+
+    def __init__(
+        self,
+        standby: Standby,
+        clock: Clock,
+        report: Report,
+        *,
+        rebuild: bool = False,
+        cache: EntryCache | None = None,
+    ) -> None:
+        """``rebuild``: allows replacing a data directory that does not belong to the history of the log.
+
+        ``cache``: the one through which ``standby`` reads the log.
+        """
+        self.cache = cache or EntryCache()
+        self._standby = standby
+        self._clock = clock
+        self._report = report
+        self._rebuild = rebuild
+        self._lock = asyncio.Lock()
+        self._prepared = False
+        self.had_copy = False  # prepared at least once: `rebuild` permits one replacement and is used up
+        self._following: str | None = None
+        self._fed_at: float | None = None
+        self._silent_since: float | None = None  # when the first unanswered query was sent
+        self._last_logged = ""
+        self._rebuilt_at = self._tidied_at = -inf
+        self._lookup: asyncio.Task[NewerSettings] | None = None
+        self.copy = StandbyReadiness(ready=False, why="")
+        self.position: StandbyPosition | None = None
+        self.working = ""  # the long operation in progress, or ""
+
+    @property
+    def server(self) -> Server | None:
+        """The server of this site's data directory, standby or primary; None if the directory is empty."""
+        try:
+            return self._standby.server
+        except NotFound:
+            return None
+
+    # --- while another site is active ---
+
+    async def keep(self, follow: str | None) -> None:
+        """One round: prepare and start the standby, stream from ``follow``, or read the log if nothing streams.
+
+        Raises Refused.
+        """
+        async with self._lock:
+            try:
+                await self._keep(follow)
+            except Unavailable as error:
+                self._not_ready(error)
+
+    async def _keep(self, follow: str | None) -> None:
+        server = await self._prepare()
+        if server.pid is None:
+            await self._start(follow)
+        elif follow != self._following:
+            await self._standby.follow(follow)
+            self._following = follow
+        position = self.position = await self._read_position()
+        await self._standby.keep_replaying(position)
+        now = self._clock.monotonic()
+        if not position.streaming and (self._fed_at is None or now - self._fed_at > _FEED_INTERVAL_S):
+            await self._feed()
+        if position.streaming:
+            self._fed_at = now
+        self.copy, self._last_logged = StandbyReadiness(ready=True), ""
+        if position.streaming:
+            await self._tidy(now)
+
+    async def _tidy(self, now: float) -> None:
+        """The settings are read in the background, because a slow store must not delay the start of a switch."""
+        if self._lookup is None and now - self._tidied_at > _TIDY_INTERVAL_S:
+            self._lookup, self._tidied_at = asyncio.create_task(self._standby.newer_settings()), now
+        elif self._lookup is not None and self._lookup.done():
+            newer, self._lookup = self._lookup.result(), None
+            await self._standby.tidy(newer)
+
+    async def _start(self, follow: str | None) -> None:
+        self._following = follow
+        if self.copy.ready or not self.copy.why:
+            self.held_up("its PostgreSQL is starting")
+        try:
+            await self._standby.start(follow)
+        except ReplayFails as error:
+            helps = follow is None and isinstance(error, RepeatsCopy)  # a switch must not wait for the interval
+            if not helps and self._clock.monotonic() - self._rebuilt_at < _REBUILD_INTERVAL_S:
+                raise
+            await self._rebuild_after(error)
+            self._rebuilt_at = self._clock.monotonic()
+            await self._standby.start(follow)
+        self.held_up("")
+
+    async def _rebuild_after(self, error: ThreefoldError) -> None:
+        self._report("rebuilding the standby", level="warning", reason=error.message)
+        self.held_up(f"it is being rebuilt: {error.message}")
+        self._prepared, self._rebuild = False, True
+        await self._prepare()
+
+    async def _read_position(self) -> StandbyPosition:
+        sent_at = self._clock.monotonic()
+        try:
+            position = await self._standby.position()
+        except Unavailable:
+            self._silent_since = sent_at if self._silent_since is None else self._silent_since
+            raise
+        self._silent_since = None
+        return position
+
+    async def _prepare(self) -> Server:
+        if not self._prepared:
+            self.working = "preparing"
+            if not self.copy.why:
+                self.held_up("it is being restored from the stores")
+            try:
+                done = await self._standby.prepare(rebuild=self._rebuild)
+            finally:
+                self.working = ""
+            self.held_up("")
+            self._report("copy prepared", how=done.how, snapshot=done.snapshot, fetched=done.bytes_fetched)
+            self._prepared, self._rebuild, self.had_copy = True, False, True
+        return self._standby.server
+
+    def failed(self, error: ThreefoldError) -> None:
+        """Record that the last operation on the standby failed."""
+        self.held_up(error.message, error.hint)
+
+    def held_up(self, why: str, hint: str = "") -> None:
+        """Record what the standby, or a switch to it, waits for. The beacon publishes it."""
+        self.copy = StandbyReadiness(ready=False, why=why, hint=hint)
+
+    def facts(self) -> dict[str, Any]:
+        """The standby's position for the beacon, also during a switch, and the hint for its fault."""
+        position = self._standby.last_position if self._prepared else None
+        facts: dict[str, Any] = {"hint": self.copy.hint} if self.copy.hint else {}
+        if position is None or position.primary:
+            return facts
+        return facts | {
+            "received": str(position.received) if position.received is not None else None,
+            "replayed": str(position.replayed),
+            "timeline": position.timeline,
+            "streaming": position.streaming,
+            "replay_age_s": position.replay_age_s,
+            "differences": self._standby.differences,
+        }
+
+    def _not_ready(self, error: ThreefoldError) -> None:
+        now = self._clock.monotonic()
+        silent = self._silent_since is not None and now - self._silent_since > _SILENT_S
+        stale = self._fed_at is None or now - self._fed_at > _STALE_S
+        if silent or stale or isinstance(error, NotReplaying) or not self.copy.ready:
+            self.failed(error)
+        if error.message != self._last_logged:
+            self._last_logged = error.message
+            self._report("the standby does not keep up", level="warning", reason=error.message, hint=error.hint)
+
+    # --- a switch to this site ---
+
+    async def ready(self) -> Standby:
+        """A running standby that streams from no server. Raises Unavailable, Refused."""
+        async with self._lock:
+            server = await self._prepare()
+            if server.pid is None:
+                await self._start(None)
+            await self._stop_streaming()
+            if not self._is_fresh:
+                await self._feed()
+            self.held_up("")
+            return self._standby
+
+    async def _feed(self) -> None:
+        """Replay the log from the stores. Rebuild a standby of another history, or whose WAL the log no longer has."""
+        try:
+            await self._standby.feed()
+        except (ForeignCopy, NotFound) as error:
+            await self._rebuild_after(error)
+            await self._standby.start(self._following)
+            await self._standby.feed()
+        self._fed_at = self._clock.monotonic()
+
+    @property
+    def _is_fresh(self) -> bool:
+        """The standby streamed or read the log a moment ago, so it lacks little of the log."""
+        return self._fed_at is not None and self._clock.monotonic() - self._fed_at < _FRESH_S
+
+    async def surplus(self, end: Lsn, timeline: int, system: int) -> bytes:
+        """The WAL that the standby has received beyond ``end``, the end of the log.
+
+        The source wrote this WAL but confirmed no commit in it. The walreceiver is stopped first, so that no more
+        arrives. A standby that is not ready yet has no surplus, nor has one of another database ``system``.
+        """
+        if self._lock.locked() and self.working:
+            return b""
+        async with self._lock:
+            server = self.server
+            if server is None or server.pid is None or not self._prepared:
+                return b""
+            await self._stop_streaming()
+            position = await self._standby.position()
+            if position.primary:
+                return b""
+            have = max(position.received or position.replayed, position.replayed)
+            if position.timeline != timeline or have <= end or system_identifier_of(server.data_dir) != system:
+                return b""
+            if have - end > _MAX_SURPLUS_BYTES:
+                raise Unavailable(f"the standby is {have - end} bytes ahead of the log, more than streaming explains")
+            return await asyncio.to_thread(_read_wal, server, timeline, end, Lsn(have))
+
+    async def _stop_streaming(self) -> None:
+        if self._following is not None:
+            await self._standby.follow(None)
+            self._following = None
+
+    async def promoted(self) -> Standby:
+        """The standby after ``promoting`` was decided. `promote` starts the server if it is not running."""
+        async with self._lock:
+            return self._standby
+
+    # --- while this site is active ---
+
+    async def serve(self, *, start: bool) -> bool:
+        """Whether PostgreSQL runs; with ``start`` it is started if necessary. A running server is never stopped."""
+        async with self._lock:
+            self._prepared, self._following, self._fed_at, self.position = False, None, None, None
+            self._silent_since = self._lookup = None
+            server = self.server
+            if server is None:
+                return False
+            if server.pid is None and start:
+                self._report("starting the PostgreSQL that serves", level="warning", data_dir=str(server.data_dir))
+                await server.start(as_before=True)
+            if server.pid is not None:
+                self.held_up("")
+            return server.pid is not None
+
+    # --- a planned switch to another site ---
+
+    async def stop_source(self) -> Lsn:
+        """Shut PostgreSQL down cleanly, after its WAL senders have sent all WAL. Returns the LSN of its checkpoint."""
+        async with self._lock:
+            server = self._standby.server
+            await server.stop("fast", timeout=50)
+            return (await read_control(server.binaries, server.data_dir)).checkpoint
+
+    async def demoted(self) -> None:
+        """Turn the cleanly stopped former primary into a standby of the active site. Does nothing if that is done."""
+        async with self._lock:
+            server = self.server
+            if self._prepared or server is None or server.pid is not None:
+                return
+            done = await self._standby.demote()
+            self._report("the former primary is a standby now", how=done.how, fetched=done.bytes_fetched)
+            self._prepared = self.had_copy = True
+
+
+def _read_wal(server: Server, timeline: int, start: Lsn, end: Lsn) -> bytes:
+    """The bytes [start, end) of the server's pg_wal."""
+    folder = server.data_dir / "pg_wal"
+    size = next(path.stat().st_size for path in folder.iterdir() if len(path.name) == 24 and path.is_file())
+    found = PgWal(folder, size, History(timeline), server.account).read_original(start, end)
+    if start + len(found) < end:
+        raise Unavailable(f"the standby's WAL ends at {Lsn(start + len(found))}, before {end}")
+    return found

@@ -1,0 +1,387 @@
+"""The procedure of a switch to this agent's site, from any of its steps to the end.
+
+Each step is decided in the journal before the next one begins. A new process can repeat any step: the fence claims
+another epoch and finds the same end, the standby is complete already, the promotion has happened already. Only
+``promoting`` cannot be undone, so it is decided in the journal before PostgreSQL is promoted.
+
+Why two sites never acknowledge commits at the same time:
+
+1. Once ``ordered`` is on two stores, a DRaaS server that claims an epoch sees it, and abandons the epoch before slot 0
+   (protect/candidacy.py).
+2. The fence claims an epoch, seals all lower ones, and creates slot 0. The log then ends at L, permanently: no old
+   leader can settle another byte.
+3. The standby is replayed to the last whole record before L, and only then promoted.
+4. Only an epoch that continues the new timeline acknowledges commits (protect/continuity.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import Any, Final, Protocol
+
+from threefold.engine.failover.switching.journal import SwitchJournal
+from threefold.engine.failover.switching.steps import StepKind, Switch
+from threefold.engine.health.beacon import read_leader
+from threefold.engine.recover.start import Promoted
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Fenced, NotFound, ThreefoldError, Unavailable
+from threefold.kernel.keys import Keyring
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.report import Report
+from threefold.storage.quorum.announcements import newest_announcement
+from threefold.storage.quorum.claim import highest_claim
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.entry_cache import EntryCache
+from threefold.storage.quorum.history import systems_of
+from threefold.storage.quorum.leader_change import fence
+from threefold.storage.quorum.membership import ConfiguredStores, MembershipChangedError, StoreReplacedError
+from threefold.storage.quorum.objects import Codec
+from threefold.storage.quorum.parts import timeline_of
+from threefold.storage.quorum.recovery_reader import READ_TIMEOUT_S, Extent, agreed_format
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.start import log_after_start, opening, start
+from threefold.storage.quorum.store_status import read_store_statuses
+from threefold.storage.stores.store import ObjectStore
+
+SYNCHRONOUS: Final = "ANY 1 (threefold)"
+# The time limit for the source's clean shutdown, whose checkpoint writes all dirty buffers.
+STOP_TIMEOUT_S: Final = 60.0
+_POLL_S: Final = 0.1
+_RETRY_S: Final = 1.0
+_LEADER_START_S: Final = 3.0
+
+
+class StandbyCopy(Protocol):
+    """The methods of the standby (standby/warm_standby.py) that a switch needs."""
+
+    differences: list[str]
+
+    async def complete(self, end: Lsn, timeline: int, fenced: Extent | None = None) -> None: ...
+    async def promote(self, *, settings: Mapping[str, str]) -> Promoted: ...
+
+
+@dataclass(frozen=True, slots=True)
+class SwitchDeps:
+    """The dependencies of a switch."""
+
+    stores: Mapping[str, ObjectStore]
+    keyring: Keyring
+    clock: Clock
+    report: Report
+    journal: SwitchJournal
+    site: str  # the target of the switch, this agent's site
+    dsn: str  # by which other sites reach this site's PostgreSQL, without the password
+    strict: bool
+    ready: Callable[[], Awaitable[StandbyCopy]]  # returns a running standby, restored from the stores if there is none
+    # Returns the standby's WAL beyond the log's end, if it has that timeline and system identifier.
+    surplus: Callable[[Lsn, int, int], Awaitable[bytes]]
+    promoted: Callable[[], Awaitable[StandbyCopy]]  # returns the standby once ``promoting`` is decided
+    secure: Callable[[], Awaitable[None]]  # if not strict: makes commits wait for protection from now on
+    snapshot: Callable[[], Awaitable[str]]  # takes a snapshot of this site's PostgreSQL and returns its id
+    cache: EntryCache  # the entries of the log that were read before the switch
+    on_step: Callable[[Switch], None] = field(default=lambda _: None)  # after each step
+    held_up: Callable[[str, str], None] = field(default=lambda *_: None)  # why it waits, and a hint; "": it goes on
+
+
+class AbandonedError(Exception):
+    """The switch ended before ``promoting``."""
+
+    def __init__(self, switch: Switch) -> None:
+        super().__init__(str(switch.last.facts.get("why", "")))
+        self.switch = switch
+
+
+async def run(deps: SwitchDeps, switch: Switch) -> Switch:
+    """Carry the switch out to ``protected``. Raises AbandonedError, and Refused if a later switch has taken over.
+
+    While the stores or PostgreSQL do not answer, it waits and retries.
+    """
+    switch = await to_serving(deps, switch)
+    return await to_protected(deps, switch)
+
+
+async def to_serving(deps: SwitchDeps, switch: Switch) -> Switch:
+    """From the order to a PostgreSQL that takes writes."""
+    if not switch.took_over:
+        preparing = asyncio.create_task(_prepare(deps))
+        try:
+            switch = await _stopped(deps, switch)
+            switch, log = await _fenced(deps, switch)
+            copy = await preparing
+        finally:
+            preparing.cancel()
+            await asyncio.gather(preparing, return_exceptions=True)
+        await _completed(deps, switch, copy, log)
+        switch = await _step(deps, switch, StepKind.PROMOTING, dsn=deps.dsn)
+    if switch.step(StepKind.SERVING) is None:
+        switch = await _serving(deps, switch)
+    return switch
+
+
+async def to_protected(deps: SwitchDeps, switch: Switch) -> Switch:
+    """Wait until the new timeline is protected by an epoch, and take its first snapshot."""
+    if switch.last.kind is not StepKind.SERVING:
+        return switch
+    epoch = await _streaming(deps, switch)
+    if not deps.strict:
+        await deps.secure()
+    while True:
+        try:
+            snapshot = await deps.snapshot()
+            break
+        except ThreefoldError as error:
+            _held_up(deps, "cannot take a snapshot yet", error)
+            await deps.clock.sleep(_RETRY_S)
+            await deps.journal.propose(switch, StepKind.SERVING)  # raises Refused if a later switch has taken over
+    return await _step(deps, switch, StepKind.PROTECTED, epoch=epoch, snapshot=snapshot)
+
+
+# --- one step each ---
+
+
+async def _prepare(deps: SwitchDeps) -> StandbyCopy:
+    """Get the standby ready while the log is being fenced. A cold site is restored here, which may take long."""
+    while True:
+        try:
+            return await deps.ready()
+        except Unavailable as error:
+            _held_up(deps, "the standby is not ready yet", error)
+            await deps.clock.sleep(_RETRY_S)
+
+
+async def _stopped(deps: SwitchDeps, switch: Switch) -> Switch:
+    """For a planned switch, wait until the agent at the source has shut PostgreSQL down cleanly.
+
+    Then not even a commit in progress is lost. Without an agent at the source this step is skipped.
+    """
+    if not switch.planned or not switch.order.facts.get("agent") or switch.step(StepKind.FENCED):
+        return switch
+    until = deps.clock.monotonic() + STOP_TIMEOUT_S
+    while switch.step(StepKind.STOPPED) is None:
+        if deps.clock.monotonic() > until:
+            why = f"{switch.source} has not stopped within {STOP_TIMEOUT_S:g} s"
+            switch = await deps.journal.propose(switch, StepKind.ABANDONED, why=why)
+        else:
+            await deps.clock.sleep(_POLL_S)
+            switch = await _refresh(deps, switch)
+        _raise_if_abandoned(switch)
+    deps.on_step(switch)
+    return switch
+
+
+async def _fenced(deps: SwitchDeps, switch: Switch) -> tuple[Switch, Extent | None]:
+    """Fix the end of the log. Repeated until it is decided; each attempt finds the same end.
+
+    Also returns the log, if this process has fenced it.
+    """
+    log = None
+    if switch.step(StepKind.FENCED) is None:
+        deps.report("fencing the log", switch=switch.number, cached_entries=deps.cache.count)
+    while switch.step(StepKind.FENCED) is None:
+        try:
+            surplus = partial(_surplus, deps, switch)
+            log = await set_fence(deps.stores, deps.keyring, deps.clock, surplus, deps.cache)
+        except (Unavailable, Fenced) as error:
+            _held_up(deps, "the log is not fenced yet", error)
+            await deps.clock.sleep(_POLL_S)
+            switch = await _refresh(deps, switch)
+            _raise_if_abandoned(switch)
+            continue
+        switch = await _step(deps, switch, StepKind.FENCED, epoch=log.epoch, end=log.end, timeline=log.timeline)
+    return switch, log
+
+
+async def _surplus(deps: SwitchDeps, switch: Switch, end: Lsn, timeline: int, system: int) -> bytes:
+    """The standby's WAL beyond the log's end, read after the take-over and before slot 0.
+
+    It is empty once a fence is decided, because another process may promote at the end of that fence. It is also empty
+    on a timeline that a switch has left, because the log must not extend that timeline beyond the fork
+    (tests/simulation/switching.py shows both cases).
+    """
+    switches = await deps.journal.read()
+    now = next(each for each in switches.all if each.number == switch.number)
+    won = next((each for each in reversed(switches.all) if each.took_over), None)
+    serving = won.step(StepKind.SERVING) if won else None
+    left = won is not None and (serving is None or int(serving.facts["timeline"]) != timeline)
+    if left or now.step(StepKind.FENCED) is not None:
+        return b""
+    return await deps.surplus(end, timeline, system)
+
+
+async def _promotion_point(deps: SwitchDeps, switch: Switch, log: Extent | None) -> tuple[Lsn, int, Extent | None]:
+    """Where to promote: the end and the timeline of the decided fence, unless a higher epoch was claimed.
+
+    A process that claimed a higher epoch before the fence was decided may still write its surplus into slot 0 of that
+    epoch. So the log is fenced again, this time without a surplus. A process that claims a still higher epoch sees that
+    a fence is decided and adds no surplus. Raises Unavailable, Fenced.
+
+    Also returns the log if the fence in force is this process's: its epoch has nothing after slot 0.
+    """
+    fenced = _require_step(switch, StepKind.FENCED)
+    driver = Driver(deps.stores, deps.clock)
+    scope = Scope(tuple(deps.stores), Codec(deps.keyring, 0), deps.clock.new_id())
+    if await driver.run(highest_claim(scope, decisive=1), timeout_s=READ_TIMEOUT_S) == int(fenced.facts["epoch"]):
+        ours = log is not None and log.epoch == int(fenced.facts["epoch"])
+        return fenced.lsn("end"), int(fenced.facts["timeline"]), log if ours else None
+    surplus = partial(_surplus, deps, switch)
+    log = await set_fence(deps.stores, deps.keyring, deps.clock, surplus, deps.cache)
+    return log.end, log.timeline, log
+
+
+async def set_fence(
+    stores: Mapping[str, ObjectStore],
+    keyring: Keyring,
+    clock: Clock,
+    surplus: Callable[[Lsn, int, int], Awaitable[bytes]],
+    cache: EntryCache,
+) -> Extent:
+    """Claim an epoch, seal all lower ones, and create slot 0. Returns the final log, without its history files.
+
+    Slot 0 contains the entries that the take-over found on one store only. So every reader of two stores finds the same
+    end of the log.
+
+    Slot 0 also contains the WAL that the standby has received beyond that end. The standby streams some milliseconds
+    ahead of the stores, and what it has replayed cannot be undone. No commit in this WAL was confirmed, and the source
+    wrote it directly after the last byte of the log, so the log can include it.
+
+    Raises Unavailable, NotFound, and Fenced if another process claimed a higher epoch: read the journal then.
+    """
+    driver = Driver(stores, clock)
+    membership = await driver.run(newest_announcement(tuple(stores), keyring), timeout_s=READ_TIMEOUT_S)
+    voters = ConfiguredStores(tuple(stores)).known(membership) if membership.generation else tuple(stores)
+    before = await driver.run(read_store_statuses(voters), timeout_s=READ_TIMEOUT_S)
+    log = agreed_format(before, keyring, QUORUM)
+    scope = Scope(
+        tuple(before.members),
+        Codec(keyring, log.log),
+        clock.new_id(),
+        QUORUM,
+        log.segment_bytes,
+        membership=membership,
+        settled=cache.entries({name: each.incarnation for name, each in before.members.items()}, clock.monotonic()),
+    )
+    try:
+        epoch, found = await driver.run(fence(scope), timeout_s=READ_TIMEOUT_S)
+    except MembershipChangedError as moved:
+        raise StoreReplacedError(moved.membership) from None
+    if found is None:
+        raise NotFound("the log is empty: no database was protected yet", hint="start `threefold protect`")
+    begin = opening(found, found.timeline, found.end)
+    system = systems_of(log.log, found.earlier)[-1]
+    begin = replace(begin, wal=begin.wal + await surplus(found.end, timeline_of(found.timeline), system))
+    first = await driver.run(start(scope, epoch, begin), timeout_s=READ_TIMEOUT_S)
+    after = await driver.run(read_store_statuses(scope.stores), timeout_s=READ_TIMEOUT_S)
+    for name, known in before.members.items():
+        now = after.members.get(name)
+        if name in after.uninitialised or (now is not None and now.incarnation != known.incarnation):
+            # Its answers during the take-over are valid only if it held its data then and still does.
+            raise Unavailable(f"{name} lost its data while the log was being fenced", hint="the agent tries again")
+    return Extent(log, scope.stores, log_after_start(found, first), {}, ())
+
+
+async def _completed(deps: SwitchDeps, switch: Switch, copy: StandbyCopy, log: Extent | None) -> None:
+    until = deps.clock.monotonic() + STOP_TIMEOUT_S
+    while True:
+        try:
+            end, timeline, log = await _promotion_point(deps, switch, log)
+            await copy.complete(end, timeline, log)
+        except (Unavailable, Fenced) as error:
+            log = None  # other stores may answer by the next attempt
+            _held_up(deps, "the standby is not complete yet", error)
+            if switch.planned and deps.clock.monotonic() > until:
+                # Only the source can serve now: let it continue.
+                why = f"the standby cannot reach the log's end: {error.message}"
+                switch = await deps.journal.propose(switch, StepKind.ABANDONED, why=why)
+                _raise_if_abandoned(switch)
+            await deps.clock.sleep(_POLL_S)
+            switch = await _refresh(deps, switch)
+            _raise_if_abandoned(switch)
+        else:
+            deps.report("copy complete", switch=switch.number, end=str(end))
+            return
+
+
+async def _serving(deps: SwitchDeps, switch: Switch) -> Switch:
+    """Promote the standby. In strict mode its commits wait for a DRaaS server from the start."""
+    copy = await deps.promoted()
+    settings = {"synchronous_standby_names": SYNCHRONOUS if deps.strict else ""}
+    promoted = await copy.promote(settings=settings)
+    return await _step(
+        deps,
+        switch,
+        StepKind.SERVING,
+        timeline=promoted.timeline,
+        at=promoted.at,
+        dsn=deps.dsn,
+        site=deps.site,
+        differences=copy.differences,
+    )
+
+
+async def _streaming(deps: SwitchDeps, switch: Switch) -> int:
+    """Wait until a DRaaS server leads for the new timeline, and return its epoch."""
+    timeline, logged = int(_require_step(switch, StepKind.SERVING).facts["timeline"]), False
+    began = deps.clock.monotonic()
+    while True:
+        leader = await read_leader(deps.stores, deps.keyring)
+        if leader is not None and leader.timeline == timeline and leader.state == "streaming":
+            deps.held_up("", "")
+            return leader.epoch
+        if not logged and deps.clock.monotonic() - began > READ_TIMEOUT_S:
+            logged = True
+            deps.report("no DRaaS server protects this site yet: start `threefold protect`", level="error")
+        if deps.clock.monotonic() - began > _LEADER_START_S:
+            deps.held_up("no DRaaS server protects the new primary yet", "start `threefold protect`, or see its log")
+        await deps.clock.sleep(_POLL_S)
+        with suppress(Unavailable):
+            await deps.journal.propose(switch, StepKind.SERVING)  # raises Refused if a later switch has taken over
+
+
+# --- the journal ---
+
+
+async def _step(deps: SwitchDeps, switch: Switch, kind: StepKind, **facts: Any) -> Switch:
+    """Decide a step in the journal, retrying while the stores do not answer. Raises AbandonedError."""
+    while True:
+        try:
+            switch = await deps.journal.propose(switch, kind, **facts)
+            break
+        except Unavailable as error:
+            _held_up(deps, f"{kind.value} is not decided yet", error)
+            await deps.clock.sleep(_POLL_S)
+    _raise_if_abandoned(switch)
+    last = switch.last
+    deps.held_up("", "")
+    deps.report(f"switch: {kind.value}", switch=switch.number, seconds=last.seconds, **dict(last.facts))
+    deps.on_step(switch)
+    return switch
+
+
+def _held_up(deps: SwitchDeps, what: str, error: ThreefoldError) -> None:
+    deps.report(what, level="warning", reason=error.message, hint=error.hint)
+    deps.held_up(f"{what}: {error.message}", error.hint)
+
+
+async def _refresh(deps: SwitchDeps, switch: Switch) -> Switch:
+    try:
+        switches = await deps.journal.read()
+    except Unavailable:
+        return switch
+    return next(each for each in switches.all if each.number == switch.number)
+
+
+def _require_step(switch: Switch, kind: StepKind) -> Any:
+    step = switch.step(kind)
+    if step is None:
+        raise Unavailable(f"switch {switch.number} has no {kind.value} step")
+    return step
+
+
+def _raise_if_abandoned(switch: Switch) -> None:
+    if switch.abandoned:
+        raise AbandonedError(switch)

@@ -1,0 +1,167 @@
+"""The leader's beacon: a status object that the leader overwrites in every store.
+
+It is written every two seconds, and sooner when a WAL segment is settled, but at most once a second.
+
+It serves liveness only (invariant 2). A waiting server observes with its own clock whether the beacon *changes*. Only
+seals decide whether the leader may still write. The beacon is encrypted like every object in a store.
+
+The first version of Threefold rejects a beacon with unknown fields. Later fields are therefore inside
+``puts_per_store``, which that version reads only by store name, under a key that no store can have as its name.
+``timeline`` is stored together with the part of the log (quorum/parts.py). The first version does not know parts; its
+`threefold snapshot` refuses a timeline that differs from the primary's, and so does not record a snapshot of a later
+part as one of the first part.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import asdict, dataclass, field, fields
+from typing import Any, Final
+
+from threefold.engine.health.commit_wait import CommitReport, CommitWaitProblem
+from threefold.kernel.clock import Clock
+from threefold.kernel.keys import Keyring, outdated_key_file
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.sealed_document import DocumentFormat, nonce_from
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.parts import line_of, timeline_of
+from threefold.storage.stores.beacons import BeaconCopies, decode_copies, read_beacon, write_beacon
+from threefold.storage.stores.store import ObjectStore, Unknown
+
+LEADER = "beacons/leader"
+_FORMAT: Final = DocumentFormat("beacon", marked=True)
+PERIOD_S = 2.0
+# A waiting server treats the leader as gone when its beacon has not changed for this long.
+SILENCE_S = 10.0
+# The same for a server that was started to take over (``protect --wait``): two and a half beacon periods.
+SILENCE_WAITING_S = 5.0
+_LATER: Final = "+"  # the key in ``puts_per_store`` of the fields that the first version does not know
+
+
+@dataclass(frozen=True, slots=True)
+class StoreLine:
+    """One store as the leader sees it."""
+
+    name: str
+    state: str  # voting, behind, filling, lost, silent
+    waiting_bytes: int
+    missing: int
+    p50_ms: float
+    p99_ms: float
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class LeaderStatus:
+    """What the leader reports about itself. ``settled``: as reported to the primary. Times are ISO 8601 in UTC."""
+
+    epoch: int
+    writer: str
+    host: str
+    machine: str  # host, boot and process-number space: ``pid`` is valid only there
+    pid: int
+    beat: int
+    at: str
+    state: str  # streaming, waiting-for-stores, spooling, waiting-for-primary
+    reason: str
+    system_identifier: int
+    timeline: int
+    settled: Lsn
+    received: Lsn
+    durability: str
+    rpo_seconds: float  # age of the oldest change that is not on two stores yet; 0 when all are
+    puts_per_store: Mapping[str, int] = field(default_factory=dict)
+    stores: tuple[StoreLine, ...] = ()
+    memory_bytes: int = 0
+    site: str = ""  # the site whose PostgreSQL it leads for
+    switch: int = 0  # the number of the switch that made that site active
+    spool_bytes: int = 0  # the size of the spool: changes that are confirmed but only on the DRaaS server's disk
+    commits: CommitReport | None = None
+    accepted_s: Mapping[str, float] = field(default_factory=dict)  # seconds since each store accepted a write
+    voters: tuple[str, ...] | None = None  # the stores that this epoch counts; None: not reported
+    part: int = 0  # the part of the log (quorum/parts.py)
+    snapshot_pending: bool = False  # the newest part has no snapshot yet, so its changes cannot be recovered
+
+
+def encode(status: LeaderStatus, keyring: Keyring, nonce: bytes) -> bytes:
+    record = asdict(status) | {"settled": str(status.settled), "received": str(status.received)}
+    later = {name: record.pop(name) for name in ("commits", "accepted_s", "voters", "part", "snapshot_pending")}
+    record["timeline"] = line_of(status.part, status.timeline)
+    record["puts_per_store"] = {**status.puts_per_store, _LATER: later}
+    return _FORMAT.seal(record, LEADER, keyring, nonce)
+
+
+def decode(body: bytes, keyring: Keyring) -> LeaderStatus:
+    """Decode a beacon and ignore fields of later versions. Raises Damaged."""
+    return _FORMAT.open(body, LEADER, keyring, _status_from)
+
+
+def _status_from(record: dict[str, Any]) -> LeaderStatus:
+    record |= record["puts_per_store"].pop(_LATER, {})
+    record["timeline"] = timeline_of(record["timeline"])
+    record["stores"] = tuple(StoreLine(**_known(StoreLine, line)) for line in record["stores"])
+    record |= {name: Lsn.parse(record[name]) for name in ("settled", "received")}
+    if (commits := record.get("commits")) is not None:
+        problems = tuple(CommitWaitProblem.from_record(each) for each in commits["problems"])
+        record["commits"] = CommitReport(**_known(CommitReport, commits) | {"problems": problems})
+    if record.get("voters") is not None:
+        record["voters"] = tuple(record["voters"])
+    return LeaderStatus(**_known(LeaderStatus, record))
+
+
+def _known(kind: type[Any], record: Mapping[str, Any]) -> dict[str, Any]:
+    names = {each.name for each in fields(kind)}
+    return {name: value for name, value in record.items() if name in names}
+
+
+async def write_leader(
+    stores: Mapping[str, ObjectStore], status: LeaderStatus, keyring: Keyring, clock: Clock
+) -> dict[str, None | Unknown]:
+    """Write the beacon to every store. Returns the answers that arrived in time: None if the store accepted it."""
+    return await write_beacon(stores, LEADER, encode(status, keyring, nonce_from(clock.new_id())))
+
+
+async def read_leader(stores: Mapping[str, ObjectStore], keyring: Keyring) -> LeaderStatus | None:
+    """The newest beacon in the stores that answer in time; None if there is none. Raises what `read_leaders` raises."""
+    return (await _read(stores, keyring)).newest(sequence)
+
+
+async def find_leader(
+    stores: Mapping[str, ObjectStore],
+    keyring: Keyring,
+    on_copies: Callable[[BeaconCopies[LeaderStatus]], None] = lambda _: None,
+) -> tuple[LeaderStatus | None, bool]:
+    """As `read_leader`, and whether the answer is certain: a beacon was read, or two stores have none."""
+    copies = await _read(stores, keyring)
+    on_copies(copies)
+    leader = copies.newest(sequence)
+    return leader, leader is not None or copies.absent >= QUORUM
+
+
+async def read_leaders(stores: Mapping[str, ObjectStore], keyring: Keyring) -> list[LeaderStatus]:
+    """The beacons of the stores that answer in time. Raises BadInput if two are encrypted under an unknown key."""
+    return list((await _read(stores, keyring)).by_store.values())
+
+
+def decode_each(answers: Mapping[str, object], keyring: Keyring, stores: int) -> dict[str, LeaderStatus]:
+    """The readable beacons, by store. Raises BadInput if two are encrypted under an unknown key."""
+    copies = decode_copies(answers, lambda body: decode(body, keyring))
+    check_key_file(copies.unknown_keys, keyring, stores)
+    return dict(copies.by_store)
+
+
+def sequence(status: LeaderStatus) -> tuple[int, int]:
+    """A later beacon has a higher one, also if another leader wrote it."""
+    return status.epoch, status.beat
+
+
+def check_key_file(unknown_keys: Sequence[str], keyring: Keyring, stores: int) -> None:
+    """Raises BadInput if two stores have a beacon under a master key that the keyring lacks (`BeaconCopies`)."""
+    if len(unknown_keys) >= min(QUORUM, stores):
+        raise outdated_key_file(unknown_keys[0], keyring)
+
+
+async def _read(stores: Mapping[str, ObjectStore], keyring: Keyring) -> BeaconCopies[LeaderStatus]:
+    copies = await read_beacon(stores, LEADER, lambda body: decode(body, keyring))
+    check_key_file(copies.unknown_keys, keyring, len(stores))
+    return copies

@@ -1,0 +1,81 @@
+"""The newest status of the leader that this process has written or read, kept for the monitoring.
+
+Times are monotonic. A beacon proves that its leader lives only when one store's copy was seen to change, so no clocks
+are compared. A newer copy in another store proves nothing: it can be of any age.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from math import inf
+
+from threefold.engine.health.beacon import LeaderStatus, sequence
+from threefold.engine.health.protection import LEADER_SILENT_S
+from threefold.kernel.majority import QUORUM
+from threefold.kernel.metrics import Histogram
+from threefold.storage.stores.beacons import BeaconCopies
+
+
+class LeaderFeed:
+    def __init__(self) -> None:
+        self.status: LeaderStatus | None = None
+        self.commit_wait = Histogram()
+        self.behind_bytes: Mapping[str, int] = {}  # by voting store; known only to the leader
+        self.read_at = -inf  # the last attempt to read the beacon
+        self._own = False
+        self._slot_bytes: float | None = None
+        self._slot_measured_at = -inf
+        self._copy_read_at: dict[str, float] = {}  # by store
+        self._changed_at = -inf
+        self._observed_at = -inf  # when the newest status was last known
+        self._unchanged_since = inf
+
+    def written(self, status: LeaderStatus, behind_bytes: Mapping[str, int], now: float) -> None:
+        """Record this process's own status."""
+        self.status, self.behind_bytes, self._own = status, behind_bytes, True
+        self._changed_at = self._observed_at = self._unchanged_since = now
+
+    def read_all(self, copies: BeaconCopies[LeaderStatus], now: float) -> None:
+        """Record a read of the beacon from all stores."""
+        self.read(copies.by_store, now, certain=len(copies.by_store) + copies.absent >= QUORUM)
+
+    def read(self, copies: Mapping[str, LeaderStatus], now: float, *, certain: bool) -> None:
+        """Record copies of the beacon, by store. ``certain``: enough stores answered to rule out a newer one."""
+        self.read_at, continuous = now, self.observes(now)
+        known = self.status
+        newer = {store: each for store, each in copies.items() if known is None or sequence(each) > sequence(known)}
+        if newer:
+            self.status, self._own = max(newer.values(), key=sequence), False
+        if any(now - self._copy_read_at.get(store, -inf) <= LEADER_SILENT_S for store in newer):
+            self._changed_at = now
+        self._copy_read_at |= dict.fromkeys(copies, now)
+        if newer or not continuous:
+            self._unchanged_since = now
+        if newer or certain:
+            self._observed_at = now
+
+    def slot_measured(self, retained_bytes: float | None, now: float) -> None:
+        self._slot_bytes, self._slot_measured_at = retained_bytes, now
+
+    def slot_bytes(self, now: float) -> float | None:
+        """The WAL that the primary keeps for the slot, if this process has measured it recently."""
+        return self._slot_bytes if now - self._slot_measured_at <= LEADER_SILENT_S else None
+
+    def observes(self, now: float) -> bool:
+        """Whether this process would have noticed a recent status."""
+        return now - self._observed_at <= LEADER_SILENT_S
+
+    def current(self, now: float) -> LeaderStatus | None:
+        """The status, if it is known to be recent."""
+        return self.status if now - self._changed_at <= LEADER_SILENT_S else None
+
+    def age_s(self, now: float) -> float:
+        return now - self._changed_at
+
+    def leads(self, now: float) -> bool:
+        status = self.current(now)
+        return self._own and status is not None and status.state != "stopped"
+
+    def is_silent(self, now: float) -> bool:
+        """Whether the stores show that no leader reports."""
+        return self.observes(now) and self._observed_at - self._unchanged_since > LEADER_SILENT_S

@@ -1,0 +1,39 @@
+"""Records which stores accepted the leader's last beacons. In an idle system the beacon is the only write. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from threefold.storage.stores.store import Unknown
+
+# A store that has accepted no write for this long does not count as writable.
+STALE_S: Final = 10.0
+
+
+class StoreWrites:
+    """The answers of one epoch. Times are monotonic."""
+
+    def __init__(self, began: float) -> None:
+        self._began = began
+        self._accepted: dict[str, float] = {}
+        self._refusals: dict[str, str] = {}
+
+    def record(self, stores: Mapping[str, object], answers: Mapping[str, None | Unknown], now: float) -> None:
+        """Record the answers to one beacon. A store that is missing in ``answers`` did not answer in time."""
+        for name in stores:
+            answer = answers.get(name, Unknown("did not answer"))
+            if answer is None:
+                self._accepted[name] = now
+                self._refusals.pop(name, None)
+            else:
+                self._refusals[name] = answer.reason
+
+    def refusal(self, name: str, now: float) -> str:
+        """Why the store has accepted no beacon for a while; empty if it has."""
+        if now - self._accepted.get(name, self._began) <= STALE_S:
+            return ""
+        return self._refusals.get(name, "")
+
+    def ages(self, now: float) -> dict[str, float]:
+        return {name: round(now - at, 1) for name, at in self._accepted.items()}

@@ -1,0 +1,289 @@
+"""Takes over the leadership of the log for one epoch, from the claim to slot 0.
+
+The steps, in the order that docs/explanation/quorum-log.md describes: read the log and compare the primary with it;
+claim an epoch; take over the earlier epochs; check that this site may still lead; compare the primary again; store the
+history of its timeline; create slot 0. The first comparison only avoids fencing a healthy leader for nothing. Safety
+rests on the second comparison and on the seals. The first attempt after a switch omits the first comparison: the switch
+has fenced the leader, and has compared its standby with the log.
+
+**Why two sites never acknowledge commits at the same time.** A switch has three steps. It writes its order to two
+stores. It fences: it claims an epoch F and takes over all earlier epochs, which fixes the end of the log at an LSN L.
+It then records ``promoting``, and only after that is a PostgreSQL promoted at L. Let C be an epoch that a DRaaS server
+claims for the old site at any time:
+
+- C < F: the take-over by F has sealed C, or has adopted the entries that C had written. C settles nothing beyond L.
+- C > F: epoch numbers are never skipped (quorum/claim.py), so the claim of C follows the claim of F, and F was claimed
+  after the order was on two stores. The owner of C reads the journal after its take-over and before slot 0. It reads
+  two stores, and at least one of them holds the order. So it finds the order and gives C up.
+
+Nothing is therefore acknowledged beyond L for the old site, however slow a process is. Reading the journal *before* the
+claim would prove nothing, because the order and the fence could happen in between. The answer of a store that has lost
+its data does not count, neither here nor in failover/switching/step_consensus.py. tests/simulation/switching.py
+simulates this argument and shows that it fails when a step is left out.
+
+**A new part of the log** begins where the primary cannot continue the log (continuity.py). Its first epoch takes the
+same steps as any other: claim, take-over, check of the site, comparison with the primary, slot 0. Slot 0 then begins
+with an empty history. So the argument above holds for it too: an old site gets no slot 0, whatever its contents.
+Changes that are not on two stores yet, or only in the spool, belong to the part that ends. A separate epoch, which
+receives nothing from the primary, brings them to two stores first.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+
+from threefold.engine.health.active_site import ActiveSite, ReadActiveSite, SiteChangedError
+from threefold.engine.protect.comparison import Comparison, compare, history_file, same_lineage
+from threefold.engine.protect.continuity import Continuation, NewPart
+from threefold.engine.protect.log_init import Log
+from threefold.engine.protect.spool_manager import SpoolManager
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Damaged, Unavailable
+from threefold.kernel.features import FeatureGate, allow_all
+from threefold.kernel.keys import Keyring
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.report import Report
+from threefold.postgres.replication.connection import ReplicationLink
+from threefold.postgres.wal.layout import segment_no, segment_start
+from threefold.postgres.wal.timeline import begins_at, parse_history
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.entry_cache import EntryCache
+from threefold.storage.quorum.history import EarlierPart, systems_of
+from threefold.storage.quorum.history import History as Spans
+from threefold.storage.quorum.leader_change import Resumed, fence, resume, segment_on_two
+from threefold.storage.quorum.log_walk import LogState
+from threefold.storage.quorum.objects import Codec, LogObject
+from threefold.storage.quorum.parts import line_of, part_of, timeline_of
+from threefold.storage.quorum.recovery_reader import READ_TIMEOUT_S
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.start import EpochOpening, opening, opening_of_part, start
+from threefold.storage.quorum.store_status import classify_stores
+from threefold.storage.quorum.timelines import open_history, seal_history
+from threefold.storage.stores.confirm import KeyTaken, Stored, create_confirmed
+from threefold.storage.stores.fan_out import answers_before_deadline
+from threefold.storage.stores.store import ObjectStore
+
+
+@dataclass(frozen=True, slots=True)
+class Leadership:
+    """An epoch that this process has claimed and begun.
+
+    ``spool_fits``: the log continues in the spool that was found. ``settles_only``: the primary does not continue this
+    part of the log; the epoch only brings the existing entries to two stores, and ends. ``new_part``: why this epoch
+    began a new part; None if it did not.
+    """
+
+    scope: Scope
+    epoch: int
+    first: LogObject
+    spans: Spans
+    resumed: Resumed
+    spool_fits: bool = False
+    earlier: tuple[EarlierPart, ...] = ()
+    settles_only: bool = False
+    new_part: NewPart | None = None
+
+    @property
+    def system_identifier(self) -> int:
+        """That of the database whose WAL this epoch holds."""
+        return systems_of(self.scope.codec.log, self.earlier)[-1]
+
+    @property
+    def part_start(self) -> Lsn:
+        """The first byte of the part of the log that this epoch belongs to."""
+        return self.spans[0].start if self.spans else self.first.header.start
+
+    @property
+    def counted(self) -> Spans:
+        """The earlier epochs whose entries count, including those of earlier parts of the log."""
+        return (*(span for part in self.earlier for span in part.spans), *self.spans)
+
+
+class Candidate:
+    """One attempt to lead the log for one primary.
+
+    An attempt must not be reused after a long wait. It knows which stores voted when it began, and a store that was
+    silent then may be needed for the quorum by now.
+    """
+
+    def __init__(
+        self,
+        stores: Mapping[str, ObjectStore],
+        log: Log,
+        keyring: Keyring,
+        clock: Clock,
+        report: Report,
+        link: ReplicationLink,
+        dsn: str,
+        active: ActiveSite,
+        read_active_site: ReadActiveSite,
+        spooling: SpoolManager | None = None,
+        own_end: tuple[int, int] | None = None,
+        cache: EntryCache | None = None,
+        gate: FeatureGate = allow_all,
+    ) -> None:
+        """``link`` is the connection to the primary of ``active``; ``dsn`` opens a second one that reads its WAL.
+
+        ``own_end``: as in Scope. ``cache``: the entries that this process has read already.
+        """
+        self._stores = stores
+        self._log = log
+        self._keyring = keyring
+        self._clock = clock
+        self._report = report
+        self._link = link
+        self._active = active
+        self._read_active_site = read_active_site
+        self._comparison = Comparison(stores, log, keyring, clock, link, dsn, spooling, gate)
+        self._driver = Driver(stores, clock)
+        self._cache = cache or EntryCache()
+        self._scope = Scope(
+            log.members,
+            Codec(keyring, log.format.log),
+            clock.new_id(),
+            QUORUM,
+            log.format.segment_bytes,
+            settled=self._cache.entries(log.incarnations, clock.monotonic()),
+            membership=log.membership,
+            own_end=own_end,
+            primary_resends=True,
+        )
+
+    @property
+    def writer(self) -> str:
+        return self._scope.writer
+
+    async def compare_with_log(self) -> NewPart | None:
+        """Compare the primary with the log and change nothing. Returns why a new part has to begin, or None.
+
+        Raises Refused for another database system.
+        """
+        decision = await compare(self._driver, self._scope, self._comparison)
+        return decision if isinstance(decision, NewPart) else None
+
+    async def lead(self, restart: Lsn, *, may_begin_part: bool = False) -> Leadership:
+        """Claim an epoch, take over, check again and begin. Raises SiteChangedError, Fenced, Refused, Unavailable.
+
+        ``restart``: the oldest LSN that the replication slot keeps. ``may_begin_part``: an earlier `compare_with_log`
+        found that a new part has to begin, and no leader is alive. Without it a new part raises Unavailable, so that
+        the caller repeats those checks.
+        """
+        cached = self._cache.count
+        epoch, found = await self._driver.run(fence(self._scope), timeout_s=READ_TIMEOUT_S)
+        await self._check_site_active(epoch)
+        await self._check_stores_kept_data()
+        decision = await self._comparison.decide(found) if found is not None else None
+        if isinstance(decision, NewPart) and not may_begin_part:
+            raise Unavailable(f"a new part of the log has to begin: {decision.reason}", hint="it is tried again")
+        spool = self._comparison.spool
+        settles_only = False
+        if found is None:
+            begin = await self._opening_of_log(restart)
+        elif isinstance(decision, NewPart):
+            if found.tail or spool is not None:
+                settles_only = True
+                begin = opening(found, found.timeline, found.end)
+            else:
+                begin = await self._opening_of_part(found, epoch, decision)
+        else:
+            begin = await self._opening(found, decision)
+        first = await self._driver.run(start(self._scope, epoch, begin), timeout_s=READ_TIMEOUT_S)
+        resumed = await self._driver.run(resume(self._scope, found, first))
+        scope = replace(self._scope, settled=None)
+        self._cache.clear()
+        part, timeline, at = part_of(begin.timeline), timeline_of(begin.timeline), str(begin.end)
+        self._report(
+            "leading", epoch=epoch, part=part, timeline=timeline, at=at, writer=self.writer[:8], cached_entries=cached
+        )
+        fits = spool is not None and found is not None and begin.timeline == found.timeline
+        why = decision if isinstance(decision, NewPart) and not settles_only else None
+        return Leadership(scope, epoch, first, begin.history, resumed, fits, begin.earlier, settles_only, why)
+
+    async def _opening_of_log(self, restart: Lsn) -> EpochOpening:
+        await self._comparison.check_first_system()
+        timeline, at = await self._segment_start_near(restart)
+        return opening(None, await self._free_line(timeline, 0), at)
+
+    async def _opening(self, found: LogState, continuation: Continuation | None) -> EpochOpening:
+        if continuation is None:
+            raise ValueError("a log that was found is compared with the primary")
+        line, at = line_of(part_of(found.timeline), continuation.timeline), continuation.at
+        if found.tail and line != found.timeline:
+            # The tail belongs to the old timeline. This epoch only brings it to two stores; the next one switches.
+            line, at = found.timeline, found.end
+        if not await self._put_history(line):
+            raise Unavailable(f"another server's history of timeline {timeline_of(line)} was put into the stores")
+        return opening(found, line, at)
+
+    async def _opening_of_part(self, found: LogState, epoch: int, why: NewPart) -> EpochOpening:
+        """Begin in the segment that the primary writes now: the snapshot that the new part needs is taken later."""
+        flushed = (await self._link.identify()).flushed
+        timeline, at = await self._segment_start_near(flushed)
+        line = await self._free_line(timeline, part_of(found.timeline) + 1)
+        if found.segment is not None:
+            await self._driver.run(segment_on_two(self._scope, found.segment.timeline, found.segment.number))
+        ended = self._clock.now().isoformat(timespec="seconds")
+        return opening_of_part(found, epoch, line, at, ended=ended, reason=why.reason, successor=why.successor)
+
+    async def _free_line(self, timeline: int, part: int) -> int:
+        """Store the timeline's history under the first free name from ``part`` on, and return that line.
+
+        An earlier attempt that did not reach slot 0 may have stored another server's history under the same name.
+        """
+        while not await self._put_history(line_of(part, timeline)):
+            part += 1
+        return line_of(part, timeline)
+
+    async def _segment_start_near(self, near: Lsn) -> tuple[int, Lsn]:
+        """The primary's timeline, and the start of the segment that holds ``near``, but not before the timeline."""
+        timeline = (await self._link.identify()).timeline
+        history = parse_history(timeline, await self._link.timeline_history(timeline))
+        size = self._log.format.wal_segment_bytes
+        return timeline, segment_start(segment_no(max(near, begins_at(history)), size), size)
+
+    async def _check_site_active(self, epoch: int) -> None:
+        """Check that no switch was ordered.
+
+        The order of a switch that fenced an epoch below ours is in the journal by now. A later switch will fence ours.
+        """
+        now = await self._read_active_site()
+        if not now.is_still(self._active):
+            self._report("epoch given up: a switch was ordered", epoch=epoch, switch=now.newest, active=now.site)
+            raise SiteChangedError
+
+    async def _check_stores_kept_data(self) -> None:
+        """Check that every store still has its data: only then do its answers during the take-over count."""
+        answers = await answers_before_deadline(
+            {name: self._stores[name] for name in self._log.members}, lambda store: store.read(object_keys.FORMAT)
+        )
+        now = classify_stores(answers)
+        for name, known in self._log.incarnations.items():
+            member = now.members.get(name)
+            if name in now.uninitialised or (member is not None and member.incarnation != known):
+                raise Unavailable(f"{name} lost its memory while the log was taken over", hint="it is tried again")
+
+    async def _put_history(self, line: int) -> bool:
+        """Put the ``.history`` file on two stores, before any WAL of its timeline. False if another file exists."""
+        content = await history_file(self._link, timeline_of(line))
+        if content is None:
+            return True
+        key, body = object_keys.timeline_key(line), seal_history(self._keyring, line, content)
+        # If a copy exists, perhaps encrypted under an older key, its bytes are the object: use them for missing copies.
+        for answer in await asyncio.gather(*(self._stores[member].read(key) for member in self._log.members)):
+            with suppress(Damaged):
+                if isinstance(answer, bytes) and same_lineage(line, open_history(self._keyring, line, answer), content):
+                    body = answer
+        while True:
+            answers = await asyncio.gather(
+                *(create_confirmed(self._stores[member], key, body) for member in self._log.members)
+            )
+            if any(isinstance(answer, KeyTaken) for answer in answers):
+                return False
+            if sum(isinstance(answer, Stored) for answer in answers) >= QUORUM:
+                return True
+            await self._clock.sleep(1.0)

@@ -1,0 +1,321 @@
+"""Reads a server's WAL and timelines, and decides by the rules of `continuity.py` whether it continues the log.
+
+`protect` and `check` both use this module, so they always reach the same decision. If a store or the primary does not
+answer, the fact is unknown and Unavailable is raised: only known facts begin a new part of the log. `snapshot` uses
+the same reading of WAL to compare two servers. Nothing is changed.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import suppress
+from functools import partial
+
+from threefold.engine.protect.continuity import (
+    Continuation,
+    NewPart,
+    WholeRecordFrom,
+    continuation,
+    history_mismatch,
+    require_same_system,
+    wal_diverged,
+    wal_removed,
+)
+from threefold.engine.protect.log_init import Log
+from threefold.engine.protect.spool_file import SpoolFile
+from threefold.engine.protect.spool_manager import SpoolManager
+from threefold.engine.protect.succession import part_for_successor
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Damaged, Unavailable
+from threefold.kernel.features import Feature, FeatureGate, allow_all
+from threefold.kernel.keys import Keyring
+from threefold.kernel.lsn import Lsn
+from threefold.postgres.replication.connection import Identity, ReplicationLink, StreamEnd
+from threefold.postgres.replication.messages import WalData
+from threefold.postgres.server_errors import MissingFile
+from threefold.postgres.wal.layout import OtherHistory, first_whole_record_after, segment_no, segment_start
+from threefold.postgres.wal.tablespace_records import same_but_for_tablespaces
+from threefold.postgres.wal.timeline import History, fork_point, lines_before, parse_history
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.history import systems_of
+from threefold.storage.quorum.log_walk import LogState
+from threefold.storage.quorum.parts import line_of, part_of, timeline_of
+from threefold.storage.quorum.read_procedure import read_log
+from threefold.storage.quorum.recovery_reader import READ_TIMEOUT_S, Extent, read_wal
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.timelines import open_history
+from threefold.storage.stores.store import ObjectStore
+
+# Histories that diverged at any earlier point differ in their last bytes: every record contains the position of the
+# previous one and its transaction, and a commit record contains its time in microseconds.
+_COMPARED_BYTES = 256 * 1024
+# How much is read after a fork at first: an incomplete record is rarely longer.
+_AFTER_FORK_BYTES = 32 * 1024 * 1024
+_MAX_ATTEMPTS = 4
+
+
+class HeldBack(Unavailable, kind="Unavailable"):
+    """Protection needs a feature that another process does not know. An operator has to act."""
+
+
+class Comparison:
+    """Compares one primary with one log."""
+
+    def __init__(
+        self,
+        stores: Mapping[str, ObjectStore],
+        log: Log,
+        keyring: Keyring,
+        clock: Clock,
+        link: ReplicationLink,
+        dsn: str,
+        spooling: SpoolManager | None = None,
+        gate: FeatureGate = allow_all,
+    ) -> None:
+        """``link`` is a connection to the primary; ``dsn`` opens a second one that reads its WAL."""
+        self._stores = stores
+        self._log = log
+        self._keyring = keyring
+        self._clock = clock
+        self._link = link
+        self._dsn = dsn
+        self._spooling = spooling
+        self._gate = gate
+        self.spool: SpoolFile | None = None  # the spool that continues the log, according to the last decision
+
+    async def decide(self, found: LogState) -> Continuation | NewPart:
+        """How the primary continues the log. Raises Refused for another system, Unavailable if this is unknown.
+
+        Also raises Unavailable for a server in recovery that does not continue the log: it may still catch up, or be
+        promoted. Raises HeldBack for the first new part while a process does not know parts.
+        """
+        decision = await self._decide(found)
+        if isinstance(decision, NewPart) and await self._link.show("in_hot_standby") == "on":
+            raise Unavailable(
+                f"the server is in recovery and does not continue the log: {decision.reason}",
+                hint="promote it, or let [system] dsn name the server that takes writes; this is retried",
+            )
+        # For a successor, `threefold upgrade accept` has checked the processes.
+        if (
+            isinstance(decision, NewPart)
+            and not (found.earlier or decision.successor)
+            and (held := await self._gate(Feature.LOG_PARTS))
+        ):
+            raise HeldBack(
+                f"a new part of the log has to begin ({decision.reason}), but {held}",
+                hint="upgrade those processes; for each that is lost or retired: threefold upgrade forget PROCESS",
+            )
+        return decision
+
+    async def check_first_system(self) -> None:
+        """For a log that has not begun: raises Refused unless it was initialised for this database system."""
+        require_same_system(self._log.format.log, (await self._link.identify()).system_id)
+
+    async def _decide(self, found: LogState) -> Continuation | NewPart:
+        identity = await self._link.identify()
+        self.spool = await self._spool(found)
+        protected = systems_of(self._log.format.log, found.earlier)[-1]
+        if identity.system_id != protected:
+            return await part_for_successor(
+                self._stores,
+                self._keyring,
+                part=part_of(found.timeline),
+                protected=protected,
+                primary=identity.system_id,
+            )
+        content = await self._link.timeline_history(identity.timeline)
+        history = parse_history(identity.timeline, content)
+        timeline = timeline_of(found.timeline)
+        # If the primary is on another timeline, it has left the timeline of the spool.
+        spool = self.spool if identity.timeline == timeline else None
+        end = max(found.end, spool.end) if spool is not None else found.end
+
+        if timeline > 1:
+            kept = parse_history(timeline, await self._stored_history(found.timeline))
+            if differs := history_mismatch(timeline, kept, history):
+                return differs
+        try:
+            after_fork = await self._after_fork(found, history)
+        except OtherHistory as error:
+            return NewPart(error.message, lacks=True)
+        resume = continuation(timeline, end, flushed=identity.flushed, history=history, whole_record_from=after_fork)
+        if isinstance(resume, NewPart):
+            return resume
+        if spool is not None and spool.end > found.end:
+            differs = await self._differs(resume, identity, spool.start, timeline, _async(spool.bytes))
+            return differs or Continuation(timeline, found.end)
+        if resume.timeline != timeline and await self._has_conflicting_history(
+            line_of(part_of(found.timeline), resume.timeline)
+        ):
+            return NewPart(f"the stores keep another server's history of timeline {resume.timeline}", lacks=False)
+        pieces = Extent(self._log.format, self._log.members, found, {}, ()).pieces()
+        piece = next((each for each in reversed(pieces) if each.start < resume.at <= each.end), None)
+        start, before = (piece.start, timeline_of(piece.timeline)) if piece is not None else (resume.at, timeline)
+        return await self._differs(resume, identity, start, before, partial(self._read, found)) or resume
+
+    async def _differs(
+        self,
+        resume: Continuation,
+        identity: Identity,
+        start: Lsn,
+        before: int,
+        ours: Callable[[Lsn, Lsn], Awaitable[bytes]],
+    ) -> NewPart | None:
+        """Compare the last bytes before ``resume`` with the primary's, and check that it can send what follows.
+
+        ``ours`` reads the log, which holds [start, resume.at) of the timeline ``before``.
+        """
+        at, size = resume.at, self._log.format.wal_segment_bytes
+        # Stay within the segment: the slot keeps WAL from ``at`` on, and the previous segment may be gone.
+        begin = max(start, segment_start(segment_no(max(at - 1, 0), size), size), Lsn(max(at - _COMPARED_BYTES, 0)))
+        same_segment = at % size != 0
+        if begin < at:
+            # At a timeline switch the segment file is named after the new timeline and begins with the old one's bytes.
+            theirs = await self._wal(begin, at, resume.timeline if same_segment else before)
+            if theirs is None and same_segment:
+                return wal_removed(at)
+            same = partial(same_but_for_tablespaces, start=begin, segment_size=size)
+            if theirs is not None and not same(theirs, await ours(begin, at)):
+                return wal_diverged(at)
+            if same_segment:
+                return None
+        if identity.flushed > at and await self._wal(at, Lsn(at + 1), resume.timeline) is None:
+            return wal_removed(at)
+        return None
+
+    async def _wal(self, begin: Lsn, end: Lsn, timeline: int) -> bytes | None:
+        """Read WAL from the primary; None if the primary has removed it."""
+        try:
+            return await wal_of_primary(self._dsn, self._clock, begin, end, timeline)
+        except MissingFile:
+            return None
+
+    async def _read(self, found: LogState, begin: Lsn, end: Lsn) -> bytes:
+        extent = Extent(self._log.format, self._log.members, found, {}, ())
+        parts = read_wal(self._stores, self._keyring, self._clock, extent, start=begin, end=end)
+        return b"".join([data async for _, _, data in parts])
+
+    async def _after_fork(self, found: LogState, history: History) -> WholeRecordFrom:
+        """Read the log after the primary's fork, if the primary forked before the end of the log."""
+        fork, size = fork_point(history, timeline_of(found.timeline)), self._log.format.wal_segment_bytes
+        if fork is None or not found.start <= fork < found.end:
+            return lambda at: at
+        begin = max(found.start, segment_start(segment_no(max(fork - 1, 0), size), size))
+        size_after_fork = _AFTER_FORK_BYTES
+        while True:
+            end = min(found.end, Lsn(fork + size_after_fork))
+            data = await self._read(found, begin, end)
+            record = first_whole_record_after(data, start=begin, at=fork, segment_size=size)
+            if record is not None or end == found.end:
+                return lambda _: record
+            size_after_fork *= 4  # the fork is within a very long record
+
+    async def _spool(self, found: LogState) -> SpoolFile | None:
+        """The spool that continues the log: where both have the last bytes of the log, they are equal."""
+        if self._spooling is None:
+            return None
+        spool = self._spooling.matching_spool(self._log.format.log, found.timeline, found.end)
+        if spool is None:
+            return None
+        end = min(found.end, spool.end)
+        begin = max(spool.start, found.start, Lsn(max(end - _COMPARED_BYTES, 0)))
+        same = begin >= end or spool.bytes(begin, end) == await self._read(found, begin, end)
+        return spool if same else None
+
+    async def _stored_history(self, line: int) -> bytes:
+        """The history file of the log's timeline. Raises Unavailable if no store has an undamaged copy."""
+        for content in await stored_histories(self._stores, self._log.members, self._keyring, line):
+            return content
+        raise Unavailable(f"no store returned the history of timeline {timeline_of(line)}", hint="this is retried")
+
+    async def _has_conflicting_history(self, line: int) -> bool:
+        """Whether a store holds a history of this timeline that differs from the primary's."""
+        content = await history_file(self._link, timeline_of(line))
+        kept = await stored_histories(self._stores, self._log.members, self._keyring, line)
+        return any(not same_lineage(timeline_of(line), each, content) for each in kept)
+
+
+async def compare(driver: Driver, scope: Scope, comparison: Comparison) -> Continuation | NewPart | None:
+    """Read the log and compare the primary with it; None if the log has not begun.
+
+    While another leader appends, the primary may remove WAL that the log has received since it was read. So a new part
+    is decided only if the end of the log did not move between two reads, or after `_MAX_ATTEMPTS`.
+    """
+    end: Lsn | None = None
+    for _ in range(_MAX_ATTEMPTS):
+        found = await driver.run(read_log(scope), timeout_s=READ_TIMEOUT_S)
+        if found is None:
+            await comparison.check_first_system()
+            return None
+        decision = await comparison.decide(found)
+        if isinstance(decision, Continuation) or found.end == end:
+            break
+        end = found.end
+    return decision
+
+
+async def stored_histories(
+    stores: Mapping[str, ObjectStore], members: Sequence[str], keyring: Keyring, line: int
+) -> list[bytes]:
+    """The undamaged copies of a timeline's history file in the stores."""
+    answers = await asyncio.gather(*(stores[member].read(object_keys.timeline_key(line)) for member in members))
+    kept = []
+    for answer in answers:
+        with suppress(Damaged):
+            kept += [open_history(keyring, line, answer)] if isinstance(answer, bytes) else []
+    return kept
+
+
+def same_lineage(timeline: int, one: bytes, other: bytes | None) -> bool:
+    """Whether two history files of a timeline name the same ancestors, with the same switch points."""
+    first, second = (parse_history(timeline, content).switches for content in (one, other))
+    return [(each.timeline, each.at) for each in first] == [(each.timeline, each.at) for each in second]
+
+
+async def history_file(link: ReplicationLink, timeline: int) -> bytes | None:
+    """The primary's history file of a timeline in its history; None for timeline 1.
+
+    A server that was restored from a base backup may lack the files of older timelines. The newest file begins with the
+    same lines.
+    """
+    try:
+        return await link.timeline_history(timeline)
+    except MissingFile:
+        newest = (await link.identify()).timeline
+        if newest == timeline:
+            raise
+        return lines_before(await link.timeline_history(newest) or b"", timeline)
+
+
+async def wal_of_primary(dsn: str, clock: Clock, begin: Lsn, end: Lsn, timeline: int) -> bytes:
+    """Read WAL from the primary. Raises MissingFile if it was removed, Unavailable if the stream ended early."""
+    wal = bytearray()
+    async with await ReplicationLink.connect(dsn, application_name="threefold look", clock=clock) as link:
+        await link.start_streaming(slot=None, start=begin, timeline=timeline)
+        while len(wal) < end - begin:
+            got = await link.receive()
+            if isinstance(got, StreamEnd):
+                raise Unavailable(f"the primary ended the stream of its WAL at {Lsn(begin + len(wal))}, before {end}")
+            for message in got:
+                wal += message.data if isinstance(message, WalData) else b""
+    return bytes(wal[: end - begin])
+
+
+async def same_wal(one: str, other: str, clock: Clock, *, end: Lsn, timeline: int, segment_bytes: int) -> bool:
+    """Whether two servers have the same last bytes before ``end``. False if one of them has removed them."""
+    segment = segment_start(segment_no(max(end - 1, 0), segment_bytes), segment_bytes)
+    begin = Lsn(max(segment, end - _COMPARED_BYTES))
+    try:
+        first, second = [await wal_of_primary(dsn, clock, begin, end, timeline) for dsn in (one, other)]
+    except MissingFile:
+        return False
+    return same_but_for_tablespaces(first, second, start=begin, segment_size=segment_bytes)
+
+
+def _async(read: Callable[[Lsn, Lsn], bytes]) -> Callable[[Lsn, Lsn], Awaitable[bytes]]:
+    async def wrapped(begin: Lsn, end: Lsn) -> bytes:
+        return read(begin, end)
+
+    return wrapped

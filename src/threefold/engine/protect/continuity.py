@@ -1,0 +1,137 @@
+"""Decides whether a primary continues the log. Pure.
+
+The decision is made twice: before an epoch is claimed, so that no healthy leader is fenced for nothing, and after the
+take-over, where safety depends on it. A primary continues the log if it is the same database system and has every
+complete record that the log has. There are two cases:
+
+- It is on the log's timeline, has flushed everything that the log holds (a server sends only flushed WAL), and has the
+  same bytes there. Without the last condition, a copy of the system that ran on its own would reach the same LSNs.
+- It is on a descendant of that timeline. The fork is at the end of the log, or after it, or before it with no complete
+  record in between: a recovery forks after the last complete record, and the log may end within the next one.
+
+The primary also needs to have the WAL that follows. Otherwise a new part of the log begins (quorum/parts.py), which
+needs a new snapshot; everything in the log stays recoverable. Another database system is refused, unless an operator
+has accepted it (succession.py).
+
+Timeline numbers do not fence: two servers may both create timeline 2. So a timeline is compared together with the
+history file that the stores keep.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import dataclass
+
+from threefold.kernel.errors import Refused
+from threefold.kernel.lsn import Lsn
+from threefold.postgres.wal.timeline import History, fork_point
+
+WholeRecordFrom = Callable[[Lsn], Lsn | None]
+
+
+@dataclass(frozen=True, slots=True)
+class Continuation:
+    """The primary continues the log: stream ``timeline`` from ``at`` on."""
+
+    timeline: int
+    at: Lsn
+
+
+@dataclass(frozen=True, slots=True)
+class NewPart:
+    """The primary cannot continue the log. ``reason`` completes a sentence that ends with "because".
+
+    ``lacks``: the primary lacks confirmed changes that the log holds. ``successor``: its system identifier, if that is
+    another one than the log's.
+    """
+
+    reason: str
+    lacks: bool
+    successor: int = 0
+
+
+def require_same_system(log: int, primary: int) -> None:
+    """Raises Refused for another database system."""
+    if log != primary:
+        raise other_system(log, primary)
+
+
+def other_system(log: int, primary: int) -> Refused:
+    return Refused(
+        f"the primary is another database than the protected one: its system identifier is {primary}, the log is "
+        f"that of {log}",
+        hint="correct [system] dsn; or, to protect this database as well, give it another [system] name; "
+        "after pg_upgrade: threefold upgrade accept",
+    )
+
+
+def history_mismatch(timeline: int, log: History, primary: History) -> NewPart | None:
+    """Compare the history of the log's ``timeline`` with the primary's: two servers may both create timeline 2.
+
+    None if they are equal, or if the primary never was on that timeline, which `continuation` detects.
+    """
+    passed = [switch.timeline for switch in primary.switches]
+    if timeline != primary.timeline and timeline not in passed:
+        return None
+    ancestors = primary.switches[: passed.index(timeline)] if timeline in passed else primary.switches
+    if [(each.timeline, each.at) for each in ancestors] == [(each.timeline, each.at) for each in log.switches]:
+        return None
+    return NewPart(f"the primary's timeline {timeline} is not the log's: two servers were promoted", lacks=True)
+
+
+def wal_diverged(at: Lsn) -> NewPart:
+    """The bytes before ``at`` differ from the log's."""
+    return NewPart(f"the primary has other changes than the log before {at}", lacks=True)
+
+
+def wal_removed(at: Lsn) -> NewPart:
+    """The primary no longer has the WAL that follows the log."""
+    return NewPart(f"the primary has removed its WAL from {at} on, which the log needs next", lacks=False)
+
+
+def continuation(
+    timeline: int,
+    end: Lsn,
+    *,
+    flushed: Lsn,
+    history: History,
+    whole_record_from: WholeRecordFrom,
+) -> Continuation | NewPart:
+    """How the primary (``history``, ``flushed``) continues a log that ends at ``end`` on ``timeline``.
+
+    ``whole_record_from`` reads the log: it returns the first complete record at or after an LSN, if any.
+    """
+    if timeline == history.timeline:
+        if flushed < end:
+            return NewPart(f"the log reaches {end}, and the primary only {flushed}", lacks=True)
+        return Continuation(timeline, end)
+    fork = fork_point(history, timeline)
+    if fork is None:
+        return NewPart(
+            f"the primary is on timeline {history.timeline}, which does not descend from the log's timeline {timeline}",
+            lacks=True,
+        )
+    if fork > end:
+        return Continuation(timeline, end)
+    if fork < end:
+        record = whole_record_from(fork)
+        if record is not None:
+            return NewPart(f"the primary left timeline {timeline} at {fork}, and the log goes on to {end}", lacks=True)
+    return Continuation(_next_after(history, timeline), fork)
+
+
+def still_sends(timeline: int, received: Lsn, *, flushed: Lsn, history: History) -> bool:
+    """Whether the primary can send more of ``timeline`` after ``received``; otherwise a new epoch has to begin.
+
+    A primary that was promoted may have more of the old timeline than the log has, and sends it up to its fork.
+    """
+    if timeline == history.timeline:
+        return flushed >= received
+    fork = fork_point(history, timeline)
+    return fork is not None and fork > received
+
+
+def _next_after(history: History, timeline: int) -> int:
+    ancestors = [switch.timeline for switch in history.switches]
+    following = [*ancestors[1:], history.timeline]
+    return following[ancestors.index(timeline)]

@@ -1,0 +1,43 @@
+"""What a DRaaS server works with: its stores, keys and settings, and where it reports."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass, field
+
+from threefold.engine.health.leader_feed import LeaderFeed
+from threefold.engine.protect.primary_watch import CommitLog
+from threefold.engine.protect.spool_manager import SpoolLocation
+from threefold.engine.protect.stream import Durability
+from threefold.kernel.clock import Clock
+from threefold.kernel.features import FeatureGate, allow_all
+from threefold.kernel.keys import Keyring
+from threefold.kernel.report import Report
+from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, ConfiguredStores, Membership
+from threefold.storage.stores.health import HealthBook
+from threefold.storage.stores.store import ObjectStore
+
+
+@dataclass(frozen=True, slots=True)
+class Deployment:
+    """The settings and services that a DRaaS server works with."""
+
+    stores: Mapping[str, ObjectStore]
+    health: HealthBook
+    keyring: Keyring
+    clock: Clock
+    report: Report
+    host: str
+    machine: str
+    durability: Durability
+    puts: Callable[[], Mapping[str, int]]  # requests that create or overwrite objects, by store, since the start
+    spool: SpoolLocation | None = None  # keeps commits while too few stores answer; None: commits wait instead
+    membership: Membership = INITIAL_MEMBERSHIP  # by which ``stores`` were chosen
+    named: ConfiguredStores | None = None  # the stores in the settings, if one of them is to be replaced
+    all_stores: Mapping[str, ObjectStore] = field(default_factory=dict)  # including those that join and leave
+    snapshot_command: tuple[str, ...] = ()  # takes a snapshot when a new part of the log needs one
+    # Whether the switch of this number seems to be the newest. Cheaper than a read of the active site, but no proof.
+    seems_newest: Callable[[int], Awaitable[bool]] | None = None
+    feed: LeaderFeed = field(default_factory=LeaderFeed)
+    commit_log: CommitLog = field(default_factory=CommitLog)
+    gate: FeatureGate = allow_all

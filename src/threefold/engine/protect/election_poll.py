@@ -1,0 +1,118 @@
+"""Waits until this DRaaS server may lead: observes the leader and the primary, and lets election.py decide."""
+
+from __future__ import annotations
+
+import os
+from contextlib import AsyncExitStack
+from typing import Self
+
+import psutil
+
+from threefold.engine.health import beacon
+from threefold.engine.health.active_site import ActiveSite, PrimaryAddress
+from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.protect.deployment import Deployment
+from threefold.engine.protect.election import Election, TakeoverObservation, TakeoverTimeouts
+from threefold.kernel.errors import ThreefoldError
+from threefold.postgres.sql import SqlLink, read_only_session
+from threefold.storage.quorum import object_keys
+from threefold.storage.stores.fan_out import answers_before_deadline
+from threefold.storage.stores.store import Page
+
+_POLL_S = 0.5
+_SQL_TIMEOUT_S = 2.0
+_PRIMARY_STATE_SQL = """
+SELECT NOT pg_is_in_recovery() AS production,
+       EXISTS (SELECT FROM pg_replication_slots WHERE slot_name = %s AND active) AS streams
+"""
+
+
+async def wait_for_leadership(
+    deps: Deployment,
+    active: ActiveSite,
+    primary: PrimaryAddress,
+    timeouts: TakeoverTimeouts,
+    *,
+    fenced: bool,
+    new_part: bool = False,
+) -> bool:
+    """Return when this server should take over. The result says whether it had to wait.
+
+    ``fenced``: another DRaaS server ended our epoch. If the newest beacon is still ours, that server is about to lead.
+    ``new_part``: our primary does not continue the log.
+    """
+    clock = deps.clock
+    election = Election(timeouts, active.switch, clock.monotonic(), new_part=new_part)
+    waited = warned = False
+    async with _PrimaryView(primary) as view:
+        while True:
+            leader, known = await beacon.find_leader(
+                deps.stores, deps.keyring, lambda copies: deps.feed.read_all(copies, clock.monotonic())
+            )
+            ours = leader is not None and leader.machine == deps.machine and leader.pid == os.getpid()
+            if ours and not fenced:
+                return waited
+            production, streams = await view.poll() if new_part or timeouts.cut_off is not None else (False, False)
+            gone = leader is not None and leader.machine == deps.machine and not psutil.pid_exists(leader.pid)
+            claimed = await _highest_claim(deps, leader) if production and not streams else 0
+            seen = TakeoverObservation(leader, gone, claimed, production, streams, beacon_unknown=not known)
+            why = election.takeover_reason(seen, clock.monotonic())
+            if why:
+                if waited:
+                    deps.report("taking over", reason=why)
+                return waited
+            if not waited and leader is not None:
+                deps.report("waiting: a leader may be alive", epoch=leader.epoch, host=leader.host, pid=leader.pid)
+            elif not waited:
+                deps.report("waiting: too few stores answer to know whether a leader is alive", level="warning")
+            waited = True
+            if election.protects_another and not warned and leader is not None:
+                warned = True
+                deps.report(
+                    "this primary is not protected: another DRaaS server protects another server of this database",
+                    level="error",
+                    host=leader.host,
+                    pid=leader.pid,
+                    hint="to protect this one instead, stop that DRaaS server, then: threefold protect --take-over",
+                )
+            await clock.sleep(_POLL_S)
+
+
+async def _highest_claim(deps: Deployment, leader: LeaderStatus | None) -> int:
+    """The highest listed epoch above the leader's: another server may be taking over."""
+    after = object_keys.epoch_key(leader.epoch) if leader else ""
+    pages = await answers_before_deadline(deps.stores, lambda store: store.list(object_keys.EPOCHS, after=after))
+    listed = (
+        object_keys.last_number(each.key) for page in pages.values() if isinstance(page, Page) for each in page.objects
+    )
+    return max((number for number in listed if number is not None), default=0)
+
+
+class _PrimaryView:
+    """A session on the primary that is opened again after an error."""
+
+    def __init__(self, primary: PrimaryAddress) -> None:
+        self._primary = primary
+        self._stack = AsyncExitStack()
+        self._link: SqlLink | None = None
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self._stack.aclose()
+
+    async def poll(self) -> tuple[bool, bool]:
+        """Whether the primary takes writes, and whether the DRaaS slot is active; (False, False) without an answer."""
+        try:
+            if self._link is None:
+                opening = read_only_session(
+                    self._primary.dsn, application_name="threefold wait", timeout_s=_SQL_TIMEOUT_S
+                )
+                self._link = await self._stack.enter_async_context(opening)
+            (row,) = await self._link.rows(_PRIMARY_STATE_SQL, self._primary.slot)
+        except ThreefoldError:
+            self._link = None
+            await self._stack.aclose()
+            return False, False
+        return bool(row["production"]), bool(row["streams"])

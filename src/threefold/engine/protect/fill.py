@@ -1,0 +1,239 @@
+"""Fills a store that was away, or is new: copies the objects that the other two stores list and it lacks.
+
+A listing only says what may be missing. Each object is decrypted and verified before it is copied (invariant 6). Every
+object is created once, so a copy never replaces anything. An entry is copied only if it counts: it belongs to an epoch
+that is over, or is settled in the current one. Seals are copied only to the other slots.
+
+The notice of an upgrade is the one exception: it is a beacon, and a newer one replaces an older one.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+
+from threefold.engine.protect.deployment import Deployment
+from threefold.engine.protect.fill_documents import DocumentRule
+from threefold.kernel import sealed_document
+from threefold.kernel.errors import Damaged
+from threefold.kernel.keys import Keyring
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.deferred_entries import is_deferred
+from threefold.storage.quorum.documents import open_document
+from threefold.storage.quorum.objects import Codec, LogObject, ObjectKind
+from threefold.storage.quorum.obsolete_keys import obsolete_keys_on
+from threefold.storage.quorum.upgrade_notice import copy_notice
+from threefold.storage.quorum.validation import EntryFilter, check_log_object, fits_slot
+from threefold.storage.stores.confirm import Stored, create_confirmed
+from threefold.storage.stores.store import ObjectStore, Unknown, list_keys, list_pages
+from threefold.storage.vault.delete_intents import read_marks
+from threefold.storage.vault.validation import check_object
+
+# In order of importance: claims and seals are small and matter most; packs are large and only recovery needs them.
+_VAULT = ("snapshots/", "packs/")
+_PARALLEL_SMALL = 8  # one at a time would take hours with a distant store
+_PARALLEL_LARGE = 2  # segments and packs: this many are in memory
+# Objects of the layers above: encrypted with the key of a purpose, and with their own name as the header.
+_SEALED = {"switches": "switch", "degraded": "degraded", "intake": "intake"}
+_PRUNED = ("snapshots", "packs", object_keys.WAL)
+_LOG = (object_keys.LOG, object_keys.TIMELINES, object_keys.WAL, "snapshots", "packs")
+_PREFIXES = ("keys", object_keys.EPOCHS, object_keys.MEMBERS, "switches", "degraded", *_LOG, object_keys.DOCUMENTS)
+# For a store that joins (store_replacement.py): what may be copied at any time, and what the last pass copies.
+AHEAD = ("keys", object_keys.EPOCHS, "degraded", *_LOG, object_keys.DOCUMENTS)
+LAST = (*_PREFIXES, "intake")
+_ALL_DOCUMENTS = DocumentRule()
+
+
+@dataclass(frozen=True, slots=True)
+class FillResult:
+    """The result of one pass. ``complete``: as far as is known, the store now has everything that the others list.
+
+    ``damaged``: keys that are damaged on every source.
+    """
+
+    objects: int
+    bytes: int
+    complete: bool
+    damaged: tuple[str, ...] = ()
+
+
+async def fill(
+    target: ObjectStore,
+    sources: Sequence[ObjectStore],
+    keyring: Keyring,
+    codec: Codec,
+    counts: EntryFilter,
+    progress: Callable[[int], None] = lambda _: None,
+    *,
+    prefixes: Sequence[str] = _PREFIXES,
+    documents: DocumentRule = _ALL_DOCUMENTS,
+    first_deferred: str = "",
+) -> FillResult:
+    """Copy what the sources have and ``target`` lacks. ``counts(epoch, slot)`` says whether an entry counts.
+
+    ``first_deferred``: for a joining store, the slot from which on entries may be left out (deferred_entries.py).
+    """
+    answering = list(sources)
+    pass_ = _Pass(target, keyring, codec, counts, progress, lambda key: documents.copy_of(key, answering, keyring))
+    # First, because its readers count the answer of a store that is still being filled.
+    pass_.complete = await copy_notice({each.name: each for each in (target, *sources)}, [target.name], keyring)
+    # Objects that were replaced or are being pruned must not be copied back from a store that still has them.
+    replaced = await obsolete_keys_on([target, *sources], keyring) if "keys" in prefixes else frozenset[str]()
+    for prefix in prefixes:
+        # All sources are listed once, and before the target: a pass must not follow what the leader writes meanwhile.
+        listings = await asyncio.gather(*(_list_sizes(source, prefix) for source in answering))
+        have = await list_keys(target, prefix)
+        if have is None:
+            pass_.complete = False
+            break
+        have |= _deferred([sizes or {} for sizes in listings], first_deferred) if first_deferred else set()
+        for source, sizes in zip(list(answering), listings, strict=True):
+            if sizes is None:
+                pass_.complete = False
+                answering.remove(source)  # waiting for it again would delay the other sources
+                continue
+            wanted = sizes.keys() - have - replaced
+            if wanted and prefix in _PRUNED:
+                wanted -= (await read_marks([target, *sources], keyring)).intent_keys()
+            have |= await pass_.copy(source, sorted(wanted), prefix)
+            if pass_.target_fails:
+                return FillResult(pass_.objects, pass_.bytes, complete=False)
+    return FillResult(pass_.objects, pass_.bytes, pass_.complete, tuple(sorted(pass_.damaged)))
+
+
+async def fill_voter(
+    deps: Deployment, name: str, sources: Sequence[ObjectStore], codec: Codec, counts: EntryFilter, *, joined: bool
+) -> FillResult:
+    """`fill` by the leader. ``joined``: the store has replaced another one, and was not complete since."""
+    if not joined or deps.named is None:
+        return await fill(deps.stores[name], sources, deps.keyring, codec, counts)
+    left = deps.all_stores.get(deps.named.leaving)
+    done = await fill_joined(deps.stores[name], sources, left, deps.keyring, codec, counts)
+    if done.damaged:
+        deps.report("no store has an intact copy for the new store", level="error", store=name, key=done.damaged[0])
+    return done
+
+
+async def fill_joined(
+    target: ObjectStore,
+    sources: Sequence[ObjectStore],
+    left: ObjectStore | None,
+    keyring: Keyring,
+    codec: Codec,
+    counts: EntryFilter,
+) -> FillResult:
+    """`fill` for a store that has replaced the store ``left``, which may have the only intact copy of an entry.
+
+    The result is not complete while the target lacks a damaged entry, so that the user keeps the store that left.
+    """
+    done = await fill(target, sources, keyring, codec, counts)
+    damaged = {key for key in done.damaged if key.startswith(f"{object_keys.LOG}/")}
+    if damaged and left is not None:
+        pass_ = _Pass(
+            target, keyring, codec, counts, lambda _: None, lambda key: _ALL_DOCUMENTS.copy_of(key, [], keyring)
+        )
+        damaged -= await pass_.copy(left, sorted(damaged), object_keys.LOG)
+    return replace(done, complete=done.complete and not damaged, damaged=tuple(sorted(damaged)))
+
+
+async def _list_sizes(store: ObjectStore, prefix: str) -> dict[str, int] | None:
+    """The size of each object under ``prefix``; None if the store does not return all pages."""
+    sizes: dict[str, int] = {}
+    async for page in list_pages(store, prefix):
+        if isinstance(page, Unknown):
+            return None
+        sizes.update((listed.key, listed.size) for listed in page.objects)
+    return sizes
+
+
+def _deferred(listings: Sequence[Mapping[str, int]], first_key: str) -> set[str]:
+    keys = {key for sizes in listings for key in sizes}
+    return {key for key in keys if is_deferred(key, (sizes.get(key, 0) for sizes in listings), first_key)}
+
+
+class _Pass:
+    """Copies the objects that one store lacks, a few at a time."""
+
+    def __init__(
+        self,
+        target: ObjectStore,
+        keyring: Keyring,
+        codec: Codec,
+        counts: EntryFilter,
+        progress: Callable[[int], None],
+        document: Callable[[str], Awaitable[bytes | Unknown | None]],
+    ) -> None:
+        self._document = document
+        self._target = target
+        self._keyring = keyring
+        self._codec = codec
+        self._counts = counts
+        self._progress = progress
+        self.objects = 0
+        self.bytes = 0
+        self.complete = True
+        self.damaged: set[str] = set()
+        self.target_fails = False
+
+    async def copy(self, source: ObjectStore, wanted: Sequence[str], prefix: str) -> set[str]:
+        """Copy objects, and return the keys that the target has now."""
+        there: set[str] = set()
+        left = iter(wanted)
+
+        async def work() -> None:
+            for key in left:
+                if self.target_fails:
+                    return
+                if await self._copy(source, key):
+                    there.add(key)
+
+        small = prefix in {"keys", object_keys.EPOCHS, object_keys.LOG, object_keys.TIMELINES, object_keys.DOCUMENTS}
+        await asyncio.gather(*(work() for _ in range(_PARALLEL_SMALL if small else _PARALLEL_LARGE)))
+        return there
+
+    async def _copy(self, source: ObjectStore, key: str) -> bool:
+        body = await (self._document(key) if key.startswith(f"{object_keys.DOCUMENTS}/") else source.read(key))
+        if not isinstance(body, bytes):
+            self.complete = self.complete and not isinstance(body, Unknown)
+            return False
+        # Decrypting a pack or a segment is slow, so it runs in a thread. Codecs are not thread-safe.
+        try:
+            if not await asyncio.to_thread(_may_be_copied, key, body, self._keyring, self._codec.fork(), self._counts):
+                return False
+        except Damaged:
+            self.damaged.add(key)
+            return False
+        self.damaged.discard(key)
+        answer = await create_confirmed(self._target, key, body)
+        if isinstance(answer, Unknown):
+            self.target_fails = True
+            return False
+        if isinstance(answer, Stored):
+            self.objects, self.bytes = self.objects + 1, self.bytes + len(body)
+            self._progress(len(body))
+        return True
+
+
+def _may_be_copied(key: str, body: bytes, keyring: Keyring, codec: Codec, counts: EntryFilter) -> bool:
+    """Whether the object counts. An object is created once, so a wrong copy could not be replaced.
+
+    Raises Damaged if it cannot be decrypted, or does not match its key.
+    """
+    found = open_object(key, body, keyring, codec)
+    return found is None or found.header.kind is ObjectKind.SEGMENT or fits_slot(found, counts)
+
+
+def open_object(key: str, body: bytes, keyring: Keyring, codec: Codec) -> LogObject | None:
+    """Decrypt an object; returns it if it is part of the log. Raises Damaged, also if it does not match its key."""
+    if key.startswith(_VAULT):
+        check_object(key, body, keyring)
+        return None
+    if key.startswith(f"{object_keys.DOCUMENTS}/"):
+        open_document(key, keyring, body)
+        return None
+    purpose = _SEALED.get(key.partition("/")[0])
+    if purpose is not None:
+        sealed_document.open_object(body, purpose, key, keyring)
+        return None
+    return check_log_object(key, body, keyring, codec)

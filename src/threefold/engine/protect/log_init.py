@@ -1,0 +1,173 @@
+"""Initialises a log, or finds the existing one: the ``format`` object on each store, and the wrapped key.
+
+A new log needs all three stores: each has to answer, to be empty, and to pass the probe. A store that is silent could
+hold an older log under the same prefix. An interrupted initialisation is completed later, as long as no epoch was ever
+claimed. After the first claim, a store without ``format`` is new or has lost its data, and has to be filled.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass, replace
+
+from threefold.kernel import wrapped_keys
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Damaged, Refused, Unavailable
+from threefold.kernel.keys import Keyring
+from threefold.kernel.report import Report
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
+from threefold.storage.quorum.recovery_reader import agreed_format
+from threefold.storage.quorum.store_status import Format, StoreStatuses, read_store_statuses
+from threefold.storage.stores.confirm import create_confirmed
+from threefold.storage.stores.probe import probe
+from threefold.storage.stores.store import ObjectStore, Page, Unknown
+
+_LEFT_BEHIND = (object_keys.WAL, "snapshots", "packs", object_keys.TIMELINES, "switches", object_keys.MEMBERS)
+
+
+@dataclass(frozen=True, slots=True)
+class Log:
+    """An existing log: its format, the stores that vote, and the stores that did not answer, with the reason."""
+
+    format: Format
+    members: tuple[str, ...]
+    silent: Mapping[str, str]
+    incarnations: Mapping[str, str]  # of the members, when they were read
+    membership: Membership = INITIAL_MEMBERSHIP  # by which the stores were chosen
+
+
+async def open_or_create_log(
+    stores: Mapping[str, ObjectStore],
+    keyring: Keyring,
+    clock: Clock,
+    report: Report,
+    *,
+    system_identifier: int,
+    wal_segment_bytes: int,
+    wrapped_key: bytes | None,
+    membership: Membership = INITIAL_MEMBERSHIP,
+    found: bool = True,
+) -> Log:
+    """Raises Refused, Unavailable, BadInput (another master key). ``found``: initialise the log if none exists."""
+    driver = Driver(stores, clock)
+    statuses = await driver.run(read_store_statuses(tuple(stores)))
+    if found and len(statuses.members) < QUORUM and await is_uninitialised(stores, statuses):
+        await _create_log(stores, statuses, keyring, clock, report, system_identifier, wal_segment_bytes, wrapped_key)
+        statuses = await driver.run(read_store_statuses(tuple(stores)))
+    agreed = agreed_format(statuses, keyring, QUORUM)
+    await _key_can_be_recovered(stores, keyring)
+    incarnations = {name: each.incarnation for name, each in statuses.members.items()}
+    return Log(agreed, tuple(statuses.members), statuses.silent, incarnations, membership)
+
+
+async def _key_can_be_recovered(stores: Mapping[str, ObjectStore], keyring: Keyring) -> None:
+    """Require two stores to hold a new master key wrapped before an epoch uses it: this host's key file may be lost.
+
+    Raises Refused, Unavailable.
+    """
+    if keyring.key_id == keyring.founding:
+        return  # for the first master key the settings say whether the stores hold it; `protect` warns if they do not
+    found = await asyncio.gather(*(_wraps(store, keyring) for store in stores.values()))
+    each = [bodies for bodies in found if bodies is not None]
+    # A copy that is wrapped under an unknown key cannot be verified: it counts if two stores hold the same bytes.
+    alike = {body for bodies in each for body in bodies if sum(body in others for others in each) >= QUORUM}
+    sure = [any(body in alike or wrapped_keys.is_authentic(body, keyring) for body in bodies) for bodies in each]
+    if sure.count(True) >= QUORUM:
+        return
+    if None in found:
+        raise Unavailable(f"too few stores answer to know whether two of them hold key {keyring.key_id} wrapped")
+    raise Refused(
+        f"fewer than two stores hold the master key {keyring.key_id}: if this host failed, the key could be lost",
+        hint="threefold keys rotate --passphrase puts it there, under a new passphrase",
+    )
+
+
+async def _wraps(store: ObjectStore, keyring: Keyring) -> set[bytes] | None:
+    """The store's wrapped copies that hold the current key, or that name it under a later key; None: unknown."""
+    page = await store.list(object_keys.WRAPPED)
+    if not isinstance(page, Page):
+        return None
+    held: set[bytes] = set()
+    for listed in page.objects:
+        body = await store.read(listed.key)
+        if isinstance(body, Unknown):
+            return None
+        with suppress(Damaged):
+            if isinstance(body, bytes):
+                info = wrapped_keys.describe(body)
+                later = info.key_id not in keyring.ids and keyring.key_id in info.keys
+                if later or wrapped_keys.contains_master_key(body, keyring, keyring.key_id):
+                    held.add(body)
+    return held
+
+
+async def is_uninitialised(stores: Mapping[str, ObjectStore], statuses: StoreStatuses) -> bool:
+    """Whether all stores answer and no epoch was ever claimed. Raises Refused if a store holds the remains of a log.
+
+    An attacker or a wrong lifecycle rule deletes the objects without a retention lock: formats and claims. A new log
+    over the remaining objects would hide them from every recovery.
+    """
+    if statuses.silent:
+        if not statuses.members and statuses.uninitialised:
+            silent = "; ".join(f"{name}: {why}" for name, why in statuses.silent.items())
+            empty = " and ".join(statuses.uninitialised)
+            raise Unavailable(
+                f"{empty} hold no log yet, and a new one needs all three stores ({silent})",
+                hint="check that store's url, bucket and keys: `threefold check`",
+            )
+        return False
+    claimed = False
+    for name, store in stores.items():
+        for prefix in (object_keys.EPOCHS, *_LEFT_BEHIND):
+            page = await store.list(prefix, limit=1)
+            if isinstance(page, Unknown):
+                raise Unavailable(f"{name} does not answer: {page.reason}", hint="a new log needs all three stores")
+            if page.objects and prefix != object_keys.EPOCHS and not statuses.members:
+                raise Refused(
+                    f"{name} holds {prefix}/ of a log, but no store holds its format object: it was damaged or deleted",
+                    hint="nothing was changed; see what `threefold recover` finds, and protect under another prefix",
+                )
+            claimed = claimed or bool(page.objects)
+    return not claimed
+
+
+async def _create_log(
+    stores: Mapping[str, ObjectStore],
+    statuses: StoreStatuses,
+    keyring: Keyring,
+    clock: Clock,
+    report: Report,
+    system_identifier: int,
+    wal_segment_bytes: int,
+    wrapped_key: bytes | None,
+) -> None:
+    proofs = await asyncio.gather(*(probe(stores[name], clock) for name in statuses.uninitialised))
+    for name, proof in zip(statuses.uninitialised, proofs, strict=True):
+        if not proof.passed:
+            failed = next(finding for finding in proof.findings if not finding.passed)
+            raise Refused(f"{name} may not vote: {failed.name}: {failed.detail}", hint=failed.hint)
+        report("store probed", store=name, create_p50_ms=round(proof.create_p50 * 1000, 1))
+    ours = next(
+        iter(statuses.members.values()),
+        Format(system_identifier, keyring.founding, clock.new_id(), wal_segment_bytes=wal_segment_bytes),
+    )
+    for name in statuses.uninitialised:
+        if wrapped_key is not None:
+            await create_confirmed(
+                stores[name], object_keys.wrapped_key(wrapped_keys.describe(wrapped_key).key_id), wrapped_key
+            )
+        await admit(stores[name], ours, clock)
+    report("log founded", system_identifier=ours.log, stores=", ".join(stores))
+
+
+async def admit(store: ObjectStore, log: Format, clock: Clock) -> None:
+    """Make the store a member that votes from the next epoch on. Raises Unavailable."""
+    body = replace(log, incarnation=clock.new_id()).encode()
+    answer = await create_confirmed(store, object_keys.FORMAT, body)
+    if isinstance(answer, Unknown):
+        raise Unavailable(f"{store.name} did not accept the format object: {answer.reason}", hint="this is retried")

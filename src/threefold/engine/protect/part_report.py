@@ -1,0 +1,63 @@
+"""Reports that a new part of the log began, with the reason and what stays recoverable of the part before it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final, Protocol
+
+from threefold.engine.protect.continuity import NewPart
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.keys import Keyring
+from threefold.kernel.report import Level, Report
+from threefold.storage.quorum.history import EarlierPart
+from threefold.storage.stores.store import ObjectStore
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.manifest import Summary
+from threefold.storage.vault.revisions import original
+
+_WARNING: Final[Level] = "warning"
+_ERROR: Final[Level] = "error"
+
+
+class ReportDeps(Protocol):
+    """What the report needs (protect/deployment.py, Deployment)."""
+
+    @property
+    def stores(self) -> Mapping[str, ObjectStore]: ...
+    @property
+    def keyring(self) -> Keyring: ...
+    @property
+    def clock(self) -> Clock: ...
+    @property
+    def report(self) -> Report: ...
+
+
+async def report_new_part(why: NewPart, before: EarlierPart, deps: ReportDeps) -> None:
+    """Log an error if the primary lacks confirmed changes, otherwise a warning."""
+    try:
+        summaries: Sequence[Summary] = (await Vault(deps.stores, deps.keyring, deps.clock).catalogue()).summaries
+    except ThreefoldError:
+        recoverable, command = f"up to {before.end}; the snapshots cannot be listed now", "threefold list"
+    else:
+        recoverable, command = recoverable_range(before, summaries)
+    event, level = "a new part of the log began: the primary cannot continue the one before", _WARNING
+    if why.lacks:
+        event, level = (
+            "the primary lacks confirmed changes: the stores keep them, and a new part of the log began",
+            _ERROR,
+        )
+    deps.report(event, level=level, reason=why.reason, recoverable=recoverable, hint=command)
+
+
+def recoverable_range(part: EarlierPart, summaries: Sequence[Summary]) -> tuple[str, str]:
+    """Describe which moments of an earlier part can be recovered; with the command that recovers the last of them."""
+    usable_snapshots = [
+        each for each in summaries if each.part == part.number and part.start <= each.start and each.stop <= part.end
+    ]
+    if not usable_snapshots:
+        return "nothing: it has no snapshot", "threefold list"
+    first, newest = (pick(usable_snapshots, key=lambda each: each.stop) for pick in (min, max))
+    since = first.stopped.isoformat(timespec="seconds")
+    command = f"threefold recover --snapshot {original(newest.id)} --to {part.end} --into recovered --start --port 5433"
+    return f"each moment from {since} ({first.stop}) to {part.end}, timeline {part.timeline}", command

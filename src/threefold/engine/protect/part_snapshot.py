@@ -1,0 +1,169 @@
+"""Takes the snapshot that a new part of the log needs: without it, changes in that part cannot be recovered.
+
+`threefold snapshot` runs as a child process at low priority, so that it does not delay commits. A failed attempt is
+logged and repeated. Only one such snapshot runs at a time; the primary's statistics show whether one runs, wherever it
+was started. A snapshot that an operator takes counts as well.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Final
+
+import psutil
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.keys import Keyring
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.report import Report
+from threefold.postgres.sql import read_only_session
+from threefold.storage.stores.store import ObjectStore
+from threefold.storage.vault.chunk_store import Vault
+
+APPLICATION_NAME: Final = "threefold snapshot"
+_POLL_S: Final = 2.0
+_CHECK_TIMEOUT_S: Final = 1.0
+_RETRY_S: Final = 5.0
+_MAX_RETRY_S: Final = 300.0
+_STOP_TIMEOUT_S: Final = 5.0
+_NICE: Final = 10
+_RUNNING = "SELECT count(*) AS running FROM pg_stat_replication WHERE application_name = %s"
+
+
+class PartSnapshot:
+    """Kept for one primary over all epochs. ``pending``: the newest part has no snapshot yet."""
+
+    def __init__(
+        self,
+        command: Sequence[str],
+        dsn: str,
+        stores: Mapping[str, ObjectStore],
+        keyring: Keyring,
+        clock: Clock,
+        report: Report,
+    ) -> None:
+        """``command`` takes a snapshot; if it is empty, an operator has to take one."""
+        self._command = command
+        self._dsn = dsn
+        self._stores = stores
+        self._keyring = keyring
+        self._clock = clock
+        self._report = report
+        self._part = 0
+        self._task: asyncio.Task[None] | None = None
+        self._checked = asyncio.Event()  # set once it is known whether the part has a snapshot
+        self.pending = False
+
+    async def ensure(self, part: int, begin: Lsn) -> None:
+        """Make sure in the background that this part has a snapshot. For the first part this is up to the operator.
+
+        ``begin``: the part's first byte. A base backup that needs earlier WAL cannot be recovered.
+        """
+        if part == self._part:
+            return
+        await self.stop()
+        self._part, self.pending = part, part > 0
+        self._checked.clear()
+        if part > 0:
+            self._task = asyncio.create_task(self._until_taken(part, begin))
+
+    async def wait_until_checked(self) -> None:
+        """Wait until ``pending`` is known, for a second at most: a restart would otherwise report it without need."""
+        if self.pending:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(_CHECK_TIMEOUT_S):
+                    await self._checked.wait()
+
+    async def stop(self) -> None:
+        """Stop a running snapshot. The next attempt does not send the same data again."""
+        task, self._task, self._part = self._task, None, 0
+        if task is not None:
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+
+    async def _until_taken(self, part: int, begin: Lsn) -> None:
+        pause, reported = _RETRY_S, ""
+        while True:
+            try:
+                self.pending = not await self._has_snapshot(part, begin)
+                self._checked.set()
+                if not self.pending:
+                    return
+                if not self._command or await self._snapshot_is_running():
+                    await self._clock.sleep(_POLL_S)
+                    continue
+                self._report("taking the snapshot that the new part of the log needs", part=part)
+                reason = await self._run()
+            except (ThreefoldError, OSError) as error:
+                reason = str(error)
+            if not reason:
+                self._report("snapshot taken: changes are recoverable again", part=part)
+                self.pending = False
+                return
+            if reason != reported:
+                reported = reason
+                self._report(
+                    "the snapshot failed: changes since the new part began are not recoverable yet",
+                    level="error",
+                    part=part,
+                    reason=reason,
+                    again_in_s=pause,
+                    hint="threefold snapshot",
+                )
+            await self._clock.sleep(pause)
+            pause = min(pause * 2, _MAX_RETRY_S)
+
+    async def _has_snapshot(self, part: int, begin: Lsn) -> bool:
+        catalogue = await Vault(self._stores, self._keyring, self._clock).catalogue()
+        return any(summary.part == part and summary.start >= begin for summary in catalogue.summaries)
+
+    async def _snapshot_is_running(self) -> bool:
+        """Whether a snapshot runs. False if the primary does not answer: the attempt then reports the error."""
+        try:
+            async with read_only_session(self._dsn, application_name="threefold look", timeout_s=5) as link:
+                (row,) = await link.rows(_RUNNING, APPLICATION_NAME)
+        except ThreefoldError:
+            return False
+        return bool(row["running"])
+
+    async def _run(self) -> str:
+        """Take a snapshot. Returns the reason if it failed, otherwise an empty string."""
+        process = await asyncio.create_subprocess_exec(
+            *self._command,
+            stdin=asyncio.subprocess.DEVNULL,
+            stdout=asyncio.subprocess.PIPE,
+            stderr=asyncio.subprocess.DEVNULL,
+        )
+        with suppress(psutil.Error):
+            psutil.Process(process.pid).nice(_NICE)
+        try:
+            output, _ = await process.communicate()
+        except asyncio.CancelledError:
+            await _end(process)
+            raise
+        return "" if process.returncode == 0 else error_of(output) or f"it ended with exit code {process.returncode}"
+
+
+def error_of(output: bytes) -> str:
+    """The error that a command reported with ``--json``; empty if there is none."""
+    for line in reversed(output.splitlines()):
+        with suppress(ValueError):
+            record = json.loads(line)
+            if isinstance(record, dict) and record.get("type") == "error":
+                return "; hint: ".join(str(record[name]) for name in ("error", "hint") if record.get(name))
+    return ""
+
+
+async def _end(process: asyncio.subprocess.Process) -> None:
+    with suppress(ProcessLookupError):
+        process.terminate()
+        try:
+            async with asyncio.timeout(_STOP_TIMEOUT_S):
+                await process.wait()
+        except TimeoutError:
+            process.kill()
+            await process.wait()

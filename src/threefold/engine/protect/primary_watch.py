@@ -1,0 +1,319 @@
+"""Queries whether the primary's commits wait for the stores: once for `threefold status`, every second for the leader.
+
+The queries use a connection of their own. Every wait has a deadline, at which the connection is closed without a
+message to the server: sending a cancel request to a server that does not answer would block as well.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Coroutine, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Any, Final, Protocol, TypeVar
+
+import psycopg
+from psycopg.rows import dict_row
+
+from threefold.engine.health.active_site import PrimaryAddress
+from threefold.engine.health.commit_wait import (
+    CommitReport,
+    CommitWaitProblem,
+    Effect,
+    PrimaryState,
+    WalSender,
+    problems,
+)
+from threefold.engine.health.leader_feed import LeaderFeed
+from threefold.engine.health.primary_facts import Override
+from threefold.engine.protect.settings_recorder import SettingsRecorder
+from threefold.kernel.clock import Clock
+from threefold.kernel.deadline import shut_down
+from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.keys import Keyring
+from threefold.kernel.report import Report
+from threefold.postgres import server_errors
+from threefold.postgres.conninfo import checked_conninfo
+from threefold.postgres.dns import with_addresses
+from threefold.postgres.replication.connection import ReplicationLink
+from threefold.storage.quorum.documents import StoredDocuments
+from threefold.storage.stores.store import ObjectStore
+from threefold.storage.vault.server_record import DOCUMENT_KIND
+
+PERIOD_S: Final = 1.0
+_ANSWER_S: Final = 3.0
+_RECONNECT_S: Final = 2.0
+_WAL_ENDS: Final = 60
+_PREPARE_AFTER: Final = 2  # executions; planning the query takes the primary longer than running it
+# Settings of these sources (ALTER ROLE, ALTER DATABASE, PGOPTIONS) hide the server's own value from our session.
+_HIDING: Final = frozenset({"global", "user", "database", "database user", "client"})
+_QUERY: Final = """
+SELECT clock_timestamp() AS clock, pg_is_in_recovery() AS in_recovery, current_user AS role,
+       extract(epoch FROM pg_conf_load_time())::float8 AS loaded,
+       current_setting('synchronous_standby_names') AS standby_names,
+       current_setting('synchronous_commit') AS setting,
+       (SELECT system_identifier FROM pg_control_system()) AS system_identifier,
+       pg_has_role('pg_read_all_stats', 'USAGE') AS sees_standbys,
+       coalesce((SELECT wal_status = 'lost' FROM pg_replication_slots WHERE slot_name = %(slot)s), false) AS slot_lost,
+       (SELECT (pg_current_wal_lsn() - restart_lsn)::float8 FROM pg_replication_slots
+         WHERE slot_name = %(slot)s AND NOT pg_is_in_recovery()) AS slot_bytes,
+       (SELECT (pg_current_wal_lsn() - '0/0')::int8 WHERE NOT pg_is_in_recovery()) AS wal_end,
+       (SELECT coalesce(json_agg(json_build_array(d.datname, r.rolname, c.setting)), '[]')
+          FROM pg_db_role_setting o CROSS JOIN unnest(o.setconfig) AS c(setting)
+          LEFT JOIN pg_database d ON d.oid = o.setdatabase LEFT JOIN pg_roles r ON r.oid = o.setrole
+         WHERE c.setting LIKE 'synchronous\\_commit=%%' AND coalesce(d.datallowconn, true)
+           AND coalesce(r.rolcanlogin, true)) AS overrides,
+       (SELECT coalesce(json_agg(json_build_array(w.application_name, w.state, w.sync_state, l.slot_name IS NOT NULL)), '[]')
+          FROM pg_stat_replication w
+          LEFT JOIN pg_replication_slots l ON l.active_pid = w.pid AND l.slot_name = %(slot)s
+         WHERE w.state IS NOT NULL) AS senders
+"""  # noqa: E501 - a query reads best in whole lines
+# Once for each session, because pg_settings is slow, and a hiding source applies until the session ends.
+_SOURCE_QUERY: Final = "SELECT source FROM pg_settings WHERE name = 'synchronous_commit'"
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class PrimaryAnswer:
+    """``clock``: the primary's own time when it answered. ``slot_bytes``: the WAL that our slot keeps."""
+
+    state: PrimaryState
+    clock: datetime
+    slot_bytes: float | None = None
+    wal_end: int | None = None
+    loaded: float = 0.0  # changes with each reload and restart
+
+
+class PrimaryLink:
+    """One connection, opened on first use and again after an error."""
+
+    def __init__(self, primary: PrimaryAddress, clock: Clock, application_name: str) -> None:
+        self._primary = primary
+        self._clock = clock
+        self._name = application_name
+        self._connection: psycopg.AsyncConnection[dict[str, Any]] | None = None
+        self._source: str | None = None
+
+    async def ask(self, within: float = _ANSWER_S) -> PrimaryAnswer:
+        """Query the primary. Raises Unavailable or BadInput after ``within`` seconds at the latest."""
+        until = self._clock.monotonic() + within
+        try:
+            if self._connection is None:
+                self._connection = await self._deadline(self._connect(), within)
+            rows = await self._deadline(self._rows(self._connection), until - self._clock.monotonic())
+            row = rows[0]
+            if self._source in _HIDING:
+                row["setting"] = await self._deadline(self._of_server(), until - self._clock.monotonic())
+        except psycopg.OperationalError as error:
+            self.close()
+            raise server_errors.of_connection(error) from None
+        except psycopg.Error as error:
+            self.close()
+            text = error.diag.message_primary or str(error)
+            raise server_errors.of_command("asking the primary", error.sqlstate or "", text) from None
+        except (TimeoutError, OSError):
+            self.close()
+            raise Unavailable(f"the primary did not answer within {within:.1f} s") from None
+        except BaseException:
+            self.close()
+            raise
+        return PrimaryAnswer(
+            _state(row, self._primary.slot), row["clock"], row["slot_bytes"], row["wal_end"], row["loaded"]
+        )
+
+    def close(self) -> None:
+        """Close the connection without a message to the server."""
+        connection, self._connection, self._source = self._connection, None, None
+        if connection is not None:
+            _shut_down(connection)
+            connection.pgconn.finish()
+
+    async def _connect(self) -> psycopg.AsyncConnection[dict[str, Any]]:
+        conninfo = await with_addresses(checked_conninfo(self._primary.dsn, application_name=self._name))
+        return await psycopg.AsyncConnection[dict[str, Any]].connect(
+            conninfo, autocommit=True, row_factory=dict_row, prepare_threshold=_PREPARE_AFTER
+        )
+
+    async def _rows(self, connection: psycopg.AsyncConnection[dict[str, Any]]) -> list[dict[str, Any]]:
+        if self._source is None:
+            self._source = (await (await connection.execute(_SOURCE_QUERY)).fetchall())[0]["source"]
+        cursor = await connection.execute(_QUERY, {"slot": self._primary.slot})
+        return await cursor.fetchall()
+
+    async def _of_server(self) -> str | None:
+        """The server's own value, read over a walsender session, which ignores role settings; None if that fails."""
+        try:
+            async with await ReplicationLink.connect(self._primary.dsn, application_name=self._name) as link:
+                return await link.show("synchronous_commit")
+        except ThreefoldError:
+            return None
+
+    async def _deadline(self, work: Coroutine[Any, Any, T], seconds: float) -> T:
+        """Raises TimeoutError. Closes the connection to end a running query; psycopg would send a cancel request."""
+        task = asyncio.create_task(work)
+        try:
+            await asyncio.wait({task}, timeout=max(seconds, 0.0))
+        finally:
+            if not task.done():
+                if self._connection is not None:
+                    _shut_down(self._connection)
+                    await asyncio.wait({task}, timeout=0.1)
+                task.cancel()
+                task.add_done_callback(lambda done: done.cancelled() or done.exception())
+        if not task.done() or task.cancelled():
+            raise TimeoutError
+        return task.result()
+
+
+def _shut_down(connection: psycopg.AsyncConnection[Any]) -> None:
+    with suppress(psycopg.Error):  # closed already
+        shut_down(connection.pgconn.socket)
+
+
+def _state(row: dict[str, Any], slot: str) -> PrimaryState:
+    overrides = (Override(database, role, *setting.split("=", 1)) for database, role, setting in row["overrides"])
+    return PrimaryState(
+        in_recovery=row["in_recovery"],
+        standby_names=row["standby_names"],
+        synchronous_commit=row["setting"],
+        overrides=tuple(overrides),
+        senders=tuple(WalSender(name or "", state, sync or "", ours) for name, state, sync, ours in row["senders"]),
+        sees_standbys=row["sees_standbys"],
+        role=row["role"],
+        slot=slot,
+        slot_lost=row["slot_lost"],
+        system_identifier=row["system_identifier"],
+    )
+
+
+class CommitLog:
+    """Logs when commits stop waiting for the stores, and when they wait again. Shared by all epochs."""
+
+    def __init__(self) -> None:
+        self._known: tuple[str, ...] | None = None
+        self._waited = False  # commits have waited for the stores at least once
+
+    def observe(self, found: tuple[CommitWaitProblem, ...], report: Report) -> None:
+        unconfirmed = [each for each in found if each.effect is Effect.UNCONFIRMED]
+        texts, before = tuple(each.text for each in unconfirmed), self._known
+        self._known = texts
+        if not texts:
+            if before:
+                report("commits wait for the stores" + (" again" if self._waited else ""))
+            self._waited = True
+            return
+        if texts == before:
+            return
+        reason, hint = "; ".join(texts), "; ".join(dict.fromkeys(each.hint for each in unconfirmed))
+        if not self._waited:  # the normal state until synchronous_standby_names is set
+            report("commits do not wait for the stores yet", level="warning", reason=reason, hint=hint)
+        else:
+            report("commits no longer wait for the stores", level="error", reason=reason, hint=hint)
+
+
+class WatchDeps(Protocol):
+    """What the watch needs from the leader's deployment."""
+
+    @property
+    def clock(self) -> Clock: ...
+    @property
+    def report(self) -> Report: ...
+    @property
+    def commit_log(self) -> CommitLog: ...
+    @property
+    def feed(self) -> LeaderFeed: ...
+    @property
+    def stores(self) -> Mapping[str, ObjectStore]: ...
+    @property
+    def keyring(self) -> Keyring: ...
+
+
+class PrimaryWatch:
+    """Queries the primary every second while the leader runs, and has its settings stored when they change."""
+
+    def __init__(
+        self, primary: PrimaryAddress, deps: WatchDeps, *, sync: bool, system_identifier: int, line: int
+    ) -> None:
+        self._link = PrimaryLink(primary, deps.clock, f"{primary.application_name} watch")
+        self._us = primary.application_name
+        self._deps = deps
+        self._sync = sync
+        self._system_identifier = system_identifier
+        self._problems: tuple[CommitWaitProblem, ...] = ()
+        self._answered_at: float | None = None
+        self._since: float | None = None  # since when the problems are the same
+        self._clock_ahead_s = 0.0
+        self._error = ""
+        self._wal_ends: deque[tuple[datetime, int]] = deque(maxlen=_WAL_ENDS)  # that the slot has not passed yet
+        self._passed = ("", 0)
+        documents = StoredDocuments(deps.stores, deps.keyring, deps.clock, DOCUMENT_KIND)
+        self._settings = SettingsRecorder(primary.dsn, documents, deps.clock, deps.report, system_identifier, line)
+
+    async def run(self) -> None:
+        """Run until cancelled. Logs all errors: an error here must not end the protection."""
+        recorder = asyncio.create_task(self._settings.run())
+        try:
+            while True:
+                try:
+                    answered = await self.poll()
+                except Exception as error:  # noqa: BLE001 - an error here must not end the protection
+                    answered = False
+                    self._failed(f"{type(error).__name__}: {error}")
+                await self._deps.clock.sleep(PERIOD_S if answered else _RECONNECT_S)
+        finally:
+            self._link.close()
+            recorder.cancel()
+            await asyncio.gather(recorder, return_exceptions=True)
+
+    def _failed(self, error: str) -> None:
+        if error != self._error:
+            self._deps.report("unknown whether commits wait for the stores", level="error", reason=error)
+        self._error = error
+
+    async def poll(self) -> bool:
+        """Query the primary once. Returns whether it answered."""
+        try:
+            answer = await self._link.ask()
+        except ThreefoldError as error:
+            self._error = error.message
+            return False
+        now = self._deps.clock.monotonic()
+        found = problems(answer.state, sync=self._sync, us=self._us, expected=self._system_identifier)
+        if self._since is None or found != self._problems:
+            self._since = now
+        self._problems, self._answered_at, self._error = found, now, ""
+        self._clock_ahead_s = round((answer.clock - self._deps.clock.now()).total_seconds(), 1)
+        if not answer.state.in_recovery:
+            self._settings.saw(answer.loaded)
+        self._deps.feed.slot_measured(answer.slot_bytes, now)
+        self._deps.commit_log.observe(found, self._deps.report)
+        self._note_wal_end(answer)
+        return True
+
+    def _note_wal_end(self, answer: PrimaryAnswer) -> None:
+        """Keep the newest time up to which the log has all WAL. It proves after a disaster that a moment was idle."""
+        if (
+            answer.wal_end is None
+            or answer.slot_bytes is None
+            or answer.state.system_identifier != self._system_identifier
+        ):
+            return
+        self._wal_ends.append((answer.clock, answer.wal_end))
+        while self._wal_ends and self._wal_ends[0][1] <= answer.wal_end - answer.slot_bytes:
+            at, end = self._wal_ends.popleft()
+            self._passed = at.isoformat(), end
+
+    def report(self, now: float) -> CommitReport:
+        """For the beacon."""
+        return CommitReport(
+            problems=self._problems,
+            answered_s=None if self._answered_at is None else round(now - self._answered_at, 1),
+            since_s=None if self._since is None else round(now - self._since, 1),
+            clock_ahead_s=self._clock_ahead_s,
+            error=self._error,
+            wal_end_at=self._passed[0],
+            wal_end=self._passed[1],
+        )

@@ -1,0 +1,101 @@
+"""Stores the primary's settings and access rules after each reload or restart, as a document.
+
+The WAL does not contain them, so a recovery would otherwise have those of the snapshot (recover/recorded_settings.py).
+The recorder has its own task and connections, and no commit waits for it. It reads the stores once in an epoch; after
+that it sends requests only when the primary has loaded its configuration again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import dataclass, field, replace
+from datetime import datetime
+from typing import Final
+
+from threefold.engine.snapshot.server_record import observe_configuration
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Damaged, Unavailable
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.report import Report
+from threefold.storage.quorum.documents import StoredDocuments
+from threefold.storage.quorum.parts import timeline_of
+from threefold.storage.vault.server_record import DocumentName, ServerRecord, from_document, to_document
+
+_RETRY_S: Final = 2.0
+_WARN_AFTER: Final = 3  # failures in a row; a restart of the primary causes fewer
+
+
+@dataclass
+class SettingsRecorder:
+    """``system_identifier`` and ``line``: of the epoch's WAL."""
+
+    dsn: str
+    documents: StoredDocuments
+    clock: Clock
+    report: Report
+    system_identifier: int
+    line: int
+    _loaded: float | None = None
+    _due: asyncio.Event = field(default_factory=asyncio.Event)
+    _newest: tuple[DocumentName, ServerRecord] | None = None  # of this line
+
+    def saw(self, loaded: float) -> None:
+        """Take the time at which a session of the primary has last loaded the configuration."""
+        if loaded != self._loaded:
+            self._loaded = loaded
+            self._due.set()
+
+    async def run(self) -> None:
+        """Run until cancelled."""
+        failures = 0
+        while await self._due.wait():
+            self._due.clear()
+            try:
+                await self.record()
+                failures = 0
+            except Exception as error:  # noqa: BLE001 - an error here must not end the protection
+                failures += 1
+                if failures == _WARN_AFTER:
+                    self.report("the primary's settings are not stored yet", level="warning", reason=str(error))
+                self._due.set()
+                await self.clock.sleep(_RETRY_S)
+
+    async def record(self) -> None:
+        """Store the settings, unless those of this reload are stored. Raises ThreefoldError."""
+        seen = await observe_configuration(self.dsn)
+        if (seen.system_identifier, seen.timeline) != (self.system_identifier, timeline_of(self.line)):
+            raise Unavailable("the primary does not write the timeline of this epoch")
+        record, name = seen.record, DocumentName(self.line, seen.lsn, datetime.fromisoformat(seen.record.loaded))
+        self._newest = self._newest or await self._read_newest()
+        if self._newest is not None:
+            before_name, before = self._newest
+            if before_name.loaded == name.loaded and _readable(record) <= _readable(before):
+                return
+            record = record.with_rules_in_force(before)
+            # After a crash, the primary's position can be lower than it was. The new name must still sort last.
+            name = replace(name, lsn=max(name.lsn, Lsn(before_name.lsn + (before_name.loaded >= name.loaded))))
+        await self.documents.put(str(name), to_document(record))
+        self._newest = name, record
+        self.report("settings stored", loaded=record.loaded, lsn=str(seen.lsn))
+
+    async def _read_newest(self) -> tuple[DocumentName, ServerRecord] | None:
+        names = filter(None, map(DocumentName.parse, await self.documents.names()))
+        name = max((each for each in names if each.line == self.line), default=None)
+        if name is None:
+            return None
+        try:
+            return name, from_document(str(name), await self.documents.read(str(name)))
+        except Damaged:
+            return name, ServerRecord()
+
+
+def _readable(record: ServerRecord) -> set[str]:
+    """The parts that the role could read. A new grant adds some."""
+    parts = {
+        "record": record.role,
+        "settings": record.data_directory,
+        "hba": record.hba is not None,
+        "ident": record.ident is not None,
+        "custom": record.known_dotted is None,
+    }
+    return {name for name, found in parts.items() if found}

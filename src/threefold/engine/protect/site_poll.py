@@ -1,0 +1,68 @@
+"""Decides how often the DRaaS server reads the active site. Pure: the time is an argument.
+
+Stores send no notifications, and providers bill each read. So the interval is short only for a limited time after a
+sign of a switch. It affects how soon the new site confirms commits, never safety (candidacy.py).
+
+While no switch is under way, most reads only ask whether a new one was ordered (`last_switch`).
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+from threefold.engine.health.active_site import ActiveSite
+
+STREAMING_S: Final = 2.0
+IDLE_S: Final = 0.5
+# After the primary was lost: long enough for the default timeouts of the failure detector.
+_PRIMARY_LOST_S: Final = 0.1
+_PRIMARY_LOST_FOR_S: Final = 45.0
+_CONNECTING_S: Final = 0.2  # a shorter time without a connection is the normal start of an epoch
+# During a switch, and in the first seconds after ``promoting``, when ``serving`` is the next step.
+_SWITCHING_S: Final = 0.1
+_PROMOTING_S: Final = 0.015
+_PROMOTING_FOR_S: Final = 2.0
+# The longest time between two full reads, which also find a replaced store; and the same while a switch is likely.
+_FULL_READ_S: Final = 20.0
+_FULL_READ_LIKELY_S: Final = 2.0
+
+
+class SitePoll:
+    """The interval between two reads of the active site."""
+
+    def __init__(self) -> None:
+        self._site: ActiveSite | None = None
+        self._changed_at = self._read_at = 0.0
+        self._lost_at: float | None = None
+
+    def switch_likely(self, now: float) -> bool:
+        """Whether the primary was lost a short time ago, or a switch is under way."""
+        if self._site is not None and self._site.under_way:
+            return True
+        return self._lost_at is not None and _CONNECTING_S < now - self._lost_at < _PRIMARY_LOST_FOR_S
+
+    def last_switch(self, now: float) -> int | None:
+        """The number of the newest switch, if it is enough to ask for a newer one. None: a full read is due."""
+        limit = _FULL_READ_LIKELY_S if self.switch_likely(now) else _FULL_READ_S
+        if self._site is None or self._site.under_way or now - self._read_at >= limit:
+            return None
+        return self._site.newest
+
+    def observe_site(self, site: ActiveSite, now: float) -> None:
+        self._read_at = now
+        if site != self._site:
+            self._site, self._changed_at = site, now
+
+    def observe_primary(self, now: float, *, lost: bool) -> None:
+        if not lost:
+            self._lost_at = None
+        elif self._lost_at is None:
+            self._lost_at = now
+
+    def interval(self, now: float, *, has_primary: bool = False) -> float:
+        if self._site is not None and self._site.under_way:
+            promoting = self._site.switch == self._site.newest and now - self._changed_at < _PROMOTING_FOR_S
+            return _PROMOTING_S if promoting else _SWITCHING_S
+        if self.switch_likely(now):
+            return _PRIMARY_LOST_S
+        return STREAMING_S if has_primary else IDLE_S

@@ -1,0 +1,189 @@
+"""The spool file: WAL on the DRaaS server's disk while fewer than two stores answer ([failover] without_quorum).
+
+The file is ``{log}.spool`` and only its owner can read it. It begins with a line of JSON (the log that the WAL belongs
+to, and the declaration for the stores). Frames follow:
+
+    offset  size
+         0     8  LSN of the first byte
+         8     4  length
+        12     4  CRC-32 of the bytes
+        16     .  WAL
+
+When `append` returns, the bytes are on disk. An incomplete frame at the end was never confirmed, and is ignored. An
+invalid frame before a valid one is damage: what follows it was confirmed, so the file is left as it is. The log reads
+the file from the front while new frames are appended. The file is deleted when the log has all of it.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import struct
+import zlib
+from dataclasses import asdict
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from threefold.kernel.errors import Damaged
+from threefold.kernel.lsn import Lsn
+from threefold.storage.quorum.degraded import DRAINED, Declaration
+
+_FRAME: Final = struct.Struct(">QII")
+_SEARCHED_BYTES: Final = 16 * 2**20  # after an invalid frame
+
+
+class SpoolFile:
+    """Contiguous WAL of one log and one timeline, from ``start`` to ``end``. All calls block: use a thread."""
+
+    def __init__(self, path: Path, log: int, declaration: Declaration, end: Lsn, size: int) -> None:
+        self.path = path
+        self.log = log
+        self.declaration = declaration
+        self.end = end
+        self._file = os.open(path, os.O_RDWR | os.O_CLOEXEC)
+        self._size = size
+        os.ftruncate(self._file, size)
+        os.lseek(self._file, size, os.SEEK_SET)
+        # The frame to read next: (LSN of its first byte, offset in the file).
+        self._next = (declaration.start, self._first())
+
+    @property
+    def start(self) -> Lsn:
+        return self.declaration.start
+
+    @property
+    def size(self) -> int:
+        return self._size
+
+    @classmethod
+    def begin(cls, path: Path, log: int, declaration: Declaration) -> SpoolFile:
+        """Create an empty spool. Raises OSError."""
+        path.parent.mkdir(parents=True, exist_ok=True)
+        head = json.dumps({"log": log, "declaration": asdict(declaration)}).encode() + b"\n"
+        file = os.open(path, os.O_CREAT | os.O_EXCL | os.O_WRONLY | os.O_CLOEXEC, 0o600)
+        try:
+            os.write(file, head)
+            os.fsync(file)
+        finally:
+            os.close(file)
+        _sync_folder(path.parent)
+        return cls(path, log, declaration, declaration.start, len(head))
+
+    @classmethod
+    def found(cls, path: Path, *, drained: bool = False) -> SpoolFile | None:
+        """Open the spool that an earlier process left, if there is one. Raises Damaged.
+
+        ``drained``: the log has all of its changes, so a damaged frame only ends it.
+        """
+        if not path.exists():
+            return None
+        with path.open("rb") as file:
+            line = file.readline(_SEARCHED_BYTES)
+            try:
+                head = json.loads(line[: line.index(b"\n")])
+                record = head["declaration"]
+                declaration = Declaration(**{**record, "start": Lsn(record["start"]), "end": None})
+                log, end, size = int(head["log"]), declaration.start, len(line)
+            except (ValueError, TypeError, KeyError, OverflowError) as error:
+                raise Damaged(f"{path} is not a spool file") from error
+            while (frame := _frame_at(file, size)) and frame[0] == end:
+                end, size = Lsn(end + frame[1]), size + _FRAME.size + frame[1]
+            if not drained and ((frame and frame[1]) or _has_later_frame(file, size, end)):
+                raise Damaged(
+                    f"{path} is damaged at {end}, and has confirmed changes after it",
+                    hint="move the file away, and keep it: `threefold protect` then takes the WAL that the primary "
+                    "still has",
+                )
+        return cls(path, log, declaration, end, size)
+
+    def append(self, at: Lsn, data: bytes) -> None:
+        """Return when the bytes are on disk. Raises OSError; the spool is unchanged then."""
+        if at != self.end:
+            raise ValueError(f"bytes at {at} do not follow the end of the spool, {self.end}")
+        frame = _FRAME.pack(self.end, len(data), zlib.crc32(data)) + data
+        try:
+            written = 0
+            while written < len(frame):
+                written += os.pwrite(self._file, memoryview(frame)[written:], self._size + written)
+            os.fdatasync(self._file)
+        except OSError:
+            os.ftruncate(self._file, self._size)
+            raise
+        self._size += len(frame)
+        self.end = Lsn(self.end + len(data))
+
+    def read(self, at: Lsn) -> bytes:
+        """The bytes from ``at`` to the end of their frame; empty at the end. Fastest when read in order."""
+        if at < self._next[0]:
+            self._next = (self.start, self._first())
+        start, offset = self._next
+        while offset < self._size:
+            _, length, crc = _FRAME.unpack(os.pread(self._file, _FRAME.size, offset))
+            if at < start + length:
+                data = os.pread(self._file, length, offset + _FRAME.size)
+                if zlib.crc32(data) != crc:
+                    raise Damaged(f"{self.path} is damaged after {start}")
+                self._next = (start, offset)
+                return data[at - start :]
+            start, offset = Lsn(start + length), offset + _FRAME.size + length
+            self._next = (start, offset)
+        return b""
+
+    def bytes(self, begin: Lsn, end: Lsn) -> bytes:
+        parts, at = [], begin
+        while at < end and (data := self.read(at)):
+            parts.append(data)
+            at = Lsn(at + len(data))
+        return b"".join(parts)[: end - begin]
+
+    def retire(self) -> Path:
+        """Rename a drained spool. The file is kept until the stores have the closing record."""
+        return self._rename(f"{self.start:016x}{DRAINED}")
+
+    def set_aside(self, unique: str) -> Path:
+        """Rename a spool that no longer fits the log. It is never applied; an operator may inspect it."""
+        return self._rename(f"{unique}.aside")
+
+    def _rename(self, suffix: str) -> Path:
+        self.close()
+        renamed = self.path.with_name(f"{self.path.name}.{suffix}")
+        self.path.rename(renamed)
+        _sync_folder(self.path.parent)
+        return renamed
+
+    def close(self) -> None:
+        os.close(self._file)
+
+    def _first(self) -> int:
+        return os.pread(self._file, 65536, 0).index(b"\n") + 1
+
+
+def _frame_at(file: BinaryIO, offset: int) -> tuple[int, int] | None:
+    """The LSN and the length of the frame at ``offset``. None: it is incomplete, or has a wrong CRC."""
+    file.seek(offset)
+    if len(head := file.read(_FRAME.size)) < _FRAME.size:
+        return None
+    start, length, crc = _FRAME.unpack(head)
+    complete = offset + _FRAME.size + length <= os.fstat(file.fileno()).st_size
+    return (start, length) if complete and zlib.crc32(file.read(length)) == crc else None
+
+
+def _has_later_frame(file: BinaryIO, offset: int, end: int) -> bool:
+    """Whether a valid frame follows the invalid one at ``offset``. The first five bytes of its LSN are searched."""
+    file.seek(offset)
+    rest = file.read(_SEARCHED_BYTES)
+    prefixes = (re.escape((((end >> 24) + step) % 2**40).to_bytes(5)) for step in (0, 1))
+    for match in re.finditer(b"(?=%b)" % b"|".join(prefixes), rest):
+        start = int.from_bytes(rest[match.start() : match.start() + 8])
+        if end < start <= end + _SEARCHED_BYTES and (frame := _frame_at(file, offset + match.start())) and frame[1]:
+            return True
+    return False
+
+
+def _sync_folder(folder: Path) -> None:
+    file = os.open(folder, os.O_RDONLY)
+    try:
+        os.fsync(file)
+    finally:
+        os.close(file)

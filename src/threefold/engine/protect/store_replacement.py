@@ -1,0 +1,288 @@
+"""Replaces a store: fills the new one, and changes the membership with two epochs.
+
+The order of the steps is the safety argument (docs/adr/0009-replace-a-store.md):
+
+1. While the old three stores still vote, most of the data is copied and then read back. Data that this pass misses does
+   no harm.
+2. An epoch begins the middle membership, which consists of the two stores that stay. Its notice is written to both.
+3. A leader of the middle copies once more. Only this pass counts, because now nothing can settle that the two stores do
+   not hold.
+4. The new store gets its ``format`` object, and another epoch ends the middle.
+5. The next leader copies the newest entries, which both passes leave out (quorum/deferred_entries.py).
+
+If the process is killed at any step, the next DRaaS server with the same settings continues from what the stores hold.
+
+Data that two stores decide without the log (the journal of switches, intakes) is copied in the last pass only: an early
+copy of an undecided object could decide it. Documents are copied early if two stores hold them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field, replace
+
+from threefold.engine.protect.fill import AHEAD, LAST, fill, open_object
+from threefold.engine.protect.fill_documents import DocumentRule
+from threefold.engine.protect.log_init import admit
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Damaged, NotFound, Unavailable
+from threefold.kernel.keys import Keyring
+from threefold.kernel.report import Report
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.announcements import put_announcement
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.leader_change import fence
+from threefold.storage.quorum.membership import Membership
+from threefold.storage.quorum.objects import Codec
+from threefold.storage.quorum.read_procedure import membership_now
+from threefold.storage.quorum.recovery_reader import READ_TIMEOUT_S, agreed_format
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.start import opening, start
+from threefold.storage.quorum.store_status import Format, read_store_statuses
+from threefold.storage.quorum.validation import EntryFilter
+from threefold.storage.stores.probe import probe
+from threefold.storage.stores.store import ABSENT, ObjectStore, Unknown, list_keys
+
+SWITCHES = "switches"
+_PARALLEL_CHECKS = 4
+
+
+async def change_membership(
+    stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, before: Membership, after: Membership
+) -> int:
+    """Begin an epoch under ``after`` on both stores that stay, and append nothing to it. Returns its number.
+
+    Raises Unavailable unless both answer, Fenced, and MembershipChangedError if ``before`` is no longer in force.
+    """
+    both = (after if after.is_joint else before).stores
+    driver = Driver({name: stores[name] for name in both}, clock)
+    statuses = await driver.run(read_store_statuses(both), timeout_s=READ_TIMEOUT_S)
+    log = agreed_format(statuses, keyring, QUORUM)
+    scope = Scope(both, Codec(keyring, log.log), clock.new_id(), QUORUM, log.segment_bytes, membership=before)
+    epoch, found = await driver.run(fence(scope), timeout_s=READ_TIMEOUT_S)
+    if found is None:
+        raise NotFound("the log has not begun: there is nothing to move", hint="start `threefold protect` first")
+    if before.generation:  # it is in force, as just checked; readers look for the next notice after it, on these stores
+        await driver.run(put_announcement(before, keyring, on=both), timeout_s=READ_TIMEOUT_S)
+    begin = replace(opening(found, found.timeline, found.end), membership=after)
+    again = await driver.run(read_store_statuses(both), timeout_s=READ_TIMEOUT_S)
+    for name, known in statuses.members.items():
+        now = again.members.get(name)
+        if now is None or now.incarnation != known.incarnation:
+            # The answers during the take-over count only if the store still has its data now.
+            raise Unavailable(f"{name} does not answer, or has lost its data since", hint="this is retried")
+    await driver.run(start(scope, epoch, begin), timeout_s=READ_TIMEOUT_S)
+    await driver.run(put_announcement(after, keyring), timeout_s=READ_TIMEOUT_S)
+    return epoch
+
+
+async def membership_in_log(
+    stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, assumed: Membership
+) -> Membership:
+    """The membership that the newest epoch names, even if its notice is missing. ``assumed`` chose ``stores``.
+
+    Raises Unavailable if fewer than two of them answer, NotFound if there is no log.
+    """
+    driver = Driver(stores, clock)
+    statuses = await driver.run(read_store_statuses(tuple(stores)), timeout_s=READ_TIMEOUT_S)
+    log = agreed_format(statuses, keyring, QUORUM)
+    codec = Codec(keyring, log.log)
+    scope = Scope(tuple(statuses.members), codec, clock.new_id(), QUORUM, log.segment_bytes, membership=assumed)
+    return await driver.run(membership_now(scope), timeout_s=READ_TIMEOUT_S)
+
+
+@dataclass(slots=True)
+class JoiningStore:
+    """The store that joins, filled by the leader of one epoch. ``reason``: what it waits for, shown to operators."""
+
+    name: str
+    target: ObjectStore
+    staying: Sequence[ObjectStore]
+    leaving: ObjectStore | None  # a source for objects that are damaged on the other two; often unreachable
+    membership: Membership  # the middle membership by which it joins
+    log: Format
+    keyring: Keyring
+    codec: Codec
+    clock: Clock
+    report: Report
+    first_deferred: str = ""  # the slot from which on the store gets entries when it votes
+    copied: int = 0  # bytes, in this epoch
+    reason: str = "waits to be filled"
+    refused: bool = False  # not tried again in this epoch
+    _probed: bool = False
+    _verified: set[str] = field(default_factory=set)
+
+    async def ahead(self, counts: EntryFilter) -> bool:
+        """Copy most of the data before the membership changes. Returns whether it can change now."""
+        if self.refused or not await self._may_join() or not await self._journals_agree():
+            return False
+        self.reason = "is being filled"
+        if self.leaving is not None:
+            await self._fill([*self.staying, self.leaving], AHEAD, counts)
+        return await self._copy(AHEAD, counts) and await self._verify() and await self._journals_agree()
+
+    async def last(self, counts: EntryFilter) -> bool:
+        """In the middle membership: copy what the two other stores hold, then write the format object.
+
+        The store may vote from the next epoch on. This pass has to be short, because commits need both other stores
+        until it ends; so the data of the first pass is not read back again.
+        """
+        self.reason = "is getting the data that arrived while it was filled"
+        if not await self._ensure_announced():
+            return False
+        if reason := await self._undecided():
+            self._set_reason(reason)
+            return False
+        if not await self._copy(LAST, counts):
+            return False
+        found = await self.target.read(object_keys.FORMAT)
+        if isinstance(found, bytes):
+            theirs = Format.decode(found)
+            return (theirs.log, theirs.key_id) == (self.log.log, self.log.key_id)
+        if found is not ABSENT:
+            return False
+        try:
+            await admit(self.target, self.log, self.clock)
+        except Unavailable:
+            return False
+        return True
+
+    async def _ensure_announced(self) -> bool:
+        """Whether both stores that stay have the notice. It may be missing if its author died, so write it again."""
+        both = dict(zip(self.membership.stores, self.staying, strict=True))
+        try:
+            await Driver(both, self.clock).run(
+                put_announcement(self.membership, self.keyring), timeout_s=READ_TIMEOUT_S
+            )
+        except Unavailable as error:
+            self._set_reason(error.message)
+            return False
+        return True
+
+    async def _may_join(self) -> bool:
+        """Whether the store may join: it must never have been a member, because its data would be stale."""
+        found = await self.target.read(object_keys.FORMAT)
+        if isinstance(found, bytes):
+            self.refused = True
+            self._set_reason("it holds a log's format object, so it was a member before: empty it, or use a new prefix")
+            return False
+        if found is not ABSENT:
+            self._set_reason("it does not answer")
+            return False
+        if not self._probed:
+            proof = await probe(self.target, self.clock)
+            if not proof.passed:
+                self.refused = proof.findings[0].passed  # the store answers, so retrying would not help
+                self._set_reason(proof.refusal)
+                return False
+            self._probed = True
+        return True
+
+    async def _copy(self, prefixes: Sequence[str], counts: EntryFilter) -> bool:
+        return await self._fill(self.staying, prefixes, counts)
+
+    async def _fill(self, sources: Sequence[ObjectStore], prefixes: Sequence[str], counts: EntryFilter) -> bool:
+        def passed(size: int) -> None:
+            self.copied += size
+
+        rule = DocumentRule(settled_only=True) if prefixes == AHEAD else DocumentRule(leaving=self.leaving)
+        done = await fill(
+            self.target, sources, self.keyring, self.codec.fork(), counts, passed,
+            prefixes=prefixes, documents=rule, first_deferred=self.first_deferred,
+        )  # fmt: skip
+        if done.damaged:
+            keys_damaged = ", ".join(done.damaged[:3])
+            self._set_reason(f"damaged on both stores that stay: {keys_damaged}; run `threefold store scrub`")
+        return done.complete and not done.damaged
+
+    async def _journals_agree(self) -> bool:
+        """Whether both stores that stay hold the same steps of all switches.
+
+        A step is created once and cannot be corrected. If it differed in the middle membership, no process could read
+        the journal, and none could lead. So the middle does not begin in that case.
+        """
+        differing = await self._differing_steps()
+        if differing is None:
+            self._set_reason("a store that stays does not answer for its steps of switches")
+        elif differing:
+            first, second = self.membership.stores
+            leaving = self.membership.leaving
+            self._set_reason(
+                f"{min(differing)} differs between {first} and {second}: these two alone cannot settle what was "
+                f"decided there, so {leaving} cannot be replaced; if {leaving} agrees with one of them, replace the "
+                "other one"
+            )
+        return differing == {}
+
+    async def _differing_steps(self) -> dict[str, tuple[bytes, bytes]] | None:
+        """The steps of switches that differ between the two stores that stay; None if a store does not answer."""
+        mine: list[dict[str, bytes]] = []
+        for store in self.staying:
+            names = await list_keys(store, SWITCHES)
+            if names is None:
+                return None
+            bodies = {key: await store.read(key) for key in sorted(names)}
+            if any(isinstance(body, Unknown) for body in bodies.values()):
+                return None
+            mine.append({key: body for key, body in bodies.items() if isinstance(body, bytes)})
+        first, second = mine
+        return {key: (first[key], second[key]) for key in first.keys() & second.keys() if first[key] != second[key]}
+
+    async def _undecided(self) -> str:
+        """Why a step that differs between the two stores is still undecided; empty if the third store settled it."""
+        differing = await self._differing_steps()
+        if differing is None:
+            return "a store that stays does not answer for its steps of switches"
+        for key, both in differing.items():
+            third = await self.leaving.read(key) if self.leaving is not None else None
+            votes = Counter([*both, third])
+            body, count = votes.most_common(1)[0]
+            if count < QUORUM or not isinstance(body, bytes):
+                return f"{key} differs between the two stores that stay, and the leaving one does not settle it"
+            await self.target.create(key, body)
+        return ""
+
+    async def _verify(self) -> bool:
+        """Read back and decrypt each copied object once. A damaged copy is deleted and copied again."""
+        for prefix in AHEAD:
+            names = await list_keys(self.target, prefix)
+            if names is None:
+                return False
+            left = iter(sorted(names - self._verified))
+            results = await asyncio.gather(*(self._verify_each(left) for _ in range(_PARALLEL_CHECKS)))
+            if not all(results):
+                return False
+        return True
+
+    async def _verify_each(self, left: object) -> bool:
+        whole = True
+        for key in left:  # type: ignore[attr-defined]
+            body = await self.target.read(key)
+            if body is ABSENT:
+                continue
+            if not isinstance(body, bytes):
+                return False
+            try:
+                await asyncio.to_thread(open_object, key, body, self.keyring, self.codec.fork())
+            except Damaged as damage:
+                # Read the object again: a transfer error must not delete it. And check that the store does not vote:
+                # another leader may have finished the replacement while this process was suspended (invariant 4).
+                if await self.target.read(object_keys.FORMAT) is not ABSENT:
+                    return False
+                if await self.target.read(key) == body:
+                    self._set_reason(f"{key} was damaged when it was copied: {damage.message}; it is copied again")
+                    await self.target.delete([key])
+                else:
+                    self._set_reason(f"{key} gave two different answers: {damage.message}; it is read again")
+                whole = False
+                continue
+            self._verified.add(key)
+        return whole
+
+    def _set_reason(self, why: str) -> None:
+        if why != self.reason:
+            self.reason = why
+            self.report("the store that joins has to wait", level="warning", store=self.name, reason=why)

@@ -1,0 +1,248 @@
+"""The commit path: receives the primary's WAL, passes it to the log, and reports the settled LSN back.
+
+The standby status update to the primary has three positions (PostgreSQL documentation, "Streaming Replication
+Protocol"):
+
+- *flush* is always the settled LSN (invariant 1). The replication slot follows it, and ``synchronous_commit = on``
+  waits for it.
+- *write* equals *flush* with durability ``sync``. With ``async`` it is the received LSN while no change has waited
+  longer than ``max_lag``; ``synchronous_commit = remote_write`` waits for it. So commits return quickly, and at most
+  the last ``max_lag`` of them can be lost.
+- *apply* is never reported, because nothing is applied here.
+
+One setting ([failover] without_quorum = "spool") makes an exception, which is declared in the stores first: while fewer
+than two stores answer, *flush* is the end of the WAL in the spool on this server's disk (spool_manager.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from threefold.engine.protect.group_commit import GroupCommit
+from threefold.engine.protect.spool_manager import STALLED_S, SpoolManager
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Refused
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.metrics import Histogram
+from threefold.postgres.replication.connection import ReplicationLink, StreamEnd
+from threefold.postgres.replication.messages import Keepalive, WalData
+from threefold.postgres.replication.socket_watch import SocketWatch
+from threefold.storage.quorum.log_writer import LogWriter
+
+# With this much WAL waiting for the stores, reading from the primary pauses: its slot keeps the rest.
+BUFFER_BYTES_MAX: Final = 8 * 1024 * 1024
+STATUS_PERIOD_S: Final = 5.0
+# How many of the last bytes identify a primary that reconnects: the last few records of diverged histories differ.
+KNOWN_BY_BYTES: Final = 8192
+_NOWHERE: Final = Lsn(0)
+_RECENTLY_S: Final = 0.5
+_SPOOL_POLL_S: Final = 0.5
+_CONNECT_TIMEOUT_S: Final = 1.0
+_CONNECT_POLL_S: Final = 0.02
+
+
+@dataclass(frozen=True, slots=True)
+class Durability:
+    """``max_lag``: how many seconds a change may wait for the stores with ``async``; None for ``sync``."""
+
+    max_lag: float | None
+
+
+class Stream:
+    """Receives the WAL of one epoch, over one connection at a time."""
+
+    def __init__(
+        self,
+        writer: LogWriter,
+        clock: Clock,
+        durability: Durability,
+        spooling: SpoolManager | None = None,
+        waits: Histogram | None = None,
+    ) -> None:
+        self._writer = writer
+        self._clock = clock
+        self._durability = durability
+        self._spooling = spooling
+        self._waits = waits or Histogram()
+        self._moved = clock.monotonic()  # when an entry last settled
+        self._last = bytearray()
+        self._watch: SocketWatch | None = None
+        self._link: ReplicationLink | None = None
+        self._disconnected = asyncio.Event()
+        self._group_commit = GroupCommit()
+        self._arrivals: deque[tuple[int, float]] = deque()  # unsettled changes: (end LSN, time of arrival)
+
+    @property
+    def last(self) -> bytes:
+        """The last bytes received in this epoch, at most KNOWN_BY_BYTES."""
+        return bytes(self._last[-KNOWN_BY_BYTES:])
+
+    @property
+    def connected(self) -> bool:
+        return self._link is not None
+
+    async def wait_connected(self) -> None:
+        """Wait until a connection exists, for a second at most."""
+        until = self._clock.monotonic() + _CONNECT_TIMEOUT_S
+        while not self.connected and self._clock.monotonic() < until:
+            await self._clock.sleep(_CONNECT_POLL_S)
+
+    async def wait_disconnected(self, seconds: float) -> None:
+        """Wait until the current connection has ended, for this time at most."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._disconnected.wait()
+
+    def oldest_waiting(self) -> float:
+        """How many seconds the oldest unsettled byte has been waiting; 0 if everything is settled."""
+        return self._clock.monotonic() - self._arrivals[0][1] if self._arrivals else 0.0
+
+    @property
+    def received(self) -> Lsn:
+        """The end of the received WAL, where the primary has to continue."""
+        spooling = self._spooling
+        return spooling.taken if spooling is not None and spooling.active else self._writer.appender.received
+
+    @property
+    def spools(self) -> bool:
+        return self._spooling is not None and self._spooling.active
+
+    @property
+    def held_back(self) -> bool:
+        """Whether reading from the primary is paused: the stores accept nothing, and the buffer is full."""
+        return self.stalled and not self.spools and self._writer.appender.buffered >= BUFFER_BYTES_MAX
+
+    def moving(self) -> bool:
+        """Whether an entry settled recently."""
+        return self._clock.monotonic() - self._moved < _RECENTLY_S
+
+    @property
+    def stalled(self) -> bool:
+        """Whether changes wait and nothing has settled for a while: fewer than two stores answer."""
+        quiet = self._clock.monotonic() - max(self._moved, self._arrivals[0][1]) if self._arrivals else 0.0
+        return quiet > STALLED_S
+
+    async def wait_for_room(self) -> None:
+        """Wait until the buffer has room. Also returns when the spool takes over, which it may do during the wait."""
+        timeout = None if self._spooling is None else _SPOOL_POLL_S
+        while not self.spools and self._writer.appender.buffered >= BUFFER_BYTES_MAX:
+            with suppress(TimeoutError):
+                async with asyncio.timeout(timeout):
+                    await self._writer.wait_for_room(BUFFER_BYTES_MAX)
+                    return
+
+    async def run(self, link: ReplicationLink) -> StreamEnd:
+        """Receive until the primary ends the stream. Raises Unavailable when the connection is lost."""
+        self._link = link
+        self._disconnected.clear()
+        self.send_status()
+        try:
+            while True:
+                await self.wait_for_room()
+                got = await link.receive()
+                if isinstance(got, StreamEnd):
+                    return got
+                if self._spooling is not None and self._spooling.active:
+                    await self._spool(self._spooling, got)
+                else:
+                    self._offer(got, self._clock.monotonic())
+                if link.drained and not self.spools:
+                    self._watch = link.watch(self._readable)
+                    await self._watch.run()
+                    self._watch = None
+        finally:
+            self._link = self._watch = None
+            self._disconnected.set()
+
+    def _readable(self) -> None:
+        """The short path of a commit: a callback of the event loop. It leaves all rare cases to `run`."""
+        link, watch, appender = self._link, self._watch, self._writer.appender
+        if link is None or watch is None:
+            return
+        if appender.buffered >= BUFFER_BYTES_MAX or (self._spooling is not None and self._spooling.active):
+            watch.end()
+            return
+        now = self._clock.monotonic()
+        if delay := self._group_commit.delay_s(appender.unsettled, now):
+            watch.pause(delay)
+            return
+        self._offer(link.receive_nowait(), now)
+        if not link.drained:
+            watch.end()
+
+    def _offer(self, got: list[WalData | Keepalive], now: float) -> None:
+        start = self._writer.appender.received
+        parts, end = self._wal_of(got, start)
+        if not parts:
+            return
+        self._writer.offer(*parts)
+        self._arrivals.append((end, now))
+        self._remember(parts)
+        if self._durability.max_lag is None:
+            self._group_commit.sent(len(parts), end - start, now)
+        else:  # commits wait for the received LSN and not for a slot
+            self.send_status()
+
+    async def _spool(self, spooling: SpoolManager, got: list[WalData | Keepalive]) -> None:
+        parts, end = self._wal_of(got, spooling.taken)
+        if not parts:
+            return
+        if not self._arrivals:  # one is enough: the queue would grow without limit
+            self._arrivals.append((end, self._clock.monotonic()))
+        self._remember(parts)
+        if rest := await spooling.keep(b"".join(parts)):
+            self._writer.offer(rest)
+        self.send_status()
+
+    def _wal_of(self, got: list[WalData | Keepalive], end: int) -> tuple[list[bytes | memoryview], int]:
+        """The WAL of these messages, which must continue at ``end``, and its new end. Answers keepalives."""
+        parts = []
+        for message in got:
+            if isinstance(message, WalData):
+                if message.start != end:
+                    raise Refused(
+                        f"the primary sent WAL from {message.start}, the log goes on at {Lsn(end)}",
+                        hint="is another program changing the replication slot?",
+                    )
+                parts.append(message.data)
+                end += len(message.data)
+            elif message.reply_asked:
+                self.send_status()
+        return parts, end
+
+    def _remember(self, parts: list[bytes | memoryview]) -> None:
+        for part in parts:
+            self._last += part[-KNOWN_BY_BYTES:]
+        if len(self._last) > 2 * KNOWN_BY_BYTES:
+            del self._last[:-KNOWN_BY_BYTES]
+
+    def settled(self, lsn: Lsn) -> None:
+        """Handle a new settled LSN: report it immediately, because commits on the primary wait for it."""
+        now = self._moved = self._clock.monotonic()
+        arrived = None
+        while self._arrivals and self._arrivals[0][0] <= lsn:
+            arrived = self._arrivals.popleft()[1]
+            self._waits.observe(now - arrived)
+        self.send_status()
+        if arrived is not None:
+            self._group_commit.settled(now - arrived, now)
+        if self._watch is not None and self._watch.paused:
+            self._watch.call()
+
+    def send_status(self) -> None:
+        """Send a status update. A fenced writer settles nothing, so it never reports more than is settled."""
+        if self._link is None:
+            return
+        appender = self._writer.appender
+        lag = self._durability.max_lag
+        flushed = appender.settled
+        if self._spooling is not None and self._spooling.kept is not None and not appender.fenced:
+            flushed = max(flushed, self._spooling.kept)
+        written = flushed
+        if lag is not None and self.oldest_waiting() <= lag:
+            written = self.received
+        self._link.send_status(written=written, flushed=flushed, applied=_NOWHERE)

@@ -1,0 +1,152 @@
+"""Creates the files of a restore, fetches their chunks in parallel and writes them.
+
+Chunks stay compressed until a thread decompresses one into a buffer, checks it against its name and writes that buffer.
+So memory is bounded by the reads in progress and one chunk for each thread.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from threefold.engine.recover.destination import sync_folder
+from threefold.kernel.bulk_file import BulkFile, aligned_buffer, allocate
+from threefold.kernel.cores import compute_threads
+from threefold.kernel.errors import Damaged
+from threefold.kernel.progress import Progress
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.chunker import CHUNK_BYTES
+from threefold.storage.vault.manifest import File
+from threefold.storage.vault.pack import ChunkLocation
+from threefold.storage.vault.read_groups import adjacent_chunks
+
+_THREADS: Final = 2 * compute_threads()  # a thread also waits for the disk
+_PARALLEL_READS: Final = max(8, _THREADS + 4)
+_READ_PLAIN_BYTES: Final = 32 * 2**20  # one thread writes the chunks of a read
+_PARALLEL_SYNCS: Final = 8
+
+
+@dataclass(slots=True)
+class FilePosition:
+    """The position of a chunk in a file."""
+
+    path: Path
+    offset: int
+
+
+@dataclass(slots=True)
+class NeededChunk:
+    """A chunk to fetch, with its positions in files."""
+
+    name: bytes
+    place: ChunkLocation
+    spots: list[FilePosition] = field(default_factory=list)
+
+
+async def write_files(
+    vault: Vault,
+    files: Sequence[tuple[File, Path]],
+    chunks: Iterable[NeededChunk],
+    progress: Progress,
+    *,
+    sync: set[Path] | None,
+) -> None:
+    """Create ``files`` and write ``chunks`` in any order. ``sync``: the folders to sync with them. None: no sync."""
+    await asyncio.to_thread(create_files, files)
+    reads = list(adjacent_chunks(sorted(chunks, key=_place), _place, plain_bytes=_READ_PLAIN_BYTES))
+    await _Writer(vault, progress).write(reads)
+    if sync is not None:
+        progress.step("restore-sync", "writing everything to the disk", total=len(files), unit="files")
+        await asyncio.to_thread(_sync, sync, files)
+
+
+def _place(chunk: NeededChunk) -> ChunkLocation:
+    return chunk.place
+
+
+class _Writer:
+    def __init__(self, vault: Vault, progress: Progress) -> None:
+        self._vault = vault
+        self._progress = progress
+        self._threads = ThreadPoolExecutor(_THREADS, "restore")
+
+    async def write(self, reads: Iterable[Sequence[NeededChunk]]) -> None:
+        """No thread writes any more when this ends, also after an error."""
+        waiting = iter(reads)
+        try:
+            async with asyncio.TaskGroup() as group:
+                for _ in range(_PARALLEL_READS):
+                    group.create_task(self._work(waiting))
+        except ExceptionGroup as errors:
+            raise errors.exceptions[0] from None
+        finally:
+            await asyncio.to_thread(self._threads.shutdown, cancel_futures=True)
+
+    async def _work(self, reads: Iterable[Sequence[NeededChunk]]) -> None:
+        for read in reads:
+            await self._restore(read)
+            self._progress.advance(sum(chunk.place.size * len(chunk.spots) for chunk in read))
+
+    async def _restore(self, read: Sequence[NeededChunk]) -> None:
+        run = asyncio.get_running_loop().run_in_executor
+        compressed = await self._vault.compressed_chunks([(chunk.name, chunk.place) for chunk in read])
+        try:
+            await run(self._threads, self._expand, read, compressed)
+        except Damaged:  # the pack's writer made an error: another revision may have the chunk
+            for chunk in read:
+                (plain,) = await self._vault.chunks([(chunk.name, chunk.place)])
+                await run(self._threads, _copy_and_write, chunk, plain)
+
+    def _expand(self, read: Sequence[NeededChunk], compressed: Sequence[bytes]) -> None:
+        with aligned_buffer() as buffer:
+            for chunk, data in zip(read, compressed, strict=True):
+                _write(chunk, self._vault.expand(chunk.name, chunk.place, data, buffer))
+
+
+def create_files(files: Sequence[tuple[File, Path]]) -> None:
+    """Create the files with their final size and mode, so that chunks can be written in any order."""
+    for file, path in files:
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        descriptor = os.open(path, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW, 0o600)
+        try:
+            os.ftruncate(descriptor, file.size)
+            if file.size > CHUNK_BYTES:
+                allocate(descriptor, file.size)
+            os.fchmod(descriptor, file.mode)
+        finally:
+            os.close(descriptor)
+
+
+def _copy_and_write(chunk: NeededChunk, plain: bytes) -> None:
+    with aligned_buffer() as buffer:
+        buffer[: len(plain)] = plain
+        _write(chunk, buffer[: len(plain)])
+
+
+def _write(chunk: NeededChunk, plain: memoryview) -> None:
+    for spot in chunk.spots:
+        file = BulkFile(spot.path, os.O_WRONLY | os.O_NOFOLLOW)
+        try:
+            file.write_buffer(plain, spot.offset)
+        finally:
+            file.close()
+
+
+def _sync(folders: set[Path], files: Sequence[tuple[File, Path]]) -> None:
+    """Sync files in parallel: the file system's journal combines concurrent requests into one transaction."""
+    with ThreadPoolExecutor(_PARALLEL_SYNCS, "sync") as threads:
+        list(threads.map(_sync_file, (path for _, path in files)))
+        list(threads.map(sync_folder, {*(path.parent for _, path in files), *folders}))
+
+
+def _sync_file(path: Path) -> None:
+    descriptor = os.open(path, os.O_RDONLY)
+    try:
+        os.fsync(descriptor)
+    finally:
+        os.close(descriptor)

@@ -1,0 +1,262 @@
+"""Reads the intact part of a damaged log: up to the damage, or else the part that segments cover.
+
+Entries are the first objects to be lost: they exist only for minutes and have no retention lock. Segments, timelines
+and manifests are protected by their locks. Together they give a log without its last minutes. Segments are written in
+order, contain only settled bytes and name their timeline, and PostgreSQL's history files say where a timeline was left.
+So the result is correct, but ends early. It is used only for a recovery to a point that the user has named.
+
+The id of the log comes from a readable format object, or from a segment's header. If the format objects are missing or
+damaged on two stores, all given stores are read: an object that decrypts is authentic, and a missing one proves
+nothing.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
+from typing import Final
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Damaged, NotFound, ThreefoldError
+from threefold.kernel.keys import Keyring
+from threefold.kernel.lsn import Lsn
+from threefold.postgres.wal.timeline import History, parse_history
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.history import Span
+from threefold.storage.quorum.log_walk import LogState
+from threefold.storage.quorum.membership import MembershipChangedError
+from threefold.storage.quorum.objects import HEADER_BYTES, Codec, Header, ObjectKind, claimed_log
+from threefold.storage.quorum.parts import line_of, part_of, timeline_of
+from threefold.storage.quorum.read_procedure import read_log
+from threefold.storage.quorum.recovery_reader import Extent
+from threefold.storage.quorum.segments import SegmentAt
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.store_status import Format
+from threefold.storage.quorum.timelines import open_history
+from threefold.storage.stores.reads import Reader
+from threefold.storage.stores.store import ObjectStore, Unknown, Unreadable, list_pages
+from threefold.storage.vault.manifest import Summary
+
+_READ_TIMEOUT_S: Final = 10.0
+_MAX_MEMBERSHIP_CHANGES: Final = 4
+
+
+async def read_partial_log(
+    stores: Mapping[str, ObjectStore],
+    keyring: Keyring,
+    clock: Clock,
+    snapshots: Sequence[Summary],
+    note: Callable[[str], None],
+) -> Extent | None:
+    """The extent of the intact part. None: nothing is left, or a store does not answer, so the loss is not known."""
+    bodies = {name: await store.read(object_keys.FORMAT) for name, store in stores.items()}
+    if any(isinstance(body, Unknown) and not isinstance(body, Unreadable) for body in bodies.values()):
+        return None
+    work = _PartialLogReader(stores, keyring, clock, note)
+    form = _format(bodies.values(), keyring) or await work.format_of(snapshots)
+    if form is None:
+        return None
+    extent = await work.up_to_damage(form) or await work.of_segments(form)
+    if extent is None or extent.earlier or not extent.part:
+        return extent
+    # Without slot 0, only the part's manifests name its database system.
+    return replace(extent, system=next((each.system_identifier for each in snapshots if each.part == extent.part), 0))
+
+
+def _lineage(history: History, part: int) -> list[tuple[int, Lsn]]:
+    """The timeline and its ancestors, newest first, each with the LSN of its fork, as numbered in a part of the log."""
+    forks = [Lsn(0), *(switch.at for switch in history.switches)]
+    names = [line_of(part, each) for each in (*(switch.timeline for switch in history.switches), history.timeline)]
+    return list(zip(reversed(names), reversed(forks), strict=True))
+
+
+def _format(bodies: Iterable[object], keyring: Keyring) -> Format | None:
+    """The format that most stores have."""
+    found: Counter[tuple[int, int, int]] = Counter()
+    for body in bodies:
+        if isinstance(body, bytes):
+            try:
+                form = Format.decode(body)
+            except Damaged:
+                continue
+            if form.key_id == keyring.founding:
+                found[form.log, form.segment_bytes, form.wal_segment_bytes] += 1
+    if not found:
+        return None
+    (log, segment_bytes, wal_segment_bytes), _ = found.most_common(1)[0]
+    return Format(log, keyring.founding, "", segment_bytes, wal_segment_bytes)
+
+
+class _PartialLogReader:
+    def __init__(
+        self, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, note: Callable[[str], None]
+    ) -> None:
+        self._stores = stores
+        self._keyring = keyring
+        self._clock = clock
+        self._note = note
+        self._reader = Reader(stores, clock, note, timeout_s=_READ_TIMEOUT_S)
+
+    async def format_of(self, snapshots: Sequence[Summary]) -> Format | None:
+        """The format, from the manifests and from the first segment that shows the segment size."""
+        if not snapshots:
+            return None
+        newest = max(snapshots, key=lambda each: each.id)
+        for timeline, numbers in (await self._listed()).items():
+            for number in numbers:
+                log = await self._log_of(timeline, number)
+                header = await self._header(Codec(self._keyring, log), timeline, number) if log else None
+                if header is None or header.end % (number + 1):
+                    continue
+                size = header.end // (number + 1)
+                if header.start // size == number:
+                    return Format(log, self._keyring.founding, "", size, newest.segment_size)
+        return None
+
+    async def up_to_damage(self, form: Format) -> Extent | None:
+        codec = Codec(self._keyring, form.log)
+        names, decisive = tuple(self._stores), min(QUORUM, len(self._stores))
+        scope = Scope(names, codec, self._clock.new_id(), decisive, form.segment_bytes, thorough=True)
+        for _ in range(_MAX_MEMBERSHIP_CHANGES):
+            try:
+                reading = read_log(scope, up_to_damage=True)
+                found = await Driver(self._stores, self._clock).run(reading, timeout_s=_READ_TIMEOUT_S)
+            except MembershipChangedError as moved:  # a store was replaced: read the current members
+                members = tuple(name for name in names if name in moved.membership.stores)
+                scope = replace(scope, stores=members or names, membership=moved.membership)
+            except ThreefoldError:
+                return None
+            else:
+                return await self._extent(form, found) if found is not None else None
+        return None
+
+    async def of_segments(self, form: Format) -> Extent | None:
+        """The extent from the segments of the newest timeline that has any, and of its ancestors."""
+        listed = await self._listed()
+        codec = Codec(self._keyring, form.log)
+        for timeline in sorted(listed, reverse=True):
+            found = await self._extent_along(codec, form, timeline, listed)
+            if found is not None:
+                return await self._extent(form, found)
+        return None
+
+    async def _extent_along(
+        self, codec: Codec, form: Format, newest: int, listed: Mapping[int, list[int]]
+    ) -> LogState | None:
+        try:
+            content = await self._history(newest) if timeline_of(newest) > 1 else None
+            history = parse_history(timeline_of(newest), content)
+        except ThreefoldError:
+            return None
+        size = form.segment_bytes
+        spans: list[Span] = []
+        last: SegmentAt | None = None
+        stop, held_from = None, None  # where the timeline was left; from where on the next one has bytes
+        for timeline, begin in _lineage(history, part_of(newest)):
+            run = await self._last_run(codec, timeline, listed.get(timeline, []), stop, size)
+            if run is None:
+                break
+            first, final = run
+            end = final.end if stop is None else min(final.end, stop)
+            if stop is not None and end < stop:
+                # The bytes before a fork may be only in the new timeline's segment.
+                if held_from is None or held_from > end:
+                    break
+                end = stop
+            start = max(first.start, begin)
+            if start < end:
+                spans.insert(0, Span(0, 0, timeline, Lsn(start), Lsn(end)))
+            last = last or SegmentAt(timeline, final.start // size, final.start, final.end, final.epoch, final.slot)
+            if first.start > begin:
+                break
+            stop, held_from = begin, first.start
+        if not spans or last is None:
+            return None
+        hole = "its entries are lost: only complete segments are left"
+        numbered = tuple(replace(span, epoch=number) for number, span in enumerate(spans, 1))
+        return LogState(numbered, newest, spans[-1].end, last, (), (), hole=hole)
+
+    async def _last_run(
+        self, codec: Codec, timeline: int, numbers: Sequence[int], stop: Lsn | None, size: int
+    ) -> tuple[Header, Header] | None:
+        """The first and last segment of the last consecutive run before ``stop``.
+
+        The recovery verifies those between.
+        """
+        wanted = [number for number in numbers if stop is None or number * size < stop]
+        final = None
+        while wanted and (final := await self._header(codec, timeline, wanted[-1])) is None:
+            wanted.pop()
+        if final is None:
+            return None
+        first, at = final, len(wanted) - 1
+        while at > 0 and wanted[at - 1] == wanted[at] - 1:
+            at -= 1
+        while wanted[at] < wanted[-1]:
+            header = await self._header(codec, timeline, wanted[at])
+            if header is not None:
+                first = header
+                break
+            at += 1
+        return first, final
+
+    async def _extent(self, form: Format, found: LogState) -> Extent:
+        lines = {span.timeline for span in found.spans} | {found.timeline}
+        histories = {timeline_of(line): await self._history(line) for line in sorted(lines) if timeline_of(line) > 1}
+        return Extent(form, tuple(self._stores), found, histories, ())
+
+    async def _listed(self) -> dict[int, list[int]]:
+        """Timeline → the numbers of the segments that any store lists, in ascending order."""
+        found: dict[int, set[int]] = {}
+        for store in self._stores.values():
+            async for page in list_pages(store, object_keys.WAL):
+                if isinstance(page, Unknown):
+                    self._note(
+                        f"{store.name} did not list all of its WAL segments ({page.reason}): if no other store has "
+                        "them, the recovered log ends too early"
+                    )
+                    break
+                for listed in page.objects:
+                    parts = listed.key.split("/")
+                    try:
+                        found.setdefault(int(parts[1], 16), set()).add(int(parts[2], 16))
+                    except (IndexError, ValueError):
+                        continue
+        return {timeline: sorted(numbers) for timeline, numbers in found.items()}
+
+    async def _log_of(self, timeline: int, number: int) -> int:
+        """The log that a segment belongs to; 0 if no store has an authentic copy."""
+
+        async def accept(body: bytes) -> int:
+            codec = Codec(self._keyring, claimed_log(body))
+            codec.open_header(body)
+            return codec.log
+
+        try:
+            return await self._reader.read(object_keys.segment_key(timeline, number), accept, length=HEADER_BYTES)
+        except ThreefoldError:
+            return 0
+
+    async def _header(self, codec: Codec, timeline: int, number: int) -> Header | None:
+        async def accept(body: bytes) -> Header:
+            header = codec.open_header(body)
+            if header.kind is not ObjectKind.SEGMENT or header.timeline != timeline:
+                raise Damaged("the key of a segment has another object")
+            return header
+
+        try:
+            return await self._reader.read(object_keys.segment_key(timeline, number), accept, length=HEADER_BYTES)
+        except ThreefoldError:
+            return None
+
+    async def _history(self, timeline: int) -> bytes:
+        async def accept(body: bytes) -> bytes:
+            return open_history(self._keyring, timeline, body)
+
+        try:
+            return await self._reader.read(object_keys.timeline_key(timeline), accept)
+        except NotFound as error:
+            raise Damaged(error.message, hint=error.hint) from None

@@ -1,0 +1,398 @@
+"""`threefold recover`: restores a database from the stores, up to a PostgreSQL that takes writes.
+
+A recovery changes nothing in the stores. The DRaaS server that later protects the recovered server claims the next
+epoch, which fences the old primary's log.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shlex
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any
+
+from threefold.engine.recover.after_upgrade import programs_for
+from threefold.engine.recover.completion import Replay, prepare_replay, unlock
+from threefold.engine.recover.connections import Connections
+from threefold.engine.recover.destination import Destination, disk_errors
+from threefold.engine.recover.first_checks import check_access, check_first, inaccessible_parent
+from threefold.engine.recover.log import LogOpener, OpenLog, open_quorum_log
+from threefold.engine.recover.point_search import PointSearch
+from threefold.engine.recover.protected_server import ProtectedServer
+from threefold.engine.recover.recorded_settings import record_at
+from threefold.engine.recover.recording_progress import RecordingProgress
+from threefold.engine.recover.replay_plan import Plan
+from threefold.engine.recover.requirements import check_chosen, inspect_features, missing_features
+from threefold.engine.recover.restore import restore
+from threefold.engine.recover.server_files import ServerFiles
+from threefold.engine.recover.start import Promoted, start_and_promote
+from threefold.engine.recover.stop_point import StopPoint, shown
+from threefold.engine.recover.targets import Target
+from threefold.engine.recover.timelines import restore_command
+from threefold.engine.recover.wal_files import BackgroundWal, scan_log
+from threefold.engine.recover.wal_scan import created_tablespaces
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import BadInput, Damaged, NotFound
+from threefold.kernel.keys import Keyring
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.progress import Progress
+from threefold.postgres.binaries import Account, Binaries, account
+from threefold.postgres.server.process import Server
+from threefold.postgres.wal.timeline import parse_history
+from threefold.storage.stores.store import ObjectStore
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.manifest import Manifest
+from threefold.storage.vault.server_record import LogicalSlot, ServerRecord
+
+
+@dataclass(frozen=True, slots=True)
+class ServerOptions:
+    """How to start PostgreSQL on the restored files. ``settings`` permanently override the settings in all files."""
+
+    find_binaries: Callable[[int], Binaries]
+    port: int
+    host: str = "127.0.0.1"
+    socket_dir: Path | None = None  # None: the old server's socket folders, or a default one
+    run_as: str | None = None
+    settings: Mapping[str, str] = field(default_factory=dict)
+    before_exec: Callable[[], None] | None = None  # see Server
+
+    @property
+    def listening(self) -> Mapping[str, str]:
+        """The port, addresses and socket folders on which PostgreSQL will listen."""
+        sockets = str(self.socket_dir) if self.socket_dir else ""
+        own = {"port": str(self.port), "listen_addresses": self.host, "unix_socket_directories": sockets}
+        return {**own, **self.settings}
+
+    @property
+    def chosen(self) -> Mapping[str, str]:
+        """The settings that the caller has chosen."""
+        sockets = {"unix_socket_directories": str(self.socket_dir)} if self.socket_dir else {}
+        return {**sockets, **self.settings}
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryResult:
+    """The result of a recovery."""
+
+    snapshot: str
+    target: str
+    into: Path
+    system_identifier: int
+    major: int
+    timeline: int  # of the replayed WAL; the server writes on `promoted.timeline`
+    wal_start: Lsn
+    wal_end: Lsn  # the end of the WAL that PostgreSQL was given
+    promoted: Promoted | None  # None: not started
+    bytes_needed: int  # of the snapshot's files
+    bytes_fetched: int  # of these, uncompressed; fewer with shared chunks or after an interrupted recovery
+    bytes_from: Mapping[str, int]  # store → bytes of packs and manifests read
+    seconds: Mapping[str, float]  # phase → duration
+    notes: Sequence[str]
+    connections: Connections
+    last_commit: str = ""  # in PostgreSQL's time format; "": none was replayed
+    slots: Sequence[LogicalSlot] = ()  # of the old server, which PostgreSQL does not recover
+    server: Server | None = None
+    plan: Plan | None = None
+    owner: str = ""  # of the files
+    tablespaces: Mapping[int, Path] = field(default_factory=dict)
+
+
+async def recover(
+    *,
+    stores: Mapping[str, ObjectStore],
+    keyring: Keyring,
+    clock: Clock,
+    progress: Progress,
+    target: Target,
+    into: Path,
+    only: str | None = None,
+    snapshot: str | None = None,
+    tablespaces: Mapping[int, Path] | None = None,
+    wal_dir: Path | None = None,
+    start: ServerOptions | None = None,
+    find_binaries: Callable[[int], Binaries] | None = None,
+    protected: ProtectedServer | None = None,
+    production: bool = False,
+    drill: bool = False,
+    open_log: LogOpener = open_quorum_log,
+) -> RecoveryResult:
+    """Recover to ``target`` in a new folder. With ``start``, also start the server and promote it.
+
+    ``only``: read only this store; a note says what that cannot prove. To continue an interrupted recovery, call this
+    again with the same ``into``. ``protected``: how to reach the original server. While that works, the result is an
+    isolated copy (connections.py), unless ``production`` is set. That of a ``drill`` always is.
+    ``find_binaries``: without ``start``, the programs to which the settings are adapted.
+
+    Raises BadInput, Refused, NotFound, Damaged, Unavailable.
+    """
+    selected = _only(stores, only)
+    progress_log = RecordingProgress(progress, clock)
+    check_first(into, start.listening if start else None, start.run_as if start else None)
+    connections = Connections.of(protected, clock, progress_log, production=production, drill=drill)
+    vault = Vault(selected, keyring, clock, note=progress_log.note)
+    search = PointSearch(vault, stores, progress_log, open_log, target, protected)
+    work = _Work(vault, search, progress_log, into, connections)
+    try:
+        plan, destination, binaries = await work.plan(only, snapshot, start, tablespaces or {}, wal_dir)
+        fetched, replay = await work.place(plan, destination)
+    except (Damaged, NotFound) as error:
+        raise await search.with_newest_point(error, into) from error
+    finally:
+        connections.end()
+
+    destination, stop, owner = replay.destination, replay.stop, account(start.run_as) if start else _later_user()
+    server = _server(start, binaries, destination, clock) if start and binaries else None
+    files = work.server_files(plan, replay, start.chosen if start else {})
+    try:
+        if server:
+            with progress_log.phase("replay"):
+                promoted = await _replay(work, plan, replay, files, server)
+        else:
+            promoted = None
+            await _leave_to_user(work, destination, files, _installed(find_binaries, plan), owner)
+    except BaseException:
+        if (destination.into / "recovery.signal").exists():  # PostgreSQL removes it when it has reached the target
+            destination.withhold()
+        raise
+    for slot in work.record.slots if work.record else ():
+        progress_log.note(
+            f"the logical replication slot {slot.slot_name} is not recovered, because base backups do not contain "
+            f"slots; create it again in database {slot.database}, and restart its consumer from the beginning: "
+            f"{slot.statement()}"
+        )
+    destination.mark({**_record(plan), "finished": True, "finished_at": clock.now().isoformat()})
+    return RecoveryResult(
+        snapshot=plan.snapshot.id,
+        target=str(target),
+        into=destination.into,
+        system_identifier=plan.snapshot.system_identifier,
+        major=plan.snapshot.major,
+        timeline=stop.timeline,
+        wal_start=plan.start,
+        wal_end=stop.end,
+        last_commit=shown(stop.last_commit),
+        promoted=promoted,
+        bytes_needed=plan.snapshot.size,
+        bytes_fetched=fetched,
+        bytes_from=dict(work.vault.reader.bytes_from),
+        seconds=progress_log.seconds,
+        notes=tuple(progress_log.notes),
+        connections=connections,
+        slots=work.record.slots if work.record else (),
+        server=server,
+        plan=plan,
+        owner=owner.name if owner else "root",
+        tablespaces=replay.tablespaces,
+    )
+
+
+def _later_user() -> Account | None:
+    """The user that will start the server. None: for root, where the choice would be ``nobody``, which others share."""
+    user = account()
+    return None if os.geteuid() == 0 and user.name == "nobody" else user
+
+
+def _installed(find_binaries: Callable[[int], Binaries] | None, plan: Plan) -> Binaries | None:
+    """Without a start, the programs are optional: the folder may be meant for another machine."""
+    try:
+        return find_binaries(plan.snapshot.major) if find_binaries else None
+    except (NotFound, BadInput):
+        return None
+
+
+async def _leave_to_user(
+    work: _Work, destination: Destination, files: ServerFiles, binaries: Binaries | None, owner: Account | None
+) -> None:
+    with disk_errors(destination.into):
+        if binaries:
+            await files.write_for_user(Server(binaries, destination.into, 0), work.record)
+        else:
+            files.write(work.record)
+        if owner:
+            await asyncio.to_thread(destination.hand_over, owner)
+        unlock(destination)
+    if owner is None:
+        folders = shlex.join(map(str, destination.roots()))
+        work.progress_log.note(f"this machine has no user postgres yet; before the start: chown -R postgres: {folders}")
+        return
+    for closed in dict.fromkeys(filter(None, (inaccessible_parent(owner, root) for root in destination.roots()))):
+        work.progress_log.note(f"the user {owner.name} has no access to {closed}; before the start: chmod o+x {closed}")
+
+
+async def _replay(work: _Work, plan: Plan, replay: Replay, files: ServerFiles, server: Server) -> Promoted:
+    stop = replay.stop
+    await asyncio.to_thread(replay.destination.hand_over, server.account)
+    await files.write_for(server, work.record)
+    await asyncio.to_thread(unlock, replay.destination)
+    promoted = await start_and_promote(
+        server,
+        work.vault.clock,
+        work.progress_log,
+        segment_size=plan.snapshot.segment_size,
+        total=stop.end - plan.snapshot.start,
+        last_commit=shown(stop.last_commit),
+    )
+    await files.settle(server)
+    await work.connections.separate(server)
+    return promoted
+
+
+@dataclass
+class _Work:
+    """Plans the recovery and places the files before the server starts."""
+
+    vault: Vault
+    search: PointSearch
+    progress_log: RecordingProgress
+    into: Path
+    connections: Connections
+    log: OpenLog | None = None
+    resumed: bool = False
+    manifest: Manifest | None = None
+    record: ServerRecord | None = None  # of the old server
+
+    async def plan(
+        self,
+        only: str | None,
+        snapshot: str | None,
+        start: ServerOptions | None,
+        tablespaces: Mapping[int, Path],
+        wal_dir: Path | None,
+    ) -> tuple[Plan, Destination, Binaries | None]:
+        with self.progress_log.phase("plan"):
+            plan, log = await self.search.find(snapshot)
+            self.log = log
+            if only is not None:
+                self.progress_log.note(_single_store_note(only, log.extent.end))
+            newest_major = max(self.search.snapshots, key=lambda each: each.part).major
+            binaries = programs_for(plan.snapshot, newest_major, start.find_binaries) if start else None
+            destination = await self._destination(plan, log, tablespaces, wal_dir)
+            unfinished = destination.check()
+            self.manifest = await self.vault.restorable(plan.snapshot.id)
+            self.record = self.manifest.server
+            if self.record and self.record.wal_linked and wal_dir is None:
+                self.progress_log.note(
+                    "pg_wal was a link on the old server, and is a plain folder here; to put the WAL on its own "
+                    "volume again, add --wal-dir DIR"
+                )
+            if start and binaries:
+                check_access(destination, account(start.run_as))
+                await asyncio.to_thread(self._check_needs, binaries, start.settings)
+            if not unfinished:
+                destination.check_room(
+                    destination.space_needed(self.manifest, plan.wal_bytes + plan.snapshot.segment_size)
+                )
+            self.resumed = destination.claim(_record(plan))
+            if self.resumed:
+                self.progress_log.note(f"{self.into} contains an unfinished recovery: continuing it")
+        return plan, destination, binaries
+
+    async def _destination(
+        self, plan: Plan, log: OpenLog, mapping: Mapping[int, Path], wal_dir: Path | None
+    ) -> Destination:
+        spaces = plan.snapshot.tablespaces
+        if mapping.keys() - {each.oid for each in spaces}:
+            found = await scan_log(log, plan.snapshot, plan.end, self.progress_log, "searching the log for tablespaces")
+            spaces += created_tablespaces(found)
+        return Destination.of(self.into, spaces, mapping, wal_dir)
+
+    async def place(self, plan: Plan, destination: Destination) -> tuple[int, Replay]:
+        """Write the snapshot and the WAL. Returns the bytes fetched for the snapshot, and what will be replayed."""
+        if self.log is None or self.manifest is None:
+            raise ValueError("the recovery has to be planned before the files are placed")
+        async with BackgroundWal(self.log, plan, destination.into) as wal:
+            with self.progress_log.phase("restore"):
+                fetched = await restore(
+                    self.vault,
+                    self.manifest,
+                    destination,
+                    self.progress_log,
+                    resumed=self.resumed,
+                    wal_bytes=plan.wal_bytes + plan.snapshot.segment_size,
+                    release=False,
+                    on_prepared=wal.start,
+                )
+            with self.progress_log.phase("wal"), disk_errors(self.into):
+                found = await wal.finish(self.progress_log)
+        with self.progress_log.phase("wal"), disk_errors(self.into):
+            replay = await prepare_replay(destination, plan, self.log.extent, found, self.progress_log)
+            self.record = await self._settings_at(replay.stop, plan, self.manifest, self.log)
+            await self.connections.decided()
+        return fetched, replay
+
+    async def _settings_at(self, stop: StopPoint, plan: Plan, manifest: Manifest, log: OpenLog) -> ServerRecord | None:
+        history = parse_history(plan.timeline, log.extent.history_files.get(plan.timeline))
+        at = self.search.point_at or stop.last_commit
+        return await record_at(
+            self.vault, manifest, self.progress_log, history=history, target=self.search.target, end=stop.end, at=at
+        )
+
+    def server_files(self, plan: Plan, replay: Replay, chosen: Mapping[str, str]) -> ServerFiles:
+        known = self.log.extent.history_files.keys() if self.log else ()
+        return ServerFiles(
+            replay.destination.into,
+            self.progress_log,
+            restore_command(snapshot=plan.snapshot.timeline, wanted=replay.stop.timeline, known=known),
+            chosen,
+            self.connections,
+            highest_limits=replay.highest_limits,
+            last_limits=replay.last_limits,
+        )
+
+    def _check_needs(self, binaries: Binaries, chosen: Mapping[str, str]) -> None:
+        """Report missing features of the local PostgreSQL before anything is fetched.
+
+        Raises BadInput for fatal ones.
+        """
+        check_chosen(binaries, chosen)
+        if self.record:
+            for sentence in missing_features(self.record, inspect_features(binaries, self.record)):
+                self.progress_log.note(sentence)
+
+
+def _server(start: ServerOptions, binaries: Binaries, destination: Destination, clock: Clock) -> Server:
+    return Server(
+        binaries,
+        destination.into,
+        start.port,
+        start.host,
+        run_as=start.run_as,
+        clock=clock,
+        from_files=True,
+        before_exec=start.before_exec,
+    )
+
+
+def _only(stores: Mapping[str, ObjectStore], only: str | None) -> Mapping[str, ObjectStore]:
+    if only is None:
+        return stores
+    if only not in stores:
+        raise BadInput(f"store {only} not found", hint=f"the stores are {', '.join(stores)}")
+    return {only: stores[only]}
+
+
+def _single_store_note(only: str, end: Lsn) -> str:
+    """The note about a recovery from a single store.
+
+    A store that was behind looks complete by itself. An entry that only this store has may come from a fenced writer.
+    """
+    return (
+        f"only {only} was read. It has the log without a gap up to {end}, and every byte that is used is verified. It "
+        f"cannot prove that the log ends there: changes that were confirmed while {only} was behind are only on the "
+        "other two stores, and its last changes may never have been confirmed"
+    )
+
+
+def _record(plan: Plan) -> dict[str, Any]:
+    return {
+        "what": "created by threefold recover; run the same command again to continue an unfinished recovery",
+        "snapshot": plan.snapshot.id,
+        "system_identifier": plan.snapshot.system_identifier,
+        "target": str(plan.target),
+        "timeline": plan.timeline,
+        "wal_end": str(plan.end),
+    }

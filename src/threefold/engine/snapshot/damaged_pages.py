@@ -1,0 +1,151 @@
+"""Names the tables of damaged pages, and keeps them in ``beacons/damaged-pages`` for `status` and the alerts.
+
+The beacon has an entry for the primary and one for the standby. Each snapshot replaces the entry of the server that it
+has read, except for the files of which it has read only the changes. Entries of another timeline are dropped, because a
+switch or a recovery has replaced their server.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Container, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
+from typing import Any, Final
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.keys import Keyring
+from threefold.kernel.majority import QUORUM
+from threefold.kernel.sealed_document import DocumentFormat, nonce_from
+from threefold.postgres.replication.checksum_failures import FailedFile, RelationFile
+from threefold.postgres.sql import read_only_session
+from threefold.storage.stores.beacons import read_beacon, write_beacon
+from threefold.storage.stores.store import ObjectStore
+from threefold.storage.vault import page_damage
+from threefold.storage.vault.page_damage import DamagedFile
+
+KEY: Final = "beacons/damaged-pages"
+_FORMAT: Final = DocumentFormat("damaged pages")
+_TIMEOUT_S: Final = 5.0
+_MAX_FILES: Final = 50
+_APPLICATION: Final = "threefold look"
+_DATABASES: Final = "SELECT oid::bigint, datname FROM pg_database"
+# The relation, and the table that an index or a TOAST table belongs to.
+_RELATIONS: Final = """
+SELECT f.path, c.relkind::text AS kind, c.oid::regclass::text AS name,
+       coalesce(toasted.oid, i.indrelid)::regclass::text AS owner
+FROM unnest(%s::text[], %s::oid[], %s::oid[]) f(path, tablespace, number)
+JOIN pg_class c ON c.oid = pg_filenode_relation(f.tablespace, f.number)
+LEFT JOIN pg_index i ON i.indexrelid = c.oid
+LEFT JOIN pg_class toasted ON toasted.reltoastrelid = coalesce(i.indrelid, c.oid)
+"""
+_KINDS: Final = {"r": "table", "i": "index", "t": "TOAST table", "m": "materialized view", "S": "sequence"}
+
+
+@dataclass(frozen=True, slots=True)
+class ServerDamage:
+    """``server``: "primary" or "standby". ``history``: its system identifier and timeline. ``since``: ISO 8601."""
+
+    server: str
+    history: str
+    since: str
+    files: tuple[DamagedFile, ...]
+
+    @property
+    def text(self) -> str:
+        return f"the {self.server} has damaged pages: {page_damage.describe(self.files)}"
+
+    @property
+    def hint(self) -> str:
+        if self.server == "standby":
+            return "`threefold standby --rebuild` replaces it; until then: `threefold snapshot --from primary`"
+        return (
+            "check the disk, and rebuild the index or restore the table; then: `threefold snapshot --full --from "
+            "primary`. For a snapshot with the damage: `threefold snapshot --allow-damaged-pages`"
+        )
+
+
+@dataclass(frozen=True, slots=True)
+class KnownDamage:
+    """The beacon. The copy with the highest ``number`` counts."""
+
+    number: int = 0
+    servers: tuple[ServerDamage, ...] = ()
+
+    def after(self, found: ServerDamage, unread: Container[str] | None) -> tuple[ServerDamage, ...]:
+        """The entries after a snapshot. ``unread``: the files that it has not read whole; None: it has read all."""
+        current = {each.server: each for each in self.servers if each.history == found.history}
+        if before := current.pop(found.server, None):
+            kept = [each for each in before.files if unread is not None and (not each.path or each.path in unread)]
+            files = {each.path: each for each in (*kept, *found.files)}
+            found = replace(before, files=tuple(files.values()))
+        return tuple(sorted((each for each in (*current.values(), found) if each.files), key=lambda each: each.server))
+
+
+async def read_damage(stores: Mapping[str, ObjectStore], keyring: Keyring) -> KnownDamage | None:
+    """None: too few stores answer. A copy under a retired master key counts as absent."""
+    copies = await read_beacon(stores, KEY, lambda body: _FORMAT.open(body, KEY, keyring, _known), _TIMEOUT_S)
+    if len(copies.by_store) + copies.absent + len(copies.unknown_keys) < QUORUM:
+        return None
+    return copies.newest(lambda each: each.number) or KnownDamage()
+
+
+async def record_damage(
+    stores: Mapping[str, ObjectStore],
+    keyring: Keyring,
+    clock: Clock,
+    found: ServerDamage,
+    unread: Container[str] | None,
+) -> bool:
+    """Update the beacon with what a snapshot has found. Returns whether it is up to date on two stores."""
+    known = await read_damage(stores, keyring)
+    if known is None:
+        return False
+    servers = known.after(found, unread)
+    if servers == known.servers:
+        return True
+    body = _FORMAT.seal(asdict(KnownDamage(known.number + 1, servers)), KEY, keyring, nonce_from(clock.new_id()))
+    answers = await write_beacon(stores, KEY, body, _TIMEOUT_S, wait_for_all=True)
+    return sum(answer is None for answer in answers.values()) >= QUORUM
+
+
+def _known(record: Mapping[str, Any]) -> KnownDamage:
+    servers = (
+        ServerDamage(each["server"], each["history"], each["since"], page_damage.from_json(each["files"]))
+        for each in record["servers"]
+    )
+    return KnownDamage(record["number"], tuple(servers))
+
+
+async def with_relations(failed: Sequence[FailedFile], dsn: str) -> tuple[DamagedFile, ...]:
+    """The first files with their tables, as far as the server at ``dsn`` answers, and one entry for all others."""
+    first, others = failed[:_MAX_FILES], failed[_MAX_FILES:]
+    names = await _relation_names([each.file for each in first], dsn) if dsn else {}
+    files = tuple(DamagedFile(each.file.path, each.pages, each.blocks, names.get(each.file.path, "")) for each in first)
+    return files if first and not others else (*files, DamagedFile("", sum(each.pages for each in others) or 1))
+
+
+async def _relation_names(files: Sequence[RelationFile], dsn: str) -> dict[str, str]:
+    """By path. Only the database is named if the role may not connect to it, or if its catalog is damaged."""
+    names: dict[str, str] = {}
+    databases: dict[int, str | None] = {0: None}
+    with suppress(ThreefoldError):
+        async with read_only_session(dsn, application_name=_APPLICATION) as link:
+            databases |= {row["oid"]: _text(row["datname"]) for row in await link.rows(_DATABASES)}
+    for oid, database in databases.items():
+        if not (inside := [each for each in files if each.database == oid]):
+            continue
+        names |= {each.path: f"database {database}" for each in inside if database}
+        columns = zip(*((each.path, each.tablespace, each.number) for each in inside), strict=True)
+        with suppress(ThreefoldError):
+            async with read_only_session(dsn, dbname=database, application_name=_APPLICATION) as link:
+                for row in await link.rows(_RELATIONS, *map(list, columns)):
+                    owner = f" of table {_text(row['owner'])}" if row["owner"] else ""
+                    name = f"{_KINDS.get(_text(row['kind']), 'relation')} {_text(row['name'])}{owner}"
+                    names[_text(row["path"])] = f"{name} in database {database}" if database else name
+    return names
+
+
+def _text(value: str | bytes) -> str:
+    """psycopg returns bytes from a database with the encoding SQL_ASCII."""
+    return value if isinstance(value, str) else value.decode(errors="replace")

@@ -1,0 +1,124 @@
+"""Turns the files of a base backup into chunks, and uploads those that the vault lacks in packs."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Mapping
+from concurrent.futures import ThreadPoolExecutor
+from dataclasses import dataclass, field
+from typing import Final, Self
+
+import google_crc32c
+
+from threefold.engine.snapshot.tar import MemberEnd, MemberKind, TarMember
+from threefold.kernel.clock import Clock
+from threefold.kernel.cores import compute_threads
+from threefold.kernel.errors import Damaged
+from threefold.storage.vault import pack as packs
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.chunker import Chunker, ChunkNamer
+from threefold.storage.vault.manifest import Directory, File
+from threefold.storage.vault.pack import ChunkLocation, PackBuilder
+from threefold.storage.vault.uploads import Uploads
+
+_THREADS: Final = compute_threads()
+_CHUNKS_AT_WORK: Final = 4 * _THREADS
+
+
+@dataclass(slots=True)
+class FileDraft:
+    path: str
+    mode: int
+    size: int
+    mtime: int
+    crc32c: int = 0
+    chunks: list[int] = field(default_factory=list)
+
+    def frozen(self) -> File:
+        return File(self.path, self.mode, self.size, self.mtime, self.crc32c, tuple(self.chunks))
+
+
+class Intake:
+    """Turns files into chunks, and chunks into packs."""
+
+    def __init__(self, vault: Vault, known: Mapping[bytes, ChunkLocation], uploads: Uploads, clock: Clock) -> None:
+        self.files: list[FileDraft] = []
+        self.directories: list[Directory] = []
+        self.names: list[bytes] = []
+        self.places: list[ChunkLocation] = []
+        self.wal_mtime: int | None = None  # of pg_wal, or of the link with that name
+        self._keyring = vault.keyring
+        self._namer = ChunkNamer(vault.keyring)
+        self._known = known
+        self._uploads = uploads
+        self._clock = clock
+        self._numbers: dict[bytes, int] = {}
+        self._chunker = Chunker()
+        self._at_work: deque[tuple[FileDraft, int, asyncio.Future[tuple[bytes, bytes | None]]]] = deque()
+        self._pack = self._new_pack()
+        self._threads = ThreadPoolExecutor(_THREADS, "chunks")
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self._threads.shutdown(cancel_futures=True)
+
+    async def take(self, prefix: str, item: TarMember | memoryview | MemberEnd) -> None:
+        """Process the next item of an archive whose members belong under ``prefix``."""
+        if isinstance(item, TarMember):
+            if item.kind is MemberKind.FILE:
+                self.files.append(FileDraft(prefix + item.path, item.mode, item.size, item.mtime))
+            elif item.kind is MemberKind.DIRECTORY:
+                self.directories.append(Directory((prefix + item.path).rstrip("/"), item.mode))
+                if prefix + item.path == "pg_wal":
+                    self.wal_mtime = item.mtime
+            else:
+                raise Damaged(f"the base backup contains {item.path!r}, an unexpected symbolic link")
+            return
+        chunks = [self._chunker.finish()] if isinstance(item, MemberEnd) else self._chunker.feed(item)
+        for chunk in filter(None, chunks):
+            file = self.files[-1]
+            file.crc32c = google_crc32c.extend(file.crc32c, chunk)
+            work = asyncio.get_running_loop().run_in_executor(self._threads, self._compressed, chunk)
+            self._at_work.append((file, len(chunk), work))
+            while len(self._at_work) >= _CHUNKS_AT_WORK:
+                await self._settle_oldest()
+
+    async def finish(self) -> None:
+        """Process the remaining chunks and upload the last pack."""
+        while self._at_work:
+            await self._settle_oldest()
+        await self._send_pack()
+
+    def _compressed(self, chunk: bytes) -> tuple[bytes, bytes | None]:
+        """Name and compress a chunk, in a thread. None instead of bytes: the vault holds the chunk already."""
+        names = self._namer.names(chunk)  # under older keys as well, so that a new key does not send everything again
+        known = next((name for name in names if name in self._known), None)
+        return (known, None) if known is not None else (names[0], packs.compress(chunk))
+
+    async def _settle_oldest(self) -> None:
+        """Add the oldest chunk to a pack. The order of the file is kept, so that neighbouring chunks share a pack."""
+        file, size, work = self._at_work.popleft()
+        name, compressed = await work
+        number = self._numbers.get(name)
+        if number is not None:
+            file.chunks.append(number)
+            return
+        place = self._known[name] if compressed is None else self._pack.add(name, size, compressed)
+        file.chunks.append(len(self.names))
+        self._numbers[name] = len(self.names)
+        self.names.append(name)
+        self.places.append(place)
+        if self._pack.full:
+            await self._send_pack()
+
+    def _new_pack(self) -> PackBuilder:
+        return PackBuilder(packs.new_pack_id(self._clock.now(), self._clock.new_id()), self._keyring)
+
+    async def _send_pack(self) -> None:
+        if self._pack.empty:
+            return
+        pack, self._pack = self._pack, self._new_pack()
+        await self._uploads.put(packs.pack_key(pack.pack), await asyncio.to_thread(pack.finish))

@@ -1,0 +1,357 @@
+"""Takes a snapshot: streams a base backup of the primary, or of a standby, into the vault.
+
+Nothing is written to the local disk. The tar streams are split into files and the files into chunks. Threads hash
+and compress the chunks. Chunks that the vault lacks are encrypted into packs, which are uploaded to all three stores
+while the next pack fills. Memory is bounded by the chunks in work and the packs in flight, whatever the size of the
+database. A slow store does not delay the snapshot (vault/uploads.py).
+
+Where it can, the server sends only the blocks that changed since an earlier snapshot (parent.py). The manifest
+names every chunk of the database all the same (changed_blocks.py), so it does not depend on that snapshot.
+
+The order of the steps makes the snapshot safe:
+
+1. The received files are compared with PostgreSQL's backup manifest.
+2. Every pack is on two stores.
+3. The WAL up to the stop LSN is settled. Without it the files cannot be recovered.
+4. Our manifest is written. It is withdrawn if a prune is deleting something that it names (vault/delete_intents.py).
+
+An attempt that fails earlier leaves packs behind. The next attempt finds their chunks and does not send them again.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime
+from typing import Final, Protocol
+
+from threefold.engine.snapshot.backup_manifest import ReceivedFile, check_received
+from threefold.engine.snapshot.changed_blocks import ChangedBlocks
+from threefold.engine.snapshot.damaged_pages import ServerDamage, record_damage, with_relations
+from threefold.engine.snapshot.packing import Intake
+from threefold.engine.snapshot.parent import Incremental, Parent, choose_parent
+from threefold.engine.snapshot.server_record import completed
+from threefold.engine.snapshot.tar import TarReader
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, ThreefoldError, Unavailable
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.majority import QUORUM
+from threefold.kernel.postgres_versions import require_known
+from threefold.kernel.progress import Progress
+from threefold.postgres.replication.backup_events import BackupEnded, BackupEvent, BackupStarted
+from threefold.postgres.replication.connection import Identity
+from threefold.postgres.replication.messages import (
+    ArchiveData,
+    ArchiveStarted,
+    BackupProgress,
+    ManifestData,
+    ManifestStarted,
+)
+from threefold.postgres.wal.layout import parse_size
+from threefold.storage.vault import pack as packs
+from threefold.storage.vault.chunk_store import NeededLog, Vault
+from threefold.storage.vault.chunker import CHUNK_BYTES
+from threefold.storage.vault.manifest import Manifest, Summary, Tablespace, new_snapshot_id
+from threefold.storage.vault.pack import ChunkLocation
+from threefold.storage.vault.revisions import original
+from threefold.storage.vault.server_record import ServerRecord
+from threefold.storage.vault.uploads import Uploads
+
+# Reused packs are checked at the start and after step 4. Safety rests on the second check. A longer snapshot also
+# checks them before step 4, so that a manifest rarely has to be withdrawn.
+_RECHECK_AFTER_S: Final = 5.0
+
+
+class ServerLink(Protocol):
+    """What a snapshot needs from the connection to a server (replication/connection.py)."""
+
+    async def identify(self) -> Identity: ...
+
+    async def show(self, parameter: str) -> str: ...
+
+    async def now(self) -> datetime: ...
+
+    def base_backup(
+        self, *, label: str, fast: bool = True, previous: bytes | None = None
+    ) -> AsyncIterator[BackupEvent]: ...
+
+
+@dataclass(frozen=True, slots=True)
+class ViaStandby:
+    """Reads the files from a standby to spare the primary. Only the time is the primary's: its clock stamps commits.
+
+    The primary is asked for the time after the backup's end, so it had committed everything that the standby replayed.
+    """
+
+    standby: ServerLink
+    primary: ServerLink
+
+    async def identify(self) -> Identity:
+        return await self.standby.identify()
+
+    async def show(self, parameter: str) -> str:
+        return await self.standby.show(parameter)
+
+    async def now(self) -> datetime:
+        return await self.primary.now()
+
+    def base_backup(
+        self, *, label: str, fast: bool = True, previous: bytes | None = None
+    ) -> AsyncIterator[BackupEvent]:
+        return self.standby.base_backup(label=label, fast=fast, previous=previous)
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotInfo:
+    """A completed snapshot."""
+
+    summary: Summary
+    seconds: float
+    sent: int  # bytes of new packs and of the manifest, for each store
+    chunks: int
+    chunks_reused: int
+    missing: Mapping[str, Sequence[str]]  # store → keys that it lacks and the other two have
+    read: int  # bytes that the server sent
+    parent: str | None  # the snapshot since which only the changes were read
+    full_reason: str | None  # otherwise, why the whole database was read
+
+
+async def take_snapshot(
+    link: ServerLink,
+    vault: Vault,
+    *,
+    settled: Callable[[Lsn], Awaitable[int | None]],
+    needed_log: Callable[[Lsn, Lsn], Awaitable[NeededLog]],
+    clock: Clock,
+    progress: Progress,
+    server: Callable[[], Awaitable[ServerRecord]] | None = None,
+    incremental: Incremental | None = None,
+    dsn: str = "",
+    allow_damaged_pages: bool = False,
+) -> SnapshotInfo:
+    """Take a snapshot.
+
+    ``settled(lsn)`` waits until the WAL below ``lsn`` is on a quorum, and returns the part of the log that holds it.
+    ``needed_log(start, stop)`` checks the log that the base backup between them needs (needed_log.py). ``server``
+    asks the primary for what a base backup does not contain (server_record.py). Without ``incremental`` the whole
+    database is read. ``dsn``: of the server that is read, which names the tables of damaged pages.
+
+    Raises Unavailable if fewer than two stores accept the snapshot, or if something that it needs is being deleted or
+    cannot be checked. Raises Damaged if the received data differs from what the server sent. Raises Refused if the
+    server has damaged pages, unless they are allowed: then the summary lists them.
+    """
+    began, started = clock.monotonic(), clock.now()
+    snapshot = new_snapshot_id(started, clock.new_id())
+    identity = await link.identify()
+    major = int(await link.show("server_version_num")) // 10000
+    require_known(major, "the server")
+    segment_size = parse_size(await link.show("wal_segment_size"))
+    data_checksums = await link.show("data_checksums")
+    record = await _recorded(server, progress) if server else None
+
+    progress.step("snapshot-known", "looking up what the stores already hold", unit="chunks")
+    known = await vault.known_chunks()
+    parent = await choose_parent(link.show, identity, vault, known, incremental) if incremental else "it was requested"
+    async with Uploads(vault.stores, clock) as uploads:
+        with Intake(vault, known, uploads, clock) as intake:
+            backup = await _start(link, f"threefold {snapshot}", parent, progress)
+            ended = await backup.receive(intake, progress)
+            stopped = await link.now()  # every commit before the stop LSN has this time or an earlier one
+            await intake.finish()
+        backup.check(intake)
+        damaged = () if ended.failed is None else await with_relations(ended.failed, dsn)
+        role = "standby" if isinstance(link, ViaStandby) else "primary"
+        found = ServerDamage(role, f"{identity.system_id}/{ended.timeline}", clock.now().isoformat(), damaged)
+        if not await record_damage(vault.stores, vault.keyring, clock, found, backup.unread()) and damaged:
+            progress.note("`threefold status` will not show the damaged pages: too few stores answer")
+        progress.step("snapshot-settle", "waiting for the copies and for the WAL that belongs to them", unit="objects")
+        await uploads.finish()
+    if damaged and not allow_damaged_pages:
+        raise Refused(f"no snapshot was stored, because {found.text}", hint=found.hint)
+
+    summary = Summary(
+        id=snapshot,
+        label=backup.label,
+        system_identifier=identity.system_id,
+        major=major,
+        segment_size=segment_size,
+        timeline=backup.started.timeline,
+        start=backup.started.lsn,
+        stop=ended.lsn,
+        started=started,
+        stopped=stopped,
+        size=sum(file.size for file in intake.files),
+        files=len(intake.files),
+        tablespaces=tuple(
+            Tablespace(space.oid, space.location) for space in backup.started.tablespaces if space.oid is not None
+        ),
+        damaged_pages=damaged,
+    )
+    manifest = backup.manifest(summary, intake)
+    reused = [known[name] for name in manifest.names if name in known]
+    if clock.monotonic() - began > _RECHECK_AFTER_S:
+        await _check_reused_packs(vault, reused)
+    summary = replace(manifest.summary, part=await settled(ended.lsn) or 0)
+    if isinstance(backup.parent, Parent):
+        backup.parent.check_continued_by(summary)
+    if record is not None:
+        wal_mtime = None if isinstance(link, ViaStandby) else intake.wal_mtime
+        record = completed(record, {file.path for file in manifest.files}, wal_mtime, progress)
+    # Without `data_checksums`, a build that does not know the mark takes no incremental snapshot from this one.
+    manifest = replace(manifest, summary=summary, server=record, data_checksums=None if damaged else data_checksums)
+    manifest_bytes, manifest_missing = await vault.publish(manifest)
+    await _check_unaffected(vault, manifest, needed_log)
+    missing = {
+        store: (*uploads.missing.get(store, ()), *manifest_missing.get(store, ()))
+        for store in sorted(uploads.missing.keys() | manifest_missing.keys())
+    }
+    return SnapshotInfo(
+        summary,
+        seconds=clock.monotonic() - began,
+        sent=uploads.bytes + manifest_bytes,
+        chunks=len(manifest.names),
+        chunks_reused=len(reused),
+        missing=missing,
+        read=backup.read,
+        parent=original(backup.parent.summary.id) if isinstance(backup.parent, Parent) else None,
+        full_reason=backup.parent if isinstance(backup.parent, str) else None,
+    )
+
+
+class _Backup:
+    """A base backup that has started. ``parent``: or the reason why it has none."""
+
+    def __init__(
+        self, label: str, started: BackupStarted, events: AsyncIterator[BackupEvent], parent: Parent | str
+    ) -> None:
+        self.label = label
+        self.started = started
+        self.parent = parent
+        self.read = 0
+        self._events = events
+        self._changes: ChangedBlocks | None = None
+        self._manifest = bytearray()
+
+    async def receive(self, intake: Intake, progress: Progress) -> BackupEnded:
+        if isinstance(self.parent, Parent):
+            self._changes = await self.parent.changes_until(self.started.lsn)
+            progress.step("snapshot", "copying the changes into the vault")
+        else:
+            total = sum(space.size_kib or 0 for space in self.started.tablespaces) * 1024
+            progress.step("snapshot", "copying the database into the vault", total=total or None)
+        ended = await self._read(intake, progress)
+        if ended is None:
+            raise _ended_early()
+        if self.started.timeline != ended.timeline:
+            raise Damaged(
+                f"the primary went from timeline {self.started.timeline} to {ended.timeline} during the base backup",
+                hint="take the snapshot again",
+            )
+        return ended
+
+    def check(self, intake: Intake) -> None:
+        """Raises Damaged unless the files arrived as the server sent them."""
+        stored = {file.path: ReceivedFile(file.size, file.crc32c) for file in intake.files}
+        received = self._changes.received(stored) if self._changes else stored
+        check_received(self._text(), received, timeline=self.started.timeline)
+
+    def unread(self) -> set[str] | None:
+        """The files of which only the changes were read. None for a full backup."""
+        return self._changes.combined_paths() if self._changes else None
+
+    def manifest(self, summary: Summary, intake: Intake) -> Manifest:
+        files = tuple(file.frozen() for file in intake.files)
+        stored = Manifest(summary, files, tuple(intake.directories), intake.names, intake.places, self._text())
+        return self._changes.complete(stored) if self._changes else stored
+
+    def _text(self) -> str:
+        return self._manifest.decode(errors="surrogateescape")
+
+    async def _read(self, intake: Intake, progress: Progress) -> BackupEnded | None:
+        ended: BackupEnded | None = None
+        reader, prefix, reported = TarReader(), "", 0
+        async for event in self._events:
+            match event:
+                case ArchiveData():
+                    items = reader.feed(event.data)
+                    for item in self._changes.filter(prefix, items) if self._changes else items:
+                        await intake.take(prefix, item)
+                    self.read += len(event.data)
+                    if self.read - reported >= CHUNK_BYTES:
+                        progress.advance(self.read - reported)
+                        reported = self.read
+                case ArchiveStarted():
+                    reader.finish()
+                    reader, prefix = TarReader(), _prefix(event)
+                case ManifestStarted():
+                    reader.finish()
+                    progress.advance(self.read - reported)
+                case ManifestData():
+                    self._manifest += event.data
+                case BackupEnded():
+                    ended = event
+                case BackupStarted() | BackupProgress():
+                    pass
+        return ended
+
+
+async def _start(link: ServerLink, label: str, parent: Parent | str, progress: Progress) -> _Backup:
+    """Start the base backup. If the server refuses an incremental one, start a full one."""
+    progress.step("snapshot-checkpoint", "waiting for the primary's checkpoint", unit="checkpoints")
+    events = link.base_backup(label=label, previous=parent.manifest_to_upload() if isinstance(parent, Parent) else None)
+    try:
+        started = await anext(events, None)
+    except (Refused, BadInput) as error:
+        if isinstance(parent, str):
+            raise
+        return await _start(link, label, parent.refusal(error), progress)
+    if not isinstance(started, BackupStarted):
+        raise _ended_early()
+    return _Backup(label, started, events, parent)
+
+
+def _ended_early() -> Unavailable:
+    return Unavailable("the primary ended the base backup early", hint="see the primary's log, and try again")
+
+
+async def _check_unaffected(
+    vault: Vault, manifest: Manifest, needed_log: Callable[[Lsn, Lsn], Awaitable[NeededLog]]
+) -> None:
+    summary = manifest.summary
+    try:
+        log = await needed_log(summary.start, summary.stop)
+    except (Damaged, NotFound, Unavailable) as error:
+        raise Unavailable(
+            f"the log that snapshot {summary.id} needs cannot be checked ({error.message})",
+            hint="the snapshot stays and may be complete: `threefold verify` checks it; or take another one",
+        ) from error
+    await vault.unaffected(manifest, log)
+
+
+async def _recorded(server: Callable[[], Awaitable[ServerRecord]], progress: Progress) -> ServerRecord | None:
+    """Record the server's configuration. None if the primary does not answer: the snapshot is taken without it."""
+    try:
+        return await server()
+    except ThreefoldError as error:
+        progress.note(f"the server's configuration is not in this snapshot: {error.message}")
+        return None
+
+
+async def _check_reused_packs(vault: Vault, reused: Sequence[ChunkLocation]) -> None:
+    """Check that packs of earlier snapshots are still on two stores: a prune may have deleted them since the start.
+
+    Only a definite answer counts as missing. A store that does not answer may still have the pack.
+    """
+    presence = await vault.presence(packs.ends(reused), enough=QUORUM)
+    lost = sorted(pack for pack, found in presence.items() if len(found.on | found.unknown) < QUORUM)
+    if lost:
+        raise Unavailable(
+            f"{len(lost)} packs shared with earlier snapshots were deleted while this one was taken, {lost[0]} first",
+            hint="take it again: missing data is uploaded again",
+        )
+
+
+def _prefix(archive: ArchiveStarted) -> str:
+    """The folder of an archive's members within the data folder. A tablespace archive is named by its OID."""
+    oid = archive.name.removesuffix(".tar")
+    return f"pg_tblspc/{oid}/" if oid.isdigit() else ""

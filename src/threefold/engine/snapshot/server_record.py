@@ -1,0 +1,248 @@
+"""Reads the server configuration that a base backup does not contain (vault/server_record.py).
+
+Read-only, for a role with LOGIN and pg_monitor. What the role may not read stays empty, and never makes a snapshot
+fail.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Collection
+from dataclasses import dataclass, replace
+from datetime import UTC, datetime
+from typing import Any, Final
+
+from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.progress import Progress
+from threefold.postgres.conninfo import checked_conninfo
+from threefold.postgres.replication.connection import ReplicationLink
+from threefold.postgres.sql import SqlLink, read_only_session
+from threefold.storage.vault.server_record import (
+    CONF,
+    HBA,
+    IDENT,
+    Collation,
+    DatabaseNeeds,
+    HbaRule,
+    IdentMapping,
+    LogicalSlot,
+    ServerRecord,
+    Setting,
+    grant_rules,
+)
+
+_DATABASE_S: Final = 10.0
+_APPLICATION: Final = "threefold snapshot"
+_ATTEMPTS: Final = 3
+_FILES: Final = {"config_file": CONF, "hba_file": HBA, "ident_file": IDENT}
+_PROCESSOR: Final = re.compile(r" on (\w+)-")
+# SHOW gives "(disabled)" for archive_command without archive_mode, and the socket's values for tcp_*.
+_SETTINGS: Final = """\
+SELECT name, CASE WHEN name ~ '^(archive_command|tcp_.*)$' THEN reset_val ELSE current_setting(name, true) END AS value,
+       coalesce(sourcefile, '') AS file,
+       boot_val, source IN ('global', 'user', 'database', 'database user', 'session', 'client') AS of_session
+  FROM pg_settings
+ WHERE source NOT IN ('default', 'override') AND context <> 'internal' AND name <> 'application_name'
+ ORDER BY name"""
+_CUSTOM: Final = """\
+SELECT DISTINCT ON (lower(name)) name, current_setting(name, true) AS value, sourcefile AS file FROM pg_file_settings
+ WHERE strpos(name, '.') > 0 AND lower(name) NOT IN (SELECT lower(name) FROM pg_settings)
+ ORDER BY lower(name), seqno DESC"""
+# PostgreSQL also marks a setting of the command line for which a file has another value.
+_NAMES: Final = """\
+SELECT lower(name) AS name, pending_restart AND source <> 'command line' AS pending_restart
+  FROM pg_settings ORDER BY 1"""
+_LOADED: Final = "SELECT extract(epoch FROM pg_conf_load_time()) AS loaded, current_user::text AS role, version()"
+_POSITION: Final = """\
+SELECT pg_current_wal_lsn()::text AS lsn, left(pg_walfile_name(pg_current_wal_lsn()), 8) AS timeline, system_identifier
+  FROM pg_control_system()"""
+_PATHS: Final = """\
+SELECT name, setting AS value FROM pg_settings
+ WHERE name IN ('data_directory', 'config_file', 'hba_file', 'ident_file')"""
+_SLOTS: Final = """\
+SELECT slot_name, plugin, database, coalesce(to_jsonb(s) ->> 'two_phase', 'false')::bool AS two_phase,
+       coalesce(to_jsonb(s) ->> 'failover', 'false')::bool AS failover
+  FROM pg_replication_slots s WHERE slot_type = 'logical' AND NOT temporary ORDER BY slot_name"""
+# A line that PostgreSQL cannot parse has only NULLs. A hostssl line has its fields and an error while ssl is off.
+_RULES: Final = "SELECT type, database, user_name, address, netmask, auth_method, options FROM pg_hba_file_rules"
+_MAPPINGS: Final = "SELECT map_name, sys_name, pg_username FROM pg_ident_file_mappings"
+_DATABASES: Final = "SELECT datname FROM pg_database WHERE datallowconn AND datname <> 'template1' ORDER BY datname"
+_COLLATIONS: Final = """\
+SELECT d.datlocprovider AS provider, d.datcollversion AS version,
+       coalesce(to_jsonb(d) ->> 'datlocale', to_jsonb(d) ->> 'daticulocale', d.datcollate) AS locale
+  FROM pg_database d WHERE d.datname = current_database() AND d.datcollversion IS NOT NULL
+UNION
+SELECT c.collprovider, c.collversion,
+       coalesce(to_jsonb(c) ->> 'colllocale', to_jsonb(c) ->> 'colliculocale', c.collcollate)
+  FROM pg_collation c WHERE c.collversion IS NOT NULL
+   AND EXISTS (SELECT FROM pg_attribute a WHERE a.attcollation = c.oid AND a.attrelid >= 16384)"""
+# pg_trgm before PostgreSQL 18, pg_bigm and the hash function of "char" use C's char, which has a sign on x86 only.
+_CHAR_INDEXES: Final = """\
+SELECT DISTINCT i.indexrelid::regclass::text AS name
+  FROM pg_index i JOIN pg_opclass o ON o.oid = ANY (i.indclass) JOIN pg_am a ON a.oid = o.opcmethod
+  JOIN pg_class c ON c.oid = i.indexrelid AND c.relkind = 'i' AND c.relpersistence <> 't'
+ WHERE o.opcname IN ('gin_trgm_ops', 'gist_trgm_ops') AND current_setting('server_version_num')::int < 180000
+    OR o.opcname = 'gin_bigm_ops' OR o.opcname = 'char_ops' AND a.amname = 'hash' ORDER BY 1"""
+_WAL_FILES: Final = """\
+SELECT name, extract(epoch FROM modification)::float8 AS modified, extract(epoch FROM now())::float8 AS now
+  FROM pg_ls_waldir() WHERE name ~ '^[0-9A-F]{24}$' AND NOT pg_is_in_recovery()"""
+_LAST_WRITTEN: Final = "SELECT pg_walfile_name(pg_current_wal_lsn() - 1) AS name"
+_MTIME_SLACK_S: Final = 2  # a tar header has whole seconds
+
+
+@dataclass(frozen=True, slots=True)
+class Observed:
+    """A record without slots and databases, and where the primary was when it was read."""
+
+    record: ServerRecord
+    system_identifier: int
+    timeline: int
+    lsn: Lsn
+
+
+async def record_server(dsn: str) -> ServerRecord:
+    """The record for a snapshot. Raises ThreefoldError if the primary does not answer at all."""
+    record = await _configuration(dsn)
+    async with read_only_session(dsn, application_name=_APPLICATION) as sql:
+        return replace(
+            record,
+            slots=tuple(LogicalSlot(**row) for row in await _rows(sql, _SLOTS)),
+            databases=tuple([await _needs(dsn, row["datname"]) for row in await _rows(sql, _DATABASES)]),
+            wal_changed=await _wal_changed(sql),
+        )
+
+
+def completed(record: ServerRecord, paths: Collection[str], wal_mtime: int | None, progress: Progress) -> ServerRecord:
+    """The record after the base backup. Reports the configuration that neither of them has.
+
+    ``paths``: the backup's files. ``wal_mtime``: of its pg_wal; None if it was not read from the primary. PostgreSQL
+    sends a linked pg_wal as a folder, but with the link's time, which new WAL files do not change.
+    """
+    if record.hba is None and record.location(HBA) not in paths:
+        why = "the file has an error" if HBA in record.invalid else f"the role {record.role} may not read its rules"
+        fix = "" if HBA in record.invalid else f". In the database of [system] dsn: {grant_rules(record.role)}"
+        progress.note(
+            f"pg_hba.conf is a link or outside the data folder, and {why}: they are not in this snapshot{fix}"
+        )
+    if record.value("ssl") == "on":
+        files = (record.value("ssl_cert_file") or "server.crt", record.value("ssl_key_file") or "server.key")
+        if links := [file for file in files if not file.startswith(("/", ".")) and file not in paths]:
+            progress.note(f"a base backup skips links, so this snapshot lacks {' and '.join(links)}: keep a copy")
+    return replace(record, wal_linked=wal_mtime is not None and wal_mtime + _MTIME_SLACK_S <= record.wal_changed)
+
+
+async def _wal_changed(sql: SqlLink) -> float:
+    """A time at or after which the files of pg_wal have changed when a base backup reads it; 0: unknown.
+
+    An unused segment got its name after its last modification. If there is none, the backup's start creates one.
+    """
+    files = await _permitted_rows(sql, _WAL_FILES)
+    if not files:
+        return 0.0
+    (last,) = await _rows(sql, _LAST_WRITTEN)
+    unused = (file["modified"] for file in files if file["name"] > last["name"])
+    return float(max(unused, default=files[0]["now"]))
+
+
+async def observe_configuration(dsn: str) -> Observed:
+    """The settings and access rules of a primary. Raises ThreefoldError, also for a server in recovery."""
+    record = await _configuration(dsn)
+    async with read_only_session(dsn, application_name=_APPLICATION) as sql:
+        (row,) = await _rows(sql, _POSITION)
+    return Observed(record, row["system_identifier"], int(row["timeline"], 16), Lsn.parse(row["lsn"]))
+
+
+async def _configuration(dsn: str) -> ServerRecord:
+    """Read in a new session, which has the postmaster's time of the reload. Read again after a reload in between."""
+    for _ in range(_ATTEMPTS):
+        async with read_only_session(dsn, application_name=_APPLICATION) as sql:
+            (before,) = await _rows(sql, _LOADED)
+            record = await _read(dsn, sql, before)
+            if await _rows(sql, _LOADED) == [before]:
+                return record
+    raise Unavailable("the primary reloads its configuration continually", hint="try again later")
+
+
+async def _read(dsn: str, sql: SqlLink, server: dict[str, Any]) -> ServerRecord:
+    paths = {row["name"]: row["value"] or "" for row in await _rows(sql, _PATHS)}
+    names = await _rows(sql, _NAMES)
+    settings = await _settings(dsn, sql)
+    hba, ident, custom = [await _permitted_rows(sql, query) for query in (_RULES, _MAPPINGS, _CUSTOM)]
+    # PostgreSQL does not load a file with an error, and its other lines alone may admit more.
+    invalid = tuple(
+        name for name, rows in ((HBA, hba), (IDENT, ident)) if not all(any(row.values()) for row in rows or ())
+    )
+    processor = _PROCESSOR.search(server["version"])
+    record = ServerRecord(
+        data_directory=paths.get("data_directory", ""),
+        role=server["role"],
+        settings=(*settings, *(Setting(**row) for row in custom or () if row["value"] is not None)),
+        hba=None if hba is None or HBA in invalid else tuple(HbaRule(**row) for row in hba),
+        ident=None if ident is None or IDENT in invalid else tuple(IdentMapping(**row) for row in ident),
+        invalid=invalid,
+        paths={file: paths[name] for name, file in _FILES.items() if name in paths},
+        loaded=datetime.fromtimestamp(float(server["loaded"]), UTC).isoformat(),
+        pending=tuple(row["name"] for row in names if row["pending_restart"]),
+        known_dotted=tuple(row["name"] for row in names if "." in row["name"]) if custom is None else None,
+        processor=processor[1] if processor else "",
+    )
+    return replace(record, hba_hidden=hba is None and record.in_folder(paths.get("hba_file", "")) is None)
+
+
+async def _rows(sql: SqlLink, query: str) -> list[dict[str, Any]]:
+    """Rows with text as str. A database in SQL_ASCII returns bytes in any encoding."""
+    return [{name: _text(value) for name, value in row.items()} for row in await sql.rows(query)]
+
+
+def _text(value: Any) -> Any:
+    if isinstance(value, bytes):
+        return value.decode(errors="surrogateescape")
+    return [_text(each) for each in value] if isinstance(value, list) else value
+
+
+async def _settings(dsn: str, sql: SqlLink) -> tuple[Setting, ...]:
+    """The server's own values.
+
+    Where ALTER ROLE or our session hides a value, SHOW on a replication connection reads it: PostgreSQL applies neither
+    there.
+    """
+    rows = await _rows(sql, _SETTINGS)
+    hidden = {row["name"]: row["boot_val"] for row in rows if row["of_session"]}
+    values = {row["name"]: row["value"] or "" for row in rows if not row["of_session"]}
+    if hidden:
+        async with await ReplicationLink.connect(
+            checked_conninfo(dsn, options=""), application_name=_APPLICATION
+        ) as link:
+            shown = {name: await link.show(name.lower()) for name in hidden}
+        values |= {name: value for name, value in shown.items() if value != hidden[name]}
+    files = {row["name"]: row["file"] for row in rows if not row["of_session"]}
+    return tuple(Setting(name, value, files.get(name, "")) for name, value in sorted(values.items()))
+
+
+async def _permitted_rows(sql: SqlLink, query: str) -> list[dict[str, Any]] | None:
+    """None if the role may not read them."""
+    try:
+        return await _rows(sql, query)
+    except BadInput:  # insufficient_privilege
+        return None
+
+
+async def _needs(dsn: str, name: str) -> DatabaseNeeds:
+    try:
+        async with read_only_session(dsn, dbname=name, application_name=_APPLICATION, timeout_s=_DATABASE_S) as sql:
+            extensions = await _rows(sql, "SELECT extname FROM pg_extension ORDER BY extname")
+            (compressed,) = await _rows(
+                sql, "SELECT EXISTS (SELECT FROM pg_attribute WHERE attcompression = 'l') AS lz4"
+            )
+            collations = await _rows(sql, _COLLATIONS)
+            indexes = await _rows(sql, _CHAR_INDEXES)
+    except ThreefoldError:
+        return DatabaseNeeds(name)
+    return DatabaseNeeds(
+        name,
+        tuple(Collation(row["provider"], row["locale"] or "", row["version"]) for row in collations),
+        tuple(row["extname"] for row in extensions),
+        lz4=compressed["lz4"],
+        char_indexes=tuple(row["name"] for row in indexes),
+    )

@@ -1,0 +1,66 @@
+"""Waits until the log holds an LSN on two stores, as the leader's beacon reports it."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Final
+
+from threefold.engine.health.beacon import SILENCE_S, LeaderStatus, read_leader
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Refused, Unavailable
+from threefold.kernel.keys import Keyring
+from threefold.kernel.lsn import Lsn
+from threefold.postgres.replication.connection import Identity
+from threefold.storage.stores.store import ObjectStore
+
+_FIRST_POLL_S: Final = 0.03  # the beacon usually follows within a second
+_MAX_POLL_S: Final = 0.2
+_POLL_GROWTH: Final = 1.1
+
+
+async def until_settled(
+    stores: Mapping[str, ObjectStore],
+    keyring: Keyring,
+    clock: Clock,
+    identity: Identity,
+    lsn: Lsn,
+    *,
+    before: LeaderStatus | None = None,
+) -> int:
+    """Wait until the leader's beacon reports ``lsn`` as settled. Returns the part of the log (quorum/parts.py).
+
+    ``before``: the beacon when the base backup began. Only a later beacon counts, and it must name the same part.
+
+    Raises Unavailable if the beacon stops changing or a new part has begun. Raises Refused if the beacon belongs to
+    another cluster or timeline: the same LSN there is different WAL.
+    """
+    beat, since, pause = None, clock.monotonic(), _FIRST_POLL_S
+    while True:
+        leader = await read_leader(stores, keyring)
+        if leader is not None and (leader.system_identifier, leader.timeline) != (
+            identity.system_id,
+            identity.timeline,
+        ):
+            raise Refused(
+                f"the log belongs to system {leader.system_identifier}, timeline {leader.timeline}, but this "
+                f"PostgreSQL is system {identity.system_id}, timeline {identity.timeline}: the snapshot would have "
+                "no log",
+                hint="let [system] dsn name the PostgreSQL that `threefold protect` protects, and try again",
+            )
+        if leader is not None and before is not None and leader.part != before.part:
+            raise Unavailable(
+                "a new part of the log began while the snapshot was taken, and does not hold all of its WAL",
+                hint="take it again: threefold snapshot; data that was sent is not sent twice",
+            )
+        newer = leader is not None and (before is None or (leader.epoch, leader.beat) != (before.epoch, before.beat))
+        if leader is not None and newer and leader.settled >= lsn:
+            return leader.part
+        if leader is not None and (leader.epoch, leader.beat) != beat:
+            beat, since = (leader.epoch, leader.beat), clock.monotonic()
+        elif clock.monotonic() - since > SILENCE_S:
+            raise Unavailable(
+                "the snapshot's WAL is not in the stores: no DRaaS server is running",
+                hint="start `threefold protect`, then take the snapshot again; data that was sent is not sent twice",
+            )
+        await clock.sleep(pause)
+        pause = min(pause * _POLL_GROWTH, _MAX_POLL_S)

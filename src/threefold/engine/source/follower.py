@@ -1,0 +1,252 @@
+"""`threefold source init` and `run`: builds the copy, and keeps it equal to the source.
+
+Separate loops keep the subscription running (`stream.py`), follow the schema and the rows (`maintenance.py`), copy the
+sequences, and measure, so that a long load or a wait for the stores delays none of the others. All state is in the
+copy's database: after a lost connection, as after a crash, the work begins again from there.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import defaultdict
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from pathlib import Path
+from typing import Any, Final
+
+import psycopg
+
+from threefold.engine.source import catalog, sequences
+from threefold.engine.source.assessment import RECOVERED, RECOVERED_HINT, promoted_refusal
+from threefold.engine.source.config import SourceConfig
+from threefold.engine.source.continuity import CannotContinue, Received
+from threefold.engine.source.databases import CopyDatabases
+from threefold.engine.source.identity import OTHER_SYSTEM, OTHER_SYSTEM_HINT, identify
+from threefold.engine.source.maintenance import CopyComplete, Maintenance
+from threefold.engine.source.measurement import Measurement
+from threefold.engine.source.publication import Publication
+from threefold.engine.source.rows.table_check import TableCheck
+from threefold.engine.source.schema.sync import SchemaSync
+from threefold.engine.source.session import Session, message_of, on_copy, on_source
+from threefold.engine.source.state import CopyState
+from threefold.engine.source.stream import StreamKeeper
+from threefold.engine.source.subscription import Subscription
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Damaged, Fenced, Refused, Unavailable
+from threefold.kernel.progress import Progress
+from threefold.kernel.report import Level, Report
+
+_RETRY_S: Final = 2.0
+_IDENTITY_POLL_S: Final = 0.5
+_REFUSED_INTERVALS: Final = 6  # between attempts at something that needs a person
+_LOG_AGAIN_S: Final = 300.0
+_FAILURES: Final = (Unavailable, Refused, Damaged, psycopg.Error)
+_CONCURRENT_MIGRATION: Final = (psycopg.errors.LockNotAvailable, psycopg.errors.UndefinedTable)
+
+
+class CopyPromoted(Fenced, kind="Fenced"):
+    """The copy accepts writes, and never follows the source again."""
+
+
+class Follower:
+    """``find_pg_dump``: returns the program for the major version of the copy's server."""
+
+    def __init__(
+        self,
+        config: SourceConfig,
+        find_pg_dump: Callable[[int], Path],
+        clock: Clock,
+        report: Report,
+        progress: Progress,
+    ) -> None:
+        self.measurement = Measurement(config, clock)
+        self._config = config
+        self._find_pg_dump = find_pg_dump
+        self._clock = clock
+        self._report = report
+        self._progress = progress
+        self._once = False
+        self._sessions: list[Session] = []
+        self._logged_at: dict[str, float] = {}
+        self._received: defaultdict[str, Received] = defaultdict(Received)  # by slot
+
+    async def initialise(self, *, again: bool) -> None:
+        """Make a copy, or continue an unfinished one. ``again``: replace an existing one."""
+        config = self._config
+        async with on_copy(config) as control, on_source(config) as source:
+            databases = CopyDatabases(control, config, self._clock)
+            await databases.lock()
+            current, new = await databases.state(config.database), await databases.state(config.new_database)
+            if current and current.promoted:
+                raise promoted_refusal(config)
+            if again or not (current or new):
+                await Publication(source, config).create()
+                await databases.begin(source)
+        self._once = True
+        await self.run()
+
+    async def run(self) -> None:
+        """Raises Fenced when the copy was promoted or recovered."""
+        await _until_first(self._follow_with_retries(), self._keep_tables_writable())
+
+    async def _follow_with_retries(self) -> None:
+        while True:
+            async with self._retrying(), on_copy(self._config) as control:
+                databases = CopyDatabases(control, self._config, self._clock)
+                await databases.lock()
+                while not control.closed:  # the lock is kept while the source is away
+                    async with self._retrying():
+                        if await self._follow(databases):
+                            return
+
+    @asynccontextmanager
+    async def _retrying(self) -> AsyncIterator[None]:
+        try:
+            yield
+        except _FAILURES as error:
+            self.measurement.failed(message_of(error))
+            await self._pause_after(error)
+
+    async def _follow(self, databases: CopyDatabases) -> bool:
+        """Returns when the copy's database changes. True: `initialise` is done."""
+        config = self._config
+        name, chosen = await self._choose(databases)
+        try:
+            await self._work(databases, name, chosen.slot)
+        except CannotContinue as reason:
+            await self._begin_again(databases, chosen, str(reason))
+        except CopyComplete:
+            if databases.control.closed:  # by the cancellation of a measurement; the lock has to be taken again
+                return False
+            async with on_source(config) as source, on_copy(config, name) as copy:
+                await self._keeper(source, copy, chosen.slot).pause()
+            await databases.complete()
+            self._report("the copy is complete", database=config.database)
+        else:
+            return True
+        return False
+
+    async def _begin_again(self, databases: CopyDatabases, chosen: CopyState, reason: str) -> None:
+        async with on_source(self._config) as source:
+            await self._check_source(source, chosen)
+            await databases.begin(source)
+        now = f"{self._clock.now():%Y-%m-%dT%H:%M:%SZ}"
+        hint = f"for rows that only the previous copy has: `threefold recover --to {now} --into DIR`"
+        self._report(f"{reason}: making a new copy", level="warning", slot=chosen.slot, hint=hint)
+
+    async def _choose(self, databases: CopyDatabases) -> tuple[str, CopyState]:
+        """The database to work on, and its state."""
+        config = self._config
+        current, new = await databases.state(config.database), await databases.state(config.new_database)
+        if current and current.promoted:
+            raise CopyPromoted(
+                "the copy was promoted, so it no longer follows the source", hint="threefold source remove"
+            )
+        if (chosen := new or current) is None:
+            raise Refused("the source has no copy yet", hint="run `threefold source init`")
+        if chosen.recovered:
+            raise Fenced(RECOVERED, hint=RECOVERED_HINT)
+        await databases.drop(config.old_database)
+        async with on_source(config) as source:
+            await self._check_source(source, chosen)
+            if new:
+                await databases.disconnect(config.database, source)
+        return config.new_database if new else config.database, chosen
+
+    async def _check_source(self, source: Session, chosen: CopyState) -> None:
+        """A copy must not be replaced by that of an empty or another database."""
+        if not await Publication(source, self._config).exists():
+            raise Refused(
+                f"the source has no publication {self._config.publication}, so it may be another database",
+                hint=OTHER_SYSTEM_HINT,
+            )
+        if chosen.source and not (await identify(source)).continues(chosen.source.identity):
+            raise Refused(OTHER_SYSTEM, hint=OTHER_SYSTEM_HINT)
+
+    def _keeper(self, source: Session, copy: Session, slot: str) -> StreamKeeper:
+        return StreamKeeper(source, copy, self._config, slot, self._received[slot], self._clock, self._report)
+
+    async def _work(self, databases: CopyDatabases, name: str, slot: str) -> None:
+        config, clock, report = self._config, self._clock, self._report
+        pg_dump = self._find_pg_dump(databases.control.info.server_version // 10000)
+        async with AsyncExitStack() as stack:
+            self._sessions = [databases.control]
+
+            async def connect() -> tuple[Session, Session]:
+                pair = (
+                    await stack.enter_async_context(on_source(config)),
+                    await stack.enter_async_context(on_copy(config, name)),
+                )
+                self._sessions += pair
+                return pair
+
+            keeper = self._keeper(*await connect(), slot)
+            both = await connect()
+            tables = TableCheck(*both, config, slot, clock, report, self._progress, self.measurement.count_difference)
+            maintenance = Maintenance(SchemaSync(*both, config, pg_dump, report), tables, keeper)
+            if name == config.new_database:
+                await maintenance.subscribe()
+            elif self._once:
+                await keeper.step()
+                return
+            measuring, saving = await connect(), await connect()
+            await _until_first(
+                self._repeat(keeper.step),
+                self._repeat(maintenance.step),
+                self._repeat(lambda: self._measure(databases, *measuring)),
+                self._repeat(lambda: self._save(keeper, slot, *saving)),
+            )
+
+    async def _measure(self, databases: CopyDatabases, source: Session, copy: Session) -> float:
+        await self.measurement.take(databases, source, copy)
+        return self._config.interval_s
+
+    async def _save(self, keeper: StreamKeeper, slot: str, source: Session, copy: Session) -> float:
+        if keeper.checked:
+            await sequences.copy_values(source, copy, self._config)
+        await self.measurement.save(copy, await Subscription(copy, self._config, slot, self._clock).position())
+        return self._config.interval_s
+
+    async def _keep_tables_writable(self) -> None:
+        """A published table that loses its key rejects updates. This loop does not depend on the copy's server."""
+        while True:
+            await self._clock.sleep(min(self._config.interval_s, _RETRY_S))
+            with suppress(*_FAILURES):  # the other loops meet and log the same errors
+                async with on_source(self._config) as source:
+                    while True:
+                        if await catalog.lacks_identity(source, self._config):
+                            await Publication(source, self._config).update(self._report)
+                        await self._clock.sleep(min(self._config.interval_s, _IDENTITY_POLL_S))
+
+    async def _repeat(self, step: Callable[[], Awaitable[float]]) -> None:
+        while True:
+            try:
+                await self._clock.sleep(await step())
+            except _FAILURES as error:
+                if any(each.closed for each in self._sessions):
+                    raise
+                await self._pause_after(error)
+
+    async def _pause_after(self, error: Exception) -> None:
+        refused, reason, now = isinstance(error, Refused), message_of(error), self._clock.monotonic()
+        if refused and self._once:
+            raise error
+        self._logged_at = {text: at for text, at in self._logged_at.items() if now - at < _LOG_AGAIN_S}
+        if reason not in self._logged_at:
+            self._logged_at[reason] = now
+            level: Level = "error" if refused else "info" if isinstance(error, _CONCURRENT_MIGRATION) else "warning"
+            self._report("the copy is delayed; retrying", level=level, reason=reason, hint=getattr(error, "hint", ""))
+        interval_s = self._config.interval_s
+        await self._clock.sleep(_REFUSED_INTERVALS * interval_s if refused else min(interval_s, _RETRY_S))
+
+
+async def _until_first(*work: Coroutine[Any, Any, None]) -> None:
+    """Run until one coroutine returns or raises, and cancel the others."""
+    tasks = [asyncio.create_task(each) for each in work]
+    try:
+        done, _ = await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        done.pop().result()
+    finally:
+        while running := [task for task in tasks if task.cancel()]:  # an error in a cleanup can replace a cancellation
+            await asyncio.wait(running, timeout=1)
+        await asyncio.gather(*tasks, return_exceptions=True)

@@ -1,0 +1,121 @@
+"""Decides which tables can be copied, and keeps the source's publication to exactly those.
+
+PostgreSQL rejects UPDATE and DELETE on a published table without a replica identity. So the publication lists its
+tables one by one, and a table joins it only with an identity.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import psycopg
+
+from threefold.engine.source import catalog
+from threefold.engine.source.catalog import Table
+from threefold.engine.source.config import SourceConfig
+from threefold.engine.source.session import Session
+from threefold.kernel.report import Report
+from threefold.kernel.sql_text import identifier, literal
+
+
+@dataclass(frozen=True, slots=True)
+class SourceFinding:
+    """Something that the copy lacks or handles specially. ``blocks``: no complete copy is possible."""
+
+    text: str
+    hint: str = ""
+    blocks: bool = True
+
+
+def wants(table: Table, config: SourceConfig) -> bool:
+    """Whether the table's rows belong in the copy. Partitions are published, not their parents."""
+    return not (table.partitioned or table.unlogged or config.excludes(table.schema, table.bare_name))
+
+
+class Publication:
+    def __init__(self, source: Session, config: SourceConfig) -> None:
+        self._source = source
+        self._config = config
+        self._name = identifier(config.publication)
+
+    async def exists(self) -> bool:
+        query = f"SELECT true FROM pg_publication WHERE pubname = {literal(self._config.publication)}"
+        return bool(await self._source.value(query))
+
+    async def create(self) -> None:
+        if not await self.exists():
+            await self._source.rows(f"CREATE PUBLICATION {self._name}")
+
+    def copies(self, table: Table) -> bool:
+        return wants(table, self._config) and self._obstacle(table) is None
+
+    async def gaps(self, tables: list[Table]) -> list[SourceFinding]:
+        """The data that cannot be copied, and that the settings do not exclude."""
+        found = [obstacle for table in tables if wants(table, self._config) and (obstacle := self._obstacle(table))]
+        large_objects = await self._source.value("SELECT EXISTS (SELECT FROM pg_largeobject_metadata)")
+        if large_objects and not self._config.exclude_large_objects:
+            hint = "store them in bytea columns, or set exclude_large_objects = true in [source]"
+            found.append(SourceFinding("large objects are not copied: logical replication does not send them", hint))
+        return found
+
+    async def update(self, report: Report, *, add: frozenset[int] = frozenset()) -> bool:
+        """Keep the published tables writable, and publish those in ``add``. False: a table was locked."""
+        tables = [
+            each for each in await catalog.tables(self._source, self._config) if each.published or each.oid in add
+        ]
+        statements = [*filter(None, map(self._statement, tables)), *map(self._drop, await self._in_excluded_schemas())]
+        complete = True
+        for statement in statements:
+            try:
+                await self._source.rows(statement)
+            except psycopg.errors.LockNotAvailable:
+                complete = False
+            else:
+                report("source changed", statement=statement)
+        return complete
+
+    async def _in_excluded_schemas(self) -> list[str]:
+        rows = await self._source.rows(
+            "SELECT c.oid::regclass::text FROM pg_publication p JOIN pg_publication_rel r ON r.prpubid = p.oid "
+            f"JOIN pg_class c ON c.oid = r.prrelid WHERE p.pubname = {literal(self._config.publication)} "
+            f"AND c.relnamespace NOT IN {self._config.schemas}"
+        )
+        return [name for (name,) in rows]
+
+    def _drop(self, name: str) -> str:
+        return f"ALTER PUBLICATION {self._name} DROP TABLE ONLY {name}"
+
+    def _statement(self, table: Table) -> str:
+        if not self.copies(table):
+            return self._drop(table.name) if table.published else ""
+        statements = []
+        needs_full = not table.has_key or (self._config.replica_identity == "all" and not table.full_obstacle)
+        if needs_full and not table.full_identity:
+            statements.append(f"ALTER TABLE ONLY {table.name} REPLICA IDENTITY FULL")
+        if not table.published:
+            statements.append(f"ALTER PUBLICATION {self._name} ADD TABLE ONLY {table.name}")
+        return "; ".join(statements)
+
+    def _obstacle(self, table: Table) -> SourceFinding | None:
+        role = identifier(self._source.info.user)
+        if not table.owned:
+            reason, remedy = f"it belongs to {table.owner}", f"run GRANT {table.owner} TO {role}"
+        elif not table.readable:
+            reason, remedy = f"{role} may not read it", f"run GRANT pg_read_all_data TO {role}"
+        elif table.hides_rows:
+            reason, remedy = "row-level security hides rows", f"run ALTER ROLE {role} BYPASSRLS"
+        elif table.replica_trigger:
+            reason = "a trigger with ENABLE ALWAYS or ENABLE REPLICA would also run on the copy"
+            remedy = f"run ALTER TABLE {table.name} ENABLE TRIGGER USER"
+        elif table.filtered:
+            reason = f"the publication {self._name} omits some of its changes"
+            remedy = f"run ALTER PUBLICATION {self._name} SET (publish = 'insert, update, delete, truncate')"
+        elif not table.has_key and table.full_obstacle:
+            reason = f"{table.full_obstacle}, and its replica identity is not a key of ordinary columns"
+            remedy = "give it such a primary key and REPLICA IDENTITY DEFAULT, or use REPLICA IDENTITY USING INDEX"
+        elif not (table.has_key or table.full_identity) and self._config.replica_identity == "keep":
+            reason, remedy = "it has no key", f"run ALTER TABLE {table.name} REPLICA IDENTITY FULL"
+        else:
+            return None
+        hint = f"on the source, {remedy}; or add the table to exclude_tables in [source]"
+        return SourceFinding(f"table {table.name} is not copied: {reason}", hint)

@@ -1,0 +1,89 @@
+"""Runs ``pg_dump --schema-only``. The password is in its environment, which only this user can read."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterable
+from pathlib import Path
+from typing import Final
+
+from threefold.engine.source.config import STATE_SCHEMA, SourceConfig
+from threefold.engine.source.schema.archive import DumpEntry, entries
+from threefold.engine.source.session import APPLICATION, Session
+from threefold.engine.source.yielding import yielding
+from threefold.kernel.errors import Unavailable
+from threefold.kernel.sql_text import identifier
+from threefold.postgres.conninfo import checked_conninfo
+
+_APPLICATION: Final = f"{APPLICATION} pg_dump"
+_OPTIONS: Final = (
+    "--schema-only",
+    "--format=custom",
+    "--compress=0",
+    "--encoding=UTF8",
+    "--no-password",
+    "--no-privileges",
+    "--no-comments",
+    "--no-publications",
+    "--no-subscriptions",
+    "--no-security-labels",
+)
+_NOT_OBJECTS: Final = {"ENCODING", "STDSTRINGS", "SEARCHPATH", "DATABASE", "DATABASE PROPERTIES", "USER MAPPING"}
+# properties.sql has these.
+_PROPERTIES: Final = {
+    "DEFAULT",
+    "CHECK CONSTRAINT",
+    "TABLE ATTACH",
+    "INDEX ATTACH",
+    "SEQUENCE OWNED BY",
+    "ROW SECURITY",
+}
+
+
+async def dump_source(
+    source: Session, pg_dump: Path, config: SourceConfig, unreadable: Iterable[str]
+) -> list[DumpEntry]:
+    options = ["--lock-wait-timeout=500", *(f"--exclude-table={name}" for name in unreadable)]
+    async with yielding(source, f"application_name = '{_APPLICATION}'"):
+        return await _dump(pg_dump, config, config.source_dsn, config.source_password, options)
+
+
+async def dump_copy(pg_dump: Path, config: SourceConfig, database: str) -> list[DumpEntry]:
+    return await _dump(pg_dump, config, checked_conninfo(config.copy_dsn, dbname=database), config.copy_password, [])
+
+
+async def _dump(pg_dump: Path, config: SourceConfig, dsn: str, password: str, options: list[str]) -> list[DumpEntry]:
+    process = await asyncio.create_subprocess_exec(
+        pg_dump,
+        *_OPTIONS,
+        *options,
+        *(f"--exclude-schema={identifier(name)}" for name in (STATE_SCHEMA, *config.exclude_schemas)),
+        f"--dbname={checked_conninfo(dsn, application_name=_APPLICATION)}",
+        env={**os.environ, "PGTZ": "UTC", **({"PGPASSWORD": password} if password else {})},
+        stdin=asyncio.subprocess.DEVNULL,
+        stdout=asyncio.subprocess.PIPE,
+        stderr=asyncio.subprocess.PIPE,
+    )
+    try:
+        archive, errors = await process.communicate()
+    finally:
+        if process.returncode is None:
+            process.kill()
+    if process.returncode:
+        reason = errors.decode(errors="replace").partition("\n")[0].removeprefix("pg_dump: error: ")
+        raise Unavailable(
+            f"pg_dump cannot read the schema: {reason}",
+            hint=f"a running migration interrupts it; for another program than {pg_dump}, set [recovery] binaries",
+        )
+    objects = [each for each in entries(archive) if _is_object(each)]
+    # A provider's event trigger has its function in an excluded schema or in an extension.
+    functions = {each.id for each in objects if each.kind == "FUNCTION"}
+    return [each for each in objects if each.kind != "EVENT TRIGGER" or not functions.isdisjoint(each.needs)]
+
+
+def _is_object(entry: DumpEntry) -> bool:
+    """Identity columns, the schema ``public`` and attached indexes of partitions have no DROP statement."""
+    droppable = entry.kind == "INDEX" or entry.drop.startswith(("DROP", "ALTER", "CREATE OR REPLACE"))
+    is_identity = entry.kind == "SEQUENCE" and entry.create.startswith("ALTER")
+    return droppable and not is_identity and entry.kind not in _NOT_OBJECTS | _PROPERTIES

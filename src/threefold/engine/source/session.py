@@ -1,0 +1,180 @@
+"""SQL sessions on the source and on the copy. Both format values alike, so that their text can be compared."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from functools import partial
+from typing import Any, Final
+
+import psycopg
+from psycopg.rows import namedtuple_row
+
+from threefold.engine.source.config import SourceConfig
+from threefold.kernel.deadline import shut_down
+from threefold.kernel.errors import BadInput, Refused, Unavailable
+from threefold.kernel.postgres_versions import MAJORS, require_known
+from threefold.kernel.sql_text import literal
+from threefold.postgres.conninfo import checked_conninfo
+from threefold.postgres.pooler import is_pooled
+
+APPLICATION: Final = "threefold source"
+
+_BOTH: Final = {
+    "search_path": "pg_catalog",
+    "standard_conforming_strings": "on",
+    "DateStyle": "ISO",
+    "IntervalStyle": "postgres",
+    "TimeZone": "UTC",
+    "extra_float_digits": "3",
+    "bytea_output": "hex",
+    "xmloption": "content",
+    "row_security": "off",  # a policy raises an error instead of hiding rows
+    "statement_timeout": "0",
+    "transaction_timeout": "0",
+    "idle_in_transaction_session_timeout": "0",
+    "idle_session_timeout": "0",
+    "default_transaction_read_only": "off",
+    "default_transaction_isolation": "read committed",
+    "tcp_keepalives_idle": "30",  # the server frees the locks and slots of a lost host
+    "tcp_keepalives_interval": "5",
+    "jit": "off",
+}
+# The application's queries queue behind a waiting lock request. Commits must not wait for the subscription, which may
+# be waiting for this session.
+_SOURCE: Final = {**_BOTH, "lock_timeout": "500ms", "synchronous_commit": "local"}
+_COPY: Final = {
+    **_BOTH,
+    "lock_timeout": "0",
+    "synchronous_commit": "on",
+    "session_replication_role": "replica",  # triggers and foreign keys have run on the source
+    "check_function_bodies": "off",
+    "client_connection_check_interval": "2s",
+}
+# SQLSTATE classes after which the same statement may succeed: connection, deadlock, resources, shutdown, I/O.
+_TRANSIENT: Final = ("08", "40", "53", "55P03", "57", "58")
+_POOL_PROBES: Final = 5
+
+# psycopg warns of the connection that `Session.cancel_safe` ends on purpose.
+logging.getLogger("psycopg").addFilter(lambda record: not str(record.msg).startswith("query cancellation interrupted"))
+
+
+class Session(psycopg.AsyncConnection[Any]):
+    """A connection in autocommit mode. Queries have no parameters, because replication connections allow none."""
+
+    async def rows(self, query: str) -> list[Any]:
+        cursor = await self.execute(query.encode())
+        return await cursor.fetchall() if cursor.description else []
+
+    async def row(self, query: str) -> Any:
+        """The first row, or None."""
+        return next(iter(await self.rows(query)), None)
+
+    async def value(self, query: str) -> Any:
+        """The first column of the first row, or None."""
+        row = await self.row(query)
+        return None if row is None else row[0]
+
+    async def attempt(self, statement: str) -> str:
+        """Run a statement in a savepoint. Returns the server's refusal, or "". Raises transient errors."""
+        try:
+            async with self.transaction():
+                await self.rows(statement)
+        except psycopg.Error as error:
+            if is_transient(error):
+                raise
+            return message_of(error)
+        return ""
+
+    async def drain(self) -> None:
+        """Wait until libpq has sent its buffer, which would otherwise grow to the size of a table. Other tasks run."""
+        loop, descriptor, writable = asyncio.get_running_loop(), self.pgconn.socket, asyncio.Event()
+        loop.add_writer(descriptor, writable.set)
+        try:
+            while await writable.wait() and self.pgconn.flush():
+                writable.clear()
+        finally:
+            loop.remove_writer(descriptor)
+
+    async def cancel_safe(self, *, timeout: float = 30.0) -> None:  # noqa: ASYNC109 - psycopg's signature
+        """End the connection. A cancel request would wait for a silent server, and end a commit's wait for stores."""
+        del timeout
+        shut_down(self.pgconn.socket)
+
+    async def wait(self, *args: Any, **options: Any) -> Any:
+        """Keep the cancellation of a task, which psycopg may replace with the error that `cancel_safe` causes."""
+        try:
+            return await super().wait(*args, **options)
+        except psycopg.Error as error:
+            if isinstance(error.__context__, asyncio.CancelledError):
+                raise asyncio.CancelledError from None
+            raise
+
+
+def on_source(config: SourceConfig, **options: str) -> AbstractAsyncContextManager[Session]:
+    return _session("the source", config.source_dsn, config.source_password, _SOURCE, options)
+
+
+def on_copy(config: SourceConfig, database: str = "") -> AbstractAsyncContextManager[Session]:
+    """``database``: by default the one of [system], from which databases are created and renamed."""
+    return _session("the copy", config.copy_dsn, config.copy_password, _COPY, {"dbname": database} if database else {})
+
+
+@asynccontextmanager
+async def _session(
+    server: str, dsn: str, password: str, settings: dict[str, str], options: dict[str, str]
+) -> AsyncIterator[Session]:
+    conninfo = checked_conninfo(dsn, application_name=APPLICATION, client_encoding="UTF8", **options)
+    connect = partial(_connect, server, conninfo, password, is_source=settings is _SOURCE)
+    session = await connect()
+    try:
+        if (major := session.info.server_version // 10000) > MAJORS[-1]:  # the preflight reports an older one
+            require_known(major, server)
+        if settings is _COPY and session.info.parameter_status("is_superuser") != "on":
+            text = f"role {session.info.user} is no superuser of the copy's server"
+            raise BadInput(text, hint="set copy_user and copy_password in [source]")
+        if settings is _SOURCE and not options and await is_pooled(session):
+            async with await connect() as other:
+                await refuse_shared(session, other)
+        pairs = ", ".join(f"({literal(name)}, {literal(value)})" for name, value in settings.items())
+        await session.rows(
+            f"SELECT pg_catalog.set_config(name, value, false) FROM (VALUES {pairs}) s(name, value) "
+            "WHERE pg_catalog.current_setting(name, true) IS NOT NULL"
+        )
+        yield session
+    finally:
+        await session.close()
+
+
+async def _connect(server: str, conninfo: str, password: str, *, is_source: bool) -> Session:
+    try:
+        return await Session.connect(
+            conninfo, password=password or None, autocommit=True, row_factory=namedtuple_row, prepare_threshold=None
+        )
+    except psycopg.Error as error:
+        reason = message_of(error).rpartition("failed: ")[2].removeprefix("FATAL: ")
+        keys = "dsn and password" if is_source else "copy_user and copy_password"
+        hint = f"check that the server runs and admits this host, and {keys} in [source]"
+        raise Unavailable(f"cannot connect to {server}: {reason}", hint=hint) from None
+
+
+async def refuse_shared(*sessions: Session) -> None:
+    """Through a transaction pooler, settings would reach other clients. A proxy gives each client its own process."""
+    query = "SELECT pg_catalog.pg_backend_pid()"
+    seen = {tuple([await each.value(query) for each in sessions]) for _ in range(_POOL_PROBES)}
+    if len(seen) > 1 or len(set(seen.pop())) < len(sessions):
+        raise Refused(
+            "the source's address is that of a pooler, which shares sessions between clients",
+            hint="set dsn in [source] to the provider's direct address",
+        )
+
+
+def is_transient(error: psycopg.Error) -> bool:
+    return error.sqlstate is None or error.sqlstate.startswith(_TRANSIENT)
+
+
+def message_of(error: BaseException) -> str:
+    """The first line of an error. The following ones may quote rows."""
+    return " ".join(str(error).partition("\n")[0].split()) or "no answer in time"

@@ -1,0 +1,36 @@
+"""Cancels a read on the source when a migration waits for its locks: the application's queries would queue behind."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from typing import Final
+
+from threefold.engine.source.session import Session
+
+_POLL_S: Final = 0.3  # less than deadlock_timeout, after which PostgreSQL could abort the migration
+
+
+@asynccontextmanager
+async def yielding(source: Session, reader: str) -> AsyncIterator[None]:
+    """``reader``: a condition on pg_stat_activity. ``source``: another session, which is idle during the block."""
+    cancel = (
+        f"SELECT pg_cancel_backend(pid) FROM pg_stat_activity WHERE {reader} AND usename = current_user "
+        "AND pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM pg_locks WHERE NOT granted)"
+    )
+    done = asyncio.Event()
+
+    async def watch() -> None:
+        while not done.is_set():
+            try:
+                await asyncio.wait_for(done.wait(), _POLL_S)
+            except TimeoutError:
+                await source.rows(cancel)
+
+    task = asyncio.create_task(watch())
+    try:
+        yield
+    finally:
+        done.set()
+        await task

@@ -1,0 +1,157 @@
+"""Restores the data folder of a warm standby, into an empty folder or over an existing database.
+
+In both cases the newest snapshot is written into the folder, and only the chunks that differ are fetched (restore.py).
+The folder of a former primary has nearly all chunks already, so rebuilding it costs only the changes.
+
+An interrupted call is continued by the next one. The marker file is written first, and the folder has no control file
+until it is complete and has standby.signal, so that no server can start on a mixture of files, or as a primary.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from threefold.engine.recover import overrides
+from threefold.engine.recover.configure import configure
+from threefold.engine.recover.destination import Destination, disk_errors, read_marker
+from threefold.engine.recover.log import LogExtent, LogOpener
+from threefold.engine.recover.recorded_settings import record_at
+from threefold.engine.recover.replay_plan import choose, segment_begin
+from threefold.engine.recover.restore import restore
+from threefold.engine.recover.targets import Latest
+from threefold.engine.recover.uncommitted import move_warnings
+from threefold.engine.recover.wal_files import place_wal
+from threefold.engine.recover.wal_scan import between
+from threefold.engine.standby.differences import Notes, own_settings
+from threefold.engine.standby.settings import max_ahead_bytes, standby_overrides
+from threefold.engine.standby.tablespaces import delete_unused, folders_for, set_writable
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Refused
+from threefold.kernel.keys import Keyring
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.progress import Progress
+from threefold.postgres.binaries import Binaries, major_of
+from threefold.postgres.server.control import read_control
+from threefold.postgres.wal.timeline import parse_history
+from threefold.storage.stores.store import ObjectStore
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.server_record import ServerRecord
+
+
+@dataclass(frozen=True, slots=True)
+class Prepared:
+    """The result of `Standby.prepare`. ``how``: ``kept``, ``restored`` or ``rebuilt``.
+
+    ``bytes_needed`` and ``bytes_fetched`` count the snapshot's files. ``why``: the reason why a former primary was
+    rebuilt.
+    """
+
+    how: str
+    snapshot: str = ""
+    bytes_needed: int = 0
+    bytes_fetched: int = 0
+    why: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class CopyDeps:
+    """The components that `make_copy` uses."""
+
+    stores: Mapping[str, ObjectStore]
+    keyring: Keyring
+    clock: Clock
+    progress: Progress
+    find_binaries: Callable[[int], Binaries]
+    open_log: LogOpener
+
+
+async def make_copy(deps: CopyDeps, into: Path, *, rebuild: bool) -> Prepared:
+    """Restore the newest snapshot as a standby without a primary. No server may run on ``into``.
+
+    Raises Refused for another system's database, NotFound where the stores have no usable snapshot, Damaged,
+    Unavailable, BadInput.
+    """
+    progress = deps.progress
+    vault = Vault(deps.stores, deps.keyring, deps.clock, note=progress.note)
+    progress.step("plan", "finding the newest snapshot", unit="objects")
+    catalogue, log = await asyncio.gather(
+        vault.catalogue(), deps.open_log(deps.stores, deps.keyring, deps.clock, progress.note)
+    )
+    for note in catalogue.notes:
+        progress.note(note)
+    plan = choose(catalogue.summaries, log.extent, Latest())
+    snapshot = plan.snapshot
+    deps.find_binaries(snapshot.major)  # raises before anything is changed
+    if rebuild:
+        await _same_system(deps, into, log.extent)
+    folders = folders_for(into, [each.oid for each in snapshot.tablespaces])
+    destination = Destination.of(into, snapshot.tablespaces, folders)
+    was_primary = rebuild and not (into / "standby.signal").exists()
+    record: dict[str, Any] = {
+        "what": "a warm standby, created by threefold standby; an unfinished one is continued automatically",
+        "standby": True,
+        "snapshot": snapshot.id,
+        "system_identifier": snapshot.system_identifier,
+        "part": snapshot.part,
+        "own_settings": own_settings(into) if was_primary else (read_marker(into) or {}).get("own_settings", {}),
+    }
+    resumed = destination.claim(record, rebuild=rebuild)
+    if resumed:
+        with disk_errors(into):
+            set_writable(into, writable=True)
+            delete_unused(into, folders.values())
+    manifest = await vault.restorable(snapshot.id)
+
+    # The rest of the log follows during the replay, because it may be larger than the disk.
+    size = snapshot.segment_size
+    begin = segment_begin(snapshot)
+    end = min(log.extent.end, Lsn((snapshot.stop // size + 1) * size + max_ahead_bytes(size)))
+    fetched = await restore(
+        vault, manifest, destination, progress, resumed=resumed, wal_bytes=end - begin + size, release=False
+    )
+    notes, extent = Notes(progress), log.extent
+    history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))
+    server = await record_at(vault, manifest, progress, history=history, target=Latest(), end=extent.end)
+    with disk_errors(into):
+        found = await place_wal(log, snapshot, into, progress, end=end)
+        for warning in move_warnings(between(found, snapshot.start, snapshot.stop), snapshot.stop):
+            progress.note(warning)
+        settings = standby_overrides({}, size, follow="")
+        configure(
+            into,
+            lambda before: overrides.with_standby(before, settings),
+            notes,
+            signal="standby.signal",
+            server=server,
+        )
+        destination.release()
+        record |= {"notes": notes.texts, "recorded": server is not None, "settings": server.document if server else ""}
+        destination.mark({**record, "finished": True, "adapted": False, "finished_at": deps.clock.now().isoformat()})
+    return Prepared("rebuilt" if rebuild else "restored", snapshot.id, snapshot.size, fetched)
+
+
+async def newest_record(deps: CopyDeps) -> ServerRecord | None:
+    """The primary's configuration as the newest snapshot recorded it."""
+    vault = Vault(deps.stores, deps.keyring, deps.clock, note=deps.progress.note)
+    summaries = sorted((await vault.catalogue()).summaries, key=lambda each: each.started)
+    return (await vault.restorable(summaries[-1].id)).server if summaries else None
+
+
+async def _same_system(deps: CopyDeps, into: Path, extent: LogExtent) -> None:
+    """Raises Refused unless the folder has the log's database, also from before an upgrade."""
+    major = major_of(into)
+    if major is None:
+        raise Refused(
+            f"cannot identify the database in {into}: its PG_VERSION is missing or damaged",
+            hint="if you do not need its files, delete the folder and run this again",
+        )
+    control, expected = await read_control(deps.find_binaries(major), into), extent.system_identifier
+    if control.system_identifier != expected and control.system_identifier not in extent.systems:
+        raise Refused(
+            f"{into} contains database system {control.system_identifier}, but the log belongs to {expected}",
+            hint="name another folder for the standby; nothing was changed",
+        )

@@ -1,0 +1,332 @@
+"""Writes WAL from the log into the ``pg_wal`` of a running standby, where streaming did not deliver it.
+
+Bytes that the standby already has are not written again. A difference in WAL that may have been replayed is never
+overwritten: the standby is then a foreign copy (settings.py explains why). The walreceiver must have ended,
+because it writes the same files.
+
+Existing segment files are written in place, as the walreceiver does: the startup process takes an incomplete record for
+the end of the WAL and tries again later. New segment files are renamed into place when they are complete. If a feed is
+killed, the next one continues safely.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from threefold.engine.recover.destination import sync_folder
+from threefold.engine.recover.wal_files import UNNAMED
+from threefold.engine.standby.settings import first_difference, whole_until
+from threefold.engine.standby.tablespaces import with_forms
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Damaged, Refused, Unavailable
+from threefold.kernel.keys import Keyring
+from threefold.kernel.lsn import Lsn
+from threefold.postgres.binaries import Account
+from threefold.postgres.wal.layout import PAGE_BYTES, last_whole_record_end, segment_name, segment_no, segment_start
+from threefold.postgres.wal.record_search import WholeRecord, find_records
+from threefold.postgres.wal.tablespace_records import CREATE_TABLESPACE
+from threefold.postgres.wal.timeline import History, history_name, parse_history, timeline_at
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.parts import line_of
+from threefold.storage.quorum.requests import Answers, FanOut, Procedure, Read
+from threefold.storage.quorum.slot_view import GRACE_S
+from threefold.storage.quorum.timelines import open_history
+from threefold.storage.stores.store import ABSENT, ObjectStore
+
+_ZEROS: Final = bytes(1024 * 1024)
+_READ_BYTES: Final = 16 * 1024 * 1024
+_COMPARE_BYTES: Final = 64 * 1024  # small buffers are reused; new ones of a segment's size cost page faults
+_RETRY_INTERVAL_S: Final = 0.5
+
+
+@dataclass(frozen=True, slots=True)
+class FeedResult:
+    """The standby has the log up to ``end``; ``written`` bytes of it are new."""
+
+    end: Lsn
+    written: int
+
+
+class ForeignCopy(Refused):
+    """The standby has another history than the log. `Standby.prepare` rebuilds it from the stores."""
+
+
+class PgWal:
+    """The segment files of a standby. ``history``: the log's, which determines their names."""
+
+    def __init__(self, pg_wal: Path, segment_size: int, history: History, owner: Account) -> None:
+        self.folder = pg_wal
+        self.size = segment_size
+        self.history = history
+        self._owner = owner
+        self._lineage = [history.timeline, *(switch.timeline for switch in reversed(history.switches))]
+
+    def find(self, number: int) -> Path | None:
+        """The standby's file of a segment. Of several, PostgreSQL uses that of the newest timeline."""
+        names = (self.folder / segment_name(timeline, number, self.size) for timeline in self._lineage)
+        return next((path for path in names if path.exists()), None)
+
+    def read(self, start: Lsn, end: Lsn) -> bytes:
+        """The WAL from ``start`` up to ``end``, or up to the first missing file."""
+        parts = []
+        at = start
+        while at < end:
+            path = self.find(segment_no(at, self.size))
+            if path is None:
+                break
+            with path.open("rb") as file:
+                file.seek(at % self.size)
+                parts.append(file.read(min(end - at, self.size - at % self.size)))
+            if not parts[-1]:
+                break
+            at = Lsn(at + len(parts[-1]))
+        return b"".join(parts)
+
+    def whole_until(self, replayed: Lsn) -> Lsn:
+        """The end of the last complete record that the standby has, at or after ``replayed``."""
+        start = segment_start(segment_no(max(replayed - 1, 0), self.size), self.size)
+        at = replayed
+        while True:
+            data = self.read(start, Lsn(at + _READ_BYTES))
+            end = whole_until(data, start=start, at=at, segment_size=self.size)
+            if end <= at or start + len(data) < at + _READ_BYTES:
+                return end
+            start, at = segment_start(segment_no(end - 1, self.size), self.size), end
+
+    def last_record_end(self, after: Lsn, end: Lsn) -> Lsn:
+        """The end of the last complete record before ``end``; ``after`` where there is none after it."""
+        number = segment_no(max(end - 1, 0), self.size)
+        while segment_start(number, self.size) > after:
+            start = segment_start(number, self.size)
+            found = last_whole_record_end(self.read(start, end), start=start, segment_size=self.size)
+            if found is not None:
+                return found
+            number -= 1  # a record spans the whole segment
+        if after >= end:
+            return after
+        start = segment_start(segment_no(max(after - 1, 0), self.size), self.size)
+        data = self.read(start, end)
+        return last_whole_record_end(data, start=start, segment_size=self.size, at=after) or after
+
+    def tablespace_records(self, start: int, end: int) -> list[WholeRecord]:
+        """The records of CREATE TABLESPACE that may reach into [start, end). They may differ from the log's."""
+        for page in (max(start // PAGE_BYTES - 1, 0) * PAGE_BYTES, start // PAGE_BYTES * PAGE_BYTES):
+            if wal := self.read(Lsn(page), Lsn(end + PAGE_BYTES)):
+                return list(find_records(wal, (CREATE_TABLESPACE,), start=page, segment_size=self.size))
+        return []
+
+    def comparable(self, at: int, logged: bytes) -> bytes:
+        """Bytes of the log, with CREATE TABLESPACE as these files have it (tablespaces.py)."""
+        return with_forms(logged, at, self.tablespace_records(at, at + len(logged)), self.size)
+
+    def read_original(self, start: Lsn, end: Lsn) -> bytes:
+        """Like `read`, with CREATE TABLESPACE as the primary wrote it."""
+        return with_forms(self.read(start, end), start, self.tablespace_records(start, end), self.size, original=True)
+
+    def new(self) -> BinaryIO:
+        return _new(self.folder, self._owner)
+
+
+def put_histories(pg_wal: Path, files: Mapping[int, bytes], owner: Account) -> None:
+    """Write missing ``.history`` files. Raises ForeignCopy where the standby has another history for a timeline."""
+    for timeline, content in files.items():
+        path = pg_wal / history_name(timeline)
+        if path.exists():
+            there = parse_history(timeline, path.read_bytes()).switches
+            wanted = parse_history(timeline, content).switches
+            if [(each.timeline, each.at) for each in there] != [(each.timeline, each.at) for each in wanted]:
+                raise ForeignCopy(
+                    f"timeline {timeline} has another history on the standby than in the log", hint=_REBUILD_HINT
+                )
+            continue
+        with _new(pg_wal, owner) as file:
+            file.write(content)
+            _rename_into_place(file, path)
+    sync_folder(pg_wal)
+
+
+def _new(pg_wal: Path, owner: Account) -> BinaryIO:
+    file = (pg_wal / UNNAMED).open("wb+")
+    os.fchmod(file.fileno(), 0o600)
+    if os.geteuid() == 0:
+        os.fchown(file.fileno(), owner.uid, owner.gid)
+    return file
+
+
+def _rename_into_place(file: BinaryIO, path: Path) -> None:
+    """Sync a complete new file and rename it to its final name."""
+    file.flush()
+    os.fsync(file.fileno())
+    path.with_name(UNNAMED).rename(path)
+
+
+class WalWriter:
+    """Writes the log's bytes up to ``end`` into the segment files, in order.
+
+    It works with or without a running server.
+    """
+
+    def __init__(self, files: PgWal, *, replayed: Lsn, end: Lsn) -> None:
+        self._files = files
+        self._replayed = replayed
+        self._end = end
+        self._whole: Lsn | None = None
+        self._number = -1
+        self._path: Path | None = None
+        self._base: BinaryIO | None = None  # the standby's file of this segment
+        self._file: BinaryIO | None = None  # the file that is written: the same one, or a new one
+        self._dirty = False
+        self._at = Lsn(0)
+        self.written = 0
+
+    def put(self, start: Lsn, data: bytes) -> None:
+        """Write the next bytes. Raises ForeignCopy, and Damaged where there is a gap."""
+        if self._at not in {0, start}:
+            raise Damaged(f"the log has a gap from {self._at} to {start}", hint="`threefold verify` shows the gap")
+        view = memoryview(data)
+        at = start
+        while view:
+            number = segment_no(at, self._files.size)
+            if number != self._number:
+                self._close(at)
+                self._open(number, at)
+            taken = view[: min(self._files.size - at % self._files.size, _COMPARE_BYTES)]
+            if self._file is not None:
+                self._write(at, bytes(taken))
+            at = Lsn(at + len(taken))
+            view = view[len(taken) :]
+        self._at = at
+
+    def finish(self) -> None:
+        """Sync the files to disk. Raises Damaged where the bytes do not reach ``end``."""
+        if self._at not in {0, self._end}:
+            raise Damaged(f"the log ends at {self._at}, before {self._end}")
+        self._close(self._end)
+        sync_folder(self._files.folder)
+
+    def abandon(self) -> None:
+        """Close the files after an error. What was written so far is valid."""
+        for file in {self._file, self._base} - {None}:
+            if file is not None:
+                with suppress(OSError):
+                    file.close()
+        self._file = self._base = None
+
+    def _open(self, number: int, at: Lsn) -> None:
+        self._number, self._dirty = number, False
+        size = self._files.size
+        timeline = timeline_at(self._files.history, min(self._end, (number + 1) * size) - 1)
+        self._path = self._files.folder / segment_name(timeline, number, size)
+        there = self._files.find(number)
+        if there is None and (number + 1) * size <= self._replayed:
+            return  # the standby has replayed and removed it
+        if self._path.exists():
+            self._file = self._base = self._path.open("rb+", buffering=0)
+            return
+        self._base = there.open("rb", buffering=0) if there is not None else None
+        if at % size and self._base is None:
+            raise Damaged(f"the log begins at {at}, and the standby does not have the bytes of that segment before it")
+        self._file = self._files.new()
+        for _ in range(0, size, len(_ZEROS)):
+            self._file.write(_ZEROS)
+        self._file.seek(0)
+        if at % size and self._base is not None:
+            self._file.write(self._base.read(at % size))
+
+    def _write(self, at: Lsn, data: bytes) -> None:
+        offset = at % self._files.size
+        have = b""
+        if self._base is not None:
+            self._base.seek(offset)
+            have = self._base.read(len(data))
+        differs = first_difference(have, data)
+        if differs is not None and have:
+            if self._whole is None:
+                self._whole = self._files.whole_until(self._replayed)
+            if at + differs < self._whole:
+                data = self._files.comparable(at, data)
+                differs = first_difference(have, data)
+            if differs is not None and at + differs < self._whole:
+                raise ForeignCopy(
+                    f"the standby's WAL differs from the log at {Lsn(at + differs)}, and it may have replayed it",
+                    hint=_REBUILD_HINT,
+                )
+        if self._file is not self._base:
+            differs = 0
+        if differs is None or self._file is None:
+            return
+        self._file.seek(offset + differs)
+        self._file.write(data[differs:])
+        self.written += len(data) - differs
+        self._dirty = True
+
+    def _close(self, at: Lsn) -> None:
+        """Close the segment. ``at``: the end of the bytes that were written to it."""
+        file, base, path = self._file, self._base, self._path
+        if file is None or path is None:
+            self.abandon()
+            return
+        try:
+            if self._dirty and at % self._files.size and file is base:
+                # Zero the rest, which has no complete record: PostgreSQL must not take old bytes for the next record.
+                file.seek(at % self._files.size)
+                rest = file.read(self._files.size)
+                if rest != bytes(len(rest)):
+                    file.seek(at % self._files.size)
+                    left = self._files.size - at % self._files.size
+                    while left:
+                        left -= file.write(_ZEROS[:left])
+            if file is not base:
+                _rename_into_place(file, path)
+            elif self._dirty:
+                os.fsync(file.fileno())
+        finally:
+            self.abandon()
+
+
+_REBUILD_HINT: Final = "it is rebuilt from the stores; only the chunks that differ are fetched"
+
+
+async def taken_timelines(
+    stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, *, part: int, above: int, timeout_s: float
+) -> dict[int, bytes]:
+    """Timelines after ``above`` that other promoted servers have registered in the stores without writing to the log.
+
+    A promotion uses the first number without a ``.history`` file, so only consecutive numbers are read. Raises
+    Unavailable.
+    """
+    taken: dict[int, bytes] = {}
+    driver, until = Driver(stores, clock), clock.monotonic() + timeout_s
+    while True:
+        timeline = above + len(taken) + 1
+        line = line_of(part, timeline)
+        answers = await driver.run(_read_each(tuple(stores), object_keys.timeline_key(line)))
+        bodies = [answer for answer in answers.values() if isinstance(answer, bytes)]
+        if not bodies and sum(answer is ABSENT for answer in answers.values()) >= min(QUORUM, len(stores)):
+            return taken
+        for body in bodies:
+            with suppress(Damaged):
+                taken[timeline] = open_history(keyring, line, body)
+                break
+        else:
+            if clock.monotonic() > until:
+                raise Unavailable(f"fewer than two stores answer whether timeline {timeline} exists")
+            await clock.sleep(_RETRY_INTERVAL_S)
+
+
+def _read_each(stores: tuple[str, ...], key: str) -> Procedure[Answers]:
+    """Read a key from every store. Once two have answered, wait only briefly for the third."""
+
+    def is_decided(answers: Answers) -> bool:
+        answered = sum(answer is ABSENT or isinstance(answer, bytes) for answer in answers.values())
+        return answered >= min(QUORUM, len(stores))
+
+    answers: Answers = yield FanOut(tuple(Read(store, key) for store in stores), is_decided, GRACE_S)
+    return answers

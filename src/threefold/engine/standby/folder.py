@@ -1,0 +1,92 @@
+"""Reads and changes the small files in a standby's data folder."""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from threefold.engine.recover import overrides
+from threefold.engine.recover.configure import AUTO_CONF
+from threefold.engine.recover.destination import MARKER, read_marker, write_durably
+from threefold.engine.recover.settings_files import effective
+from threefold.engine.standby.tablespaces import records_in
+from threefold.engine.standby.upstream import hba_lines
+from threefold.kernel.lsn import Lsn
+from threefold.postgres.server.process import Server
+from threefold.postgres.wal.database_records import COPY_DATABASE
+from threefold.postgres.wal.layout import segment_name, segment_no
+from threefold.postgres.wal.record_search import WholeRecord
+
+_REDO_AT: Final = 40  # checkPointCopy.redo, catalog/pg_control.h
+_MIN_RECOVERY_POINT_AT: Final = 136
+_MEMORY: Final = ("shared_buffers", "huge_pages")
+_OWN_RULES: Final = "# By threefold standby, for its own role from this machine:\n"
+
+
+def allow_login(data_dir: Path, login: str) -> None:
+    """Admit the role of the connection string ``login`` from this machine."""
+    path, lines = data_dir / "pg_hba.conf", hba_lines(login)
+    before = path.read_text(errors="surrogateescape") if path.exists() else ""
+    if lines not in before:
+        write_durably(path, f"{_OWN_RULES}{lines}{before}")
+
+
+def has_own_rules(data_dir: Path) -> bool:
+    return _OWN_RULES in (data_dir / "pg_hba.conf").read_text(errors="surrogateescape")
+
+
+def update_marker(data_dir: Path, **changed: object) -> None:
+    record = {**(read_marker(data_dir) or {}), "standby": True, "finished": True, **changed}
+    write_durably(data_dir / MARKER, f"{json.dumps(record, indent=1)}\n")
+
+
+@contextmanager
+def noting_reductions(data_dir: Path) -> Iterator[None]:
+    """Keep in the marker which memory settings the block reduces to fit this machine."""
+    before = effective(data_dir)
+    yield
+    after, known = effective(data_dir), (read_marker(data_dir) or {}).get("reduced", {})
+    changed = {name: [before.get(name), after.get(name)] for name in _MEMORY if before.get(name) != after.get(name)}
+    update_marker(data_dir, reduced=known | changed)
+
+
+def reduce_again(data_dir: Path) -> None:
+    """Repeat the reductions of values that the primary still has. A running server cannot compute them."""
+    settings, path = effective(data_dir), data_dir / AUTO_CONF
+    reduced = (read_marker(data_dir) or {}).get("reduced", {})
+    if again := {name: own for name, (primary, own) in reduced.items() if settings.get(name) == primary}:
+        write_durably(path, overrides.appended(path.read_text(errors="surrogateescape"), again))
+
+
+def missing_wal(data_dir: Path, segment_size: int) -> Lsn | None:
+    """The position at which the next start begins its replay, if its segment was deleted. PostgreSQL would wait."""
+    if (data_dir / "backup_label").exists():
+        return None
+    redo = int.from_bytes((data_dir / "global" / "pg_control").read_bytes()[_REDO_AT : _REDO_AT + 8], "little")
+    any_timeline = "?" * 8 + segment_name(0, segment_no(redo, segment_size), segment_size)[8:]
+    return None if any((data_dir / "pg_wal").glob(any_timeline)) else Lsn(redo)
+
+
+def repeated_copy(data_dir: Path, segment_size: int) -> WholeRecord | None:
+    """A copy of a database that the next start would replay a second time, after the standby ended abruptly.
+
+    That replay deletes the database and copies its source again, which a move has removed since (dbcommands.c,
+    dbase_redo). The commit after the copy has advanced the minimum recovery point.
+    """
+    if (data_dir / "backup_label").exists():
+        return None
+    control = (data_dir / "global" / "pg_control").read_bytes()
+    redo, reached = (int.from_bytes(control[at : at + 8], "little") for at in (_REDO_AT, _MIN_RECOVERY_POINT_AT))
+    copies = (each for each, _ in records_in(data_dir / "pg_wal", segment_size, [COPY_DATABASE]))
+    return next((each for each in copies if redo <= each.record.start and each.record.end < reached), None)
+
+
+def port_of_running(server: Server) -> int | None:
+    """The port of the running server, from line 4 of postmaster.pid."""
+    if server.pid is None:
+        return None
+    lines = (server.data_dir / "postmaster.pid").read_text().splitlines()
+    return int(lines[3]) if len(lines) > 3 and lines[3].strip().isdigit() else server.port

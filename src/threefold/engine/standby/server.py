@@ -1,0 +1,352 @@
+"""Runs the PostgreSQL of a warm standby, and keeps it replaying. warm_standby.py adds what needs the stores."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Final
+
+import psutil
+
+from threefold.engine.recover import local_settings, overrides
+from threefold.engine.recover.configure import AUTO_CONF
+from threefold.engine.recover.destination import disk_errors, read_marker, write_durably
+from threefold.engine.recover.start import recovery_error, wait_until_open
+from threefold.engine.recover.uncommitted import statement
+from threefold.engine.standby.differences import (
+    SOCKETS,
+    differences,
+    fit_to_machine,
+    local_overrides,
+    primary_settings,
+)
+from threefold.engine.standby.folder import missing_wal, port_of_running, repeated_copy, update_marker
+from threefold.engine.standby.position import StandbyPosition, StandbyQueries
+from threefold.engine.standby.replay import STALL_S, NotReplaying, RepeatsCopy, ReplayFails, ReplayWatch
+from threefold.engine.standby.settings import standby_overrides, with_larger_wal_keep_size
+from threefold.engine.standby.tablespaces import place_tablespaces, set_writable, without_files
+from threefold.engine.standby.upstream import own_conninfo, primary_conninfo
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, ThreefoldError, Unavailable
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.progress import Progress
+from threefold.postgres.binaries import Binaries, major_of
+from threefold.postgres.server.control import read_control, read_limits
+from threefold.postgres.server.process import Server
+
+POLL_S: Final = 0.01
+_OPEN_TIMEOUT_S: Final = 600.0
+_RECEIVER_TIMEOUT_S: Final = 10.0
+_RESUME_INTERVAL_S: Final = 5.0
+
+
+@dataclass(frozen=True, slots=True)
+class _Start:
+    """The control file's limits, and the time of postmaster.opts, before a start of PostgreSQL."""
+
+    limits: Mapping[str, str]
+    options_written_ns: int
+
+
+class StandbyServer:
+    """The server of one data folder. `Standby` describes the arguments."""
+
+    def __init__(
+        self,
+        site: str,
+        data_dir: Path,
+        host: str,
+        port: int,
+        login: str,
+        find_binaries: Callable[[int], Binaries],
+        clock: Clock,
+        progress: Progress,
+        run_as: str | None,
+        socket_dir: Path | None,
+        settings: Mapping[str, str] | None,
+    ) -> None:
+        self.site = site
+        self.data_dir = data_dir.absolute()
+        self._clock = clock
+        self._progress = progress
+        self._find_binaries = find_binaries
+        self.port = port
+        self._host, self._socket_dir, self._run_as = host, socket_dir, run_as
+        self._login = login
+        self._local_conninfo = own_conninfo(login, host=host, port=port, socket_dir=socket_dir)
+        self._queries = StandbyQueries(self._local_conninfo, clock)
+        # A data_directory in the restored postgresql.conf would make the server open another database.
+        self._settings = {"data_directory": str(self.data_dir), "external_pid_file": "", **(settings or {})}
+        self._server: Server | None = None
+        self._follow: str | None = None
+        self._receiver_off = False  # no walreceiver runs, and PostgreSQL starts none
+        self._started: _Start | None = None  # None: this process has stopped the server, or has not started it
+        self._watch = ReplayWatch()
+        self._resumed_at = clock.monotonic()
+        self.differences: list[str] = []  # from the primary, as sentences
+        self.last_position: StandbyPosition | None = None
+
+    @property
+    def server(self) -> Server:
+        """Raises NotFound before there is a data folder."""
+        major = major_of(self.data_dir)  # an upgrade changes it
+        if self._server is None or major not in {None, self._server.binaries.major}:
+            if major is None:
+                raise NotFound(f"{self.data_dir} has no PostgreSQL data folder", hint="prepare it first")
+            self._server = Server(
+                self._find_binaries(major),
+                self.data_dir,
+                self.port,
+                self._host,
+                socket_dir=self._socket_dir,
+                run_as=self._run_as,
+                settings=self._settings,
+                clock=self._clock,
+                from_files=True,
+            )
+        return self._server
+
+    @property
+    def conninfo(self) -> str:
+        """The standby's connection string for this machine. It contains the password."""
+        return self._local_conninfo
+
+    # --- running ---
+
+    async def start(self, follow: str | None) -> None:
+        """Run as a hot standby that follows ``follow``; None: no primary. A server that runs already is reused.
+
+        Returns when the standby accepts read-only connections. Raises Refused for a folder without a standby. Raises
+        Damaged, BadInput or Unavailable, with PostgreSQL's message, where the server ends instead.
+        """
+        if not (self.data_dir / "standby.signal").exists():
+            raise Refused(
+                f"{self.data_dir} is not the data folder of a standby",
+                hint="if it was promoted, it is the primary now; otherwise prepare it first",
+            )
+        self._follow = follow
+        self._receiver_off = False
+        await self._write_settings()
+        port = port_of_running(self.server)
+        if port is not None and port != self.port:
+            await self.stop()
+        if self.server.pid is None:
+            await self._run()
+        else:
+            self.server.reload()
+            await wait_until_open(self.server, self._clock, _OPEN_TIMEOUT_S, POLL_S)
+
+    async def follow(self, conninfo: str | None) -> None:
+        """Follow another primary. None: follow no primary, which ends the walreceiver."""
+        self._follow = conninfo
+        self._receiver_off = False
+        await self._write_settings()
+        if self._server is not None and self.server.pid is not None:
+            self.server.reload()
+
+    async def position(self) -> StandbyPosition:
+        """The standby's position. Raises Unavailable where it does not run or does not accept connections yet."""
+        position = self.last_position = await self._queries.position()
+        self._watch.observe(position, self._clock.monotonic())
+        return position
+
+    async def keep_replaying(self, position: StandbyPosition) -> None:
+        """Repair a replay that has stopped at ``position``. Raises NotReplaying where that is not possible.
+
+        A pause by an administrator is kept while the primary streams. Afterwards, the standby may have to take over.
+        """
+        if position.paused:
+            if position.streaming and not await self._limits_too_low():
+                raise NotReplaying(
+                    f"the replay was paused at {position.replayed} with pg_wal_replay_pause()",
+                    hint="on the standby: SELECT pg_wal_replay_resume()",
+                )
+            await self._ensure_replaying()
+            return
+        now = self._clock.monotonic()
+        if min(self._watch.unmoved_s(now), now - self._resumed_at) > _RESUME_INTERVAL_S:
+            self._resume_suspended()
+        if fault := self._watch.fault(position, now):
+            raise self._not_replaying(fault)
+
+    async def stop(self) -> None:
+        """Stop the server. Does nothing where none runs."""
+        await self._queries.close()
+        self._started = None
+        if major_of(self.data_dir) is not None:
+            await self.server.stop()
+
+    async def close(self) -> None:
+        """Close the connection to the standby. PostgreSQL keeps running."""
+        await self._queries.close()
+
+    # --- steps ---
+
+    async def _ensure_replaying(self) -> StandbyPosition:
+        """Make sure that the standby runs and replays WAL; returns its position.
+
+        PostgreSQL pauses the replay if a limit such as max_connections was raised on the primary. The control file has
+        the new limits, so the standby is restarted with them. A restart also ends every other pause.
+        """
+        if self.server.pid is None:
+            await self._run()
+        position = await self.position()
+        if position.primary:
+            raise Refused(f"{self.data_dir} is not a standby: it was promoted", hint="it takes writes already")
+        if position.paused:
+            self._progress.note("restarting the standby, because its replay is paused")
+            await self.stop()
+            await self._run()
+            position = await self.position()
+        return position
+
+    async def _limits_too_low(self) -> bool:
+        running = dict(await self._queries.rows("SELECT name, setting FROM pg_settings WHERE name LIKE 'max%'"))
+        return bool(local_settings.limits(running, read_limits(self.data_dir)))
+
+    async def _run(self, *, write: bool = True) -> None:
+        """Start the server. If it ends at WAL that needs a change of the folder, make that and start it again."""
+        attempted = False
+        while True:
+            with disk_errors(self.data_dir):
+                before, self._started = self._started, None
+                repaired = before is not None and read_limits(self.data_dir) != before.limits
+                if is_standby := (self.data_dir / "standby.signal").exists():
+                    repaired |= await self._prepare_wal()
+                if before is not None and not repaired:
+                    error = self._watch.ended(self._why_ended(before))
+                    if attempted or isinstance(error, ReplayFails):
+                        raise error
+                if write and is_standby:
+                    await asyncio.to_thread(fit_to_machine, self.server)
+                    await self._write_settings()
+                    self.differences = await asyncio.to_thread(differences, self.server)
+                self._started, attempted = _Start(read_limits(self.data_dir), self._options_written_ns()), True
+                await self.server.start(wait=False)
+            try:
+                await wait_until_open(self.server, self._clock, _OPEN_TIMEOUT_S, POLL_S)
+            except ThreefoldError:
+                if self.server.pid is not None:
+                    raise
+            else:
+                self._watch.started(self._clock.monotonic())
+                return
+
+    async def _prepare_wal(self) -> bool:
+        """Returns whether the WAL had a new tablespace. The marker keeps the position of the last one."""
+        size = (await read_control(self.server.binaries, self.data_dir)).segment_size
+        if redo := missing_wal(self.data_dir, size):
+            raise ReplayFails(f"the standby's pg_wal lacks the WAL from {redo} on", hint="the agent rebuilds it")
+        if copy := await asyncio.to_thread(repeated_copy, self.data_dir, size):
+            raise RepeatsCopy(
+                f"the standby ended abruptly after {statement(copy)}, and a second replay would destroy that database",
+                hint="the agent rebuilds it; if this recurs, take a snapshot",
+            )
+        newest, changed = await asyncio.to_thread(place_tablespaces, self.data_dir, size, self.server.account)
+        if newest > self._tablespace_at:
+            update_marker(self.data_dir, tablespace_at=int(newest))
+        return changed
+
+    @property
+    def _tablespace_at(self) -> int:
+        return int((read_marker(self.data_dir) or {}).get("tablespace_at", 0))
+
+    async def _dropped_tablespaces(self) -> dict[int, Path]:
+        """The links that the catalog lacks, and whose folders have no files."""
+        empty = without_files(self.data_dir)
+        known = {oid for (oid,) in await self._queries.rows("SELECT oid FROM pg_tablespace")} if empty else set()
+        return {oid: folder for oid, folder in empty.items() if oid not in known}
+
+    def _forget_replay(self) -> None:
+        """For a folder that was rebuilt or promoted."""
+        self._started, self._watch, self.last_position = None, ReplayWatch(), None
+
+    def _why_ended(self, start: _Start) -> ThreefoldError:
+        """PostgreSQL writes postmaster.opts when it has its port and memory. An earlier end is not the replay's."""
+        error = recovery_error(self.server)
+        if isinstance(error, Damaged) and self._options_written_ns() == start.options_written_ns:
+            error = BadInput(f"PostgreSQL does not start on {self.data_dir}: {self.server.log_tail()}")
+        error.hint = f"the agent starts it again; see its log: {self.server.log_file}"
+        return error
+
+    def _options_written_ns(self) -> int:
+        options = self.data_dir / "postmaster.opts"
+        return options.stat().st_mtime_ns if options.exists() else 0
+
+    def _resume_suspended(self) -> None:
+        """Continue the server's processes that a signal has suspended. Those under a debugger have another state."""
+        self._resumed_at, pid = self._clock.monotonic(), self.server.pid
+        with suppress(psutil.Error):
+            for child in psutil.Process(pid).children() if pid else ():
+                if child.status() == psutil.STATUS_STOPPED:
+                    self._progress.note(f"process {child.pid} of the standby was suspended, and is continued")
+                    child.resume()
+
+    def _not_replaying(self, why: str) -> NotReplaying:
+        return NotReplaying(why, hint=f"see the standby's log: {self.server.log_file}")
+
+    async def _wait_until_replayed(self, target: Lsn) -> None:
+        """Raises NotReplaying with the reason; the caller may wait again."""
+        began = self._clock.monotonic()
+        while (position := await self._ensure_replaying()).replayed < target:
+            await self.keep_replaying(position)
+            now = self._clock.monotonic()
+            if min(self._watch.unmoved_s(now), now - began) > STALL_S:
+                raise self._not_replaying(
+                    f"the replay stays at {position.replayed}, before {target}: {self.server.log_tail()}"
+                )
+            await self._clock.sleep(POLL_S)
+
+    async def _stop_receiving(self, *, cancel_queries: bool = False, followed: bool = True) -> None:
+        """End the walreceiver, and keep PostgreSQL from starting another one.
+
+        ``followed``: False if an earlier reload has removed the primary; the check then needs no new connection.
+        """
+        if self._receiver_off and not cancel_queries:
+            return
+        control = await read_control(self.server.binaries, self.data_dir)
+        self._write_overrides(
+            standby_overrides(control.limits, control.segment_size, follow="", cancel_queries=cancel_queries)
+        )
+        self.server.reload()
+        until = self._clock.monotonic() + _RECEIVER_TIMEOUT_S
+        absent = 0
+        # Check twice: PostgreSQL may have been about to start one when it read the new settings.
+        while (absent := 0 if await self._queries.receiving(reconnect=followed and not absent) else absent + 1) < 2:
+            if self._clock.monotonic() > until:
+                self._resume_suspended()
+                raise Unavailable("the standby's walreceiver did not stop", hint="see the standby's log")
+            await self._clock.sleep(POLL_S)
+        self._receiver_off = True
+
+    # --- settings ---
+
+    async def _write_settings(self) -> None:
+        control = await read_control(self.server.binaries, self.data_dir)
+        passfile = self.data_dir.with_name(f"{self.data_dir.name}.pgpass")
+        follow = ""
+        with disk_errors(self.data_dir):
+            set_writable(self.data_dir, writable=False)
+            if self._follow and not self._receiver_off:
+                follow = primary_conninfo(self._follow, site=self.site, passfile=passfile, owner=self.server.account)
+        for name, minimum in control.limits.items():
+            if int(self._settings.get(name, minimum)) < int(minimum):
+                raise BadInput(
+                    f"{name} is {self._settings[name]} on the standby, but {minimum} on the primary: it must not be "
+                    "lower",
+                    hint=f"remove {name} from the standby's own settings",
+                )
+        self._write_overrides(standby_overrides(control.limits, control.segment_size, follow=follow))
+
+    def _write_overrides(self, settings: Mapping[str, str]) -> None:
+        path = self.data_dir / AUTO_CONF
+        before = path.read_text(errors="surrogateescape") if path.exists() else ""
+        address = {name: value for name, value in self.server.addresses.items() if name != SOCKETS}
+        settings = with_larger_wal_keep_size(settings, primary_settings(self.data_dir))
+        after = overrides.with_standby(before, {**address, **local_overrides(self.data_dir), **settings})
+        if after != before:
+            with disk_errors(self.data_dir):
+                write_durably(path, after)

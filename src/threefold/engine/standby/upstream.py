@@ -1,0 +1,101 @@
+"""Connection strings from a standby to the primary that it follows, and from this process to the standby.
+
+The password is in a file next to the data folder that only PostgreSQL can read. In ``postgresql.auto.conf`` it would be
+copied into every snapshot of the standby, and it would remain there after the role's password was changed.
+"""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+from threefold.engine.recover.destination import sync_folder
+from threefold.engine.recover.settings_files import own_rules
+from threefold.postgres.binaries import Account
+from threefold.postgres.conninfo import checked_conninfo
+
+_WILDCARD_ADDRESSES = {"0.0.0.0", "*", "::"}  # noqa: S104 - what others listen on
+# Parameters for clients that a walreceiver does not use.
+_NOT_FOR_WALRECEIVER = (
+    "password",
+    "passfile",
+    "dbname",
+    "replication",
+    "fallback_application_name",
+    "target_session_attrs",
+)
+_NOT_FOR_OWN_CONNECTION = (
+    "hostaddr",
+    "target_session_attrs",
+    "load_balance_hosts",
+    "passfile",
+    "service",
+    "channel_binding",
+    # libpq refuses sslrootcert=system and sslnegotiation=direct with the sslmode of this connection.
+    "sslrootcert",
+    "sslnegotiation",
+)
+# The standby has the primary's settings. A hot standby refuses every serializable query.
+_OWN_OPTIONS = r"-c default_transaction_isolation=read\ committed -c statement_timeout=0 -c idle_session_timeout=0"
+
+
+def application_name(site: str) -> str:
+    """The standby's application_name. It must differ from the one that commits wait for."""
+    return f"threefold_standby_{site}"
+
+
+def primary_conninfo(conninfo: str, *, site: str, passfile: Path, owner: Account) -> str:
+    """The connection string for the walreceiver. Writes the password to ``passfile``. Raises BadInput."""
+    given = _parts(checked_conninfo(conninfo))
+    password = given.get("password")
+    more = {"application_name": application_name(site)}
+    if password is not None:
+        _write_passfile(passfile, password, owner)
+        more["passfile"] = str(passfile)
+    kept = {name: value for name, value in given.items() if name not in _NOT_FOR_WALRECEIVER}
+    return make_conninfo(**{"connect_timeout": "5", **kept, **more})
+
+
+def own_conninfo(login: str, *, host: str, port: int, socket_dir: Path | None) -> str:
+    """The connection string of the standby itself, with the role and password of ``login``."""
+    given = {
+        name: value for name, value in _parts(checked_conninfo(login)).items() if name not in _NOT_FOR_OWN_CONNECTION
+    }
+    address = (
+        str(socket_dir) if not host and socket_dir else "127.0.0.1" if not host or host in _WILDCARD_ADDRESSES else host
+    )
+    own = {"host": address, "port": str(port), "sslmode": "prefer", "application_name": "threefold standby"}
+    own["options"] = f"{given.get('options', '')} {_OWN_OPTIONS}".lstrip()
+    return make_conninfo(**{**given, **own, "connect_timeout": "5"})
+
+
+def hba_lines(login: str) -> str:
+    """Rules that allow the role of ``login`` to connect from this machine, which the primary's rules may not include.
+
+    Empty for a role without a password. The method ``md5`` accepts SCRAM passwords, too.
+    """
+    given = _parts(checked_conninfo(login))
+    if "password" not in given or "user" not in given:
+        return ""
+    return own_rules(given["user"])
+
+
+def _parts(conninfo: str) -> dict[str, str]:
+    return {name: str(value) for name, value in conninfo_to_dict(conninfo).items() if value is not None}
+
+
+def _write_passfile(path: Path, password: str, owner: Account) -> None:
+    escaped = password.replace("\\", "\\\\").replace(":", "\\:")
+    new = path.with_name(f"{path.name}.new")
+    new.unlink(missing_ok=True)
+    descriptor = os.open(new, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+    with open(descriptor, "w") as file:  # noqa: PTH123 - a descriptor
+        if os.geteuid() == 0:
+            os.fchown(descriptor, owner.uid, owner.gid)
+        file.write(f"*:*:*:*:{escaped}\n")
+        file.flush()
+        os.fsync(descriptor)
+    new.replace(path)
+    sync_folder(path.parent)

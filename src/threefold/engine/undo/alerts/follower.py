@@ -1,0 +1,120 @@
+"""Follows the end of the log with few requests.
+
+Opening the log reads all entries after the newest segment, which takes hundreds of requests. The follower does that
+once for each segment and epoch. In between, the leader's beacon says whether there are new entries, and it reads only
+those.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Mapping
+from dataclasses import dataclass, replace
+from typing import Final
+
+from threefold.engine.health.beacon import SILENCE_S, LeaderStatus, read_leader, sequence
+from threefold.engine.recover.log import OpenLog
+from threefold.kernel.clock import Clock
+from threefold.kernel.keys import Keyring
+from threefold.kernel.lsn import Lsn
+from threefold.storage.quorum.bundles import read_bundles
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.objects import Codec, LogObject
+from threefold.storage.quorum.recovery_reader import Extent, read_extent, read_wal
+from threefold.storage.quorum.requests import Procedure
+from threefold.storage.quorum.slot_view import Scope, read_slots
+from threefold.storage.stores.store import ObjectStore
+
+_TIMEOUT_S: Final = 20.0
+_MAX_SLOTS_AT_ONCE: Final = 16
+_MIN_BUNDLED_BYTES: Final = 8192  # less new WAL has so few entries that a request for their bundle does not pay
+
+
+@dataclass(frozen=True, slots=True)
+class _FollowedLog:
+    stores: Mapping[str, ObjectStore]
+    keyring: Keyring
+    clock: Clock
+    extent: Extent
+
+    def read(self, start: Lsn, end: Lsn) -> AsyncIterator[tuple[int, Lsn, bytes]]:
+        return read_wal(self.stores, self.keyring, self.clock, self.extent, start=start, end=end)
+
+
+class LogFollower:
+    """Its methods raise what `read_extent` raises."""
+
+    def __init__(self, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> None:
+        self._stores, self._keyring, self._clock = stores, keyring, clock
+        self._extent: Extent | None = None
+        self._beat = (0, 0)
+        self._silent_at: float | None = None
+
+    async def newest(self) -> OpenLog:
+        """The newest part of the log."""
+        known, self._extent = self._extent, None  # after an error, the log is opened again
+        leader = await read_leader(self._stores, self._keyring)
+        if known is not None and leader is not None and not self._has_fallen_silent(leader):
+            self._extent = await self._extend(known, leader)
+        if self._extent is None:
+            self._extent = await read_extent(self._stores, self._keyring, self._clock, hurried=True)
+        return _FollowedLog(self._stores, self._keyring, self._clock, self._extent)
+
+    async def earlier(self, part: int) -> OpenLog:
+        extent = await read_extent(self._stores, self._keyring, self._clock, hurried=True, part=part)
+        return _FollowedLog(self._stores, self._keyring, self._clock, extent)
+
+    def reset(self) -> None:
+        """Open the log again next time, with the stores that answer then."""
+        self._extent = None
+
+    def _has_fallen_silent(self, leader: LeaderStatus) -> bool:
+        """True once after the beacon has stopped changing: it may lack the leader's last entries."""
+        now = self._clock.monotonic()
+        if sequence(leader) != self._beat:
+            self._beat, self._silent_at = sequence(leader), now + SILENCE_S
+        elif self._silent_at is not None and now >= self._silent_at:
+            self._silent_at = None
+            return True
+        return False
+
+    async def _extend(self, extent: Extent, leader: LeaderStatus) -> Extent | None:
+        """The extent up to the leader's position. None: the log has to be opened again."""
+        found, size = extent.found, extent.format.segment_bytes
+        if leader.epoch != extent.epoch:
+            return None
+        if leader.settled <= extent.end:
+            return extent
+        if not found.recent or leader.settled // size != extent.end // size:
+            return None
+        scope = Scope(extent.stores, Codec(self._keyring, extent.format.log), self._clock.new_id())
+        procedure = _entries_after(scope, found.recent[-1], leader.settled)
+        entries = await Driver(self._stores, self._clock).run(procedure, timeout_s=_TIMEOUT_S)
+        if not entries:
+            return None
+        return replace(extent, found=replace(found, recent=(*found.recent, *entries), tail=(*found.tail, *entries)))
+
+
+def _entries_after(scope: Scope, last: LogObject, end: Lsn) -> Procedure[list[LogObject]]:
+    """The entries of the same epoch up to ``end``. Empty if one is missing or does not continue the previous one."""
+    entries: list[LogObject] = []
+    stride, tried_bundle = 1, -1
+    while last.header.end < end:
+        epoch, slot = last.header.epoch, last.header.slot + 1
+        bundle = slot // scope.bundle_slots
+        found: list[LogObject] = []
+        if bundle != tried_bundle and end - last.header.end >= _MIN_BUNDLED_BYTES:
+            tried_bundle = bundle
+            bundles = yield from read_bundles(scope, epoch, [bundle])
+            found = [entry for entry in bundles.get(bundle, ()) if entry.header.slot >= slot]
+        if not found:
+            views = yield from read_slots(scope, epoch, range(slot, slot + stride))
+            found = [view.entry for view in views if view.entry is not None and view.entry.header.start < end]
+            stride = min(2 * stride, _MAX_SLOTS_AT_ONCE)
+        if not found:
+            return []
+        for entry in found:
+            if entry.header.link != last.digest or entry.header.start != last.header.end:
+                return []
+            entries.append(entry)
+            last = entry
+    return entries

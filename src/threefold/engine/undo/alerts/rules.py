@@ -1,0 +1,52 @@
+"""Decides whether a transaction is a mass change, and words its alert. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from fnmatch import fnmatchcase
+from typing import Final
+
+from threefold.engine.undo.log.table_counts import describe_counts
+from threefold.engine.undo.results import ChangeSummary, TableCounts
+
+_MAX_TABLES_NAMED: Final = 3
+
+
+@dataclass(frozen=True, slots=True)
+class AlertRules:
+    """The settings of [alerts] with the same names."""
+
+    rows: int
+    table_rows: int
+    table_percent: float
+    ignore: tuple[str, ...]
+
+    @property
+    def min_rows(self) -> int:
+        return min(self.rows, self.table_rows)
+
+    def broken_by(self, tables: Iterable[TableCounts], sizes: Mapping[str, int]) -> str:
+        """``replaced``, ``rows`` or ``table_percent``; empty for an ordinary change. Inserts do not count."""
+        watched = [each for each in tables if not self._ignores(each.table)]
+        changed = {each.table: each.updated + each.deleted for each in watched}
+        if any(each.replaced for each in watched):
+            return "replaced"
+        if sum(changed.values()) >= self.rows:
+            return "rows"
+        for table, rows in changed.items():
+            if rows >= self.table_rows and 100 * rows >= self.table_percent * sizes.get(table, 0):
+                return "table_percent"
+        return ""
+
+    def _ignores(self, table: str) -> bool:
+        bare = table.partition(".")[2]
+        return any(fnmatchcase(table if "." in pattern else bare, pattern) for pattern in self.ignore)
+
+
+def describe_change(change: ChangeSummary) -> str:
+    """``public.orders: 1 200 updated; public.items: 3 deleted``. Tables with only inserts come last."""
+    tables = sorted(change.tables, key=lambda each: (not each.replaced, -each.updated - each.deleted))
+    parts = [f"{each.table}: {describe_counts(each)}" for each in tables[:_MAX_TABLES_NAMED]]
+    others = len(tables) - len(parts)
+    return "; ".join([*parts, f"and {others} more"] if others else parts)

@@ -1,0 +1,284 @@
+"""The tasks of `threefold records watch`: checking the log, writing the beacon and delivering alerts.
+
+They share one WatchState, and none waits for another: a webhook that hangs delays neither the log line nor the status.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections import Counter
+from collections.abc import Awaitable, Callable, Mapping
+from contextlib import aclosing, suppress
+from dataclasses import asdict, dataclass
+from datetime import datetime, timedelta
+from typing import Final
+
+from threefold.engine.recover.log import LogExtent, OpenLog
+from threefold.engine.undo.alerts.beacon import BEACON_INTERVAL_S, Alert, WatchState, read_state, write_state
+from threefold.engine.undo.alerts.detector import MassChange, MassChangeDetector
+from threefold.engine.undo.alerts.follower import LogFollower
+from threefold.engine.undo.alerts.rules import AlertRules, describe_change
+from threefold.engine.undo.audit_trail import audit_marks
+from threefold.engine.undo.log.scanner import LogScanner
+from threefold.engine.undo.results import AuditEntry
+from threefold.engine.undo.session import LiveDatabase
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import NotFound, ThreefoldError, Unavailable
+from threefold.kernel.keys import Keyring
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.machine_id import this_machine
+from threefold.kernel.progress import NoProgress
+from threefold.kernel.report import Report
+from threefold.postgres.wal.timeline import parse_history
+from threefold.storage.stores.store import ObjectStore
+
+_FIRST_LOOKBACK: Final = timedelta(minutes=1)
+_MAX_SHOWN: Final = 20
+_MAX_PENDING: Final = 1000
+_MAX_TABLES: Final = 50  # in one alert
+_MAX_RETRY_PAUSE_S: Final = 30.0
+_MIN_BEACON_PAUSE_S: Final = 0.5
+_MAX_CHECK_S: Final = 75.0
+
+# Returns why the delivery failed; empty if all receivers have accepted the alert.
+SendAlert = Callable[[Alert, datetime], Awaitable[str]]
+
+
+@dataclass(slots=True)
+class WatchHealth:
+    """The result of the last check, for /readyz. It is valid until the monotonic time ``until``."""
+
+    clock: Clock
+    trouble: str = ""
+    until: float = 0.0
+
+    def not_ready(self) -> str:
+        behind = self.clock.monotonic() > self.until
+        return self.trouble or ("the watcher has not reached the end of the log" if behind else "")
+
+
+@dataclass(frozen=True, slots=True)
+class WatchSetup:
+    """``command_options``: the suffix of each undo command."""
+
+    stores: Mapping[str, ObjectStore]
+    keyring: Keyring
+    clock: Clock
+    report: Report
+    live: Callable[[], Awaitable[LiveDatabase]]
+    rules: AlertRules
+    send: SendAlert | None
+    interval_s: float
+    read_audit: Callable[[], list[AuditEntry]]
+    command_options: str = ""
+
+
+async def watch_log(setup: WatchSetup, health: WatchHealth) -> None:
+    """Watch until cancelled. Returns after an error that new settings or keys may solve. Raises as `read_state`."""
+    state = await read_state(setup.stores, setup.keyring)
+    state = state or WatchState(since=(setup.clock.now() - _FIRST_LOOKBACK).isoformat())
+    state.machine, state.pid, state.interval_s, state.stopped = this_machine(), os.getpid(), setup.interval_s, False
+    state.trouble = state.webhook_trouble = ""
+    try:
+        await _Watcher(setup, state, health).run()
+    except BaseException:
+        state.stopped = True
+        raise
+    finally:
+        await write_state(setup.stores, state, setup.keyring, setup.clock)
+
+
+class _Watcher:
+    def __init__(self, setup: WatchSetup, state: WatchState, health: WatchHealth) -> None:
+        self._health = health
+        self._setup, self._state, self._clock, self._report = setup, state, setup.clock, setup.report
+        self._follower = LogFollower(setup.stores, setup.keyring, setup.clock)
+        self._detector = MassChangeDetector(setup.rules, setup.live)
+        self._changed, self._raised = asyncio.Event(), asyncio.Event()
+        self._watching = False
+        self._unreadable: set[str] = set()
+
+    async def run(self) -> None:
+        async with asyncio.TaskGroup() as group:
+            tasks = [group.create_task(self._publish()), group.create_task(self._deliver())]
+            while await self._try_check():
+                await self._clock.sleep(self._setup.interval_s)
+            await self._clock.sleep(self._setup.interval_s)
+            for task in tasks:
+                task.cancel()
+
+    async def _try_check(self) -> bool:
+        """Returns whether to continue with this setup."""
+        began = self._clock.now()
+        try:
+            await self._check()
+        except ThreefoldError as error:
+            temporary = isinstance(error, Unavailable | NotFound)
+            self._fail(error, temporary=temporary)
+            return temporary
+        self._state.checked_at, self._state.trouble = began.isoformat(), ""
+        self._health.trouble, self._health.until = "", self._clock.monotonic() + self._setup.interval_s + _MAX_CHECK_S
+        self._warn_of_unreadable()
+        self._mark(self._state.alerts)
+        if not self._watching:
+            self._watching = True
+            self._report("watching for mass changes", position=str(Lsn(self._state.position)))
+            self._changed.set()
+        return True
+
+    def _warn_of_unreadable(self) -> None:
+        for database, error in self._detector.unreadable.items():
+            if database not in self._unreadable:
+                facts = {"database": database, "reason": error.message, "hint": error.hint}
+                self._report("cannot read table names and sizes; alerts are incomplete", level="warning", **facts)
+        self._unreadable = set(self._detector.unreadable)
+
+    def _mark(self, alerts: list[Alert]) -> None:
+        """Existing marks stay if this machine's audit has none."""
+        entries = self._setup.read_audit() if alerts else []
+        for alert in alerts:
+            marks = list(audit_marks(entries, alert.transaction, alert.database, datetime.fromisoformat(alert.at)))
+            if marks and marks != alert.marks:
+                alert.marks = marks
+                self._changed.set()
+
+    def _fail(self, error: ThreefoldError, *, temporary: bool) -> None:
+        self._detector.restart()
+        self._follower.reset()
+        self._health.trouble = error.message
+        if error.message != self._state.trouble:
+            self._state.trouble, self._watching = error.message, False
+            self._report(
+                "cannot check for mass changes",
+                level="warning" if temporary else "error",
+                reason=error.message,
+                hint=error.hint,
+            )
+            self._changed.set()
+
+    async def _check(self) -> None:
+        state, log = self._state, await self._follower.newest()
+        if not state.timeline:
+            state.position = int(await LogScanner(log, NoProgress()).position_at(datetime.fromisoformat(state.since)))
+            state.part, state.timeline = log.extent.part, log.extent.timeline
+        for part in log.extent.earlier:
+            if part.number >= state.part:
+                await self._scan(await self._follower.earlier(part.number), newest=False)
+        if log.extent.part >= state.part:  # a part that has just begun may be missed by one read
+            await self._scan(log, newest=True)
+
+    async def _scan(self, log: OpenLog, *, newest: bool) -> None:
+        self._enter(log.extent)
+        scanner = LogScanner(log, NoProgress())
+        unchecked = max(self._state.position, scanner.start)
+        while True:
+            start = scanner.start
+            try:
+                await self._raise_alerts(scanner, log.extent, newest=newest)
+                break
+            except NotFound:
+                if scanner.start == start:
+                    raise
+                self._detector.restart()
+                await scanner.skip_pruned()
+        if scanner.start > unchecked:
+            self._report("some changes are not checked: their log is pruned", level="warning", until=str(scanner.start))
+
+    async def _raise_alerts(self, scanner: LogScanner, extent: LogExtent, *, newest: bool) -> None:
+        async with aclosing(self._detector.scan(scanner, self._state.position)) as steps:
+            async for position, found in steps:
+                for each in found:
+                    self._raise(self._alert(each, extent, newest=newest))
+                self._state.position = position
+
+    def _enter(self, extent: LogExtent) -> None:
+        """Continue at the start of a new part, or at the fork of a new timeline if that is earlier."""
+        state = self._state
+        if extent.part != state.part:
+            state.position = int(extent.start)
+            self._detector = MassChangeDetector(self._setup.rules, self._setup.live)
+        elif extent.timeline != state.timeline:
+            switches = parse_history(extent.timeline, extent.history_files.get(extent.timeline, b"")).switches
+            state.position = min(
+                [state.position, *(int(each.at) for each in switches if each.timeline >= state.timeline)]
+            )
+            self._detector.restart()
+        state.part, state.timeline = extent.part, extent.timeline
+
+    def _alert(self, found: MassChange, extent: LogExtent, *, newest: bool) -> Alert:
+        """An alert in an earlier part has no command: its transaction's id may be another one's in the newest part."""
+        change = found.change
+        return Alert(
+            id=f"{extent.system_identifier:x}-{change.transaction}-{found.commit:x}",
+            transaction=change.transaction,
+            at=change.at.isoformat(),
+            database=change.database,
+            rows=change.rows,
+            tables=[asdict(each) for each in change.tables[:_MAX_TABLES]],
+            rule=found.rule,
+            summary=describe_change(change) + ("" if newest else " (in an earlier part of the log)"),
+            command=change.command + self._setup.command_options if newest else "",
+            pending=self._setup.send is not None,
+        )
+
+    def _raise(self, alert: Alert) -> None:
+        if any(each.id == alert.id for each in self._state.alerts):
+            return
+        facts = {"transaction": alert.transaction, "database": alert.database, "committed": alert.at}
+        self._mark([alert])
+        if alert.marks:
+            facts["marks"] = "; ".join(alert.marks)
+        self._report("mass change", level="error", **facts, changes=alert.summary, command=alert.command)
+        alerts = [*self._state.alerts, alert]
+        alerts[:-_MAX_SHOWN] = [each for each in alerts[:-_MAX_SHOWN] if each.pending]
+        if len(alerts) > _MAX_PENDING:
+            self._report(
+                "too many undelivered alerts: one is discarded", level="error", transaction=alerts.pop(0).transaction
+            )
+        self._state.alerts = alerts
+        self._changed.set()
+        self._raised.set()
+
+    async def _publish(self) -> None:
+        while True:
+            self._changed.clear()
+            written = await write_state(self._setup.stores, self._state, self._setup.keyring, self._clock)
+            await self._clock.sleep(_MIN_BEACON_PAUSE_S)
+            with suppress(TimeoutError):
+                async with asyncio.timeout(
+                    BEACON_INTERVAL_S if written else min(self._setup.interval_s, BEACON_INTERVAL_S)
+                ):
+                    await self._changed.wait()
+
+    async def _deliver(self) -> None:
+        """Send the alert with the fewest attempts first, so that one that is rejected does not block the others."""
+        attempts: Counter[str] = Counter()
+        pause = 1.0
+        while self._setup.send is not None:
+            self._raised.clear()
+            pending = [each for each in self._state.alerts if each.pending]
+            if not pending:
+                attempts.clear()
+                await self._raised.wait()
+                continue
+            alert = min(pending, key=lambda each: attempts[each.id])
+            attempts[alert.id] += 1
+            if await self._send(self._setup.send, alert):
+                pause = 1.0
+            else:
+                await self._clock.sleep(pause)
+                pause = min(2 * pause, _MAX_RETRY_PAUSE_S)
+
+    async def _send(self, send: SendAlert, alert: Alert) -> bool:
+        trouble = await send(alert, self._clock.now())
+        if not trouble:
+            self._report("alert delivered", transaction=alert.transaction)
+            self._changed.set()
+        elif trouble != self._state.webhook_trouble:
+            self._report(
+                "cannot deliver an alert; retrying", level="warning", reason=trouble, hint="run `threefold alerts test`"
+            )
+            self._changed.set()
+        alert.pending, self._state.webhook_trouble = bool(trouble), trouble
+        return not trouble

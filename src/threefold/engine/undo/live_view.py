@@ -1,0 +1,123 @@
+"""What one question needs to know about the live server, and the search for a transaction in its log."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from dataclasses import dataclass
+from itertools import chain
+from typing import Final
+
+from threefold.engine.undo.log.scanner import LoggedTransaction
+from threefold.engine.undo.merge import DELETED, INSERTED, UPDATED
+from threefold.engine.undo.past.copy import Login
+from threefold.engine.undo.past.provider import Past, Stored
+from threefold.engine.undo.rules import ApplicationRules
+from threefold.engine.undo.session import Session
+from threefold.engine.undo.tables import Catalog, Table
+from threefold.kernel.errors import BadInput, NotFound, Refused
+from threefold.kernel.progress import Progress
+
+_LIST_HINT: Final = "`threefold records changes` lists the transactions"
+_LOG_ATTEMPTS: Final = 4  # an asynchronous commit reaches the stores a moment later
+_LOG_PAUSE_S: Final = 0.7
+_OTHER_DATABASES: Final = """
+    SELECT datname FROM pg_database
+    WHERE datallowconn AND NOT datistemplate AND datname NOT IN (current_database(), 'postgres') ORDER BY 1"""
+_LOGIN: Final = """
+    SELECT datname, oid, ARRAY(SELECT rolname::text FROM pg_roles WHERE rolsuper ORDER BY NOT rolcanlogin, oid),
+           current_setting('TimeZone'), current_setting('IntervalStyle')
+    FROM pg_database WHERE datname = current_database()"""
+
+
+@dataclass(frozen=True, slots=True)
+class LiveView:
+    """A session with the live database, and its description."""
+
+    session: Session
+    login: Login
+    catalog: Catalog
+    rules: ApplicationRules
+
+    def table(self, typed: str) -> Table:
+        """Raises BadInput, or Refused for a table that is left out."""
+        table = self.catalog.named(typed)
+        if not table.logged:
+            raise Refused(f"{table.name} is unlogged, so the log has none of its rows", hint=_LIST_HINT)
+        if not self.rules.writes(table):
+            raise Refused(f"{table.name} is an internal table of the application", hint="name a table with records")
+        return table
+
+
+async def read_login(session: Session) -> Login:
+    ((name, oid, roles, zone, intervals),) = await session.rows(_LOGIN)
+    return Login(name, oid, roles, {"TimeZone": zone, "IntervalStyle": intervals})
+
+
+async def only_other_database(view: LiveView) -> str | None:
+    """The database to use instead of an empty one; None if there is no other. Raises BadInput if there are several."""
+    names: list[str] = await view.session.column(_OTHER_DATABASES)
+    if len(names) > 1:
+        raise BadInput(
+            f"database {view.login.database} has no tables",
+            hint=f"start the command with --database and one of: {', '.join(names)}",
+        )
+    return next(iter(names), None)
+
+
+async def next_xid(session: Session) -> int:
+    return int(await session.value("SELECT pg_snapshot_xmax(pg_current_snapshot())::text"))
+
+
+async def check_same_server(session: Session, stored: Stored) -> None:
+    """Raise Refused unless the log is that of this server."""
+    identifier = await session.value("SELECT system_identifier FROM pg_control_system()")
+    if identifier % 2**64 != stored.log.extent.system_identifier:
+        raise Refused("the database is on another server than the protected one", hint="check dsn of [records]")
+
+
+async def find_transaction(
+    past: Past, live: Session, number: int, progress: Progress
+) -> tuple[Stored, LoggedTransaction]:
+    """Raises NotFound with the cause, or Refused if the log does not reach back to it."""
+    newest = await next_xid(live)
+    if not max(2, newest - 2**31) < number < newest:
+        raise NotFound(f"transaction {number} not found, or not committed yet", hint=_LIST_HINT)
+    status = await live.value("SELECT pg_xact_status($1::text::xid8)", str(number))
+    if status == "aborted":
+        raise NotFound(f"transaction {number} was rolled back, so it changed nothing", hint=_LIST_HINT)
+    if status == "in progress":
+        raise NotFound(f"transaction {number} is still open", hint="ROLLBACK in its session takes it back")
+    for attempt in range(_LOG_ATTEMPTS):
+        await past.clock.sleep(_LOG_PAUSE_S if attempt else 0)
+        stored = await past.open(progress)
+        await check_same_server(live, stored)
+        if logged := await stored.scanner.transaction(number % 2**32):
+            return stored, logged
+    raise NotFound(
+        f"the log has no commit of transaction {number}: it is a subtransaction, or has not reached the stores",
+        hint=f"{_LIST_HINT}, and `threefold status` shows whether the protection runs",
+    )
+
+
+async def database_of(live: Session, logged: LoggedTransaction) -> str | None:
+    """The database that the transaction changed; None if it changed none. Raises NotFound if it was dropped."""
+    oids = chain((row.database for row in logged.rows), (lock.database for lock in logged.locks))
+    oid = next(filter(None, oids), None)
+    name: str | None = await live.value("SELECT datname FROM pg_database WHERE oid = $1", oid)
+    if oid and name is None:
+        raise NotFound("the transaction's database no longer exists", hint="`threefold recover --to TIME` recovers it")
+    return name
+
+
+def changed_kinds(logged: LoggedTransaction, view: LiveView) -> dict[Table, set[str]]:
+    """What the transaction did to each table, as far as the live catalog tells: for checks before the recovery."""
+    kinds: dict[Table, set[str]] = defaultdict(set)
+    seen = {
+        (row.file, UPDATED if row.moved or (row.old and row.new) else DELETED if row.old else INSERTED)
+        for row in logged.rows
+    }
+    seen |= {(each.file, DELETED) for each in logged.created if logged.commit.dropped}
+    for file, kind in sorted(seen):
+        if found := view.catalog.by_file.get(file):
+            kinds[found[0]].add(kind)
+    return kinds

@@ -1,0 +1,179 @@
+"""Lists the largest transactions of a period, from the log in the stores.
+
+One pass is usually enough. A transaction in a file that no longer exists is deferred until the log has named the file.
+If too many are deferred, a second pass counts with all names known.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import aclosing, suppress
+from dataclasses import dataclass, replace
+from datetime import datetime
+from heapq import heappush, heappushpop
+from typing import Final
+
+from threefold.engine.recover.log import OpenLog
+from threefold.engine.undo.log.name_search import search_names
+from threefold.engine.undo.log.scanner import LogScanner
+from threefold.engine.undo.log.server_names import ServerNames
+from threefold.engine.undo.log.table_counts import NamedCounts
+from threefold.engine.undo.names import choose_table
+from threefold.engine.undo.results import ChangeList
+from threefold.engine.undo.session import LiveDatabase
+from threefold.kernel.errors import BadInput, NotFound
+from threefold.kernel.progress import Progress
+from threefold.kernel.time_text import iso
+from threefold.postgres.wal import readers as wal_readers
+from threefold.postgres.wal.heap_counts import CountedTransaction
+
+_MAX_DEFERRED: Final = 20_000
+
+
+@dataclass(frozen=True, slots=True)
+class _Period:
+    """The commits in [first_commit, end) have all their records after ``start``."""
+
+    start: int
+    first_commit: int
+    end: int
+
+
+class _Ranking:
+    """The largest transactions of one pass. ``final``: all names that can be found are known."""
+
+    def __init__(self, names: ServerNames, period: _Period, table: str | None, limit: int, *, final: bool) -> None:
+        self.counter = wal_readers.ChangeCounter(period.first_commit)
+        names.prepare(self.counter)
+        self.total = 0
+        self.overflowed = False
+        self.unnamed: set[str] = set()  # the databases with unknown relations
+        self._names, self._table, self._limit, self._final = names, table, limit, final
+        self._deferred: list[CountedTransaction] = []
+        self._unnamed: list[CountedTransaction] = []
+        self._heap: list[tuple[int, int, CountedTransaction]] = []
+
+    def take_batch(self) -> None:
+        batch = self.counter.take()
+        self._names.learn(batch, self.counter.magic)
+        self.total += batch.matches
+        for transaction in batch.largest(self._limit):
+            self._rank(transaction, transaction.rows)
+        for transaction in batch.undecided:
+            self._decide(transaction)
+
+    def lacks_names(self) -> bool:
+        while self._unnamed and self._names.counts(self._unnamed[-1], self.counter).complete:
+            self._unnamed.pop()
+        return bool(self._unnamed)
+
+    def finish(self) -> list[tuple[CountedTransaction, NamedCounts]]:
+        self._final = True
+        for transaction in self._deferred:
+            self._decide(transaction)
+        return [(each, self._names.counts(each, self.counter)) for _, _, each in sorted(self._heap, reverse=True)]
+
+    def _decide(self, transaction: CountedTransaction) -> None:
+        known = self._names.assign_roles(transaction, self._table, final=self._final or self.overflowed)
+        counts = self._names.counts(transaction, self.counter) if known else None
+        if counts is None or not (counts.complete or self._final):
+            self._defer(transaction)
+            return
+        if not counts.complete:
+            self.unnamed.add(self._names.of(transaction.database).database)
+        if any(self._table in {None, each.table} for each in counts.tables):
+            self.total += 1
+            self._rank(transaction, counts.rank)
+
+    def _defer(self, transaction: CountedTransaction) -> None:
+        self.overflowed = len(self._deferred) >= _MAX_DEFERRED
+        if not self.overflowed:
+            self._deferred.append(transaction)
+        if len(self._unnamed) < 2 * _MAX_DEFERRED:
+            self._unnamed.append(transaction)
+
+    def _rank(self, transaction: CountedTransaction, rank: int) -> None:
+        if len(self._heap) < self._limit:
+            heappush(self._heap, (rank, transaction.start, transaction))
+        else:
+            heappushpop(self._heap, (rank, transaction.start, transaction))
+            self.counter.min_rows = self._heap[0][0]
+
+
+class _ChangeReader:
+    def __init__(self, scanner: LogScanner, names: ServerNames, progress: Progress) -> None:
+        self._scanner, self._names, self._progress = scanner, names, progress
+
+    async def rank(self, since: datetime, until: datetime | None, typed: str | None, limit: int) -> _Ranking:
+        period = await self._find_period(since, until)
+        table = None
+        with suppress(BadInput):  # the log may still name a dropped table
+            table = self._choose(typed)
+        ranking = await self._count(_Ranking(self._names, period, table, limit, final=False), period)
+        if ranking.lacks_names():
+            self._progress.step("find-names", "finding the names of dropped tables")
+            await search_names(self._scanner, self._names, period.start, period.end, ranking.lacks_names)
+        if typed is not None and table is None:
+            table = self._choose(typed)
+        elif not ranking.overflowed:
+            return ranking
+        return await self._count(_Ranking(self._names, period, table, limit, final=True), period)
+
+    async def _find_period(self, since: datetime, until: datetime | None) -> _Period:
+        self._progress.step("find-period", "finding the period in the log")
+        first = await self._scanner.position_at(since)
+        end = self._scanner.end if until is None else await self._scanner.position_at(until)
+        return _Period(await self._scanner.open_since(first) if first < end else end, first, end)
+
+    def _choose(self, typed: str | None) -> str | None:
+        if typed is None:
+            return None
+        tables = {name: root for each in self._names.databases.values() for name, root in each.tables().items()}
+        return tables[choose_table(typed, tables)]
+
+    async def _count(self, ranking: _Ranking, period: _Period) -> _Ranking:
+        self._progress.step("read-log", "reading the log", total=period.end - period.start)
+        async with aclosing(self._scanner.feed(ranking.counter, period.start, period.end)) as slices:
+            async for size in slices:
+                ranking.take_batch()
+                self._progress.advance(size)
+        return ranking
+
+
+async def list_changes(
+    log: OpenLog,
+    live: LiveDatabase,
+    progress: Progress,
+    *,
+    since: datetime,
+    until: datetime | None,
+    table: str | None,
+    limit: int,
+    too_old: Callable[[int], bool] = lambda _commit_lsn: False,
+) -> ChangeList:
+    """The largest transactions that commit after ``since`` and up to ``until``. Raises BadInput, Unavailable."""
+    if until is not None and until <= since:
+        raise BadInput("invalid period: it ends before it begins", hint="give a --since that is earlier than --until")
+    if limit < 1:
+        raise BadInput(f"invalid limit: {limit}", hint="give a --limit of 1 or more")
+    names, scanner = ServerNames(), LogScanner(log, progress)
+    await names.read_catalogs(live)
+    ranking = None
+    while ranking is None:
+        with suppress(NotFound):  # the period begins in pruned WAL, which the scanner skips from now on
+            ranking = await _ChangeReader(scanner, names, progress).rank(since, until, table, limit)
+    largest = tuple(
+        replace(names.summary(each, counts), too_old=too_old(each.start)) for each, counts in ranking.finish()
+    )
+    unreadable = names.unreadable.keys() & {each.database for each in largest}
+    notes = [_unnamed_note(database, names) for database in sorted(ranking.unnamed | unreadable)]
+    if (first := await scanner.begins_after(since)) is not None:
+        notes.insert(0, f"the log begins at {iso(first.replace(microsecond=0))}; earlier changes are not counted")
+    return ChangeList(since, until, largest, ranking.total, scanner.bytes_read, tuple(notes))
+
+
+def _unnamed_note(database: str, names: ServerNames) -> str:
+    if error := names.unreadable.get(database):
+        return f"cannot read the table names of {database}: {error.message}; {error.hint}"
+    reason = "they were dropped or rewritten, and the log does not name them"
+    return f"some changed relations of {database} are unknown: {reason}"

@@ -1,0 +1,154 @@
+"""Provides the past of the protected server: its log, and a copy at a position. One copy is kept between questions."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from pathlib import Path
+
+from threefold.engine.recover.destination import disk_errors
+from threefold.engine.recover.log import OpenLog, open_quorum_log
+from threefold.engine.recover.replay_plan import Plan, choose
+from threefold.engine.recover.targets import Position, RestorePoint
+from threefold.engine.undo.log.scanner import LogScanner
+from threefold.engine.undo.past.copy import Login, PastCopy, SnapshotPending
+from threefold.engine.undo.past.folder import PastFolder, remove_abandoned
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import BadInput, NotFound, Refused
+from threefold.kernel.keys import Keyring
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.progress import Progress
+from threefold.kernel.time_text import iso
+from threefold.postgres.binaries import Binaries
+from threefold.storage.stores.store import ObjectStore
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.manifest import Summary
+
+
+@dataclass(frozen=True, slots=True)
+class Stored:
+    """What the stores hold at the time of one question."""
+
+    log: OpenLog
+    vault: Vault
+    snapshots: Sequence[Summary]
+    scanner: LogScanner
+
+    @property
+    def first_moment(self) -> datetime:
+        """The log is kept from the oldest snapshot on. Its time is rounded down to a second, as times are shown."""
+        return self._oldest().stopped.replace(microsecond=0)
+
+    async def position_at(self, moment: datetime) -> int:
+        """The earliest position with the state of this moment. Raises Refused.
+
+        The records up to the next commit are left out: they may lock a table, or delete the files of a database.
+        """
+        if moment < self.first_moment:
+            raise self._too_early(f"give {iso(self.first_moment)} or a later time")
+        oldest = self._oldest()
+        moment = max(moment, oldest.stopped)
+        latest = max(await self.scanner.position_at(moment), oldest.stop)
+        snapshot = self.plan(latest).snapshot
+        return max(
+            await self.scanner.last_end(moment, latest), (snapshot if snapshot.stopped <= moment else oldest).stop
+        )
+
+    def plan(self, position: int) -> Plan:
+        """Raises Refused."""
+        try:
+            return choose(self.snapshots, self.log.extent, Position(Lsn(position)))
+        except BadInput:
+            raise self._too_early("only later transactions can be taken back") from None
+
+    def older_plan(self, plan: Plan) -> Plan | None:
+        """The plan for the same position from the preceding snapshot, if there is one."""
+        older = [each for each in self.snapshots if each.stop < plan.snapshot.stop]
+        try:
+            return choose(older, self.log.extent, plan.target)
+        except NotFound:
+            return None
+
+    def _oldest(self) -> Summary:
+        """The oldest usable snapshot, which is the one for a target of unknown position. Raises NotFound."""
+        return choose(self.snapshots, self.log.extent, RestorePoint("")).snapshot
+
+    def _too_early(self, advice: str) -> Refused:
+        return Refused(
+            f"the log does not reach back that far: the earliest moment is {iso(self.first_moment)}",
+            hint=advice,
+        )
+
+
+class Past:
+    def __init__(
+        self,
+        stores: Mapping[str, ObjectStore],
+        keyring: Keyring,
+        clock: Clock,
+        find_binaries: Callable[[int], Binaries],
+        work_dir: Path,
+    ) -> None:
+        self.clock = clock
+        self._stores = stores
+        self._keyring = keyring
+        self._find_binaries = find_binaries
+        self._work_dir = work_dir
+        self._copy: PastCopy | None = None
+
+    async def open_log(self, progress: Progress) -> OpenLog:
+        return await open_quorum_log(self._stores, self._keyring, self.clock, progress.note)
+
+    async def open(self, progress: Progress) -> Stored:
+        vault = Vault(self._stores, self._keyring, self.clock, note=progress.note)
+        catalogue, log = await asyncio.gather(vault.catalogue(), self.open_log(progress))
+        return Stored(log, vault, catalogue.summaries, LogScanner(log, progress))
+
+    async def at(self, stored: Stored, position: int, login: Login, progress: Progress) -> PastCopy:
+        """The copy at this position. It is restored anew if it is past it, or if a newer snapshot lies in between."""
+        plan = stored.plan(position)
+        while True:
+            try:
+                return await self._follow(stored, plan, login, progress)
+            except SnapshotPending as error:
+                if (older := stored.older_plan(plan)) is None:
+                    raise
+                progress.note(f"{error.message}; using the older snapshot {older.snapshot.id}")
+                plan = older
+
+    async def _follow(self, stored: Stored, plan: Plan, login: Login, progress: Progress) -> PastCopy:
+        copy = self._copy
+        try:
+            if copy is None or not _continues(copy, stored.log, plan):
+                await self.release()
+                copy = self._copy = self._new_copy(stored, plan)
+                await copy.create(stored.vault, progress)
+            copy.log = stored.log
+            await copy.advance(int(plan.end), login, progress)
+        except BaseException:
+            await self.release()
+            raise
+        return copy
+
+    def _new_copy(self, stored: Stored, plan: Plan) -> PastCopy:
+        binaries = self._find_binaries(plan.snapshot.major)
+        with disk_errors(self._work_dir):
+            return PastCopy(PastFolder.create(self._work_dir), binaries, plan, stored.log, self.clock)
+
+    async def release(self) -> None:
+        copy, self._copy = self._copy, None
+        if copy:
+            try:
+                await copy.stop()
+            finally:
+                await asyncio.to_thread(copy.folder.remove)
+
+    async def remove_abandoned(self) -> None:
+        await asyncio.to_thread(remove_abandoned, self._work_dir)
+
+
+def _continues(copy: PastCopy, log: OpenLog, plan: Plan) -> bool:
+    same_history = (copy.log.extent.part, copy.log.extent.timeline) == (log.extent.part, log.extent.timeline)
+    return same_history and plan.start <= copy.position <= plan.end

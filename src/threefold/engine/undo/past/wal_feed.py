@@ -1,0 +1,76 @@
+"""Writes the log into the ``pg_wal`` of a past copy, exactly up to a position. PostgreSQL takes zeros for the end."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from pathlib import Path
+
+from threefold.engine.recover.log import OpenLog
+from threefold.engine.recover.wal_files import UNNAMED
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.progress import Progress
+from threefold.postgres.binaries import Account
+from threefold.postgres.wal.layout import PAGE_BYTES, segment_name
+from threefold.postgres.wal.tablespace_records import keep_tablespaces_inside
+from threefold.postgres.wal.timeline import History, timeline_at
+from threefold.storage.quorum.object_keys import SEGMENT_BYTES
+
+_READ_BYTES = 2 * SEGMENT_BYTES
+
+
+class PastWal:
+    def __init__(self, pg_wal: Path, segment_size: int, history: History, owner: Account, start: Lsn) -> None:
+        self.end = int(start)
+        self._folder = pg_wal
+        self._size = segment_size
+        self._history = history
+        self._owner = owner
+        self._buffer = bytearray()  # from the page of `end` on; the stores return whole segments
+        self._buffer_start = int(start)
+
+    async def extend(self, log: OpenLog, position: int, progress: Progress) -> None:
+        """``position``: the start or the end of a record."""
+        read = self._buffer_start + len(self._buffer)
+        if read >= position:
+            progress.advance(await asyncio.to_thread(self._write, position))
+            return
+        until = min(position + -position % SEGMENT_BYTES, log.extent.end)
+        # A longer read would fetch more segments at once, each with its memory.
+        for begin in range(read - read % SEGMENT_BYTES, until, _READ_BYTES):
+            async for _, _, data in log.read(Lsn(max(begin, read)), Lsn(min(begin + _READ_BYTES, until))):
+                progress.advance(await asyncio.to_thread(self._receive, data, position))
+
+    def _receive(self, data: bytes, position: int) -> int:
+        """The last page is held back, because a record in it may have to be rewritten when it is complete."""
+        self._buffer += data
+        keep_tablespaces_inside(self._buffer, start=self._buffer_start, segment_size=self._size)
+        read = self._buffer_start + len(self._buffer)
+        complete = read + -read % 8 >= position  # the log may lack the padding of its last record
+        return self._write(min(position, read) if complete else read - PAGE_BYTES)
+
+    def _write(self, until: int) -> int:
+        began = self.end
+        while self.end < until:
+            number, offset = divmod(self.end, self._size)
+            count = min(until - self.end, self._size - offset)
+            with self._segment(number).open("r+b") as file:
+                file.seek(offset)
+                file.write(memoryview(self._buffer)[self.end - self._buffer_start :][:count])
+            self.end += count
+        page = self.end - self.end % PAGE_BYTES
+        del self._buffer[: page - self._buffer_start]
+        self._buffer_start = page
+        return self.end - began
+
+    def _segment(self, number: int) -> Path:
+        """A segment in which the timeline changes has the newer timeline's name."""
+        timeline = timeline_at(self._history, (number + 1) * self._size - 1)
+        path = self._folder / segment_name(timeline, number, self._size)
+        if not path.exists():
+            with (self._folder / UNNAMED).open("wb") as file:
+                file.truncate(self._size)
+                if os.geteuid() == 0:
+                    os.fchown(file.fileno(), self._owner.uid, self._owner.gid)
+            (self._folder / UNNAMED).rename(path)
+        return path

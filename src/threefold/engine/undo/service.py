@@ -1,0 +1,284 @@
+"""The questions of `threefold records`, for the command line and the pages. Those about the past run one at a time."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager, closing
+from dataclasses import replace
+from datetime import datetime, timedelta
+from functools import partial
+from typing import Final
+
+from threefold.engine.undo import live_view
+from threefold.engine.undo.audit_trail import AuditTrail, audit_marks, undo_action
+from threefold.engine.undo.catalog import read_catalog
+from threefold.engine.undo.keys import check_keys
+from threefold.engine.undo.live_view import LiveView
+from threefold.engine.undo.log.changes import list_changes
+from threefold.engine.undo.log.scanner import LoggedTransaction
+from threefold.engine.undo.merge import DELETED, INSERTED
+from threefold.engine.undo.order import reachable
+from threefold.engine.undo.past.copy import PastCopy
+from threefold.engine.undo.past.history import MAX_VERSIONS, HistoryReader
+from threefold.engine.undo.past.provider import Past, Stored
+from threefold.engine.undo.past.record_images import RecordImages
+from threefold.engine.undo.past.search import search, search_words
+from threefold.engine.undo.past.transaction_images import TransactionImages
+from threefold.engine.undo.results import (
+    AuditEntry,
+    Author,
+    ChangeList,
+    RestoreRequest,
+    RowHistory,
+    SearchResult,
+    UndoRequest,
+    WriteReport,
+)
+from threefold.engine.undo.rules import ApplicationRules
+from threefold.engine.undo.session import LiveDatabase, Session
+from threefold.engine.undo.tables import Table, slow_search_notes
+from threefold.engine.undo.write.preparation import Scope
+from threefold.engine.undo.write.rights import check_rights
+from threefold.engine.undo.write.transaction import Timeouts, WriteOrder, WriteTransaction
+from threefold.kernel.errors import BadInput, NotFound, Refused
+from threefold.kernel.progress import Progress
+from threefold.kernel.time_text import iso
+
+_DEFAULT_HISTORY: Final = timedelta(days=1)
+_CLOCK_SKEW: Final = timedelta(minutes=1)
+
+
+class RecordsService:
+    """All questions raise ThreefoldError. ``find_live`` is called for each, so that they follow a fail-over."""
+
+    def __init__(
+        self,
+        past: Past,
+        find_live: Callable[[str | None], Awaitable[LiveDatabase]],
+        find_rules: Callable[[Session], Awaitable[ApplicationRules]],
+        audit: AuditTrail,
+        timeouts: Timeouts,
+    ) -> None:
+        self._past = past
+        self._find_live = find_live
+        self._find_rules = find_rules
+        self._audit = audit
+        self._timeouts = timeouts
+        self._lock = asyncio.Lock()
+        self._last: tuple[object, TransactionImages] | None = None  # for the apply after a preview
+
+    async def changes(
+        self,
+        progress: Progress,
+        *,
+        since: datetime,
+        until: datetime | None = None,
+        table: str | None = None,
+        limit: int = 20,
+    ) -> ChangeList:
+        stored, live = await self._past.open(progress), await self._find_live(None)
+        too_old = partial(_before_first_snapshot, stored)
+        found = await list_changes(
+            stored.log, live, progress, since=since, until=until, table=table, limit=limit, too_old=too_old
+        )
+        marks = partial(audit_marks, self._audit.readable_entries())
+        marked = (replace(each, marks=marks(each.transaction, each.database, each.at)) for each in found.transactions)
+        notes = () if stored.snapshots else ("an undo needs an earlier snapshot, and there is none yet",)
+        return replace(found, transactions=tuple(marked), notes=found.notes + notes)
+
+    async def find(
+        self, progress: Progress, text: str, at: datetime, table: str | None = None, limit: int = 50
+    ) -> SearchResult:
+        words = search_words(text)
+        async with self._lock, self._default_view() as view:
+            copy = await self._copy_at(view, await self._past.open(progress), at, progress)
+            async with copy.session(view.login) as past:
+                catalog = await read_catalog(past)
+                view.rules.add_references(catalog, owned_only=True)
+                tables = list(filter(view.rules.shows, [catalog.named(table)] if table else catalog))
+                rows, notes = await search(past, tables, words, view.rules, limit + 1, progress)
+        return SearchResult(text, at, view.login.database, tuple(rows[:limit]), len(rows) > limit, tuple(notes))
+
+    async def history(self, progress: Progress, table: str, key: str, since: datetime | None = None) -> RowHistory:
+        async with self._lock, self._default_view() as view:
+            chosen = view.table(table)
+            if not view.rules.shows(chosen):
+                raise Refused(f"the values of {chosen.name} are not shown", hint="name a table with records")
+            await check_keys(view.session, chosen, [key])
+            wanted = since or self._past.clock.now() - _DEFAULT_HISTORY
+            stored = await self._past.open(progress)
+            since = max(wanted, stored.first_moment)
+            copy = await self._copy_at(view, stored, since, progress)
+            reader = HistoryReader(copy, view.login, view.rules, chosen, key, await live_view.next_xid(view.session))
+            await reader.read(stored.scanner, since, progress)
+        if reader.erased:
+            raise Refused("this record was erased on request", hint="its earlier versions are not shown or restored")
+        notes = ["the history begins at the first recovery point"] if since > wanted else []
+        if len(reader.versions) >= MAX_VERSIONS:
+            notes.append(f"only the first {MAX_VERSIONS} versions are listed; name a later time with --since")
+        return RowHistory(chosen.name, key, view.login.database, since, tuple(reader.versions), tuple(notes))
+
+    async def undo(self, progress: Progress, request: UndoRequest, author: Author) -> WriteReport:
+        if request.apply:
+            self._audit.check()
+        async with self._lock:
+            live = await self._find_live(None)
+            stored, logged, database = await self._locate(live, request.transaction, progress)
+            async with self._view(await self._find_live(database)) as view:
+                table = await _check_undo(view, logged, request)
+                images = await self._images(view, stored, logged, progress)
+                scope = Scope(list(images.tables.values()), view.catalog, table, request.keys, request.remove_created)
+                action = undo_action(request.transaction)
+                action += f" for {_records(table, request.keys)}" if table else ""
+                order = WriteOrder(
+                    scope, action, author, request.apply, request.transaction, logged.commit.at, images.notes
+                )
+                return await self._write(view, replace(order, rows=request.rows), progress)
+
+    async def restore(self, progress: Progress, request: RestoreRequest, author: Author) -> WriteReport:
+        if request.apply:
+            self._audit.check()
+        async with self._lock, self._default_view() as view:
+            table = await _check_restore(view, request)
+            copy = await self._copy_at(view, await self._past.open(progress), request.to, progress)
+            async with copy.session(view.login) as past:
+                catalog = await read_catalog(past)
+                view.rules.add_references(catalog, owned_only=True)
+                if (then := catalog.counterpart(table)) is None:
+                    raise BadInput(f"{table.name} did not exist at that time", hint="name a later time")
+                with closing(RecordImages(past, view.catalog, view.rules, copy.folder.path)) as images:
+                    progress.step("read-rows", "reading the old values")
+                    await images.read(then, request.keys)
+                    scope = Scope(list(images.tables.values()), view.catalog, restore=True)
+                    action = f"restore of {_records(table, request.keys)} to {iso(request.to)}"
+                    notes = slow_search_notes(images.searched)
+                    order = WriteOrder(scope, action, author, request.apply, None, request.to, notes)
+                    return await self._write(view, replace(order, rows=request.rows), progress)
+
+    @property
+    def last_commit(self) -> AuditEntry | None:
+        """The newest write for which this service may have sent COMMIT."""
+        return self._audit.last_appended
+
+    def audit(self) -> list[AuditEntry]:
+        return self._audit.read()
+
+    async def release(self) -> None:
+        """Remove the past copy and the images that were read from it."""
+        async with self._lock:
+            self._forget_images()
+            await self._past.release()
+
+    @asynccontextmanager
+    async def _default_view(self) -> AsyncIterator[LiveView]:
+        """The server's only other database replaces a default one without tables."""
+        live = await self._find_live(None)
+        async with self._view(live) as view:
+            other = None if live.pinned or view.catalog.by_oid else await live_view.only_other_database(view)
+            if other is None:
+                yield view
+                return
+        async with self._view(await self._find_live(other)) as view:
+            yield view
+
+    @asynccontextmanager
+    async def _view(self, live: LiveDatabase) -> AsyncIterator[LiveView]:
+        async with live.session() as session:
+            catalog, rules = await read_catalog(session), await self._find_rules(session)
+            rules.add_references(catalog)
+            yield LiveView(session, await live_view.read_login(session), catalog, rules)
+
+    async def _copy_at(self, view: LiveView, stored: Stored, moment: datetime, progress: Progress) -> PastCopy:
+        now = max(self._past.clock.now(), await view.session.value("SELECT now()"))
+        if moment > now + _CLOCK_SKEW:
+            raise BadInput(
+                f"{iso(moment)} is in the future", hint="check the time zone, or write a time ago, such as 10m"
+            )
+        await live_view.check_same_server(view.session, stored)
+        return await self._past.at(stored, await stored.position_at(moment), view.login, progress)
+
+    async def _locate(
+        self, live: LiveDatabase, number: int, progress: Progress
+    ) -> tuple[Stored, LoggedTransaction, str | None]:
+        async with live.session() as session:
+            stored, logged = await live_view.find_transaction(self._past, session, number, progress)
+            database = await live_view.database_of(session, logged)
+            own = await session.value("SELECT current_database()")
+        if live.pinned and database not in {None, own}:
+            raise BadInput(
+                f"transaction {number} changed database {database}, not {own}", hint="name it with --database"
+            )
+        return stored, logged, database
+
+    async def _images(
+        self, view: LiveView, stored: Stored, logged: LoggedTransaction, progress: Progress
+    ) -> TransactionImages:
+        """The images are used again unless the log, the session's settings or the live tables have changed."""
+        identity = (stored.log.extent.part, logged.commit, view.login, view.catalog.structure())
+        if self._last is None or self._last[0] != identity:
+            self._forget_images()
+            images = TransactionImages(logged, view.login, view.catalog, view.rules)
+            self._last = (None, images)
+            await images.read(await self._past.at(stored, images.first_position, view.login, progress), progress)
+            self._last = (identity, images)
+        return self._last[1]
+
+    def _forget_images(self) -> None:
+        if self._last:
+            self._last[1].close()
+        self._last = None
+
+    async def _write(self, view: LiveView, order: WriteOrder, progress: Progress) -> WriteReport:
+        progress.step("write", "writing" if order.apply else "trying the write, and rolling it back")
+        return await WriteTransaction(view.session, view.rules, self._audit, self._timeouts).run(order)
+
+
+def _before_first_snapshot(stored: Stored, position: int) -> bool:
+    try:
+        stored.plan(position)
+    except Refused:
+        return True
+    except NotFound:  # there is no snapshot
+        pass
+    return False
+
+
+async def _check_undo(view: LiveView, logged: LoggedTransaction, request: UndoRequest) -> Table | None:
+    """Check the request and the role's privileges before anything is recovered. Returns the chosen table."""
+    changed = live_view.changed_kinds(logged, view)
+    view.rules.check_transaction(changed)
+    unneeded = set() if request.remove_created else {INSERTED}
+    kinds = {table: each - unneeded for table, each in changed.items() if each - unneeded and view.rules.writes(table)}
+    table = view.table(request.table) if request.table else None
+    if request.keys and table is None:
+        if len(kinds) != 1:
+            raise BadInput("--key requires --table", hint="`threefold records changes` shows the transaction's tables")
+        (table,) = kinds
+    if table:
+        await check_keys(view.session, table, request.keys)
+        below = _with_descendants(table) if DELETED in kinds.get(table, ()) else ()
+        kinds = {each: kinds[each] & {DELETED} for each in kinds if each in below} | {table: kinds.get(table, set())}
+    await check_rights(view.session, kinds)
+    return table
+
+
+async def _check_restore(view: LiveView, request: RestoreRequest) -> Table:
+    table = view.table(request.table)
+    if not request.keys:
+        raise BadInput("a key is required", hint="`threefold records find` shows the key for a name")
+    await check_keys(view.session, table, request.keys)
+    below = _with_descendants(table)
+    await check_rights(
+        view.session, {each: [DELETED] for each in view.catalog if each in below and view.rules.writes(each)}
+    )
+    return table
+
+
+def _with_descendants(table: Table) -> frozenset[Table]:
+    return reachable(table, lambda each: (key.child for key in each.referrers))
+
+
+def _records(table: Table, keys: tuple[str, ...]) -> str:
+    more = f" and {len(keys) - 3} more" if len(keys) > 3 else ""
+    return " ".join([table.name, *keys[:3]]) + more

@@ -1,0 +1,221 @@
+"""Describes tables: columns, keys, foreign keys and triggers. A partitioned table is one table. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from threefold.engine.undo.names import choose_table
+from threefold.kernel.sql_text import identifier
+
+INTEGERS: Final = frozenset({"pg_catalog.int2", "pg_catalog.int4", "pg_catalog.int8"})
+TEXTS: Final = frozenset({"pg_catalog.text", 'pg_catalog."varchar"'})
+_EXACT_CASTS: Final = INTEGERS | TEXTS | {"pg_catalog.bool"}
+_SHOWN_CHARACTERS: Final = 200
+_LARGE_TABLE_PAGES: Final = 1000
+_NAMED_KEYS: Final = 3
+
+
+@dataclass(frozen=True, slots=True)
+class Column:
+    """``type``: the qualified base type without a length, so that a value that is too long fails and is not cut."""
+
+    number: int
+    name: str
+    type: str
+    type_oid: int
+    modifier: int
+    category: str  # pg_type.typcategory
+    not_null: bool
+    generated: bool
+    equal: str  # the operator; that of an extension may be outside of the search_path
+    collate: str  # the COLLATE clause, or empty
+    missing_value: str | None  # as an array: the value in rows that are older than the column
+
+    def sql(self, alias: str = "t") -> str:
+        return f"{alias}.{identifier(self.name)}"
+
+    def typed(self, alias: str = "t") -> str:
+        """The value as its base type, which has the operators."""
+        return f"{self.sql(alias)}::{self.type}"
+
+    def equals(self, value: str, alias: str = "t") -> str:
+        """The comparison that keys use, which an index can answer."""
+        return f"{self.typed(alias)}{self.collate} {self.equal} {value}"
+
+    def text(self, alias: str = "t") -> str:
+        """The value as text that is compared byte by byte: json has no equality, and citext's ignores the case."""
+        value = self.sql(alias)
+        if self._as_oid:
+            text = f"{value}{self._as_oid}::text"
+        elif self.type in _EXACT_CASTS:
+            text = f"{value}::text"
+        else:  # concat calls the output function; IS NULL would be true for a row value of NULLs
+            text = f"CASE WHEN pg_catalog.num_nulls({value}) = 0 THEN pg_catalog.concat({value}) END"
+        return f'({text} COLLATE "C")'
+
+    def parsed(self, text: str) -> str:
+        """The inverse of `text`."""
+        return f"({text}){self._as_oid}::{self.type}"
+
+    @property
+    def _as_oid(self) -> str:
+        """The cast for regclass and its relatives, whose own text depends on the search_path."""
+        if self.type.startswith(("pg_catalog.reg", "pg_catalog._reg")):
+            return "::oid[]" if self.category == "A" else "::oid"
+        return ""
+
+    def has_text_of(self, other: Column) -> bool:
+        """Whether a value has the same text in both columns."""
+        types = {self.type, other.type}
+        same_type = len(types) == 1 or self.type_oid == other.type_oid
+        return (same_type and self.modifier == other.modifier) or types <= INTEGERS or types <= TEXTS
+
+
+def shortened(text: str) -> str:
+    """SQL for the beginning of a text, for display."""
+    return (
+        f"(left({text}, {_SHOWN_CHARACTERS}) || CASE WHEN length({text}) > {_SHOWN_CHARACTERS} THEN '...' ELSE '' END)"
+    )
+
+
+@dataclass(frozen=True, slots=True)
+class Unique:
+    """A unique index on plain columns of all rows."""
+
+    name: str
+    columns: tuple[str, ...]
+    deferrable: bool
+
+
+@dataclass(frozen=True, slots=True)
+class Trigger:
+    """A trigger or a rule. ``events``: the kinds of changes that fire it (merge.py).
+
+    ``source``: of its function, and of the functions that this one calls.
+    """
+
+    events: str
+    source: str
+    arguments: tuple[str, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Heap:
+    """A relation with rows: the table itself, or one of its partitions."""
+
+    oid: int
+    file: int
+    sql: str
+
+
+@dataclass(eq=False, slots=True)
+class Table:
+    oid: int
+    schema: str
+    relation: str
+    partitioned: bool
+    logged: bool
+    privileges: frozenset[str]  # of the session's role, with USAGE for the schema
+    row_security: bool  # policies apply to the session's role
+    pages: int = 0  # PostgreSQL's estimate
+    columns: dict[str, Column] = field(default_factory=dict)
+    heaps: list[Heap] = field(default_factory=list)
+    uniques: list[Unique] = field(default_factory=list)  # the best key first
+    triggers: list[Trigger] = field(default_factory=list)
+    references: list[ForeignKey] = field(default_factory=list, repr=False)
+    referrers: list[ForeignKey] = field(default_factory=list, repr=False)
+
+    @property
+    def name(self) -> str:
+        return f"{self.schema}.{self.relation}"
+
+    @property
+    def sql(self) -> str:
+        return f"{identifier(self.schema)}.{identifier(self.relation)}"
+
+    @property
+    def only(self) -> str:
+        """The table with its partitions, but without inheritance children."""
+        return self.sql if self.partitioned else f"ONLY {self.sql}"
+
+    @property
+    def key(self) -> tuple[str, ...]:
+        """The columns by which users name a row; empty if there are none."""
+        return self.uniques[0].columns if self.uniques else ()
+
+    @property
+    def readable(self) -> bool:
+        return {"SELECT", "USAGE"} <= self.privileges and not self.row_security
+
+    @property
+    def text_by_name(self) -> dict[str, str]:
+        return {name: column.text() for name, column in self.columns.items()}
+
+    def texts(self, names: Sequence[str] | None = None) -> str:
+        """A select list with the texts of these columns, by default of all."""
+        return ", ".join(self.columns[name].text() for name in (self.columns if names is None else names))
+
+
+@dataclass(eq=False, frozen=True, slots=True)
+class ForeignKey:
+    """``enforced``: PostgreSQL checks it for the whole tables, and not only for a partition."""
+
+    name: str
+    child: Table
+    parent: Table
+    columns: dict[str, str]  # of the child → of the parent
+    on_update: str = "a"  # pg_constraint.confupdtype
+    enforced: bool = False
+    indexed: bool = True
+
+    def joins(self, child: str, parent: str) -> str:
+        """The condition that one row references another, given their aliases."""
+        pairs = ((self.child.columns[own], self.parent.columns[other]) for own, other in self.columns.items())
+        return " AND ".join(other.equals(own.typed(child), parent) for own, other in pairs)
+
+    def attach(self) -> None:
+        self.child.references.append(self)
+        self.parent.referrers.append(self)
+
+
+def slow_search_notes(keys: Iterable[ForeignKey]) -> list[str]:
+    """One note for the foreign keys without an index in large tables. It names the largest."""
+    slow = {key for key in keys if not key.indexed and key.child.pages >= _LARGE_TABLE_PAGES}
+    largest = sorted(slow, key=lambda key: (-key.child.pages, key.child.name, key.name))[:_NAMED_KEYS]
+    names = ", ".join(f"{key.child.name} ({', '.join(key.columns)})" for key in largest)
+    more = f" and {len(slow) - len(largest)} more" if len(slow) > len(largest) else ""
+    return [f"whole tables are read, because foreign keys have no index: {names}{more}"] if slow else []
+
+
+class Catalog:
+    """The application's tables in one database."""
+
+    def __init__(self, tables: Sequence[Table]) -> None:
+        self.by_oid = {table.oid: table for table in tables}
+        self.by_name = {table.name: table for table in tables}
+        self.by_file = {heap.file: (table, heap) for table in tables for heap in table.heaps}
+
+    def __iter__(self) -> Iterator[Table]:
+        return iter(self.by_oid.values())
+
+    def structure(self) -> object:
+        """A value that changes with the tables' columns, keys and triggers."""
+        return [(t.oid, t.columns, t.uniques, t.triggers, [key.name for key in t.references]) for t in self]
+
+    def named(self, typed: str) -> Table:
+        """The table that a user has named. Raises BadInput."""
+        return self.by_name[choose_table(typed, self.by_name)]
+
+    def counterpart(self, other: Table) -> Table | None:
+        """The same table at another time: it may have been renamed, or dropped and created again."""
+        return self.by_oid.get(other.oid) or self.by_name.get(other.name)
+
+
+def same_columns(past: Table, live: Table) -> dict[str, Column]:
+    """Name of a live column → the column that it was. A rename keeps a column's number."""
+    if past.oid != live.oid:
+        return {name: past.columns[name] for name in live.columns if name in past.columns}
+    by_number = {column.number: column for column in past.columns.values()}
+    return {name: by_number[column.number] for name, column in live.columns.items() if column.number in by_number}

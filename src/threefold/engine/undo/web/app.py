@@ -1,0 +1,72 @@
+"""Assembles the web application of `threefold records serve`: the pages, the API and the access check."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+from fastapi import FastAPI, Request, Response
+from fastapi.exceptions import RequestValidationError
+from fastapi.responses import HTMLResponse, JSONResponse
+from jinja2 import Environment, FileSystemLoader, StrictUndefined
+from starlette.exceptions import HTTPException
+from starlette.staticfiles import StaticFiles
+from starlette.types import ASGIApp
+
+from threefold.engine.undo.web.access import API_PREFIX, AccessMiddleware, AccessSecrets
+from threefold.engine.undo.web.api import api_router
+from threefold.engine.undo.web.job import error_json
+from threefold.kernel.errors import BadInput, NotFound, ThreefoldError
+from threefold.ui.web import assets
+from threefold.ui.web.text import plural, sentence
+from threefold.ui.web.undo_backend import Json, RecordsBackend
+from threefold.ui.web.undo_routes import PageHost, records_router, status_of
+
+_API_HINT = "see docs/reference/records-api.md"
+
+
+def create_app(backend: RecordsBackend, secrets: AccessSecrets, *, system: str, operator: str) -> ASGIApp:
+    """``system``: the name in the header of the pages. ``operator``: the author of their applies, for the audit."""
+    app = FastAPI(openapi_url=None)
+    host = _page_host(f"/{secrets.page_path}", backend, system, operator)
+    app.include_router(api_router(backend))
+    if secrets.page_path:
+        app.include_router(records_router(host.base, lambda _request: host))
+        app.mount(f"{host.base}/static", StaticFiles(directory=assets.STATIC))
+    _add_error_handlers(app, host)
+    return AccessMiddleware(app, secrets)
+
+
+def _page_host(base: str, backend: RecordsBackend, system: str, operator: str) -> PageHost:
+    templates = Environment(
+        loader=FileSystemLoader([Path(__file__).parent / "templates", assets.TEMPLATES]),
+        autoescape=True,
+        undefined=StrictUndefined,
+        trim_blocks=True,
+        lstrip_blocks=True,
+        auto_reload=False,
+    )
+    templates.filters.update(plural=plural, sentence=sentence)
+
+    def render(template: str, context: Json, status: int) -> Response:
+        return HTMLResponse(templates.get_template(template).render(context, system=system), status)
+
+    return PageHost(base, backend, {"name": operator}, render)
+
+
+def _add_error_handlers(app: FastAPI, host: PageHost) -> None:
+    @app.exception_handler(ThreefoldError)
+    async def known_error(_request: Request, error: ThreefoldError) -> Response:
+        return JSONResponse(error_json(error), status_of(error))
+
+    @app.exception_handler(RequestValidationError)
+    async def invalid_body(request: Request, error: RequestValidationError) -> Response:
+        first = error.errors()[0]
+        message = f"invalid {'.'.join(map(str, first['loc']))}: {first['msg'].lower()}"
+        return await known_error(request, BadInput(message, hint=_API_HINT))
+
+    @app.exception_handler(HTTPException)
+    async def routing_error(request: Request, error: HTTPException) -> Response:
+        kind = NotFound if error.status_code == 404 else BadInput
+        if request.scope["path"].startswith(API_PREFIX):
+            return JSONResponse(error_json(kind(error.detail.lower(), hint=_API_HINT)), error.status_code)
+        return host.page("problem", error.status_code, error=kind(error.detail.lower(), hint="check the address"))

@@ -1,0 +1,78 @@
+"""One job of `threefold records serve`: its request, progress and result, and their JSON."""
+
+from __future__ import annotations
+
+from dataclasses import asdict, dataclass, field
+from datetime import datetime
+from typing import Any, Literal
+
+from threefold.engine.undo.results import Author
+from threefold.engine.undo.web.queries import Query, QueryResult
+from threefold.kernel.errors import ThreefoldError
+from threefold.ui.web.undo_backend import Json
+
+
+@dataclass(slots=True)
+class JobProgress:
+    """Implements `Progress`, and keeps the current step."""
+
+    text: str = "waiting for an earlier request"
+    done: int = 0
+    total: int | None = None
+    notes: list[str] = field(default_factory=list)
+
+    def step(self, name: str, text: str, *, total: int | None = None, unit: str = "bytes") -> None:
+        del name, unit
+        self.text, self.done, self.total = text, 0, total
+
+    def advance(self, amount: int) -> None:
+        self.done += amount
+
+    def note(self, text: str) -> None:
+        self.notes.append(text)
+
+
+@dataclass(slots=True)
+class Job:
+    id: str
+    kind: str
+    fields: dict[str, str]  # as they were typed
+    author: Author
+    started: datetime
+    applies: bool = False
+    query: Query | None = None  # None: the fields are invalid
+    state: Literal["running", "done", "failed", "cancelled"] = "running"
+    progress: JobProgress = field(default_factory=JobProgress)
+    result: QueryResult | None = None
+    error: ThreefoldError | None = None
+    ended: float | None = None  # monotonic
+    apply_job: str | None = None  # the job that applies this preview
+
+    def as_json(self) -> Json:
+        return {
+            "id": self.id,
+            "kind": self.kind,
+            "fields": self.fields,
+            "started": self.started.isoformat(),
+            "state": self.state,
+            "applies": self.applies,
+            "apply_job": self.apply_job,
+            "progress": asdict(self.progress),
+            "result": to_json(self.result) if self.result else None,
+            "error": error_json(self.error) if self.error else None,
+        }
+
+
+def error_json(error: ThreefoldError) -> Json:
+    return {"kind": error.kind, "error": error.message, "hint": error.hint}
+
+
+def to_json(result: Any) -> Json:
+    """A dataclass of undo/results.py, with the types that a JSON parser returns."""
+    return asdict(result, dict_factory=lambda pairs: {name: _json_value(value) for name, value in pairs})
+
+
+def _json_value(value: object) -> object:
+    if isinstance(value, datetime):
+        return value.isoformat()
+    return list(value) if isinstance(value, tuple) else value

@@ -1,0 +1,173 @@
+"""Runs queries, previews and applies as background jobs, one at a time, and keeps their results in memory.
+
+Only `apply` writes. It takes its request from a finished preview, and marks that preview before its first await. So
+each preview is applied at most once. A restart drops all previews.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+from functools import partial
+from typing import Final
+
+from threefold.engine.undo.results import Author, RestoreRequest, UndoRequest
+from threefold.engine.undo.web.job import Job, to_json
+from threefold.engine.undo.web.on_demand import OnDemandService
+from threefold.engine.undo.web.queries import Query, parse_query, run_query
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, ThreefoldError
+from threefold.kernel.metrics import Metric, Sample
+from threefold.kernel.report import Report
+from threefold.ui.web.undo_backend import Json, Texts
+
+IDLE_TIMEOUT_S: Final = 600.0
+RESULT_LIFETIME_S: Final = 1800.0
+MAX_RUNNING: Final = 10
+_MAX_FINISHED: Final = 200
+_MAX_AUDIT_ENTRIES: Final = 200
+_CLEANUP_INTERVAL_S: Final = 10.0
+_QUICK_RESULT_S: Final = 0.5  # a job that ends within this time needs no progress page
+_APPLY_GRACE_S: Final = 5.0
+
+JOBS = Metric("threefold_records_jobs", "Searches, previews and undos that run or wait.")
+
+
+class JobRunner:
+    """Implements `RecordsBackend`. ``database`` limits the audit list, whose file all databases share."""
+
+    def __init__(self, service: OnDemandService, clock: Clock, report: Report, database: str | None = None) -> None:
+        self._database = database
+        self._service = service
+        self._clock = clock
+        self._report = report
+        self._jobs: dict[str, Job] = {}
+        self._tasks: dict[str, asyncio.Task[None]] = {}  # of the running jobs
+        self._lock = asyncio.Lock()
+        self._last_used = clock.monotonic()
+
+    async def start(self, kind: str, fields: Texts, author: Texts) -> Json:
+        job = Job(self._clock.new_id(), kind, dict(fields), Author(**author), self._clock.now())
+        for other in map(self._find, self._tasks):
+            if (other.kind, other.fields, other.author, other.applies) == (kind, job.fields, job.author, False):
+                return other.as_json()  # a double click
+        try:
+            self._launch(job, parse_query(kind, fields, job.started))
+        except BadInput as error:
+            job.state, job.error, job.ended = "failed", error, self._clock.monotonic()
+            self._jobs[job.id] = job
+        return await self._wait_briefly(job)
+
+    async def job(self, job_id: str) -> Json:
+        return self._find(job_id).as_json()
+
+    async def apply(self, preview_id: str, author: Texts) -> Json:
+        preview = self._find(preview_id)
+        if preview.applies or preview.state != "done" or not isinstance(preview.query, UndoRequest | RestoreRequest):
+            raise Refused("only a finished preview can be applied", hint="preview the undo or the restore first")
+        if preview.apply_job is None:
+            job = Job(
+                self._clock.new_id(), preview.kind, preview.fields, Author(**author), self._clock.now(), applies=True
+            )
+            self._launch(job, replace(preview.query, apply=True))
+            preview.apply_job = job.id
+        return await self._wait_briefly(self._find(preview.apply_job))
+
+    async def cancel(self, job_id: str) -> Json:
+        job = self._find(job_id)
+        if job.applies:
+            raise Refused("an apply cannot be cancelled", hint="wait for its result, then take it back")
+        self._cancel(job_id)
+        return await self._wait_briefly(job)
+
+    async def audit(self) -> list[Json]:
+        service = await self._service.get()
+        entries = [entry for entry in service.audit() if self._database in {None, entry.database}]
+        return [to_json(entry) for entry in entries[:_MAX_AUDIT_ENTRIES]]
+
+    def samples(self) -> list[Sample]:
+        return [JOBS.of(sum(job.ended is None for job in self._jobs.values()))]
+
+    async def run_cleanup(self) -> None:
+        """Drop old results, which contain personal data, and remove an idle past copy. Runs until it is cancelled."""
+        while True:
+            await self._clock.sleep(_CLEANUP_INTERVAL_S)
+            self._drop_old_results()
+            if not self._tasks and self._clock.monotonic() - self._last_used >= IDLE_TIMEOUT_S:
+                async with self._lock:
+                    await self._close_service()
+
+    async def stop(self) -> None:
+        """End all jobs. An apply gets a few seconds to finish; it is one transaction, so cancelling it is safe."""
+        for job_id in self._tasks:
+            if not self._jobs[job_id].applies:
+                self._cancel(job_id)
+        if self._tasks:
+            await asyncio.wait(self._tasks.values(), timeout=_APPLY_GRACE_S)
+        for job_id in self._tasks:
+            self._cancel(job_id)
+        await asyncio.gather(*self._tasks.values(), return_exceptions=True)
+
+    def _find(self, job_id: str) -> Job:
+        if job_id not in self._jobs:
+            raise NotFound(
+                "this result has expired, or the records service was restarted",
+                hint="start again; every applied undo and restore is listed under Applied",
+            )
+        return self._jobs[job_id]
+
+    def _launch(self, job: Job, query: Query) -> None:
+        if len(self._tasks) >= MAX_RUNNING:
+            raise Refused(f"{MAX_RUNNING} requests are already waiting", hint="try again when they have finished")
+        job.query = query
+        self._jobs[job.id] = job
+        self._tasks[job.id] = task = asyncio.create_task(self._run(job, query))
+        task.add_done_callback(partial(self._finish, job))
+
+    def _cancel(self, job_id: str) -> None:
+        task = self._tasks.get(job_id)
+        if task is not None and not task.cancelling():  # a second cancellation would interrupt its cleanup
+            task.cancel()
+
+    async def _run(self, job: Job, query: Query) -> None:
+        async with self._lock:
+            job.progress.step("start", "starting")
+            try:
+                job.result = await run_query(await self._service.get(), query, job.progress, job.author)
+            except (Damaged, asyncio.CancelledError):
+                await self._close_service()  # the key may have been rotated, or the past copy is incomplete
+                raise
+
+    def _finish(self, job: Job, task: asyncio.Task[None]) -> None:
+        del self._tasks[job.id]
+        job.ended = self._last_used = self._clock.monotonic()
+        if task.cancelled():
+            job.state = "cancelled"
+        elif error := task.exception():
+            job.state, job.error = "failed", self._explain(error)
+        else:
+            job.state = "done"
+        self._report("job ended", kind=job.kind, applies=job.applies, state=job.state)
+
+    def _explain(self, error: BaseException) -> ThreefoldError:
+        if isinstance(error, ThreefoldError):
+            return error
+        self._report("job failed unexpectedly", level="error", exc_info=error)
+        return ThreefoldError("internal error", hint="the log of `threefold records serve` has the details")
+
+    async def _wait_briefly(self, job: Job) -> Json:
+        if task := self._tasks.get(job.id):
+            await asyncio.wait({task}, timeout=_QUICK_RESULT_S)
+        return job.as_json()
+
+    async def _close_service(self) -> None:
+        try:
+            await self._service.close()
+        except (ThreefoldError, OSError) as error:
+            self._report("cannot remove the past copy", level="error", reason=str(error))
+
+    def _drop_old_results(self) -> None:
+        finished = sorted(((job.ended, job.id) for job in self._jobs.values() if job.ended is not None), reverse=True)
+        for rank, (ended, job_id) in enumerate(finished):
+            if rank >= _MAX_FINISHED or self._clock.monotonic() - ended >= RESULT_LIFETIME_S:
+                del self._jobs[job_id]

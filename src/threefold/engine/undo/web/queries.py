@@ -1,0 +1,171 @@
+"""Converts the text fields of a form to a call of the records service.
+
+Times are resolved here, once. So the apply of "10 minutes ago" restores the moment that its preview showed.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta, tzinfo
+from typing import Final, Literal
+from zoneinfo import ZoneInfo
+
+from threefold.engine.undo.moments import parse_moment
+from threefold.engine.undo.results import (
+    Author,
+    ChangeList,
+    RestoreRequest,
+    RowHistory,
+    SearchResult,
+    UndoRequest,
+    WriteReport,
+)
+from threefold.engine.undo.service import RecordsService
+from threefold.kernel.errors import BadInput
+from threefold.kernel.progress import Progress
+from threefold.kernel.zones import check_not_repeated
+from threefold.ui.web.undo_view import MAX_ROWS
+
+JobKind = Literal["changes", "find", "history", "undo", "restore"]
+_FIELDS: Final = {
+    "changes": ("since", "until", "table"),
+    "find": ("text", "at", "table"),
+    "history": ("table", "key", "since"),
+    "undo": ("transaction", "table", "keys", "remove_created", "rows"),
+    "restore": ("table", "keys", "to", "rows"),
+}
+_DEFAULT_PERIOD: Final = timedelta(hours=1)
+_MAX_TRANSACTION_DIGITS: Final = 19
+
+
+@dataclass(frozen=True, slots=True)
+class ChangesQuery:
+    since: datetime
+    until: datetime | None
+    table: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class FindQuery:
+    text: str
+    at: datetime
+    table: str | None
+
+
+@dataclass(frozen=True, slots=True)
+class HistoryQuery:
+    table: str
+    key: str
+    since: datetime | None
+
+
+Query = ChangesQuery | FindQuery | HistoryQuery | UndoRequest | RestoreRequest
+QueryResult = ChangeList | SearchResult | RowHistory | WriteReport
+
+
+def parse_query(kind: str, fields: Mapping[str, str], now: datetime) -> Query:
+    """An undo or a restore is always a preview. Raises BadInput."""
+    _check_fields(kind, fields)
+    form = _Form(fields, now)
+    match kind:
+        case "changes":
+            since = form.optional_time("since") or now - _DEFAULT_PERIOD
+            return ChangesQuery(since, form.optional_time("until"), form.optional("table"))
+        case "find":
+            return FindQuery(form.text("text").strip(), form.time("at"), form.optional("table"))
+        case "history":
+            return HistoryQuery(form.text("table").strip(), form.text("key"), form.optional_time("since"))
+        case "undo":
+            keys = _keys(fields.get("keys", ""))
+            return UndoRequest(
+                form.transaction(), form.optional("table"), keys, form.flag("remove_created"), rows=form.rows()
+            )
+        case _:
+            return RestoreRequest(
+                form.text("table").strip(), _keys(form.text("keys")), form.time("to"), rows=form.rows()
+            )
+
+
+async def run_query(service: RecordsService, query: Query, progress: Progress, author: Author) -> QueryResult:
+    match query:
+        case ChangesQuery():
+            return await service.changes(progress, since=query.since, until=query.until, table=query.table)
+        case FindQuery():
+            return await service.find(progress, query.text, query.at, table=query.table)
+        case HistoryQuery():
+            return await service.history(progress, query.table, query.key, since=query.since)
+        case UndoRequest():
+            return await service.undo(progress, query, author)
+        case RestoreRequest():
+            return await service.restore(progress, query, author)
+
+
+def _check_fields(kind: str, fields: Mapping[str, str]) -> None:
+    """An unknown field is an error: a misspelt ``keys`` would otherwise select all records."""
+    for name, text in fields.items():
+        if name not in (*_FIELDS[kind], "zone"):
+            raise BadInput(f"unknown field {name!r}", hint=f"valid fields: {', '.join(_FIELDS[kind])}, zone")
+        if "\0" in text:
+            raise BadInput(f"invalid {name}: contains a NUL character", hint="type the text again")
+
+
+def _keys(text: str) -> tuple[str, ...]:
+    """One key for each line. A line break inside CSV quotes belongs to its key."""
+    keys: list[str] = []
+    for line in text.split("\n"):
+        if keys and keys[-1].count('"') % 2:
+            keys[-1] += f"\n{line}"
+        elif line:
+            keys.append(line)
+    return tuple(keys)
+
+
+@dataclass(frozen=True, slots=True)
+class _Form:
+    fields: Mapping[str, str]
+    now: datetime
+
+    def optional(self, name: str) -> str | None:
+        return self.fields.get(name, "").strip() or None
+
+    def text(self, name: str) -> str:
+        if not self.optional(name):
+            raise BadInput(f"the field {name!r} is required", hint="fill it in and send the form again")
+        return self.fields[name]
+
+    def time(self, name: str) -> datetime:
+        text, zone = self.text(name).strip(), self._zone()
+        at = parse_moment(text, self.now, zone)
+        if at != parse_moment(text, self.now, UTC):  # the text has no zone of its own
+            check_not_repeated(at.astimezone(zone))
+        return at
+
+    def optional_time(self, name: str) -> datetime | None:
+        return self.time(name) if self.optional(name) else None
+
+    def transaction(self) -> int:
+        text = self.text("transaction").strip()
+        if not (text.isascii() and text.isdigit() and len(text) <= _MAX_TRANSACTION_DIGITS):
+            raise BadInput(f"invalid transaction {text!r}: it must be a number", hint="choose one under Changes")
+        return int(text)
+
+    def rows(self) -> int | None:
+        if (text := self.optional("rows")) is None:
+            return None
+        if not (re.fullmatch(r"[0-9]{1,9}", text) and 1 <= int(text) <= MAX_ROWS):
+            raise BadInput("invalid rows", hint=f"give a number from 1 to {MAX_ROWS}")
+        return int(text)
+
+    def flag(self, name: str) -> bool:
+        if self.optional(name) not in {None, "true"}:
+            raise BadInput(f"invalid {name}", hint='send "true", or leave the field out')
+        return bool(self.optional(name))
+
+    def _zone(self) -> tzinfo:
+        name = self.optional("zone")
+        try:
+            return ZoneInfo(name) if name else UTC
+        except (KeyError, ValueError, OSError):
+            raise BadInput(f"unknown time zone {name!r}", hint="use a zone such as Europe/Berlin") from None

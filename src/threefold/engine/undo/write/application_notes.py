@@ -1,0 +1,54 @@
+"""Says what a write does to the time stamps and the history that an application keeps without triggers. Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping
+from typing import Final
+
+from threefold.engine.undo.merge import NO_COLUMNS, Columns, TablePlan
+from threefold.engine.undo.results import WRITES, Outcome
+from threefold.engine.undo.write.stage import Stage
+
+_STAMP_NAME: Final = re.compile(r"updat|modif|chang|edit(ed|_)|write_?date|stamp|version|revision", re.IGNORECASE)
+_AUTHOR_NAME: Final = re.compile(r"(by|user|uid|_id)$", re.IGNORECASE)
+_NAMED_COLUMNS: Final = 3
+
+
+def application_notes(plans: Mapping[Stage, TablePlan], left_to_triggers: Mapping[Stage, Columns]) -> list[str]:
+    """The note is given for every write, because a history cannot be recognised. Stamps are known by their names."""
+    written = {stage: plan for stage, plan in plans.items() if any(plan.outcomes[each] for each in WRITES)}
+    if not written:
+        return []
+    old: list[str] = []
+    kept: list[str] = []
+    for stage, plan in written.items():
+        set_back = NO_COLUMNS.union(*set(plan.written.values()))
+        for name in _stamps(stage):
+            if name in set_back or plan.outcomes[Outcome.INSERTED_BACK]:
+                old.append(f"{stage.table.name}.{name}")
+            elif plan.written and name not in left_to_triggers[stage]:
+                kept.append(f"{stage.table.name}.{name}")
+    details = [f"{what}: {_listed(names)}" for what, names in (("set back", old), ("unchanged", kept)) if names]
+    named = f" ({'; '.join(details)})" if details else ""
+    note = (
+        f"the application does not see this write: its own history gets no entry, and its own time stamps do not "
+        f"advance{named}. Exports and caches that rely on them can keep the wrong values"
+    )
+    return [note]
+
+
+def _stamps(stage: Stage) -> list[str]:
+    """The times and numbers that look like marks of the last change, unless the table's triggers use them."""
+    triggers = " ".join(" ".join([each.source, *each.arguments]) for each in stage.table.triggers).lower()
+    return [
+        name
+        for name in stage.writable
+        if stage.table.columns[name].category in "DN" and _STAMP_NAME.search(name)
+        if not (_AUTHOR_NAME.search(name) or name.lower() in triggers)
+    ]
+
+
+def _listed(names: list[str]) -> str:
+    more = f" and {len(names) - _NAMED_COLUMNS} more" if len(names) > _NAMED_COLUMNS else ""
+    return ", ".join(names[:_NAMED_COLUMNS]) + more

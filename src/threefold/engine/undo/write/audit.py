@@ -1,0 +1,64 @@
+"""The audit file: a JSON line before each commit of a write, and a second one when the commit is confirmed.
+
+So no write is missing after a crash. The lines name tables and keys, but no other values.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from dataclasses import asdict
+from datetime import datetime
+from pathlib import Path
+
+from threefold.engine.undo.results import AuditEntry
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import BadInput
+
+
+class AuditFile:
+    def __init__(self, path: Path, clock: Clock) -> None:
+        self.clock = clock
+        self._path = path
+
+    def check(self) -> None:
+        """Raise BadInput unless the file can be written."""
+        with self._opened():
+            pass
+
+    def append(self, entry: AuditEntry) -> None:
+        """Returns after fsync. Raises BadInput."""
+        line = json.dumps({**asdict(entry), "at": entry.at.isoformat()}).encode() + b"\n"
+        with self._opened() as file:
+            size = os.fstat(file).st_size
+            if size and os.pread(file, 1, size - 1) != b"\n":  # a crash has cut the last line
+                line = b"\n" + line
+            while line:
+                line = line[os.write(file, line) :]
+            os.fsync(file)
+
+    def read(self) -> list[AuditEntry]:
+        """The writes, newest first."""
+        entries = {}
+        for line in self._path.read_bytes().splitlines() if self._path.exists() else ():
+            with suppress(ValueError, TypeError, KeyError):
+                fields = json.loads(line)
+                entry = AuditEntry(**{**fields, "at": datetime.fromisoformat(fields["at"])})
+                entries[entry.at, entry.transaction] = entry
+        return list(reversed(entries.values()))
+
+    @contextmanager
+    def _opened(self) -> Iterator[int]:
+        try:
+            file = os.open(self._path, os.O_RDWR | os.O_CREAT | os.O_APPEND, 0o600)
+            try:
+                yield file
+            finally:
+                os.close(file)
+        except OSError as error:
+            raise BadInput(
+                f"cannot write the audit file {self._path}: {error.strerror}",
+                hint="nothing was changed; name another file in [records] audit, or in THREEFOLD_RECORDS__AUDIT",
+            ) from None

@@ -1,0 +1,121 @@
+"""Prepares a write in its transaction: stages the images, chooses rows, and checks privileges and column types."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+
+from threefold.engine.undo.images import TableImages
+from threefold.engine.undo.merge import DELETED, INSERTED, UPDATED
+from threefold.engine.undo.rules import ApplicationRules
+from threefold.engine.undo.session import Session
+from threefold.engine.undo.tables import Catalog, Table, same_columns, slow_search_notes
+from threefold.engine.undo.write import selection, staging
+from threefold.engine.undo.write.live_rows import LiveRows
+from threefold.engine.undo.write.locating import locate
+from threefold.engine.undo.write.moved_keys import find_reassigned
+from threefold.engine.undo.write.rights import check_rights
+from threefold.engine.undo.write.stage import Stage, in_order, link
+from threefold.engine.undo.write.trigger_source import is_log
+from threefold.engine.undo.write.triggers import log_notes
+from threefold.kernel.sql_text import identifier
+
+
+@dataclass(frozen=True, slots=True)
+class Scope:
+    """What is to be written. ``catalog`` and ``table`` describe the live database.
+
+    ``restore``: the images are rows of a past moment, and not the changes of a transaction.
+    """
+
+    images: Sequence[TableImages]
+    catalog: Catalog
+    table: Table | None = None
+    keys: Sequence[str] = ()
+    remove_created: bool = False
+    restore: bool = False
+
+    @property
+    def live_tables(self) -> dict[TableImages, Table]:
+        return {each: live for each in self.images if (live := self.catalog.counterpart(each.table))}
+
+
+@dataclass(frozen=True, slots=True)
+class Prepared:
+    """``removing``: the stages whose created rows are removed. ``replaced``: truncated or newly created tables."""
+
+    stages: Sequence[Stage]
+    removing: Sequence[Stage]
+    replaced: Sequence[Stage]
+    notes: Sequence[str]
+
+
+async def prepare(live: LiveRows, scope: Scope, rules: ApplicationRules) -> Prepared:
+    """Raises BadInput if the choice matches no row, Refused if rows cannot be compared or written."""
+    session = live.session
+    sources = {await staging.load(session, images, table): images for images, table in scope.live_tables.items()}
+    link(sources)
+    stages = [stage for group in in_order(list(sources)) for stage in group]
+    await _separate_tenants(session, stages)
+    for stage in stages:
+        await staging.pair_rows(session, stage)
+        await staging.count_rows(session, stage)
+        await find_reassigned(session, stage)
+        stage.insert_values = rules.insert_values(stage.table, {name: stage.before(name) for name in stage.places})
+    notes = await selection.choose(session, stages, scope.table, scope.keys, rules) if scope.table else []
+    changed = [stage.table for stage in stages]
+    removing = [stage for stage in stages if scope.remove_created and not is_log(stage.table, changed)]
+    kinds = {stage: _kinds(stage, remove=stage in removing) for stage in stages}
+    for parent in [parent for stage in stages if kinds[stage] for _, parent in stage.moving_parents]:
+        kinds[parent] = kinds[parent] or [UPDATED]  # its rows have to be found, also if they are not chosen
+    await check_rights(session, {stage.table: each for stage, each in kinds.items()})
+    for stage in stages:
+        if kinds[stage]:
+            staging.check_types(stage, sources[stage].table, whole_rows=kinds[stage] != [UPDATED])
+            await locate(session, stage)
+        if scope.restore:
+            await selection.take_live_as_after(live, stage)
+            await staging.count_rows(session, stage)
+            await find_reassigned(session, stage)
+            await selection.add_newer_children(session, stage)
+        await selection.leave_out_erased(session, stage, rules)
+    replaced = [stage for stage, images in sources.items() if images.emptied or images.table.oid != stage.table.oid]
+    return Prepared(stages, removing, replaced, [*notes, *_notes(scope, stages, removing)])
+
+
+async def _separate_tenants(session: Session, stages: Sequence[Stage]) -> None:
+    """Where several schemas have tables of the same name, each table's triggers search its own schema first."""
+    if len({stage.table.relation for stage in stages}) < len(stages):
+        path = await session.value("SHOW search_path")
+        for stage in stages:
+            stage.search_path = f"{identifier(stage.table.schema)}, {path}"
+
+
+def _kinds(stage: Stage, *, remove: bool) -> list[str]:
+    return [kind for kind in (UPDATED, DELETED, INSERTED) if stage.chosen(kind) and (remove or kind != INSERTED)]
+
+
+def _notes(scope: Scope, stages: Sequence[Stage], removing: Sequence[Stage]) -> Iterator[str]:
+    """One note of each kind, however many tables it concerns."""
+    tables = scope.live_tables
+    if dropped := [each for each in scope.images if each.rows and each not in tables]:
+        names, rows = ", ".join(each.table.name for each in dropped), sum(each.rows for each in dropped)
+        exists, its, it = ("exists", "its", "it") if len(dropped) == 1 else ("exist", "their", "them")
+        yield (
+            f"{names} no longer {exists}, so {its} {rows} rows are skipped; create {it} again with the same columns, "
+            "and repeat the command"
+        )
+    changed = {images: table for images, table in tables.items() if images.rows}
+    if columns := "; ".join(filter(None, (_dropped_columns(each.table, table) for each, table in changed.items()))):
+        yield f"columns that were dropped or replaced since are left out: {columns}"
+    if emptied := ", ".join(table.name for images, table in changed.items() if images.emptied and table.triggers):
+        yield f"emptying {emptied} fired no row triggers, but the returning rows do: check what they count"
+    created = [stage for stage in stages if scope.remove_created and stage.chosen(INSERTED)]
+    yield from log_notes(stage for stage in created if stage not in removing)
+    yield from slow_search_notes(key for stage in created if stage in removing for key in stage.table.referrers)
+
+
+def _dropped_columns(past: Table, live: Table) -> str:
+    kept = {column.name for column in same_columns(past, live).values()}
+    gone = ", ".join(name for name in past.columns if name not in kept)
+    return gone and f"{gone} of {live.name}"

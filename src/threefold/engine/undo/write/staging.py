@@ -1,0 +1,103 @@
+"""Loads images into stages (stage.py) in the live database."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from threefold.engine.undo.images import WHOLE_RECOVERY_HINT, TableImages
+from threefold.engine.undo.merge import DELETED, INSERTED, UNTOUCHED, UPDATED
+from threefold.engine.undo.session import Session
+from threefold.engine.undo.tables import Table, same_columns
+from threefold.engine.undo.write.moved_keys import different_rows
+from threefold.engine.undo.write.stage import Stage
+from threefold.engine.undo.write.statements import digest, numbered, text_array
+from threefold.kernel.errors import Refused
+
+
+async def load(session: Session, images: TableImages, live: Table) -> Stage:
+    """Create the stage, which ends with the transaction."""
+    names = list(images.table.columns)
+    places = {name: names.index(past.name) for name, past in same_columns(images.table, live).items()}
+    stage = Stage(live, f"pg_temp.threefold_{images.table.oid}", places, images.wide)
+    values = ["b", "a"] if images.wide else [f"{side}{place}" for side in "ba" for place in range(len(names))]
+    keys = sorted({f"k{places[name]}" for unique in live.uniques for name in unique.columns if name in places})
+    columns = "".join(f", {name} {'text[]' if name in {'b', 'a'} else 'text'}" for name in values + keys)
+    await session.run(f"CREATE TABLE {stage.sql} (n int, kind text, rel oid, tid tid{columns}) ON COMMIT DROP")
+    await session.copy_in(f"{stage.sql} ({', '.join(['n', 'kind', *values])})", images.blocks())
+    await session.run(f"CREATE UNIQUE INDEX ON {stage.sql} (n); ANALYZE {stage.sql} (n, kind)")
+    stage.key = await _usable_key(session, stage, images)
+    return stage
+
+
+async def pair_rows(session: Session, stage: Stage) -> None:
+    """Join the deleted and created rows that are one row. The parents' rows have to be counted first."""
+    await session.run(_pair_by_key(stage) if stage.key else _cancel_equal_rows(stage))
+
+
+async def _usable_key(session: Session, stage: Stage, images: TableImages) -> tuple[str, ...]:
+    """The first unique index whose columns have a value in every image."""
+    for unique in stage.table.uniques:
+        if not stage.has(unique.columns):
+            continue
+        nulls = " OR ".join(
+            f"kind <> '{INSERTED}' AND {stage.before(name)} IS NULL "
+            f"OR kind <> '{DELETED}' AND {stage.after(name)} IS NULL"
+            for name in unique.columns
+        )
+        if not await session.value(f"SELECT true FROM {stage.sql} s WHERE kind <> '{UNTOUCHED}' AND ({nulls}) LIMIT 1"):
+            return unique.columns
+    if not images.by_values:
+        raise Refused(f"the key of {stage.table.name} was replaced since", hint=WHOLE_RECOVERY_HINT)
+    return ()
+
+
+def _pair_by_key(stage: Stage) -> str:
+    """A row that was deleted and inserted again with the same key is an updated row."""
+    same = " AND ".join(
+        f"{stage.cast(c, stage.before(c, 'c'))} = {stage.cast(c, stage.after(c, 'i'))}" for c in stage.key
+    )
+    assignments = ", ".join(f"{stage.slot('a', name)} = {stage.after(name, 'i')}" for name in stage.places)
+    old = text_array(stage.before(name, "c") for name in stage.places)
+    new = text_array(stage.after(name, "i") for name in stage.places)
+    equal = f"{old} = {new}"
+    return f"""
+        WITH paired AS (
+            UPDATE {stage.sql} c SET kind = CASE WHEN {equal} THEN '{UNTOUCHED}' ELSE '{UPDATED}' END, {assignments}
+            FROM {stage.sql} i WHERE c.kind = '{DELETED}' AND i.kind = '{INSERTED}' AND {same}
+                AND NOT ({different_rows(stage)}) RETURNING i.n)
+        DELETE FROM {stage.sql} s USING paired WHERE s.n = paired.n"""
+
+
+def _cancel_equal_rows(stage: Stage) -> str:
+    """Without a key, a deleted row and an equal inserted one are one untouched row."""
+
+    def copies(kind: str, side: Callable[[str], str]) -> str:
+        return numbered("n", digest(map(side, stage.places)), f"{stage.sql} s WHERE kind = '{kind}'", "n")
+
+    return f"""
+        WITH pairs AS (SELECT d.n AS deleted, i.n AS inserted FROM {copies(DELETED, stage.before)} d
+                       JOIN {copies(INSERTED, stage.after)} i USING (digest, copy)),
+             gone AS (DELETE FROM {stage.sql} USING pairs WHERE n = deleted)
+        UPDATE {stage.sql} SET kind = '{UNTOUCHED}' FROM pairs WHERE n = inserted"""
+
+
+async def count_rows(session: Session, stage: Stage) -> None:
+    """Fill in the stage's row numbers and changed columns."""
+    for kind in stage.rows:
+        numbers = await session.value(f"SELECT array_agg(n) FROM {stage.sql} WHERE kind = '{kind}'")
+        stage.rows[kind] = set(numbers or ())
+    if stage.rows[UPDATED] and stage.writable:
+        differ = ", ".join(f"bool_or({stage.before(c)} IS DISTINCT FROM {stage.after(c)})" for c in stage.writable)
+        (found,) = await session.rows(f"SELECT {differ} FROM {stage.sql} s WHERE kind = '{UPDATED}'")
+        stage.changed = tuple(name for name, differs in zip(stage.writable, found, strict=True) if differs)
+
+
+def check_types(stage: Stage, past: Table, *, whole_rows: bool) -> None:
+    """Raise Refused if the type of a column that is compared or written has changed."""
+    needed = stage.places if whole_rows or not stage.key else {*stage.key, *stage.changed}
+    for name, then in same_columns(past, stage.table).items():
+        if name in needed and not then.has_text_of(stage.table.columns[name]):
+            raise Refused(
+                f"the type of column {name} of {stage.table.name} has changed since, so its values cannot be compared",
+                hint=WHOLE_RECOVERY_HINT,
+            )

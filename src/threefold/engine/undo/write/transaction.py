@@ -1,0 +1,171 @@
+"""The one transaction in which the live database is written. A preview runs it, too, and rolls it back."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass, replace
+from datetime import datetime, timedelta
+from typing import Final
+
+import psycopg
+from psycopg import errors
+
+from threefold.engine.undo.merge import UPDATED
+from threefold.engine.undo.results import AuditEntry, Author, Outcome, WriteReport
+from threefold.engine.undo.rules import ApplicationRules
+from threefold.engine.undo.session import Session, error_text
+from threefold.engine.undo.write.application_notes import application_notes
+from threefold.engine.undo.write.apply import MergeResult, merge
+from threefold.engine.undo.write.audit import AuditFile
+from threefold.engine.undo.write.left_out import left_out
+from threefold.engine.undo.write.live_rows import LiveRows
+from threefold.engine.undo.write.preparation import Prepared, Scope, prepare
+from threefold.engine.undo.write.report import table_report
+from threefold.engine.undo.write.sequences import advance_sequences, sequence_notes
+from threefold.engine.undo.write.side_effects import unplanned_notes
+from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
+
+_ATTEMPTS: Final = 6  # after a deadlock, or when a row has moved to another partition during the wait for its lock
+# The application's search_path, which triggers rely on: the one that is set for this session's role, for the tables'
+# owner or for the database; then the tables' schemas; then the default; then those of other roles that write
+# the tables. The schemas of extensions come last, for the operators of their types.
+_SEARCH_PATH: Final = """
+    WITH tables AS (
+        SELECT oid, relowner, relnamespace::regnamespace::text AS schema FROM pg_class WHERE oid = ANY ($1::oid[]))
+    SELECT set_config('search_path', string_agg(path, ', ' ORDER BY rank, path), true) FROM (
+        SELECT CASE WHEN source IN ('client', 'user', 'database user') THEN 1 WHEN source = 'default' THEN 6 ELSE 4 END,
+               setting FROM pg_settings WHERE name = 'search_path'
+        UNION SELECT CASE WHEN setrole NOT IN (SELECT relowner FROM tables) THEN 7
+                          WHEN setdatabase = 0 THEN 3 ELSE 2 END,
+               substr(line, 13) FROM pg_db_role_setting, unnest(setconfig) line
+              WHERE starts_with(line, 'search_path=')
+                AND EXISTS (SELECT FROM tables WHERE has_table_privilege(setrole, oid, 'INSERT, UPDATE, DELETE'))
+                AND setdatabase IN (0, (SELECT oid FROM pg_database WHERE datname = current_database()))
+        UNION SELECT 5, schema FROM tables WHERE schema <> 'public'
+        UNION SELECT 8, extnamespace::regnamespace::text FROM pg_extension
+              WHERE extnamespace <> 'pg_catalog'::regnamespace
+    ) paths (rank, path) WHERE path <> ''"""
+
+
+@dataclass(frozen=True, slots=True)
+class Timeouts:
+    lock: timedelta
+    statement: timedelta
+
+    def settings(self) -> dict[str, str]:
+        limits = {"lock_timeout": self.lock, "statement_timeout": self.statement}
+        return {name: str(min(round(limit.total_seconds() * 1000), 2**31 - 1)) for name, limit in limits.items()}
+
+
+@dataclass(frozen=True, slots=True)
+class WriteOrder:
+    """``action``: its description for the audit. ``transaction`` and ``at``: as in `WriteReport`."""
+
+    scope: Scope
+    action: str
+    author: Author
+    apply: bool
+    transaction: int | None
+    at: datetime
+    notes: Sequence[str] = ()
+    rows: int | None = None  # the number of examples for each outcome
+
+
+@dataclass(frozen=True, slots=True)
+class WriteTransaction:
+    session: Session
+    rules: ApplicationRules
+    audit: AuditFile
+    timeouts: Timeouts
+
+    async def run(self, order: WriteOrder) -> WriteReport:
+        """Nothing has changed if this raises, unless the message says that the commit is not confirmed."""
+        attempts = _ATTEMPTS
+        while True:
+            attempts -= 1
+            try:
+                report = await self._write(order)
+                return await self._commit(order, report) if order.apply and report.rows_written else report
+            except psycopg.Error as error:
+                if not (attempts and isinstance(error, errors.DeadlockDetected | errors.SerializationFailure)):
+                    raise _failure(order.scope, error) from error
+            finally:
+                with suppress(psycopg.Error):
+                    await self.session.connection.rollback()
+
+    async def _write(self, order: WriteOrder) -> WriteReport:
+        session, live = self.session, LiveRows(self.session)
+        await session.run("BEGIN ISOLATION LEVEL READ COMMITTED, READ WRITE")
+        await session.configure({**self.timeouts.settings(), "work_mem": "32MB"}, local=True)
+        await session.run(_SEARCH_PATH, [table.oid for table in order.scope.live_tables.values()])
+        await self.rules.begin(session, order.action, order.author)
+        prepared = await prepare(live, order.scope, self.rules)
+        merged = await merge(live, prepared.stages, prepared.removing)
+        report = await self._report(live, order, prepared, merged)
+        if report.rows_written:
+            await self.rules.finish(session, order.action, order.author, report.rows_written)
+        return report
+
+    async def _report(self, live: LiveRows, order: WriteOrder, prepared: Prepared, merged: MergeResult) -> WriteReport:
+        tables, sequences, notes = [], [], [*order.notes, *prepared.notes, *merged.notes]
+        for stage, plan in merged.plans.items():
+            left = merged.left_to_triggers[stage]
+            table = await table_report(live, stage, plan, left, values=self.rules.shows(stage.table), limit=order.rows)
+            worth_listing = self.rules.shows(stage.table) or table.counts().keys() - {Outcome.CREATED_KEPT}
+            if worth_listing and (table.counts() or (left and stage.chosen(UPDATED))):
+                tables.append(table)
+            returned, emptied = plan.outcomes[Outcome.INSERTED_BACK], stage in prepared.replaced
+            sequences += await advance_sequences(self.session, stage, returned, emptied=emptied, apply=order.apply)
+        notes += sequence_notes(sequences)
+        notes += unplanned_notes(filter(self.rules.writes, order.scope.catalog), merged.unplanned)
+        if not self.rules.records_writes:
+            notes += application_notes(merged.plans, merged.left_to_triggers)
+        shown = [stage for stage in prepared.stages if self.rules.shows(stage.table)]
+        omitted = [each for stage in shown if (each := await left_out(live, stage, order.rows))]
+        database = await self.session.value("SELECT current_database()")
+        return WriteReport(
+            order.transaction, order.at, database, order.apply, None, tuple(tables), tuple(notes), tuple(omitted)
+        )
+
+    async def _commit(self, order: WriteOrder, report: WriteReport) -> WriteReport:
+        number = int(await self.session.value("SELECT pg_current_xact_id()::text"))
+        now, by = self.audit.clock.now(), order.author.name
+        entry = AuditEntry(now, by, report.database, order.action, number, report.rows_written, confirmed=False)
+        self.audit.append(entry)
+        if problem := await self._send_commit():
+            raise Unavailable(
+                f"the commit of transaction {number} is not confirmed: {problem}",
+                hint="check `threefold status`, then run the same command again: it writes only what is still missing",
+            )
+        with suppress(BadInput):  # the first line records the write
+            self.audit.append(replace(entry, confirmed=True))
+        return replace(report, new_transaction=number)
+
+    async def _send_commit(self) -> str:
+        """Returns why the commit is not confirmed. PostgreSQL only warns if its wait for the stores is cancelled."""
+        warnings: list[str] = []
+
+        def collect(notice: errors.Diagnostic) -> None:
+            if notice.severity_nonlocalized == "WARNING":
+                warnings.append(notice.message_primary or "a warning")
+
+        await self.session.configure({"statement_timeout": "0", "client_min_messages": "warning"}, local=True)
+        self.session.connection.add_notice_handler(collect)
+        try:
+            await self.session.run("COMMIT")
+        except psycopg.OperationalError as error:
+            return error_text(error)
+        finally:
+            self.session.connection.remove_notice_handler(collect)
+        return "; ".join(warnings)
+
+
+def _failure(scope: Scope, error: psycopg.Error) -> ThreefoldError:
+    tables = error.diag.table_name or ", ".join(table.name for table in scope.live_tables.values())
+    message = f"cannot write {tables}: {error_text(error)}"
+    if isinstance(error, psycopg.OperationalError):
+        return Unavailable(message, hint="nothing was changed; try again, or raise the timeouts in [records]")
+    return ThreefoldError(
+        message, hint="nothing was changed; remove the cause, or choose records with --table and --key"
+    )

@@ -1,0 +1,64 @@
+"""Reads from a trigger's source what it writes, where a trial cannot show that (triggers.py). Pure."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable
+
+from threefold.engine.undo.merge import INSERTED, Columns
+from threefold.engine.undo.tables import Table, Trigger
+
+_COMMENT = re.compile(r"--[^\n]*|/\*.*?\*/", re.DOTALL)
+_NAME = r'(?:"(?:[^"]|"")+"|[\w$]+)'
+_WRITE = re.compile(
+    rf"\b(?:update|(?:insert|merge)\s+into)\s+(?:only\s+)?(?:{_NAME}\.)?({_NAME})([^;]*)", re.IGNORECASE
+)
+_DELETE = re.compile(rf"\bdelete\s+from\s+(?:only\s+)?(?:{_NAME}\.)?({_NAME})", re.IGNORECASE)
+_ASSIGNED = re.compile(rf"(?:\bset\b|,)\s*(?:({_NAME})|\(([^()]*)\))\s*=", re.IGNORECASE)
+
+
+def written_columns(trigger: Trigger, table: Table) -> Columns:
+    """The columns in a SET clause for the table, or those among the trigger's arguments together with the table."""
+    names: set[str] = set()
+    for target, rest in _WRITE.findall(_COMMENT.sub(" ", trigger.source)):
+        if _unquoted(target) == table.relation:
+            for single, several in _ASSIGNED.findall(rest):
+                names.update(map(_unquoted, re.findall(_NAME, single or several)))
+    if {table.relation, table.name} & set(trigger.arguments):
+        names.update(set(trigger.arguments) - set(table.key))
+    return frozenset(names & table.columns.keys())
+
+
+def inserts_into(trigger: Trigger, table: Table) -> bool:
+    writes = _WRITE.finditer(_COMMENT.sub(" ", trigger.source))
+    return any(_unquoted(each[1]) == table.relation and not each[0].lower().startswith("update") for each in writes)
+
+
+def returns_after(table: Table, other: Table) -> bool:
+    """Whether insert triggers ask for this order: the other's fill this table, or this one's use the other."""
+    own, others = ([trigger for trigger in each.triggers if INSERTED in trigger.events] for each in (table, other))
+    return any(inserts_into(trigger, table) for trigger in others) or any(
+        other.relation in map(_unquoted, re.findall(_NAME, trigger.source)) and not inserts_into(trigger, other)
+        for trigger in own
+    )
+
+
+def is_log(table: Table, writers: Iterable[Table]) -> bool:
+    """Whether the table is an audit log: triggers of the others only add rows to it, and it references none of them."""
+    added = False
+    for writer in writers:
+        for trigger in writer.triggers if writer is not table else ():
+            source = _COMMENT.sub(" ", trigger.source)
+            if written_columns(trigger, table) or table.relation in map(_unquoted, _DELETE.findall(source)):
+                return False
+            if any(_unquoted(target) == table.relation for target, _ in _WRITE.findall(source)):
+                if any(key.parent is writer for key in table.references):
+                    return False
+                added = True
+    return added
+
+
+def _unquoted(name: str) -> str:
+    if name.startswith('"'):
+        return name[1:-1].replace('""', '"')
+    return name.encode().lower().decode()  # PostgreSQL folds only ASCII letters

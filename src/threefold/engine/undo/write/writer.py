@@ -1,0 +1,216 @@
+"""Carries out the plans (merge.py) in rounds, until no more rows can be written.
+
+A round inserts parents first, updates, and removes children first. A row that meets an obstacle is tried again in the
+next round, because another write may have removed the obstacle.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import replace
+from functools import partial
+
+from threefold.engine.undo.merge import (
+    AS_AFTER,
+    AS_BEFORE,
+    NO_COLUMNS,
+    Columns,
+    Obstacle,
+    TablePlan,
+    by_columns,
+    with_state,
+)
+from threefold.engine.undo.results import Outcome
+from threefold.engine.undo.write import moved_keys, screening, statements
+from threefold.engine.undo.write.linked_updates import write_linked
+from threefold.engine.undo.write.live_rows import SUPPRESSED, Action, LiveRows, old_values, size
+from threefold.engine.undo.write.removal import remove_created
+from threefold.engine.undo.write.stage import Batch, Stage, in_order
+from threefold.engine.undo.write.swaps import write_swapped
+
+Screens = Callable[[Stage, Batch], Iterable[screening.Screen]]
+
+
+class Writer:
+    """``lenient``: in a trial, any error only skips its row."""
+
+    def __init__(self, live: LiveRows, plans: Mapping[Stage, TablePlan], *, lenient: bool = False) -> None:
+        self._live = live
+        self._plans = plans
+        self._lenient = lenient
+        self.groups = in_order(list(plans))
+
+    async def run(self) -> None:
+        """Each later step is used only when the earlier ones have achieved nothing."""
+        steps, at = [self._round, self._update_together, self._update_other_columns], 0
+        while at < len(steps) and (before := self._state())[0]:
+            await steps[at]()
+            at = at + 1 if self._state() == before else 0
+
+    def _state(self) -> tuple[int, int]:
+        plans = self._plans.values()
+        return sum(plan.remaining for plan in plans), sum(len(plan.obstacles) for plan in plans)
+
+    async def _round(self) -> None:
+        """Referenced keys come first, so that rows return to the right parent.
+
+        Other updates take children before parents, which their triggers may write.
+        """
+        stages = [stage for group in self.groups for stage in group]
+        for stage in filter(_changes_referenced_key, stages):
+            remaining = 0
+            while remaining != (remaining := self._plans[stage].remaining):
+                await self._update_table(stage)
+        for group in self.groups:
+            await self.insert(group)
+        for stage in reversed(stages):
+            await self._update_table(stage)
+        for group in reversed(self.groups):
+            await self._remove(group)
+
+    async def _update_table(self, stage: Stage) -> None:
+        """References to the table's own changed keys come last: the cascade from these keys sets most of them."""
+        plan, own = self._plans[stage], _own_references(stage)
+        for left_out in (own, NO_COLUMNS) if own else (NO_COLUMNS,):
+            pending = {row: each - left_out for row, each in plan.to_update.items()} if left_out else plan.to_update
+            for columns, rows in by_columns(pending).items():
+                await self._update(stage, columns, rows)
+            await write_swapped(self._live, stage, plan)
+
+    async def insert(self, group: Sequence[Stage]) -> None:
+        """Rows with an obstacle of their own are tried apart, so that the others can reference each other."""
+
+        async def write(batch: Batch) -> None:
+            await self._live.insert(batch)
+            self._mark(batch, Outcome.INSERTED_BACK)
+
+        apart = {stage: self._blocked(stage, Outcome.KEY_TAKEN, Outcome.REJECTED) for stage in group}
+        for choose in (set.difference, set.intersection):
+            batch = {stage: sorted(choose(self._plans[stage].to_insert, apart[stage])) for stage in group}
+            if any(stage.moving_parents for stage in group):
+                await self._screen(batch, partial(moved_keys.for_insert, self._plans))
+            await self._write(batch, write, screening.for_insert)
+
+    async def _update(self, stage: Stage, columns: Columns, rows: list[int], unguarded: Columns = NO_COLUMNS) -> None:
+        missed: set[int] = set()
+
+        async def write(batch: Batch) -> None:
+            guard = statements.guard(stage, columns - unguarded)
+            written = await self._live.update(stage, batch[stage], old_values(stage, columns), guard)
+            self._plans[stage].mark_updated(written, columns)
+            if len(written) < len(batch[stage]):
+                missed.update(set(batch[stage]).difference(written))
+
+        batch = await self._screen({stage: rows}, partial(screening.for_key_change, columns))
+        if stage.moving_parents:
+            await self._screen(batch, partial(moved_keys.for_update, self._plans, columns))
+        await self._write(batch, write, partial(screening.for_update, columns))
+        cascaded = NO_COLUMNS if unguarded else _cascaded_columns(stage) & columns
+        await self._compare_again(stage, missed, cascaded)
+        if cascaded:  # the undo's own cascade has carried these references to a third value
+            pending = self._plans[stage].to_update
+            for rest, again in by_columns({row: pending[row] & columns for row in missed if row in pending}).items():
+                await self._update(stage, rest, again, cascaded)
+
+    async def _compare_again(self, stage: Stage, rows: set[int], cascaded: Columns) -> None:
+        """Handle rows that an UPDATE did not match. They are locked, so a cascade or a trigger has changed them."""
+        plan = self._plans[stage]
+        states = await self._live.read(stage, rows, statements.column_states(stage))
+        for row in rows:
+            wanted = plan.to_update[row]
+            plan.obstacles[row] = SUPPRESSED
+            if row in states:
+                if back := wanted & with_state(stage.changed, states[row], AS_BEFORE):
+                    plan.mark_updated([row], back)
+                plan.cancel(row, wanted - cascaded - with_state(stage.changed, states[row], AS_AFTER))
+
+    async def _remove(self, group: Sequence[Stage]) -> None:
+        async def write(batch: Batch) -> None:
+            if unreferenced := await self._screen(dict(batch), screening.for_removal):
+                await remove_created(self._live, unreferenced, self._plans)
+                self._mark(unreferenced, Outcome.REMOVED)
+
+        for stage in group:  # a trigger may have removed some already
+            plan = self._plans[stage]
+            present = await self._live.read(stage, plan.to_remove, "true")
+            plan.mark(list(plan.to_remove - present.keys()), Outcome.REMOVED)
+        await self._isolate({stage: sorted(self._plans[stage].to_remove) for stage in group}, write)
+
+    async def _update_together(self) -> None:
+        batch: Batch = {stage: [] for stage in self._plans}
+        for stage, plan in self._plans.items():
+            batch[stage] += self._blocked(stage, Outcome.PARENT_GONE, Outcome.KEPT_NEWER) & plan.to_update.keys()
+        await write_linked(self._live, self._plans, batch)
+
+    async def _update_other_columns(self) -> None:
+        """Write the columns of blocked rows that meet no obstacle."""
+        for stage, plan in self._plans.items():
+            first = {row: plan.obstacles[row] for row in plan.to_update}
+            trying = dict(plan.to_update)
+            while trying:
+                await self._find_causes(stage, trying)
+                trying = {row: rest for row, each in trying.items() if (rest := each - plan.obstacles[row].columns)}
+                for columns, rows in by_columns(trying).items():
+                    await self._update(stage, columns, rows)
+                trying = {row: each for row, each in trying.items() if each <= plan.to_update.get(row, frozenset())}
+            plan.obstacles.update(first)
+
+    async def _find_causes(self, stage: Stage, blocked: Mapping[int, Columns]) -> None:
+        """Where an error names none of the written columns, try each column alone."""
+        obstacles = self._plans[stage].obstacles
+        for row, columns in blocked.items():
+            if columns.isdisjoint(obstacles[row].columns):
+                failing = [name for name in columns if len(columns) > 1 and await self._fails(stage, row, name)]
+                obstacles[row] = replace(obstacles[row], columns=frozenset(failing) or columns)
+
+    async def _fails(self, stage: Stage, row: int, column: str) -> bool:
+        async with self._live.trial():
+            return await self._live.attempt(self._live.update(stage, [row], old_values(stage, [column]))) is not None
+
+    async def _write(self, batch: Batch, action: Action, screens: Screens) -> None:
+        batch = {stage: rows for stage, rows in batch.items() if rows}
+        if batch and await self._live.attempt(action(batch)):
+            # A screen fails on a value that its type no longer accepts. Halving finds that row, too.
+            await self._live.attempt(self._screen(batch, screens))
+            await self._isolate(batch, action)
+
+    async def _isolate(self, batch: Batch, action: Action) -> None:
+        for stage, row, obstacle in await self._live.isolate(batch, action, lenient=self._lenient):
+            self._plans[stage].obstacles[row] = obstacle
+
+    async def _screen(self, batch: Batch, screens: Screens) -> Batch:
+        """Take the rows that meet an obstacle out of the batch, and then those that depend on them. Returns it."""
+        await self._live.follow(batch)
+        before = -1
+        while before != (before := size(batch)):
+            for stage in list(batch):
+                found: dict[int, Obstacle] = {}
+                for query, obstacle in reversed(list(screens(stage, batch))):
+                    found |= dict.fromkeys(await self._live.session.column(query), obstacle)
+                self._plans[stage].obstacles.update(found)
+                batch[stage] = [row for row in batch[stage] if row not in found]
+                if not batch[stage]:
+                    del batch[stage]
+        return batch
+
+    def _blocked(self, stage: Stage, *outcomes: Outcome) -> set[int]:
+        return {row for row, obstacle in self._plans[stage].obstacles.items() if obstacle.outcome in outcomes}
+
+    def _mark(self, batch: Batch, outcome: Outcome) -> None:
+        for stage, rows in batch.items():
+            self._plans[stage].mark(rows, outcome)
+
+
+def _changes_referenced_key(stage: Stage) -> bool:
+    return any(name in stage.changed for key in stage.table.referrers for name in key.columns.values())
+
+
+def _own_references(stage: Stage) -> Columns:
+    """The columns that a cascade from the table's own changed keys writes."""
+    keys = [key for key, parent in stage.moving_parents if parent is stage and key.on_update == "c"]
+    return frozenset(own for key in keys for own in key.columns if own not in key.columns.values())
+
+
+def _cascaded_columns(stage: Stage) -> Columns:
+    keys = [(key, parent) for key, parent in stage.parents if key.on_update == "c"]
+    return frozenset(own for key, parent in keys for own, other in key.columns.items() if other in parent.changed)

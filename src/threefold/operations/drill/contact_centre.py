@@ -1,0 +1,61 @@
+"""Judges the contact centre's part of a drill from the export of the CRM's plan. Pure.
+
+A check that does not pass is a deviation. It does not fail the drill, because the recovery has worked.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from threefold.operations.drill.result import Check
+
+
+def contact_centre_checks(
+    plan: Mapping[str, Any], stored: Mapping[str, Any] | None, *, seats: int, reachable: Mapping[str, int]
+) -> tuple[Check, ...]:
+    """``plan``: that of the copy. ``stored``: that of the stores."""
+    findings = " ".join(plan["findings"])
+    return (
+        _approval(plan),
+        Check("The plan is complete", not findings, findings or "nothing is missing, and nothing has ended"),
+        _stored(plan, stored),
+        _scripts(plan),
+        Check(
+            "Extra seats are prepared", bool(seats), f"seats with a login: {seats}" if seats else "the plan has none"
+        ),
+        _customers(reachable),
+    )
+
+
+def _approval(plan: Mapping[str, Any]) -> Check:
+    name = "The plan is approved"
+    if not plan["version"]:
+        return Check(name, passed=False, detail="it was never approved")
+    changed = plan["changed_since_approval"]
+    return Check(name, not changed, f"version {plan['version']}{', but changed since then' if changed else ''}")
+
+
+def _stored(plan: Mapping[str, Any], stored: Mapping[str, Any] | None) -> Check:
+    name = "The plan is in the stores"
+    if stored is None:
+        return Check(name, passed=False, detail="none was found; `threefold plan serve` keeps it there")
+    if stored["version"] != plan["version"]:
+        detail = f"the stores have version {stored['version']}, and the database has version {plan['version']}"
+        return Check(name, passed=False, detail=detail)
+    return Check(name, passed=True, detail="it can be read without the database")
+
+
+def _scripts(plan: Mapping[str, Any]) -> Check:
+    scripts = plan["scripts"].values()
+    covered, count = sum(map(bool, scripts)), sum(map(len, scripts))
+    detail = f"approved scripts: {count}, for {covered} of {len(scripts)} scenarios"
+    return Check("Each scenario has an approved script", covered == len(scripts), detail)
+
+
+def _customers(counts: Mapping[str, int]) -> Check:
+    detail = (
+        f"{counts['will_be_told']:,} of {counts['affected']:,} by e-mail; opted out: {counts['opted_out']:,}; without "
+        f"an address: {counts['no_address']:,}. No message was sent"
+    )
+    return Check("Customers can be told", bool(counts["will_be_told"]) or not counts["affected"], detail)

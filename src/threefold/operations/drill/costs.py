@@ -1,0 +1,112 @@
+"""What a drill will need in time, disk and money, and what it has cost. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+from typing import Final
+
+from threefold.kernel.size_text import size
+from threefold.operations.cost.prices import Prices, Provider
+from threefold.operations.cost.traffic import Recovered
+from threefold.operations.drill.result import Cost, Estimate, StoreUse
+from threefold.storage.stores.health import StoreOperation
+from threefold.storage.stores.traffic import Traffic
+
+_GB: Final = 10**9
+_MILLION: Final = 10**6
+_START_S: Final = 15.0  # for the starts of PostgreSQL and of the application
+_CHECKS_S: Final = 5.0
+_ASSUMED_BYTES_S: Final = 50e6  # for the stores, if nothing was measured, and for the checks
+_READS_AT_ONCE: Final = 4
+_BYTES_PER_READ: Final = 2**20
+_WATCH_READS_S: Final = 22  # disaster.py
+_MARGIN_BYTES: Final = 128 * 2**20
+
+
+@dataclass(frozen=True, slots=True)
+class Tariff:
+    """``providers``: by the name of the store."""
+
+    prices: Prices
+    providers: Mapping[str, Provider]
+
+    @property
+    def basis(self) -> str:
+        table = f"the table of {self.prices.dated}" + (f" ({self.prices.note})" if self.prices.note else "")
+        return f"The prices are those of {table}, without taxes, free tiers and this machine."
+
+
+@dataclass(frozen=True, slots=True)
+class Workload:
+    """``stored_bytes``: of the snapshot's chunks in a store. ``read_bytes_s``: of one connection; 0: not measured."""
+
+    database_bytes: int
+    stored_bytes: int
+    wal_bytes: int
+    segment_bytes: int
+    last_drill: Recovered | None = None
+    last_recovery: Recovered | None = None
+    read_bytes_s: float = 0.0
+
+
+def estimate(work: Workload, tariff: Tariff, free_bytes: int) -> Estimate:
+    download = work.stored_bytes + work.wal_bytes
+    recovery_s, basis = _recovery_time(work, download)
+    seconds = recovery_s + _CHECKS_S + 2 * work.database_bytes / _ASSUMED_BYTES_S
+    reads = download / _BYTES_PER_READ + seconds * _WATCH_READS_S
+    money = max(download / _GB * each.egress + reads / _MILLION * each.get for each in tariff.providers.values())
+    return Estimate(
+        seconds=round(seconds, 1),
+        # The log takes room twice: as WAL, and as the rows that it adds.
+        disk_bytes=work.database_bytes + 2 * work.wal_bytes + 3 * work.segment_bytes + _MARGIN_BYTES,
+        free_bytes=free_bytes,
+        download_bytes=download,
+        money=money,
+        currency=tariff.prices.currency,
+        basis=(
+            f"The newest snapshot has {size(work.database_bytes)}, and {size(work.wal_bytes)} of log follow it.",
+            f"{basis} The checks are assumed to read the data twice at {size(_ASSUMED_BYTES_S)}/s.",
+            f"The cost is that of reading everything from the most expensive store. {tariff.basis}",
+        ),
+    )
+
+
+def _recovery_time(work: Workload, download: int) -> tuple[float, str]:
+    for what, earlier in (("drill", work.last_drill), ("recovery", work.last_recovery)):
+        if earlier is not None and earlier.bytes:
+            growth = (work.database_bytes + work.wal_bytes) / earlier.bytes
+            return (
+                earlier.seconds * growth,
+                (
+                    f"The time is scaled from the {what} of {earlier.at[:10]}, which recovered "
+                    f"{size(earlier.bytes)} in {earlier.seconds:.1f} s."
+                ),
+            )
+    speed = work.read_bytes_s * _READS_AT_ONCE or _ASSUMED_BYTES_S
+    how = "measured" if work.read_bytes_s else "assumed"
+    return _START_S + download / speed + work.wal_bytes / _ASSUMED_BYTES_S, (
+        f"No drill or recovery was measured yet: the time rests on the stores' {how} {size(speed)}/s, and on "
+        f"{_START_S:.0f} s for starting the copy and the application."
+    )
+
+
+def cost_of(traffic: Iterable[Traffic], tariff: Tariff, disk_bytes: int | None) -> Cost:
+    counted = list(traffic)
+    stores = tuple(
+        _use(name, provider, [each for each in counted if each.store == name])
+        for name, provider in tariff.providers.items()
+    )
+    return Cost(stores, sum(each.money for each in stores), tariff.prices.currency, disk_bytes, tariff.basis)
+
+
+def _use(name: str, provider: Provider, traffic: list[Traffic]) -> StoreUse:
+    prices = {
+        StoreOperation.READ: provider.get,
+        StoreOperation.LIST: provider.list,
+        StoreOperation.DELETE: provider.delete,
+    }
+    read, written = sum(each.bytes_in for each in traffic), sum(each.bytes_out for each in traffic)
+    money = sum(each.requests * prices.get(each.operation, provider.put) for each in traffic) / _MILLION
+    money += (read * provider.egress + written * provider.ingress) / _GB
+    return StoreUse(name, sum(each.requests for each in traffic), read, written, money)

@@ -1,0 +1,57 @@
+"""Formats the values of a report for people. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from datetime import UTC, datetime
+from typing import Final
+
+from threefold.operations.drill.reports.summary import Summary
+
+UNKNOWN: Final = "not measured"
+
+
+def seconds(value: float | None) -> str:
+    """``0 s``, ``0.42 s``, ``12.3 s``, ``3 min 20 s``, ``5 h 10 min``."""
+    if value is None:
+        return UNKNOWN
+    if value < 60:
+        return f"{value:.{0 if value == 0 else 2 if value < 1 else 1}f} s"
+    minutes, rest = divmod(round(value), 60)
+    return f"{minutes} min {rest} s" if minutes < 60 else f"{minutes // 60} h {minutes % 60} min"
+
+
+def moment(text: str, form: str = "%Y-%m-%d %H:%M:%S UTC") -> str:
+    """An ISO 8601 time in UTC. Any other text is returned as it is."""
+    try:
+        at = datetime.fromisoformat(text)
+    except ValueError:
+        return text
+    return at.astimezone(UTC).strftime(form) if at.tzinfo else text
+
+
+def number(value: int | None) -> str:
+    return UNKNOWN if value is None else f"{value:,}"
+
+
+def money(amount: float, currency: str) -> str:
+    return f"less than 0.01 {currency}" if 0 < amount < 0.005 else f"{amount:,.2f} {currency}"
+
+
+def reservation(summary: Summary) -> str:
+    """Follows "passed": the deviations include all that could not be checked."""
+    count = summary.deviations if summary.outcome == "passed" else 0
+    return f", with {count} deviation{'s' * (count > 1)}" if count else ""
+
+
+def trend(recovery_seconds: float | None, earlier: Sequence[Summary]) -> str:
+    """Compares a recovery time with that of the newest passed drill in ``earlier``. Empty if either is unknown."""
+    before = next((each for each in reversed(earlier) if each.outcome == "passed"), None)
+    if recovery_seconds is None or before is None or not before.recovery_seconds:
+        return ""
+    change = round(100 * (recovery_seconds / before.recovery_seconds - 1))
+    comparison = f"{abs(change)} % {'longer' if change > 0 else 'shorter'} than" if change else "the same as"
+    return (
+        f"The recovery time of {seconds(recovery_seconds)} is {comparison} in drill {before.number} "
+        f"({seconds(before.recovery_seconds)})."
+    )

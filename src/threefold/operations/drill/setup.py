@@ -1,0 +1,63 @@
+"""What a drill gets from the settings and from the layers above it."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+from threefold.engine.source.promotion import Promotion
+from threefold.kernel.clock import Clock
+from threefold.kernel.keys import Keyring
+from threefold.operations.drill.application import ApplicationCheck
+from threefold.operations.drill.copy import Copy
+from threefold.operations.drill.costs import Tariff
+from threefold.operations.drill.criteria import Terms
+from threefold.operations.drill.disaster import DisasterWatch
+from threefold.operations.drill.result import Check, Scope
+from threefold.operations.drill.sandbox import Sandbox
+from threefold.operations.drill.workspace import Workspace
+from threefold.postgres.binaries import Binaries
+from threefold.storage.stores.observed import ObservedStore
+
+PlanExport = Mapping[str, Any]
+
+
+class CrmPart(Protocol):
+    """The checks of the CRM that comes with Threefold."""
+
+    @property
+    def database(self) -> str: ...
+
+    async def stored_plan(self) -> PlanExport | None:
+        """The plan in the stores. None: they have none, or it is not readable."""
+        ...
+
+    async def check_application(self, copy: Copy, say: Callable[[str], None]) -> tuple[Check, ...]: ...
+
+    async def check_contact_centre(self, copy: Copy, stored: PlanExport | None) -> tuple[PlanExport, tuple[Check, ...]]:
+        """The copy's plan, and the results."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class DrillSetup:
+    """``promote_source``: opens the copy of a managed database for writes; None for other systems.
+
+    ``not_checked``: the limits that follow from the settings, as sentences.
+    """
+
+    stores: Mapping[str, ObservedStore]
+    keyring: Keyring
+    clock: Clock
+    find_binaries: Callable[[int], Binaries]
+    workspace: Workspace
+    sandbox: Sandbox
+    watch: DisasterWatch
+    tariff: Tariff
+    scope: Scope
+    terms: Terms
+    application: ApplicationCheck
+    crm: CrmPart | None = None
+    promote_source: Callable[[Copy], Awaitable[Promotion]] | None = None
+    not_checked: tuple[str, ...] = ()

@@ -1,0 +1,58 @@
+"""Delivers messages through blocking clients, without delaying the event loop or the end of the process."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from datetime import datetime
+from functools import partial
+from typing import Final
+
+from threefold.engine.undo.alerts.beacon import Alert
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.webhook import NoAnswer, in_own_thread
+from threefold.operations.monitoring.messages import Message, mass_change_message
+
+# Blocks until the receiver has accepted the message. Raises ThreefoldError, without a secret in its text.
+Channel = Callable[[Message, datetime], None]
+
+SOCKET_TIMEOUT_S: Final = 10.0
+_DELIVERY_TIMEOUT_S: Final = 30.0
+
+
+async def deliver(channel: Channel, message: Message, now: datetime) -> str:
+    """Returns why the delivery failed; empty if it succeeded.
+
+    Uses a thread of its own: receivers that hang would exhaust the event loop's pool, which the protection needs.
+    """
+    try:
+        return await in_own_thread(partial(_attempt, channel, message, now), _DELIVERY_TIMEOUT_S)
+    except NoAnswer as error:
+        return error.message
+
+
+def _attempt(channel: Channel, message: Message, now: datetime) -> str:
+    try:
+        channel(message, now)
+    except ThreefoldError as error:
+        return error.message
+    except Exception as error:  # noqa: BLE001 - its text may contain a secret
+        return type(error).__name__
+    return ""
+
+
+class MassChangeSender:
+    """Sends the watcher's alerts to all channels. A retry skips the channels that have accepted the alert."""
+
+    def __init__(self, system: str, channels: Mapping[str, Channel]) -> None:
+        self._system = system
+        self._channels = channels
+        self._pending: dict[str, list[str]] = {}
+
+    async def send(self, alert: Alert, now: datetime) -> str:
+        message, names = mass_change_message(self._system, alert), self._pending.pop(alert.id, list(self._channels))
+        results = await asyncio.gather(*(deliver(self._channels[name], message, now) for name in names))
+        failed = {name: reason for name, reason in zip(names, results, strict=True) if reason}
+        if failed:
+            self._pending[alert.id] = list(failed)
+        return "; ".join(reason if name == "webhook" else f"{name}: {reason}" for name, reason in failed.items())

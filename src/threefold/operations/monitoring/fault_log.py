@@ -1,0 +1,61 @@
+"""The messages about a system's faults, and which channels still lack each. No I/O.
+
+Copies are merged without loss: messages are only added, and channels are only removed from ``pending``. So a process
+can continue with its own copy while the stores are unavailable.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from dataclasses import dataclass, replace
+from typing import Final
+
+from threefold.operations.monitoring.faults import Finding
+
+_MAX_ENTRIES: Final = 200  # and the newest entry of each fault
+
+
+@dataclass(frozen=True, slots=True)
+class FaultEntry:
+    """The beginning or the end of a fault. Times are Unix times; ``at`` orders the entries of one fault."""
+
+    id: str
+    fault: str
+    began: bool
+    at: float
+    since: float
+    text: str
+    hint: str
+    sender: str
+    pending: tuple[str, ...]
+
+
+class FaultLog:
+    def __init__(self) -> None:
+        self.entries: list[FaultEntry] = []  # oldest first
+
+    def newest(self) -> dict[str, FaultEntry]:
+        return {entry.fault: entry for entry in self.entries}
+
+    def open_faults(self) -> set[str]:
+        return {fault for fault, entry in self.newest().items() if entry.began}
+
+    def merge(self, entries: Iterable[FaultEntry]) -> None:
+        by_id = {entry.id: entry for entry in self.entries}
+        for entry in entries:
+            known = by_id.get(entry.id, entry)
+            by_id[entry.id] = replace(known, pending=tuple(name for name in known.pending if name in entry.pending))
+        self.entries = sorted(by_id.values(), key=lambda entry: (entry.at, entry.id))
+        newest = self.newest()
+        self.entries[:-_MAX_ENTRIES] = [each for each in self.entries[:-_MAX_ENTRIES] if newest[each.fault] is each]
+
+    def add(self, finding: Finding, entry_id: str, at: float, sender: str, channels: tuple[str, ...]) -> None:
+        """Record a change that happened ``at``. It follows the fault's previous entry even if the clocks differ."""
+        before = self.newest().get(finding.fault)
+        at = max(at, before.at + 0.001) if before else at
+        since = before.since if before and not finding.present else at
+        fault, text, hint = finding.fault, finding.text, finding.hint
+        self.merge([FaultEntry(entry_id, fault, finding.present, at, since, text, hint, sender, channels)])
+
+    def delivered(self, entry: FaultEntry, channel: str) -> None:
+        self.merge([replace(entry, pending=tuple(name for name in entry.pending if name != channel))])

@@ -1,0 +1,127 @@
+"""Decides which faults a system has, and when a change has lasted long enough for a message. No I/O.
+
+A fact that is unknown gives no finding, so it neither begins nor ends a fault. Unknown protection is a fault itself.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from math import isinf
+from typing import Final
+
+from threefold.engine.health.protection import Protection
+from threefold.engine.snapshot.damaged_pages import KnownDamage
+from threefold.operations.monitoring.condition import Condition
+from threefold.operations.monitoring.stored_facts import Drills
+
+_STORE: Final = "store/"
+_FIRST_TASK_GRACE_S: Final = 3600.0
+_TASK_HINTS: Final = {
+    "snapshot": "threefold snapshot",
+    "scrub": "threefold store scrub",
+    "drill": "threefold drill run",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Finding:
+    """``fault``: its name. ``measured``: false if the fault is that this process cannot observe the system."""
+
+    fault: str
+    present: bool
+    text: str
+    hint: str = ""
+    measured: bool = True
+    min_delay_s: float = 0.0
+
+
+def of_protection(condition: Condition) -> Finding:
+    problem = condition.problem
+    if problem is None:
+        return Finding("protection", False, "the database is protected again")
+    measured = problem.protection is Protection.UNPROTECTED
+    text = f"{'the database is not protected' if measured else 'the protection is unknown'}: {problem.text}"
+    return Finding("protection", True, text, problem.hint or "threefold status", measured)
+
+
+def of_stores(condition: Condition, open_faults: Iterable[str]) -> Iterator[Finding]:
+    problems = condition.store_problems
+    if problems is None:
+        return
+    for name, problem in problems.items():
+        if problem:
+            yield Finding(_STORE + name, True, f"store {name} is unavailable: {problem}", "threefold store status")
+        else:
+            yield Finding(_STORE + name, False, f"store {name} is available again")
+    for fault in open_faults:
+        if fault.startswith(_STORE) and (name := fault.removeprefix(_STORE)) not in problems:
+            yield Finding(fault, False, f"store {name} is no longer one of the system's stores")
+
+
+def of_tasks(ages_s: Mapping[str, float | None], max_ages_s: Mapping[str, float]) -> Iterator[Finding]:
+    """Overdue snapshots, scrubs and drills. A new system has some time for its first ones."""
+    for task, age in ages_s.items():
+        limit, hint = max_ages_s[task], _TASK_HINTS[task]
+        if not limit:
+            yield Finding(task, False, f"the age of the newest {task} is no longer checked")
+        elif age is None:
+            continue
+        elif isinf(age):
+            yield Finding(task, True, f"no {task} is recorded", hint, min_delay_s=min(limit, _FIRST_TASK_GRACE_S))
+        elif age > limit:
+            yield Finding(task, True, f"a {task} is overdue: the newest is {_duration(age)} old", hint)
+        else:
+            yield Finding(task, False, f"the newest {task} is {_duration(age)} old")
+
+
+def of_failed_drill(drills: Drills | None) -> Iterator[Finding]:
+    """The fault lasts until a drill passes."""
+    if drills is None:
+        return
+    if failed := drills.history.failed:
+        text = f"a drill failed: report {failed.number} of {failed.began:%Y-%m-%d}, at step {failed.failure}"
+        yield Finding("drill-failed", True, text, "correct the cause, then: threefold drill run")
+    else:
+        yield Finding("drill-failed", False, "the newest drill passed")
+
+
+def of_damage(damage: KnownDamage | None) -> Iterator[Finding]:
+    """The fault lasts until a snapshot has read the files again, or they are gone."""
+    if damage is None:
+        return
+    if damage.servers:
+        yield Finding("damaged-pages", True, "; ".join(each.text for each in damage.servers), damage.servers[0].hint)
+    else:
+        yield Finding("damaged-pages", False, "the newest snapshot found no damaged page")
+
+
+def of_upgrade(age_s: float | None, limit_s: float) -> Iterator[Finding]:
+    """A forgotten `threefold upgrade finish`. ``age_s``: 0 if no upgrade is in progress."""
+    if age_s is None:
+        return
+    if 0 < limit_s < age_s:
+        text = f"automatic fail-over is paused: an upgrade of PostgreSQL began {_duration(age_s)} ago"
+        yield Finding("upgrade", True, text, "threefold upgrade check")
+    else:
+        yield Finding("upgrade", False, f"the upgrade of PostgreSQL is {'no longer overdue' if age_s else 'finished'}")
+
+
+def _duration(seconds: float) -> str:
+    for unit, size in (("days", 86400), ("hours", 3600), ("minutes", 60)):
+        if seconds >= 2 * size:
+            return f"{seconds // size:.0f} {unit}"
+    return f"{seconds:.0f} s"
+
+
+class Debouncer:
+    """Tracks since when each fault has been present, or absent, without interruption. Times are monotonic."""
+
+    def __init__(self) -> None:
+        self._since: dict[tuple[str, bool], float] = {}
+
+    def lasting(self, findings: Iterable[Finding], now: float, delay_s: float) -> dict[Finding, float]:
+        """Record the current findings. Returns those that have lasted for the delay, with their start."""
+        starts = {each: self._since.get((each.fault, each.present), now) for each in findings}
+        self._since = {(each.fault, each.present): start for each, start in starts.items()}
+        return {each: start for each, start in starts.items() if now - start >= max(delay_s, each.min_delay_s)}

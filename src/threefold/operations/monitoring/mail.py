@@ -1,0 +1,94 @@
+"""Sends a message by e-mail. With TLS, the server's certificate is verified, and there is no fallback to plain text."""
+
+from __future__ import annotations
+
+import smtplib
+import ssl
+from base64 import b64encode
+from contextlib import closing, suppress
+from dataclasses import dataclass, field
+from datetime import datetime
+from email.message import EmailMessage
+from email.utils import format_datetime
+from pathlib import Path
+
+from threefold.kernel.errors import Unavailable
+from threefold.kernel.tls import client_context
+from threefold.operations.monitoring.channels import SOCKET_TIMEOUT_S
+from threefold.operations.monitoring.messages import Message
+
+_CA_SETTING = "smtp_ca_file in [alerts]"
+
+
+@dataclass(frozen=True, slots=True)
+class MailServer:
+    """``tls``: "starttls", "tls" or "none"."""
+
+    host: str
+    port: int
+    tls: str
+    ca_file: Path | None
+    sender: str
+    user: str | None
+    password: str = field(repr=False)
+
+    def send(self, recipient: str, message: Message, now: datetime) -> None:
+        """Raises Unavailable, BadInput."""
+        try:
+            with closing(self._connect()) as client:
+                if self.tls == "starttls":
+                    client.starttls(context=client_context(self.ca_file, _CA_SETTING))
+                if self.user is not None:
+                    self._log_in(client, self.user)
+                client.send_message(self._compose(recipient, message, now), self.sender, [recipient])
+                with suppress(OSError):  # the server has accepted the message
+                    client.quit()
+        except OSError as error:
+            raise Unavailable(f"{self.host}:{self.port}: {_reason(error)}") from None
+
+    def _connect(self) -> smtplib.SMTP:
+        if self.tls == "tls":
+            return smtplib.SMTP_SSL(
+                self.host, self.port, timeout=SOCKET_TIMEOUT_S, context=client_context(self.ca_file, _CA_SETTING)
+            )
+        return smtplib.SMTP(self.host, self.port, timeout=SOCKET_TIMEOUT_S)
+
+    def _log_in(self, client: smtplib.SMTP, user: str) -> None:
+        if (user + self.password).isascii():
+            client.login(user, self.password)
+            return
+        client.ehlo_or_helo_if_needed()  # smtplib supports only ASCII; PLAIN uses UTF-8 (RFC 4616)
+        code, reply = client.docmd("AUTH", "PLAIN " + b64encode(f"\0{user}\0{self.password}".encode()).decode())
+        if code != 235:
+            raise smtplib.SMTPAuthenticationError(code, reply)
+
+    def _compose(self, recipient: str, message: Message, now: datetime) -> EmailMessage:
+        mail = EmailMessage()
+        mail["From"], mail["To"], mail["Date"] = f"Threefold <{self.sender}>", recipient, format_datetime(now)
+        # The name of a database can contain line breaks, also as an encoded word (RFC 2047).
+        mail["Subject"] = "[Threefold] " + " ".join(message.subject.replace("=?", "= ?").split())
+        mail["Message-ID"] = f"<{message.id}@{self.sender.rpartition('@')[2]}>"
+        mail["Auto-Submitted"] = "auto-generated"
+        mail.set_content(message.text, cte="7bit" if _is_plain(message.text) else "quoted-printable")
+        return mail
+
+
+def _is_plain(text: str) -> bool:
+    """Whether SMTP can carry the text without an encoding (RFC 5321, 4.5.3.1.6)."""
+    return text.isascii() and len(text) <= 998
+
+
+def _reason(error: OSError) -> str:
+    if isinstance(error, smtplib.SMTPAuthenticationError):  # the server's reply may repeat the credentials
+        return f"the login was rejected ({error.smtp_code})"
+    if isinstance(error, smtplib.SMTPRecipientsRefused):
+        return f"the recipient was rejected: {_reply(*next(iter(error.recipients.values())))}"
+    if isinstance(error, smtplib.SMTPResponseException):
+        return _reply(error.smtp_code, error.smtp_error)
+    if isinstance(error, ssl.SSLCertVerificationError):
+        return f"its certificate is not trusted: {error.verify_message}"
+    return error.strerror or str(error).rstrip(".") or type(error).__name__
+
+
+def _reply(code: int, text: bytes | str) -> str:
+    return " ".join([str(code), *(text.decode(errors="replace") if isinstance(text, bytes) else text).split()])

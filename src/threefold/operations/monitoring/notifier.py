@@ -1,0 +1,145 @@
+"""Sends one message when a fault begins, and one when it ends.
+
+Every process that observes a system runs a notifier. The first one that has news takes the sender's lock, adds an entry
+to the fault log in the stores, and delivers it. The others find the entry there, and so does a restarted process. Any
+of them delivers what is still pending.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from math import inf
+from typing import Final
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.report import Report
+from threefold.operations.monitoring.channels import Channel, deliver
+from threefold.operations.monitoring.fault_beacons import SenderLock, read_entries, write_entries
+from threefold.operations.monitoring.fault_log import FaultLog
+from threefold.operations.monitoring.faults import Finding
+from threefold.operations.monitoring.messages import fault_message
+from threefold.operations.monitoring.stored_facts import StoreAccess
+
+# Another process's entry may be newer than this process's observation, so it is not contradicted for this time.
+_OBSERVATION_LAG_S: Final = 12.0
+_READ_INTERVAL_S: Final = 300.0
+_MAX_RETRY_PAUSE_S: Final = 60.0
+_MAX_SENDING_S: Final = 15.0  # no further delivery begins after this time, because the lock expires
+
+
+class Notifier:
+    """``sender``: the name of this process in messages."""
+
+    def __init__(self, system: str, sender: str, clock: Clock, report: Report) -> None:
+        self.channels: Mapping[str, Channel] = {}
+        self.access: StoreAccess | None = None
+        self.log = FaultLog()
+        self.failures: dict[str, str] = {}  # by channel: why its pending messages were not delivered
+        self._system = system
+        self._sender = sender
+        self._clock = clock
+        self._report = report
+        self._lock = SenderLock(clock.new_id())
+        self._findings: Mapping[Finding, float] = {}
+        self._foreign_at: dict[str, float] = {}  # by fault: when another process's newest entry was first read
+        self._announced: dict[str, float] = {}  # by fault: the start of the finding that the log has covered
+        self._unsaved = False
+        self._read_due = self._retry_due = -inf
+        self._pause_s = 1.0
+        self._wake = asyncio.Event()
+
+    def observe(self, findings: Mapping[Finding, float]) -> None:
+        """``findings``: as `Debouncer.lasting` returns them."""
+        if not set(findings.values()) <= set(self._findings.values()):
+            self._read_due = -inf
+        self._findings = findings
+        if self.channels and (self._clock.monotonic() >= self._read_due or self._has_work()):
+            self._wake.set()
+
+    async def run(self) -> None:
+        while True:
+            await self._wake.wait()
+            await self._round()
+            self._wake.clear()
+
+    async def _round(self) -> None:
+        await self._read()
+        if not self._has_work() or (self.access and not await self._lock.acquire(self.access)):
+            return
+        await self._read()
+        if news := self._news():
+            offset = self._clock.now().timestamp() - self._clock.monotonic()
+            for each in news:
+                at = self._findings[each] + offset
+                self.log.add(each, self._clock.new_id(), at, self._sender, tuple(self.channels))
+            self._pause_s = 1.0
+            self._mark_announced()
+            await self._save()
+        await asyncio.gather(*(self._deliver_pending(name, channel) for name, channel in self.channels.items()))
+        await self._save()
+        if self.access:
+            await self._lock.release(self.access)
+        self._retry_due = self._clock.monotonic() + self._pause_s
+        self._pause_s = min(2 * self._pause_s, _MAX_RETRY_PAUSE_S)
+
+    def _has_work(self) -> bool:
+        unfinished = self._unsaved or bool(self._pending_channels())
+        return bool(self._news()) or (unfinished and self._clock.monotonic() >= self._retry_due)
+
+    def _pending_channels(self) -> set[str]:
+        return {name for entry in self.log.entries for name in entry.pending if name in self.channels}
+
+    def _news(self) -> list[Finding]:
+        """The findings that contradict the log. "Unknown" does so only once: another process may know better."""
+        open_faults, now = self.log.open_faults(), self._clock.monotonic()
+        return [
+            finding
+            for finding, start in self._findings.items()
+            if finding.present != (finding.fault in open_faults)
+            and (finding.measured or self._announced.get(finding.fault) != start)
+            and (start > (read_at := self._foreign_at.get(finding.fault, -inf)) or now - read_at >= _OBSERVATION_LAG_S)
+        ]
+
+    def _mark_announced(self) -> None:
+        open_faults = self.log.open_faults()
+        self._announced |= {each.fault: start for each, start in self._findings.items() if each.fault in open_faults}
+
+    async def _read(self) -> None:
+        if self.access is None:
+            return
+        self._read_due = self._clock.monotonic() + _READ_INTERVAL_S
+        entries, complete = await read_entries(self.access)
+        known, now = {entry.id for entry in self.log.entries}, self._clock.monotonic()
+        if not complete:
+            self._read_due = min(self._read_due, now + _MAX_RETRY_PAUSE_S)
+        self.log.merge(entries)
+        self._foreign_at |= {fault: now for fault, entry in self.log.newest().items() if entry.id not in known}
+        self._mark_announced()
+        self.failures = {name: why for name, why in self.failures.items() if name in self._pending_channels()}
+
+    async def _save(self) -> None:
+        self._unsaved = self.access is None or not await write_entries(self.access, self.log.entries)
+
+    async def _deliver_pending(self, name: str, channel: Channel) -> None:
+        """The messages of one fault stay in order. One that is rejected does not block those of other faults."""
+        deadline = self._clock.monotonic() + _MAX_SENDING_S
+        blocked: set[str] = set()
+        for entry in [each for each in self.log.entries if name in each.pending]:
+            if entry.fault in blocked or self._clock.monotonic() > deadline:
+                continue
+            message = fault_message(self._system, entry)
+            if reason := await deliver(channel, message, self._clock.now()):
+                blocked.add(entry.fault)
+                self._failed(name, reason)
+            else:
+                self.log.delivered(entry, name)
+                self._report("alert delivered", to=name, subject=message.subject)
+        if not blocked:
+            self.failures.pop(name, None)
+
+    def _failed(self, name: str, reason: str) -> None:
+        if self.failures.get(name) != reason:
+            hint = "run `threefold alerts test`"
+            self._report("cannot deliver an alert; retrying", level="warning", to=name, reason=reason, hint=hint)
+        self.failures[name] = reason

@@ -1,0 +1,38 @@
+"""The fault of a managed database's copy. The DRaaS server measures it, and so notices a dead `source run`."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from threefold.engine.health.protection import Protection, Reason
+from threefold.kernel.clock import Clock
+from threefold.operations.monitoring.faults import Finding
+
+_FAULT: Final = "source"
+
+
+class SourceFault:
+    """``measure``: returns the faults of the copy at a site, the most severe first."""
+
+    def __init__(self, measure: Callable[[str], Awaitable[tuple[Reason, ...]]], interval_s: float) -> None:
+        self.findings: list[Finding] = []
+        self._measure = measure
+        self._interval_s = interval_s
+
+    async def run(self, led_site: Callable[[], str | None], clock: Clock) -> None:
+        """``led_site``: the active site; None while this process does not lead."""
+        try:
+            while True:
+                site = led_site()
+                self.findings = [] if site is None else [self._finding(await self._measure(site))]
+                await clock.sleep(self._interval_s)
+        finally:
+            self.findings = []
+
+    def _finding(self, faults: tuple[Reason, ...]) -> Finding:
+        if not faults:
+            return Finding(_FAULT, False, "the copy of the managed database has no fault any more")
+        text, measured = f"managed database: {faults[0].text}", faults[0].protection is not Protection.UNKNOWN
+        # A single measurement may fall into an ordinary migration.
+        return Finding(_FAULT, True, text, faults[0].hint or "threefold source status", measured, 2 * self._interval_s)

@@ -1,0 +1,127 @@
+"""Reads the times of snapshots, scrubs and drills from the stores. Each read needs two answers, or is unknown."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from math import inf
+from typing import Final
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.keys import Keyring
+from threefold.kernel.majority import QUORUM
+from threefold.operations.cost import traffic
+from threefold.operations.drill.reports.schedule import History
+from threefold.operations.drill.reports.stored import StoredReports
+from threefold.operations.upkeep import scrub_record
+from threefold.storage.quorum.upgrade_notice import UpgradeNotice, find_notice
+from threefold.storage.stores.beacons import read_beacon
+from threefold.storage.stores.fan_out import answers_before_deadline
+from threefold.storage.stores.health import HealthBook
+from threefold.storage.stores.store import ObjectStore, Unknown, list_pages
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.manifest import PREFIX as SNAPSHOTS
+
+NEVER: Final = -inf  # as a Unix time
+_TIMEOUT_S: Final = 5.0
+
+
+@dataclass(frozen=True, slots=True)
+class StoreAccess:
+    """The open stores of a system."""
+
+    stores: Mapping[str, ObjectStore]
+    keyring: Keyring
+    health: HealthBook
+    clock: Clock
+
+
+@dataclass(frozen=True, slots=True)
+class Snapshots:
+    """``keys``: the manifests that were read. ``times``: the Unix time of each readable snapshot."""
+
+    keys: frozenset[str] | None
+    times: tuple[float, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Drills:
+    """``recovered``: the Unix time at which `threefold recover --start` last succeeded."""
+
+    history: History
+    recovered: float
+
+    @property
+    def proven(self) -> float:
+        """The Unix time of the newest passed drill or recovery."""
+        return max(self.recovered, self.history.passed.began.timestamp() if self.history.passed else NEVER)
+
+    @property
+    def proven_at(self) -> datetime | None:
+        return None if self.proven == NEVER else datetime.fromtimestamp(self.proven, UTC)
+
+
+async def read_snapshots(access: StoreAccess, before: Snapshots | None) -> Snapshots | None:
+    """Reads the manifests only if the listing differs from ``before``. Raises Unavailable."""
+    answers = await answers_before_deadline(access.stores, _list_manifests, _TIMEOUT_S)
+    listings = {name: keys for name, keys in answers.items() if keys is not None}
+    if len(listings) < QUORUM:
+        return None
+    keys = frozenset[str]().union(*listings.values())
+    if not keys:
+        return Snapshots(keys, ())
+    if before is not None and before.keys == keys:
+        return before
+    found = await Vault({name: access.stores[name] for name in listings}, access.keyring, access.clock).catalogue()
+    complete = not found.damaged and not found.notes
+    return Snapshots(keys if complete else None, tuple(each.stopped.timestamp() for each in found.summaries))
+
+
+async def _list_manifests(store: ObjectStore) -> set[str] | None:
+    keys: set[str] = set()
+    async for page in list_pages(store, SNAPSHOTS):
+        if isinstance(page, Unknown):
+            return None
+        keys.update(each.key for each in page.objects)
+    return keys
+
+
+async def read_scrub_time(access: StoreAccess) -> float | None:
+    """When the newest complete scrub began. Earlier versions of Threefold wrote only the record of the current one."""
+
+    def of_complete(body: bytes) -> list[str]:
+        return [scrub_record.decode_complete(body, access.keyring)]
+
+    def of_current(body: bytes) -> list[str]:
+        record = scrub_record.decode(body, access.keyring)
+        return [record.started] if record.is_complete else []
+
+    time = await _newest_time(access, scrub_record.COMPLETE_KEY, of_complete)
+    return await _newest_time(access, scrub_record.KEY, of_current) if time == NEVER else time
+
+
+async def read_drills(access: StoreAccess) -> Drills | None:
+    """Raises Unavailable."""
+
+    def times(body: bytes) -> list[str]:
+        return [each.at for each in traffic.decode(body, "recover", access.keyring).recovered]
+
+    recovered = await _newest_time(access, traffic.key_of("recover"), times)
+    if recovered is None:
+        return None
+    return Drills(await StoredReports(access.stores, access.keyring, access.clock).history(), recovered)
+
+
+async def read_upgrade(access: StoreAccess) -> UpgradeNotice | None:
+    notice, certain = await find_notice(access.stores, access.keyring)
+    return notice if certain else None
+
+
+async def _newest_time(access: StoreAccess, key: str, times: Callable[[bytes], list[str]]) -> float | None:
+    """A record under a retired master key counts as absent: it would otherwise stay unknown, and never be overdue."""
+    copies = await read_beacon(access.stores, key, times, _TIMEOUT_S)
+    if len(copies.by_store) + copies.absent + len(copies.unknown_keys) < QUORUM:
+        return None
+    found = (datetime.fromisoformat(at).timestamp() for copy in copies.by_store.values() for at in copy)
+    return max(found, default=NEVER)

@@ -1,0 +1,73 @@
+"""The metrics of a protected system (docs/reference/metrics.md)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+
+from threefold.engine.health.leader_feed import LeaderFeed
+from threefold.engine.health.protection import Protection
+from threefold.kernel.metrics import Metric, Sample
+from threefold.operations.monitoring.condition import Condition
+from threefold.operations.monitoring.slow_facts import SlowFacts
+from threefold.operations.monitoring.stored_facts import StoreAccess
+
+_TASKS = {"snapshot": "snapshot", "scrub": "scrub", "drill": "passed drill or `threefold recover --start`"}
+
+PROTECTED = Metric("threefold_protected", "1 only if each confirmed commit was measured to be on two stores.")
+STATE = Metric("threefold_protection_state", "1 for the current state of the protection, 0 for the others.")
+UNPROTECTED = Metric("threefold_unprotected_seconds_total", "Time in the states unprotected and unknown.", "counter")
+UNPROTECTED_FOR = Metric("threefold_unprotected_for_seconds", "How long the state has been unprotected or unknown.")
+LEADER = Metric("threefold_leader", "1 if this process is the leading DRaaS server.")
+COMMIT_WAIT = Metric("threefold_commit_wait_seconds", "Time from receiving WAL until two stores have it.", "histogram")
+UNSETTLED_AGE = Metric("threefold_unsettled_age_seconds", "Age of the oldest received WAL that two stores lack.")
+STORE_UP = Metric("threefold_store_up", "1 if the store accepts the leader's writes and counts for commits.")
+STORE_BEHIND = Metric("threefold_store_behind_bytes", "Size of this epoch's log objects that the store lacks.")
+STORE_WRITE = Metric("threefold_store_write_seconds", "Duration of successful writes up to 256 KiB.", "histogram")
+STORE_ERRORS = Metric("threefold_store_errors_total", "Requests of this process that failed.", "counter")
+SLOT = Metric("threefold_slot_retained_bytes", "WAL that the primary keeps for the replication slot.")
+OLDEST = Metric("threefold_oldest_recoverable_timestamp_seconds", "Unix time of the oldest snapshot.")
+AGES = {
+    task: Metric(f"threefold_{task}_age_seconds", f"Age of the newest {what}; +Inf: none.")
+    for task, what in _TASKS.items()
+}
+MAX_AGES = {task: Metric(f"threefold_{task}_max_age_seconds", f"[alerts] max_{task}_age.") for task in _TASKS}
+DRILL_FAILED = Metric("threefold_drill_failed", "1 if a drill has failed, and none has passed since.")
+UPGRADE_AGE = Metric("threefold_upgrade_age_seconds", "How long an upgrade of PostgreSQL has paused fail-over.")
+UPGRADE_MAX_AGE = Metric("threefold_upgrade_max_age_seconds", "[alerts] max_upgrade_age.")
+FAILING_CHANNELS = Metric("threefold_alert_receivers_failing", "Receivers that do not accept a message about a fault.")
+STANDBY_READY = Metric("threefold_standby_ready", "1 if the site's standby can take over, or the site is active.")
+WATCHING = Metric("threefold_watcher_up", "1 if the watcher has recently checked the log for mass changes.")
+
+
+def of_condition(condition: Condition) -> Iterator[Sample]:
+    yield PROTECTED.of(condition.assessment.protected)
+    for state in Protection:
+        yield STATE.of(state is condition.assessment.protection, state=state.value)
+    for name, problem in (condition.store_problems or {}).items():
+        yield STORE_UP.of(not problem, store=name)
+
+
+def of_leader(feed: LeaderFeed, access: StoreAccess | None, now: float) -> Iterator[Sample]:
+    leads, status = feed.leads(now), feed.status
+    yield LEADER.of(leads)
+    if not leads or access is None or status is None:
+        return
+    yield COMMIT_WAIT.of(feed.commit_wait)
+    yield UNSETTLED_AGE.of(status.rpo_seconds)
+    for name in access.stores:
+        yield STORE_BEHIND.of(feed.behind_bytes.get(name), store=name)
+        yield STORE_WRITE.of(access.health.write_seconds(name), store=name)
+        yield STORE_ERRORS.of(access.health.failures(name), store=name)
+
+
+def of_slow_facts(facts: SlowFacts, max_ages_s: Mapping[str, float]) -> Iterator[Sample]:
+    yield SLOT.of(facts.slot_bytes.value)
+    snapshots = facts.snapshots.value
+    yield OLDEST.of(min(snapshots.times, default=None) if snapshots else None)
+    drills = facts.drills.value
+    yield DRILL_FAILED.of(drills.history.failed is not None if drills else None)
+    yield UPGRADE_AGE.of(facts.upgrade_age_s())
+    yield UPGRADE_MAX_AGE.of(max_ages_s.get("upgrade"))
+    for task, age in facts.ages_s().items():
+        yield AGES[task].of(age)
+        yield MAX_AGES[task].of(max_ages_s.get(task))

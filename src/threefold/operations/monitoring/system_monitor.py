@@ -1,0 +1,174 @@
+"""Observes one system for its metrics and messages, in the DRaaS server, a sentinel or an agent.
+
+It outlives the restarts of the system's work within the process, so a system that cannot start is reported, with its
+error.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping
+from contextlib import asynccontextmanager, suppress
+from dataclasses import dataclass, field
+from functools import partial
+from math import inf
+from typing import Final
+
+from threefold.engine.health.active_site import PrimaryAddress
+from threefold.engine.health.beacon import find_leader
+from threefold.engine.health.leader_feed import LeaderFeed
+from threefold.engine.protect.background import background_tasks
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import BadInput
+from threefold.kernel.metrics import Sample
+from threefold.kernel.report import Report
+from threefold.operations.drill.reports.schedule import DrillSchedule
+from threefold.operations.monitoring import faults, system_metrics
+from threefold.operations.monitoring.condition import Condition, WorkFailure, condition_of
+from threefold.operations.monitoring.notifier import Notifier
+from threefold.operations.monitoring.site_faults import SiteFaults
+from threefold.operations.monitoring.slow_facts import SHORT_INTERVAL_S, SlowFacts, read_slot_bytes
+from threefold.operations.monitoring.source_fault import SourceFault
+from threefold.operations.monitoring.stored_facts import StoreAccess
+
+_MAX_INTERVAL_S: Final = 5.0
+_MIN_INTERVAL_S: Final = 0.5
+_MAX_READ_AGE_S: Final = 3.0
+_RECOVERED_AFTER_S: Final = 30.0  # work that has run for this time has overcome its last error
+
+
+@dataclass(frozen=True, slots=True)
+class MonitorLimits:
+    """From [alerts]. ``max_ages_s``: by snapshot, scrub and upgrade. ``drills`` gives that of a drill."""
+
+    delay_s: float = _MAX_INTERVAL_S
+    refresh_s: float = SHORT_INTERVAL_S
+    max_ages_s: Mapping[str, float] = field(default_factory=dict)
+    drills: DrillSchedule | None = None
+
+
+class SystemMonitor:
+    def __init__(self, notifier: Notifier, clock: Clock, report: Report) -> None:
+        self.feed = LeaderFeed()
+        self.limits = MonitorLimits()
+        self.notifier = notifier
+        self.source: SourceFault | None = None
+        self.sites: SiteFaults | None = None
+        self._clock = clock
+        self._report = report
+        self._access: StoreAccess | None = None
+        self._failure: WorkFailure | None = None
+        self._retried_at = inf  # when the work opened the stores after that failure
+        self._facts = SlowFacts(clock)
+        self._debouncer = faults.Debouncer()
+        self._evaluated_at = clock.monotonic()
+        self._unprotected_s = self._unprotected_for_s = 0.0
+
+    @asynccontextmanager
+    async def using(self, access: StoreAccess, primary: Callable[[str], PrimaryAddress]) -> AsyncIterator[None]:
+        """Use these stores until the block ends or the next one begins. ``primary`` returns a site's address."""
+        self._access = self.notifier.access = access
+        self._retried_at = self._clock.monotonic()
+        refresh = {"the ages for the metrics": partial(self._refresh_facts, access, primary)}
+        if self.source is not None:
+            refresh["the state of the copy"] = partial(self.source.run, self._led_site, self._clock)
+        if self.sites is not None:
+            refresh["the state of the sites"] = partial(self.sites.run, self._led_site, access)
+        try:
+            async with background_tasks(refresh, self._clock, self._report):
+                yield
+        finally:
+            if self._access is access:
+                self._access = self.notifier.access = None
+
+    def work_failed(self, failure: WorkFailure) -> None:
+        """Report this as the cause, also during the next attempt, until that leads or has lasted."""
+        self._failure, self._retried_at = failure, inf
+
+    def forget_observations(self) -> None:
+        """For other stores, which may hold another log."""
+        self.feed, self._facts = LeaderFeed(), SlowFacts(self._clock)
+
+    async def run(self) -> None:
+        while True:
+            await self._clock.sleep(min(max(self.limits.delay_s, _MIN_INTERVAL_S), _MAX_INTERVAL_S))
+            await self._read_beacon()
+            condition = self._evaluate()
+            if self.notifier.channels:
+                findings, now = self._findings(condition), self._clock.monotonic()
+                self.notifier.observe(self._debouncer.lasting(findings, now, self.limits.delay_s))
+
+    def samples(self) -> Iterator[Sample]:
+        yield from system_metrics.of_condition(self._evaluate())
+        yield system_metrics.UNPROTECTED.of(self._unprotected_s)
+        yield system_metrics.UNPROTECTED_FOR.of(self._unprotected_for_s)
+        yield from system_metrics.of_leader(self.feed, self._access, self._clock.monotonic())
+        yield from system_metrics.of_slow_facts(self._facts, self._max_ages_s())
+        yield system_metrics.FAILING_CHANNELS.of(len(self.notifier.failures.keys() & self.notifier.channels))
+
+    def not_protecting(self) -> str:
+        """Why this process does not protect the system; empty if it does."""
+        if problem := self._evaluate().problem:
+            return problem.text
+        if self._failure is not None:
+            return self._failure.text
+        return "" if self.feed.leads(self._clock.monotonic()) else "waiting: another DRaaS server leads"
+
+    def not_observing(self) -> str:
+        if self._failure is not None and self._retried_at == inf:
+            return self._failure.text
+        return "" if self.feed.observes(self._clock.monotonic()) else "too few stores answer"
+
+    def _evaluate(self) -> Condition:
+        """The current condition. Also counts the time without protection."""
+        now, snapshots = self._clock.monotonic(), self._facts.snapshots.value
+        running_s = now - self._retried_at
+        if running_s > _RECOVERED_AFTER_S or (self.feed.leads(now) and self.feed.age_s(now) <= running_s):
+            self._failure = None
+        count = len(snapshots.times) if snapshots else None
+        condition = condition_of(self.feed, now, count, self._facts.upgrade, self._failure)
+        elapsed, self._evaluated_at = now - self._evaluated_at, now
+        self._unprotected_s += elapsed if condition.problem else 0.0
+        self._unprotected_for_s = self._unprotected_for_s + elapsed if condition.problem else 0.0
+        return condition
+
+    def _findings(self, condition: Condition) -> Iterator[faults.Finding]:
+        yield faults.of_protection(condition)
+        yield from faults.of_stores(condition, self.notifier.log.open_faults())
+        # Only the leader: the caches of two processes would contradict each other for minutes.
+        if self.feed.leads(self._clock.monotonic()):
+            yield from faults.of_tasks(self._facts.ages_s(), self._max_ages_s())
+            yield from faults.of_failed_drill(self._facts.drills.value)
+            yield from faults.of_damage(self._facts.damage.value)
+            yield from faults.of_upgrade(self._facts.upgrade_age_s(), self.limits.max_ages_s.get("upgrade", 0.0))
+            yield from self.source.findings if self.source else ()
+            yield from self.sites.findings if self.sites else ()
+
+    def _max_ages_s(self) -> Mapping[str, float]:
+        schedule, drills = self.limits.drills, self._facts.drills.value
+        if schedule is None:
+            return self.limits.max_ages_s
+        limit_s = schedule.max_age_s(drills.proven_at if drills else None, self._clock.now())
+        return {**self.limits.max_ages_s, "drill": limit_s}
+
+    def _led_site(self) -> str | None:
+        return self.feed.status.site if self.feed.status and self.feed.leads(self._clock.monotonic()) else None
+
+    async def _read_beacon(self) -> None:
+        """Read the leader's beacon if the process's own work does not, for example while it cannot connect."""
+        access, now = self._access, self._clock.monotonic()
+        if access is not None and not self.feed.leads(now) and now - self.feed.read_at > _MAX_READ_AGE_S:
+            with suppress(BadInput):  # an outdated key file: the state becomes unknown
+                await find_leader(
+                    access.stores, access.keyring, lambda copies: self.feed.read_all(copies, self._clock.monotonic())
+                )
+
+    async def _refresh_facts(self, access: StoreAccess, primary: Callable[[str], PrimaryAddress]) -> None:
+        async def read_slot() -> float | None:
+            if (known := self.feed.slot_bytes(self._clock.monotonic())) is not None:
+                return known  # a login blocks the event loop for milliseconds
+            return await read_slot_bytes(primary(self.feed.status.site if self.feed.status else ""))
+
+        await self._clock.sleep(min(self.limits.refresh_s, _MAX_INTERVAL_S))  # the protection starts first
+        while True:
+            await self._facts.refresh(access, read_slot, self.limits.refresh_s)
+            await self._clock.sleep(min(self.limits.refresh_s, SHORT_INTERVAL_S))

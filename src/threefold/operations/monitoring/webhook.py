@@ -1,0 +1,33 @@
+"""Posts a message to a webhook, signed like the CRM's webhooks. The URL may be a secret, so no error contains it."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Final
+
+from threefold.kernel.errors import Unavailable
+from threefold.kernel.webhook import post, webhook_headers
+from threefold.operations.monitoring.channels import SOCKET_TIMEOUT_S
+from threefold.operations.monitoring.messages import Message
+from threefold.operations.monitoring.webhook_formats import Format, body_of, format_of, refusal_in
+
+_ANSWER_BYTES: Final = 4096
+
+
+@dataclass(frozen=True, slots=True)
+class Webhook:
+    url: str = field(repr=False)
+    secret: str | None = field(repr=False)
+    form: Format | None = None  # None: by the URL
+
+    def send(self, message: Message, now: datetime) -> None:
+        """Raises Unavailable. Only a test looks for an error in the answer: a wrong guess would repeat alerts."""
+        body = body_of(message, self.form or format_of(self.url))
+        headers = webhook_headers(message.id, body, self.secret, now)
+        read_bytes = _ANSWER_BYTES if message.event == "test" else 0
+        response = post(self.url, body, headers, timeout_s=SOCKET_TIMEOUT_S, read_bytes=read_bytes)
+        if not response.accepted:
+            raise Unavailable(f"HTTP status {response.status}")
+        if refusal := refusal_in(response.body):
+            raise Unavailable(f"HTTP status {response.status}, but the answer has {refusal}")

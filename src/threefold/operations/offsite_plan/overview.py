@@ -1,0 +1,132 @@
+"""The state of the plan, the incidents and the calls at one moment, with its age and its limits as text. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Any
+
+from threefold.kernel.errors import NotFound
+from threefold.kernel.majority import QUORUM
+from threefold.operations.calls.switch_record import CallRecord, Centre, wanted_centre
+from threefold.operations.offsite_plan.copies import Json, PlanCopy
+from threefold.operations.offsite_plan.timeline import Incident
+from threefold.ui.web.text import plural, sentence
+
+NEEDS_CRM = "add the section [crm] with dsn and password to the settings: the plan is written in the CRM, under Plan"
+_INCIDENTS_IN_HINT = 5
+_NEEDS_SAVING = "run `threefold plan serve` or `threefold plan save` while the CRM's database answers"
+
+
+@dataclass(frozen=True, slots=True)
+class Overview:
+    """``shown``: the copy that readers get. ``call_log``: None without [calls]."""
+
+    system: str
+    now: datetime
+    shown: PlanCopy | None
+    current: PlanCopy | None
+    approved: PlanCopy | None
+    incidents: Sequence[Incident]
+    call_log: Sequence[CallRecord] | None
+    calls_automatic: bool
+    stores: tuple[str, ...]
+    answering: tuple[str, ...]
+    has_crm: bool
+    confirmed_at: datetime | None
+    crm_problem: str
+    store_problem: str
+
+    @property
+    def plan(self) -> Json:
+        """Empty if the stores have none."""
+        return self.shown.plan if self.shown else {}
+
+    @property
+    def centre(self) -> Centre:
+        """Where the last successful switch sent the calls."""
+        return wanted_centre(self.call_log or ()) or "main"
+
+    def copy(self, *, approved: bool = False) -> PlanCopy:
+        """The shown copy, or the last approved one. Raises NotFound."""
+        if self.shown is None:
+            raise NotFound("the stores have no plan", hint=_NEEDS_SAVING if self.has_crm else NEEDS_CRM)
+        if not approved:
+            return self.shown
+        if self.approved is None:
+            raise NotFound("the stores have no approved plan", hint="approve it in the CRM, under Plan")
+        return self.approved
+
+    def incident(self, id_: str) -> Incident:
+        """The incident whose id contains ``id_``. Raises NotFound."""
+        found = [each for each in self.incidents if id_ and any(id_ in known for known in each.ids)]
+        if len(found) != 1:
+            known = ", ".join(f"{each.id[-8:]} ({each.title})" for each in self.incidents[:_INCIDENTS_IN_HINT])
+            hint = f"choose one of these: {known}" if known else "the stores have no open or recent incident"
+            raise NotFound("several incidents match" if found else "incident not found", hint=hint)
+        return found[0]
+
+    def age(self, copy: PlanCopy) -> str:
+        """When the copy was saved, and when the database last had the same."""
+        text = f"Saved in the stores {ago(copy.saved_at, self.now)} ({moment(copy.saved_at)})."
+        if copy is self.current and self.confirmed_at is not None:
+            text += f" Compared with the CRM's database {ago(self.confirmed_at, self.now)}."
+        return text
+
+    def notices(self) -> Iterator[str]:
+        """What limits the information, the most important first."""
+        if self.shown is not None and self.current is not None and self.shown is not self.current:
+            yield (
+                f"This is the approved version {self.plan['version']}. The CRM's database has lost this approval or "
+                "the board: it was emptied, or recovered to an earlier time."
+            )
+        if not self.answering:
+            yield "No store answers. This is what was read before, and nothing can be saved."
+        elif len(self.answering) < QUORUM:
+            yield f"Only store {self.answering[0]} answers. It may lack the last changes, and nothing can be saved."
+        elif silent := [name for name in self.stores if name not in self.answering]:
+            yield f"Store {silent[0]} does not answer. The two others are enough."
+        if self.store_problem and self.answering:
+            yield sentence(self.store_problem)
+        if self.crm_problem:
+            yield sentence(self.crm_problem)
+
+    def as_record(self, copy: PlanCopy | None) -> dict[str, Any]:
+        """For JSON."""
+        log = self.call_log
+        calls = {
+            "centre": self.centre,
+            "automatic": self.calls_automatic,
+            "log": [each.as_record() for each in log or ()],
+        }
+        return {
+            "plan": copy.plan if copy else None,
+            "copy": copy.name if copy else None,
+            "saved_at": copy.saved_at.isoformat() if copy else None,
+            "age_seconds": round((self.now - copy.saved_at).total_seconds(), 1) if copy else None,
+            "stores_answering": list(self.answering),
+            "notices": list(self.notices()),
+            "incidents": [_incident_record(each) for each in self.incidents],
+            "calls": None if log is None else calls,
+        }
+
+
+def moment(at: datetime) -> str:
+    return f"{at.astimezone(UTC):%-d %b %Y, %H:%M:%S} UTC"
+
+
+def ago(at: datetime, now: datetime) -> str:
+    seconds = max(0, int((now - at).total_seconds()))
+    for unit, length in (("day", 86400), ("hour", 3600), ("minute", 60)):
+        if seconds >= 2 * length:
+            return f"{plural(seconds // length, unit)} ago"
+    return f"{plural(seconds, 'second')} ago" if seconds else "just now"
+
+
+def _incident_record(incident: Incident) -> dict[str, Any]:
+    return {
+        **{name: getattr(incident, name) for name in ("id", "title", "scenario", "state", "exercise", "document")},
+        "began_at": incident.began_at.isoformat(),
+        "entries": [entry.as_record() for entry in incident.entries],
+    }

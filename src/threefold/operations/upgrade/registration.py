@@ -1,0 +1,134 @@
+"""Registers this process in the stores, with its version and the features that it knows.
+
+A service has an object of its own, so that two versions on one host are both seen. The object stays when the service
+stops, because the same version may start again. The next service of that role and host removes it. All short commands
+of a host share one object.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
+from typing import Any, Final
+
+import psutil
+
+from threefold import __version__
+from threefold.kernel.clock import Clock
+from threefold.kernel.features import Feature
+from threefold.kernel.keys import Keyring
+from threefold.kernel.majority import QUORUM
+from threefold.kernel.sealed_document import DocumentFormat, nonce_from
+from threefold.operations.cost.traffic import PERMANENT_VERBS
+from threefold.operations.upgrade.processes import COMMANDS, KnownProcess
+from threefold.storage.stores.beacons import list_beacons, write_beacon
+from threefold.storage.stores.fan_out import answers_before_deadline
+from threefold.storage.stores.store import ObjectStore
+
+PREFIX: Final = "beacons/version-"  # sorts after the other beacons, whose readers list one page
+# The short commands that a system depends on. Those that only show something do not hold a feature back.
+COMMAND_VERBS: Final = frozenset(
+    {"snapshot", "prune", "store", "verify", "recover", "eject", "failover", "records", "upgrade"}
+)
+_FORMAT: Final = DocumentFormat("version")
+_REFRESH_S: Final = 600.0
+_FIRST_RETRY_S: Final = 2.0
+_MAX_RETRY_S: Final = 60.0
+_TIMEOUT_S: Final = 5.0
+_EXIT_WAIT_S: Final = 1.0
+
+
+@asynccontextmanager
+async def registered(
+    verb: str, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock
+) -> AsyncIterator[None]:
+    """Register in the background while the block runs."""
+    if verb not in PERMANENT_VERBS | COMMAND_VERBS:
+        yield
+        return
+    service = verb in PERMANENT_VERBS
+    began = clock.monotonic()
+    task = asyncio.create_task(
+        _keep_registered(verb, stores, keyring, clock) if service else register(COMMANDS, stores, keyring, clock)
+    )
+    try:
+        yield
+        if not service:
+            await asyncio.wait({task}, timeout=max(began + _EXIT_WAIT_S - clock.monotonic(), 0.0))
+    finally:
+        task.cancel()
+        await asyncio.gather(task, return_exceptions=True)
+
+
+async def register(role: str, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> bool:
+    """Write the registration, and remove those of this service's predecessors. Returns whether two stores took it."""
+    host = socket.gethostname()
+    # Keyed, so that stores do not learn the host's name, and a wrong key file overwrites nothing.
+    shared = f"{PREFIX}{role}-{keyring.subkey(f'host {host}', keyring.founding)[:8].hex()}"
+    key = shared if role == COMMANDS else f"{shared}-{_run_id(psutil.Process())}"
+    at = clock.now().isoformat(timespec="seconds")
+    record = {"role": role, "host": host, "at": at, "version": __version__, "features": list(Feature)}
+    answers = await write_beacon(
+        stores, key, _FORMAT.seal(record, key, keyring, nonce_from(clock.new_id())), _TIMEOUT_S
+    )
+    if sum(answer is None for answer in answers.values()) < QUORUM:
+        return False
+    if role != COMMANDS:
+        listed = await list_beacons(stores, f"{shared}-")
+        if ended := [each for each in listed if each != key and not _runs(each.removeprefix(f"{shared}-"))]:
+            await answers_before_deadline(stores, lambda store: store.delete(ended), _TIMEOUT_S)
+    return True
+
+
+def decode(body: bytes, key: str, keyring: Keyring) -> KnownProcess:
+    """Fields of later versions are ignored. Raises Damaged."""
+
+    def read(record: Mapping[str, Any]) -> KnownProcess:
+        role, host, features = record["role"], record["host"], frozenset(record["features"])
+        return KnownProcess(f"{role}@{host}", role, (key,), host, record["at"], record["version"], features)
+
+    return _FORMAT.open(body, key, keyring, read)
+
+
+def pid_of(service: KnownProcess) -> str:
+    """The process id of a registered service, from the `_run_id` in its key."""
+    return service.keys[0].rsplit("-", 2)[1]
+
+
+def runs_here(service: KnownProcess) -> bool | None:
+    """Whether a registered service of this host runs. None for any other process."""
+    if not is_service(service) or service.host != socket.gethostname():
+        return None
+    return _runs("-".join(service.keys[0].rsplit("-", 2)[1:]))
+
+
+def is_service(process: KnownProcess) -> bool:
+    """Whether the process repeats its registration while it runs."""
+    return bool(process.version) and process.role != COMMANDS
+
+
+async def _keep_registered(role: str, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> None:
+    """Repeat the registration: a store may have been replaced, or an operator may have removed it by mistake."""
+    while True:
+        pause = _FIRST_RETRY_S
+        while not await register(role, stores, keyring, clock):
+            await clock.sleep(pause)
+            pause = min(pause * 2, _MAX_RETRY_S)
+        await clock.sleep(_REFRESH_S)
+
+
+def _run_id(process: psutil.Process) -> str:
+    """Process ids are reused, so the start time is part of it."""
+    return f"{process.pid}-{int(process.create_time())}"
+
+
+def _runs(run_id: str) -> bool:
+    try:
+        process = psutil.Process(int(run_id.partition("-")[0]))
+        return _run_id(process) == run_id and process.status() != psutil.STATUS_ZOMBIE
+    except psutil.NoSuchProcess:
+        return False
+    except (psutil.Error, ValueError):
+        return True

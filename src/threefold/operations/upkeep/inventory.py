@@ -1,0 +1,79 @@
+"""Contents and health of each store, for `threefold store status`. Read-only: listings and a few small reads."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.keys import Keyring
+from threefold.operations.upkeep.listing import StoreListing, holdings
+from threefold.operations.upkeep.repair_plan import PREFIXES, PURPOSES
+from threefold.operations.upkeep.score import Score, Tally, scores
+from threefold.operations.upkeep.scrub_record import ScrubRecord, read_record
+from threefold.storage.quorum import object_keys
+from threefold.storage.stores.health import HealthBook
+from threefold.storage.stores.store import ObjectStore
+
+_LATENCY_SAMPLES: Final = 20  # small reads of each store, to measure its current latency
+
+
+@dataclass(slots=True)
+class StoreStatus:
+    """One store. ``holds``: contents by purpose; claims, keys and timelines count as `other`."""
+
+    name: str
+    holds: dict[str, StoreListing] = field(default_factory=dict)
+    trouble: str = ""  # why its listing is incomplete
+    found: Mapping[str, int] = field(default_factory=dict)  # counts of the last scrub: missing, damaged, mended
+    today: Tally = field(default_factory=Tally)
+    score: Score | None = None
+
+
+@dataclass(slots=True)
+class Inventory:
+    stores: list[StoreStatus]
+    scrub: ScrubRecord
+
+
+async def take_inventory(
+    stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, health: HealthBook
+) -> Inventory:
+    """A store that does not answer is included, with the reason in ``trouble``."""
+    found = {name: StoreStatus(name) for name in stores}
+    record = await read_record(stores, keyring)
+    await asyncio.gather(
+        *(_measure_latency(store) for store in stores.values()),
+        *(_add_holdings(stores, prefix, clock, found) for prefix in PREFIXES),
+    )
+    for health_now in health.snapshot(clock.monotonic()):
+        today = found[health_now.name].today
+        today.took(health_now)
+    tallies = {
+        name: [*(day[name] for _, day in sorted(record.days.items()) if name in day), status.today]
+        for name, status in found.items()
+    }
+    for name, score in scores(tallies).items():
+        found[name].score = score
+        found[name].found = record.counts.get(name, {})
+    return Inventory(list(found.values()), record)
+
+
+async def _measure_latency(store: ObjectStore) -> None:
+    for _ in range(_LATENCY_SAMPLES):
+        await store.read(object_keys.FORMAT)
+
+
+async def _add_holdings(
+    stores: Mapping[str, ObjectStore], prefix: str, clock: Clock, found: Mapping[str, StoreStatus]
+) -> None:
+    silent: dict[str, str] = {}
+    purpose = PURPOSES.get(prefix, "other")
+    for name, holding in (await holdings(stores, prefix, clock, silent)).items():
+        total = found[name].holds.setdefault(purpose, StoreListing())
+        total.objects += holding.objects
+        total.bytes += holding.bytes
+    for name, why in silent.items():
+        found[name].trouble = why

@@ -1,0 +1,71 @@
+"""Finds the newest recovery point that is still available when objects are lost on all stores. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+
+from threefold.kernel.lsn import Lsn
+from threefold.postgres.wal.layout import segment_no, segment_start
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.history import Piece
+from threefold.storage.quorum.parts import part_of
+from threefold.storage.vault.manifest import Summary
+
+
+@dataclass(frozen=True, slots=True)
+class RecoveryPoint:
+    """``snapshot`` replayed up to ``lsn``."""
+
+    snapshot: str
+    lsn: Lsn
+
+
+def wal_begin(snapshot: Summary) -> Lsn:
+    """The first byte of WAL that a snapshot needs: PostgreSQL reads the first page of a segment before the others."""
+    return segment_start(segment_no(snapshot.start, snapshot.segment_size), snapshot.segment_size)
+
+
+def newest_point(
+    snapshots: Mapping[str, Summary],
+    packs_of: Mapping[str, Collection[str]],
+    lost: Collection[str],
+    pieces: Sequence[Piece],
+    segment_bytes: int,
+) -> RecoveryPoint | None:
+    """``lost``: keys of lost objects. ``packs_of``: the pack keys of each snapshot with a readable manifest.
+
+    ``pieces``: the pieces of all parts of the log. A point in a later part is newer, whatever its LSN.
+    """
+    points = []
+    for name, packs in packs_of.items():
+        if not set(packs).isdisjoint(lost):
+            continue
+        snapshot = snapshots[name]
+        own = [piece for piece in pieces if part_of(piece.timeline) == snapshot.part]
+        end = own[-1].end if own else Lsn(0)
+        holes = sorted(_holes(lost, own, segment_bytes))
+        reach = next((start for start, stop in holes if stop > wal_begin(snapshot)), end)
+        if reach >= snapshot.stop:
+            points.append(RecoveryPoint(name, Lsn(reach)))
+
+    def age(point: RecoveryPoint) -> tuple[int, Lsn, Lsn]:
+        snapshot = snapshots[point.snapshot]
+        return snapshot.part, point.lsn, snapshot.stop
+
+    return max(points, key=age, default=None)
+
+
+def _holes(lost: Collection[str], pieces: Sequence[Piece], segment_bytes: int) -> list[tuple[int, int]]:
+    """The byte ranges of the log that only lost segments held."""
+    holes = []
+    for key in lost:
+        found = object_keys.segment_of(key)
+        if found is None:
+            continue
+        timeline, start = found[0], found[1] * segment_bytes
+        for piece in pieces:
+            one, two = max(piece.start, start), min(piece.end, start + segment_bytes)
+            if piece.timeline == timeline and one < two:
+                holes.append((int(one), int(two)))
+    return holes

@@ -1,0 +1,440 @@
+"""Deletes objects that no recovery point needs, in two phases: mark now, delete in a later run after the grace period.
+
+A run first deletes the objects of due marks that are still unneeded, then marks newly unneeded objects. Before it
+deletes anything, it writes a *delete intent* to two stores (in the code a `intent`; vault/delete_intents.py has the
+safety argument) and surveys the stores again. Objects that have become reachable by then are spared. reachability.py
+defines reachability.
+
+Objects under a retention lock stay until the lock ends, and so does everything that they reference. Locks are queried
+before the intent is written; the mark of a locked object stays for a later run.
+
+Between the two phases, the run repacks packs that hold few live bytes (sparse.py, repack.py), so that the old packs can
+be deleted too.
+
+Nothing is deleted on a store whose listing is incomplete. At least two stores must list completely. On each store
+manifests are deleted first, and packs and segments only when the store no longer lists the deleted manifests: a store
+never holds a manifest whose packs were deleted there.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, field, replace
+from datetime import datetime, timedelta
+from typing import Final
+
+from threefold.kernel import size_text
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
+from threefold.kernel.keys import Keyring
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.majority import QUORUM, STORES
+from threefold.kernel.progress import Progress
+from threefold.kernel.sealed_document import nonce_from
+from threefold.operations.upkeep.listing import union
+from threefold.operations.upkeep.reachability import FORK_BYTES, Survey, deletable_now
+from threefold.operations.upkeep.repack import Repack, RepackReport
+from threefold.operations.upkeep.sparse import Thresholds, plan_repack
+from threefold.operations.upkeep.survey import PREFIXES, Surveyor, SurveyResult
+from threefold.storage.quorum.objects import ZERO_LSN
+from threefold.storage.stores.confirm import Stored, create_confirmed
+from threefold.storage.stores.store import Locked, ObjectStore, Unknown
+from threefold.storage.vault import pack as packs
+from threefold.storage.vault.delete_intents import Mark, Marks, encode, read_marks
+from threefold.storage.vault.manifest import snapshot_key
+from threefold.storage.vault.retention import RetentionPolicy
+
+# Keys per delete request. The intent is checked before each batch, and some stores delete the keys one by one, so this
+# bounds how long after the check a delete can happen.
+_BATCH: Final = 100
+_HANG_S: Final = 2.0
+_MAX_CONSECUTIVE_HANGS: Final = 3
+_INTENT_UNCONFIRMED: Final = (
+    "cannot confirm that this run may still delete: it was suspended too long, or fewer than two stores answer"
+)
+_MAX_CONCURRENT_LOCK_QUERIES: Final = 16
+# A run deletes only while its intent is younger than the first value. Another run removes the intent only when it is
+# older than the second, so a process that checks during a delete always finds the intent. The second value is larger
+# because clocks differ and a delete may still be in progress.
+_INTENT_VALID_FOR: Final = timedelta(hours=12)
+_INTENT_EXPIRED_AFTER: Final = 2 * _INTENT_VALID_FOR
+
+
+@dataclass(slots=True)
+class PruneReport:
+    """What is marked and deleted. Byte counts are totals over all stores."""
+
+    dry_run: bool
+    kept: Mapping[str, str] = field(default_factory=dict)
+    wal_from: Lsn = ZERO_LSN
+    marked: list[str] = field(default_factory=list)
+    marked_bytes: int = 0
+    waiting: int = 0  # marked earlier, still within the grace period
+    due: list[str] = field(default_factory=list)  # dry run only: would be deleted
+    deleted: dict[str, int] = field(default_factory=dict)  # store → objects
+    freed_bytes: int = 0
+    spared: list[str] = field(default_factory=list)  # marked, but needed again
+    locked: dict[str, datetime] = field(default_factory=dict)  # due, but under a retention lock until this time
+    waits_for_locked: int = 0  # due, but referenced by a locked manifest
+    held: dict[str, list[str]] = field(default_factory=dict)  # store → keys that the store did not delete
+    away: dict[str, str] = field(default_factory=dict)  # store → why it was skipped or only partly processed
+    repack: RepackReport = field(default_factory=RepackReport)
+    notes: list[str] = field(default_factory=list)
+
+
+class Prune:
+    """One prune run."""
+
+    def __init__(
+        self,
+        stores: Mapping[str, ObjectStore],
+        keyring: Keyring,
+        clock: Clock,
+        progress: Progress,
+        policy: RetentionPolicy,
+        *,
+        fork_bytes: int = FORK_BYTES,
+        repack: Thresholds | None = None,
+        still_members: Callable[[], Awaitable[None]] | None = None,
+    ) -> None:
+        """``repack`` None disables repacking. ``still_members`` raises Unavailable if the membership has changed.
+
+        After a membership change, a process that queries two of the new stores could miss an intent that is only on two
+        of the old ones.
+        """
+        self._stores = stores
+        self._keyring = keyring
+        self._clock = clock
+        self._progress = progress
+        self._policy = policy
+        self._thresholds = repack
+        self._still_members = still_members
+        self._surveyor = Surveyor(stores, keyring, clock, progress, policy, fork_bytes=fork_bytes)
+
+    async def run(self, *, dry_run: bool = False) -> PruneReport:
+        """Raises Unavailable if fewer than two stores list completely, Refused if a listing contradicts a mark."""
+        marks = await read_marks(self._stores, self._keyring)
+        seen = await self._surveyor.survey()
+        now = self._clock.now()
+        report = PruneReport(dry_run, seen.verdict.kept, seen.verdict.wal_from, away=dict(seen.away))
+        await self._check_listings(marks.marks, seen)
+        superseded = _superseded(marks.marks)
+        if not dry_run:
+            await self._remove_leftovers(marks, superseded, now)
+        active_marks = [mark for mark in marks.marks if mark not in superseded]
+        due = [mark for mark in active_marks if now - mark.at >= self._policy.grace]
+        report.waiting = sum(len(mark.keys) for mark in active_marks if mark not in due)
+        self._add_notes(report, seen)
+        for mark in due:
+            if dry_run:
+                report.due += sorted(await self._deletable(mark.keys & seen.verdict.keys, seen.survey, report))
+            else:
+                if report.away.keys() == self._stores.keys():
+                    break  # no store can be pruned now: a later run continues
+                expired = [each.key for each in marks.intents if each.id == mark.id and _is_expired(each, now)]
+                await self._process_mark(mark, expired, seen, report)
+        if dry_run:
+            report.freed_bytes = _total_bytes(seen.survey, report.due)
+        if self._thresholds is not None and not seen.verdict.blocked:
+            seen = await self._repack(self._thresholds, seen, report.repack, dry_run=dry_run)
+        report.marked = sorted(seen.verdict.keys - marks.marked_keys())
+        report.marked_bytes = _total_bytes(seen.survey, report.marked)
+        if report.marked and not dry_run:
+            now = self._clock.now()  # a repack may have taken hours
+            await self._put(Mark(self._new_id(now), now, frozenset(report.marked), tuple(sorted(seen.verdict.kept))))
+        return report
+
+    async def _check_listings(self, marks: Sequence[Mark], seen: SurveyResult) -> None:
+        """Raise Refused if a store holds, but does not list, a snapshot that an earlier run kept."""
+        for name in {name for mark in marks for name in mark.kept}:
+            key = snapshot_key(name)
+            if key in seen.survey.listed["snapshots"]:
+                continue
+            for store_name, store in self._stores.items():
+                if store_name not in seen.away and isinstance(await store.read(key, length=1), bytes):
+                    raise Refused(
+                        f"{store_name} holds {key} but does not list it: its listing is incomplete",
+                        hint="nothing was deleted; if this persists, replace the store: its listing is unreliable",
+                    )
+
+    # --- deleting ---
+
+    async def _process_mark(
+        self, mark: Mark, expired: Sequence[str], before: SurveyResult, report: PruneReport
+    ) -> None:
+        """Delete the objects of one due mark. ``expired``: keys of old intents for this mark that no run uses."""
+        intent_keys = list(expired)
+        due = mark.keys & before.verdict.keys
+        candidates = frozenset(await self._deletable(due, before.survey, report))
+        to_delete = frozenset[str]()
+        if candidates:
+            self._progress.step("prune-delete", "deleting what was marked", total=len(candidates), unit="objects")
+            first_intent = intent = await self._write_intent(mark, candidates)
+            intent_keys.append(first_intent.key)
+            try:
+                seen = await self._surveyor.survey(own=first_intent.key)
+                to_delete = candidates & seen.verdict.keys
+                if to_delete and to_delete != candidates:
+                    intent = await self._write_intent(mark, to_delete)
+            except ThreefoldError:
+                await self._delete_everywhere([first_intent.key])  # nothing was deleted by it
+                raise
+            report.away |= seen.away
+            available = [store for name, store in self._stores.items() if name not in report.away]
+            deleting = (self._delete(store, to_delete, seen.survey, report, intent) for store in available)
+            # Wait for all stores before raising an error, so that no delete continues in the background.
+            ended = await asyncio.gather(*deleting, return_exceptions=True)
+            if intent is not first_intent or not to_delete:
+                # Remove the first intent: it also names the spared objects, and scrub and store fill do not copy
+                # objects that an intent names. Remove it only now: a process that listed the intents before the
+                # narrower one was written must still find the first one, or see that the objects are deleted.
+                await self._delete_everywhere([first_intent.key])
+                intent_keys = [*expired, *([intent.key] if to_delete else [])]
+            for error in ended:
+                if error is not None:
+                    raise error
+        waiting = due - candidates
+        spared = mark.keys - to_delete - waiting - self._already_deleted(mark, before.survey)
+        report.spared += sorted(spared)
+        unsure = report.away or any(set(keys) & mark.keys for keys in report.held.values())
+        if unsure or waiting or not report.locked.keys().isdisjoint(mark.keys):
+            # The mark stays for the remaining objects, without the spared ones. If a spared object becomes unneeded
+            # later, a new mark gives it a full grace period.
+            if intent_keys != list(expired):
+                await self._delete_everywhere(expired)  # otherwise every run would leave one more intent
+            if not spared:
+                return
+            rest = Mark(self._new_id(self._clock.now()), mark.at, mark.keys - spared, mark.kept)
+            try:
+                await self._put(rest)
+            except Unavailable:
+                report.notes.append(
+                    f"{mark.key} still lists the spared objects: it could not be replaced on two stores"
+                )
+                return
+        # Remove the intents before their mark: an intent without a mark stays until `_remove_leftovers` removes it a
+        # day later. After an unanswered delete the intents stay, because the store may still execute the request.
+        await self._delete_everywhere([] if unsure else intent_keys)
+        await self._delete_everywhere([mark.key])
+
+    async def _write_intent(self, mark: Mark, keys: frozenset[str]) -> Mark:
+        """Write a delete intent for ``keys`` to two stores. Raises Unavailable."""
+        intent = Mark(mark.id, self._clock.now(), keys, mark.kept, self._clock.new_id()[:8])
+        await self._put(intent)
+        return intent
+
+    async def _delete_everywhere(self, keys: Sequence[str]) -> None:
+        for store in self._stores.values() if keys else ():
+            await store.delete(keys)
+
+    async def _remove_leftovers(self, marks: Marks, superseded: Sequence[Mark], now: datetime) -> None:
+        """Remove superseded marks, and expired intents whose run ended before it removed them."""
+        keys = [mark.key for mark in superseded]
+        if marks.listed == self._stores.keys():
+            mark_keys = {mark.key for mark in marks.marks} | {*marks.unreadable, *marks.silent}
+            orphans = [each for each in marks.intents if replace(each, sentence="").key not in mark_keys]
+            # An intent without a mark may still be in use: a third run can have removed the mark. So only expired ones
+            # go.
+            keys += [each.key for each in orphans if _is_expired(each, now)]
+        await self._delete_everywhere(keys)
+
+    async def _deletable(self, due: frozenset[str] | set[str], survey: Survey, report: PruneReport) -> set[str]:
+        """The due keys that can be deleted now: not locked, and not referenced by a locked manifest."""
+        for key, until in (await self._locked(due, survey)).items():
+            report.locked[key] = max(until, report.locked.get(key, until))
+        free = deletable_now(survey, due, report.locked.keys() & due)
+        report.waits_for_locked += len(due - free - report.locked.keys())
+        return free
+
+    async def _locked(self, keys: Collection[str], survey: Survey) -> dict[str, datetime]:
+        """The keys under a retention lock, each with the time its last lock ends."""
+        now, room = self._clock.now(), asyncio.Semaphore(_MAX_CONCURRENT_LOCK_QUERIES)
+        found: dict[str, datetime] = {}
+
+        async def ask(key: str, name: str) -> None:
+            async with room:
+                until = await self._stores[name].locked_until(key)
+            # If the store does not answer, the delete request will show whether the object is locked.
+            if isinstance(until, datetime) and until > now:
+                found[key] = max(until, found.get(key, until))
+
+        sizes = {key: survey.listed[key.partition("/")[0]].get(key, {}) for key in keys}
+        await asyncio.gather(*(ask(key, name) for key in sorted(keys) for name in sizes[key]))
+        return found
+
+    def _already_deleted(self, mark: Mark, survey: Survey) -> set[str]:
+        return {key for key in mark.keys if not any(key in keys for keys in survey.listed.values())}
+
+    async def _delete(
+        self, store: ObjectStore, to_delete: frozenset[str], survey: Survey, report: PruneReport, intent: Mark
+    ) -> None:
+        """Delete on one store, manifests first. Stops early if the store does not answer or the intent is not valid."""
+        name = store.name
+        for prefix in PREFIXES:
+            sizes = survey.listed[prefix]
+            holding = sorted(key for key in to_delete if name in sizes.get(key, {}))
+            why = await self._request_deletes(store, holding, report, intent) if holding else ""
+            silent: dict[str, str] = {}
+            remaining = set[str]()
+            if holding:
+                listed = union({name: store}, prefix, self._clock, silent)
+                remaining = {seen.key async for seen in listed if seen.key in to_delete}
+            if silent:
+                report.away |= silent
+                return
+            gone = [key for key in holding if key not in remaining]
+            if gone:
+                report.deleted[name] = report.deleted.get(name, 0) + len(gone)
+            report.freed_bytes += sum(sizes[key][name] for key in gone)
+            if why:
+                if name not in report.away:
+                    report.notes.append(f"{name}: {why}; a later run continues there")
+                report.away[name] = why
+                return
+            if remaining:
+                if remaining - report.locked.keys():
+                    report.held.setdefault(name, []).extend(sorted(remaining - report.locked.keys()))
+                if prefix == "snapshots":
+                    return  # the store still lists these manifests, so it keeps the packs and segments they reference
+
+    async def _request_deletes(self, store: ObjectStore, keys: Sequence[str], report: PruneReport, intent: Mark) -> str:
+        """Send the delete requests. Returns why it stopped early, or "" if all were sent.
+
+        The caller lists the store afterwards to see what was deleted.
+        """
+        in_a_row = 0
+        for at in range(0, len(keys), _BATCH):
+            batch = keys[at : at + _BATCH]
+            if not await self._intent_is_valid(intent):
+                return _INTENT_UNCONFIRMED
+            if await store.delete(batch) is None:
+                in_a_row = 0
+            else:
+                # A store may refuse the whole batch because of one locked object: delete the keys one by one.
+                for key in batch:
+                    if not await self._intent_is_valid(intent):
+                        return _INTENT_UNCONFIRMED
+                    sent_at = self._clock.monotonic()
+                    answer = await store.delete([key])
+                    if isinstance(answer, Locked):
+                        report.locked[key] = answer.until
+                    # A store that refuses one key quickly may still delete the next. A store that hangs on every key
+                    # would use up the twelve hours, so the run stops there after a few.
+                    hung = isinstance(answer, Unknown) and self._clock.monotonic() - sent_at >= _HANG_S
+                    in_a_row = in_a_row + 1 if hung else 0
+                    if isinstance(answer, Unknown) and in_a_row >= _MAX_CONSECUTIVE_HANGS:
+                        return f"it does not answer delete requests ({answer.reason})"
+            self._progress.advance(len(batch))
+        return ""
+
+    async def _intent_is_valid(self, intent: Mark) -> bool:
+        """Whether the intent is recent and still on two stores. Checked before every delete request.
+
+        The process may have been suspended, without its clock showing it, and another run may have removed the intent.
+        """
+        if self._clock.now() - intent.at >= _INTENT_VALID_FOR:
+            return False
+        if self._still_members is not None:
+            try:
+                await self._still_members()
+            except Unavailable:
+                return False
+        pending = {asyncio.create_task(store.read(intent.key, length=1)) for store in self._stores.values()}
+        on = 0
+        try:
+            while pending and on < QUORUM:  # does not wait for the slowest store
+                done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+                on += sum(isinstance(each.result(), bytes) for each in done)
+        finally:
+            for each in pending:
+                each.cancel()
+            await asyncio.gather(*pending, return_exceptions=True)
+        return on >= QUORUM
+
+    # --- repacking ---
+
+    async def _repack(
+        self, thresholds: Thresholds, seen: SurveyResult, report: RepackReport, *, dry_run: bool
+    ) -> SurveyResult:
+        """Repack sparse packs, then survey again: the old packs are then unneeded."""
+        survey, heads = seen.survey, {name: self._surveyor.manifests[name] for name in seen.verdict.heads}
+        pinned = {
+            pack for name in seen.verdict.kept.keys() - heads.keys() for pack in self._surveyor.manifests[name].packs()
+        }
+        plan = await asyncio.to_thread(
+            plan_repack, heads, _uniform_sizes(survey), pinned, _manifest_bytes(survey, heads), thresholds
+        )
+        copies = len(self._stores)
+        report.packs, report.snapshots = [each.pack for each in plan.packs], list(plan.snapshots)
+        report.copied_bytes, report.won_bytes = plan.copied * copies, plan.won * copies
+        if not plan.packs:
+            return seen
+        old = [*map(packs.pack_key, report.packs), *map(snapshot_key, plan.snapshots)]
+        until = await self._locked(old, survey)
+        report.locked_until = max(until.values(), default=None)
+        if seen.away or copies < STORES:
+            report.put_off = "repacking needs all three stores, and " + (
+                f"{', '.join(seen.away)} does not list all objects" if seen.away else "one is being replaced"
+            )
+        if dry_run or report.put_off:
+            return seen
+        done = await Repack(self._stores, self._keyring, self._clock, self._progress).run(plan, heads)
+        report.packs, report.revised, report.left, report.put_off = done.packs, done.revised, done.left, done.stopped
+        report.copied_bytes = done.copied * copies
+        # If the repack stopped early, some manifests still name the old packs, so nothing is saved until a later run.
+        report.won_bytes = 0 if done.stopped else sum(e.dead for e in plan.packs if e.pack in done.packs) * copies
+        return await self._surveyor.survey()
+
+    # --- marks ---
+
+    async def _put(self, mark: Mark) -> None:
+        """Write a mark or an intent to at least two stores. Raises Unavailable."""
+        body = encode(mark, self._keyring, nonce_from(self._clock.new_id()))
+        placed = 0
+        for store in self._stores.values():
+            placed += isinstance(await create_confirmed(store, mark.key, body), Stored)
+        if placed < QUORUM:
+            raise Unavailable(
+                f"could not write {mark.key} to two stores",
+                hint="nothing was deleted by it; run the command again later",
+            )
+
+    def _new_id(self, now: datetime) -> str:
+        return f"{now:%Y%m%dT%H%M%SZ}-{self._clock.new_id()[:8]}"
+
+    def _add_notes(self, report: PruneReport, seen: SurveyResult) -> None:
+        if seen.verdict.blocked:
+            report.notes.append(f"packs and segments are kept: {seen.verdict.blocked}")
+        if seen.verdict.held_by_epoch:
+            report.notes.append(
+                f"{size_text.size(seen.verdict.held_by_epoch)} of log are kept because the DRaaS server's epoch began "
+                "before them: a prune can delete them after the next epoch has begun"
+            )
+        report.notes += [
+            f"{name} does not list all objects ({why}): nothing is deleted there" for name, why in seen.away.items()
+        ]
+
+
+def _is_expired(intent: Mark, now: datetime) -> bool:
+    """Whether the intent is so old that no run deletes by it."""
+    return now - intent.at >= _INTENT_EXPIRED_AFTER
+
+
+def _superseded(marks: Sequence[Mark]) -> list[Mark]:
+    """Marks replaced by another of the same time with fewer keys: `_process_mark` removed the spared keys."""
+    return [mark for mark in marks if any(other.at == mark.at and other.keys < mark.keys for other in marks)]
+
+
+def _manifest_bytes(survey: Survey, names: Iterable[str]) -> dict[str, int]:
+    return {name: max(survey.listed["snapshots"][snapshot_key(name)].values()) for name in names}
+
+
+def _uniform_sizes(survey: Survey) -> dict[str, int]:
+    """Sizes of the packs whose listed copies all have the same size."""
+    found = {key: set(sizes.values()) for key, sizes in survey.listed["packs"].items()}
+    return {key: sizes.pop() for key, sizes in found.items() if len(sizes) == 1}
+
+
+def _total_bytes(survey: Survey, keys: Sequence[str]) -> int:
+    return sum(sum(survey.listed[key.partition("/")[0]].get(key, {}).values()) for key in keys)

@@ -1,0 +1,157 @@
+"""Decides which objects no retained recovery point needs. Pure; this is the safety argument of prune.
+
+An object is *reachable* if a kept snapshot references it, or if it holds log from the start of a kept snapshot on.
+Prune deletes:
+
+- *Snapshots* that the retention policy does not keep (vault/retention.py). An unusable snapshot (one that cannot be
+  recovered) never makes an older one redundant, and is kept itself while it is within the retention window. A pack
+  counts as lost only if all three stores, queried by key, report it absent. If fewer than two stores are known to hold
+  a pack, or a segment between the snapshot's start and stop, the snapshot is *endangered*: it is kept like any other,
+  but nothing is deleted on account of it (invariant 7: a timeout is not an absence).
+- *Earlier revisions* of a snapshot (vault/revisions.py), once a later revision is usable and complete on every store
+  with a complete listing, and its manifest was read back from each of them. So a revision is deleted only from as many
+  stores as hold its replacement. Until then all revisions stay. Retention counts them as one snapshot.
+- *Packs* that no kept snapshot references. The packs of a snapshot in progress are not referenced yet: they may be
+  marked, and are spared if the snapshot is complete when prune deletes (vault/delete_intents.py explains why that is
+  safe). Packs as recent as the newest snapshot are not marked, because the next snapshot attempt reuses them.
+- *Segments* that end before the WAL of the oldest kept snapshot and before the protocol's *floor*. A take-over finds
+  the newest segment by key, starting from the segment that holds the first byte of the newest epoch
+  (quorum/log_walk.py, quorum/segments.py). Without that segment it would depend on a possibly stale listing, and could
+  conclude that an epoch ended at its slot 0. So this segment and all later ones stay. The fork point of a new timeline
+  may also need earlier log: it is less than one WAL record before the end of the log, and so less than `FORK_BYTES`.
+
+A manifest that was written after another prune's survey may still lose packs to that prune. The process that takes the
+snapshot detects this and withdraws it (vault/delete_intents.py), unless it crashes first; a revision is never
+withdrawn. So a snapshot makes nothing redundant while another run's delete intent names its manifest or one of its
+packs.
+
+Prune does not delete entries, seals, claims, timelines or keys. The leader trims entries that segments cover
+(quorum/trim.py); the others are never deleted (invariants 4 and 5).
+
+If no store returns a manifest undamaged, the objects that it references are unknown. Then only snapshots are pruned,
+until the manifest is repaired or deleted by hand. Neither names nor the order of a listing decide what is old.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Final
+
+from threefold.kernel.lsn import Lsn
+from threefold.operations.upkeep.wal_needs import WalNeeds, first_needed_lsns
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.objects import ZERO_LSN
+from threefold.storage.quorum.parts import PART_MAX
+from threefold.storage.vault.manifest import Summary, snapshot_key
+from threefold.storage.vault.pack import pack_key
+from threefold.storage.vault.retention import RetentionPolicy, kept, window_begin
+from threefold.storage.vault.revisions import by_original, original
+
+FORK_BYTES: Final = 2**30  # more than the largest WAL record: 1020 MiB (PostgreSQL: XLogRecordMaxSize)
+
+Sizes = Mapping[str, Mapping[str, int]]  # key → store → bytes
+
+
+@dataclass(frozen=True, slots=True)
+class Survey:
+    """What the stores hold, and which snapshots can be recovered."""
+
+    summaries: Mapping[str, Summary]  # of all readable manifests
+    packs_of: Mapping[str, frozenset[str]]  # snapshot → keys of its packs
+    unreadable: Collection[str]  # snapshots whose manifest is readable on no store
+    unusable: Mapping[str, str]  # snapshot → why it cannot be recovered
+    listed: Mapping[str, Sizes]  # prefix → the objects listed under it
+    newest_epoch_start: Lsn
+    segment_bytes: int
+    part: int = 0  # the number of the log's newest part
+    behind: Collection[str] = ()  # revisions that are incomplete on a store with a complete listing
+    endangered: Collection[str] = ()  # a part is not known to be on two stores, or another prune may be deleting it
+
+
+@dataclass(slots=True)
+class PruneDecision:
+    """What prune keeps and deletes. ``keys``: the objects that nothing needs."""
+
+    kept: dict[str, str] = field(default_factory=dict)  # snapshot → why it is kept
+    heads: list[str] = field(default_factory=list)  # of the kept snapshots, the revisions that a recovery uses
+    keys: set[str] = field(default_factory=set)
+    wal_from: Lsn = ZERO_LSN  # the log is kept from here on
+    blocked: str = ""  # why packs and segments were not examined
+    held_by_epoch: int = 0  # bytes of log that are kept only because of the protocol's floor
+
+
+def decide_prune(
+    survey: Survey, policy: RetentionPolicy, now: datetime, *, fork_bytes: int = FORK_BYTES
+) -> PruneDecision:
+    heads, replaced = _revisions(survey)
+    usable = [survey.summaries[name] for name in heads]
+    if not usable:
+        return PruneDecision(blocked="there is no usable snapshot")
+    # An endangered snapshot is kept like any other, but makes no other snapshot redundant.
+    sure = [each for each in usable if each.id not in survey.endangered]
+    found = PruneDecision(kept(sure, policy, now) | kept(usable, policy, now))
+    begin = window_begin(sure or usable, policy, now)
+    found.heads = sorted(found.kept)
+    staying = {original(name) for name in found.kept}
+    for name in survey.summaries.keys() - replaced - survey.unusable.keys():
+        if original(name) in staying:
+            found.kept.setdefault(name, "until a later revision is complete on every store")
+    for name, why in survey.unusable.items():
+        if survey.summaries[name].stopped > begin and name not in replaced:
+            found.kept[name] = f"within the retention window, but not usable: {why}"
+    found.keys = {snapshot_key(name) for name in survey.summaries if name not in found.kept}
+    if survey.unreadable:
+        names = ", ".join(sorted(survey.unreadable))
+        found.blocked = f"no store returns an undamaged manifest of {names}, so the packs it references are unknown"
+        return found
+    needed = {key for name in found.kept for key in survey.packs_of[name]}
+    named = {key for packs in survey.packs_of.values() for key in packs}
+    young = pack_key(max(survey.summaries).partition("-")[0])
+    found.keys |= {key for key in survey.listed["packs"] if key not in needed and (key in named or key < young)}
+    _add_segments(found, survey, fork_bytes)
+    return found
+
+
+def _add_segments(found: PruneDecision, survey: Survey, fork_bytes: int) -> None:
+    """Add the unneeded segments to ``found``. Each part of the log is decided separately."""
+    wanted = WalNeeds(first_needed_lsns(survey.summaries[name] for name in found.kept), survey.part)
+    floor = Lsn(max(survey.newest_epoch_start - fork_bytes, 0))
+    found.wal_from = min(wanted.begins.get(survey.part, ZERO_LSN), floor)
+    staying = WalNeeds({**wanted.begins, survey.part: found.wal_from}, survey.part)
+    for key, sizes in survey.listed[object_keys.WAL].items():
+        if not staying.needs(key, survey.segment_bytes):
+            found.keys.add(key)
+        elif not wanted.needs(key, survey.segment_bytes):
+            found.held_by_epoch += sum(sizes.values())
+
+
+def _revisions(survey: Survey) -> tuple[list[str], set[str]]:
+    """For each usable snapshot the revision that a recovery uses, and all revisions that it makes redundant."""
+    heads, replaced = [], set()
+    for revisions in by_original(survey.summaries).values():
+        usable = [name for name in revisions if name not in survey.unusable]
+        whole = [name for name in usable if name not in survey.behind and name not in survey.endangered]
+        if not usable:
+            continue
+        head = (whole or usable)[-1]
+        heads.append(head)
+        if whole:
+            replaced |= {name for name in revisions if name < head or name in survey.unusable}
+    return heads, replaced
+
+
+def deletable_now(survey: Survey, due: Collection[str], locked: Collection[str]) -> set[str]:
+    """The ``due`` keys that can be deleted although the ``locked`` ones stay.
+
+    A locked manifest keeps its packs and its log: a store never holds a manifest whose packs were deleted there.
+    """
+    staying = [name for name in survey.summaries if snapshot_key(name) in locked]
+    needed = {key for name in staying for key in survey.packs_of[name]}
+    log = WalNeeds(first_needed_lsns(survey.summaries[name] for name in staying), PART_MAX + 1)
+
+    def is_needed(key: str) -> bool:
+        return log.needs(key, survey.segment_bytes) if key.startswith(f"{object_keys.WAL}/") else key in needed
+
+    return {key for key in due if key not in locked and not is_needed(key)}

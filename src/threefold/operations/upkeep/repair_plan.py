@@ -1,0 +1,290 @@
+"""Decides how to repair one object, given each store's copy. Pure; this is the safety argument of scrub and repair.
+
+Creating a missing copy is safe, because a create never overwrites anything. Replacing a damaged copy is riskier: after
+the delete, the key looks absent on that store until the good copy is written. The rules that keep this safe:
+
+- Invariants 1 and 2: a settled object must never look absent on two stores. A copy is replaced only while two *other*
+  stores hold an intact copy, verified just before. Any process that queries two stores then meets at least one intact
+  copy: a reader finds the entry (quorum/read_procedure.py accepts an entry that any store holds), a take-over adopts it
+  (quorum/takeover.py), and the segment search finds the segment (it needs two stores to conclude "absent"). So the gap
+  has the effect of one unavailable store. There is no conflict with a leader that appends: only slots that counted
+  before the scrub began are changed, and their bytes are fixed. If a take-over writes a seal into the gap, that seal
+  only replaces a third copy. If a trim happens in between, the new copy is an entry that a segment covers, which no
+  reader uses.
+- Invariant 4: seals are never deleted. A damaged object does not show whether it was a seal. A seal has exactly
+  `SEAL_BYTES`, and damage does not make it longer. So in log/ only longer objects are replaced, and only in a slot
+  whose entry counts. Any other damage there is reported. A damaged seal still works: no writer can create in its slot.
+- Claims (epochs/) and the steps of switches (switches/) are never deleted, because another process could then win the
+  same claim or step again. A third copy is made only if two stores hold identical copies, so that a repair never
+  decides the outcome.
+- Membership announcements (members/) are copied from any store that has an intact one: they are written after the
+  change has begun, and a copy only informs one more store. A damaged one is never deleted. A process that decided
+  something on two stores then queries them for an announcement (quorum/announcements.py). It treats a damaged one as
+  "no answer", but an absent one as "nothing has changed". During the gap, the store queried could be one of the two
+  that remain members.
+- Documents (documents/) are compared by their decrypted bodies. The body that two stores hold is copied. One that only
+  one store holds is copied if all stores have answered: readers and writers then choose it too
+  (quorum/document_procedures.py). An intact copy with another body is left alone.
+- Invariant 5: only a damaged copy is deleted, and only if two other stores hold the object.
+- Invariant 6: only verified objects are copied. Damage is confirmed by a second read before it is acted on (repair.py).
+- Invariant 7: the copy on a store that did not answer is unknown, neither present nor absent. It is not changed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from enum import Enum
+from typing import Final
+
+from threefold.kernel.majority import QUORUM, STORES
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.document_procedures import winning_digest
+from threefold.storage.quorum.objects import SEAL_BYTES
+from threefold.storage.quorum.validation import EntryFilter
+
+SWITCHES: Final = "switches"
+# In scrub order: first the small objects that decide something. Documents are before them for the cursor's sake
+# (`cursor_prefix`).
+PREFIXES: Final = (
+    object_keys.DOCUMENTS,
+    "keys",
+    object_keys.EPOCHS,
+    object_keys.MEMBERS,
+    SWITCHES,
+    object_keys.TIMELINES,
+    object_keys.LOG,
+    object_keys.WAL,
+    "snapshots",
+    "packs",
+)
+PURPOSES: Final = {object_keys.LOG: "log", object_keys.WAL: "wal", "packs": "packs", "snapshots": "manifests"}
+
+_NEVER_DELETED: Final = {
+    object_keys.EPOCHS: "claims are never deleted, and a damaged one counts as a claim",
+    SWITCHES: "steps of a switch are never deleted, and a damaged one counts as taken",
+    object_keys.FORMAT: "the store does not vote while this object is damaged; to refill it, delete the object by hand",
+}
+_DAMAGED_ANNOUNCEMENT: Final = (
+    "a membership announcement is not deleted while a process may query it: when the settings on every machine name "
+    "the current stores, delete it there by hand and scrub again"
+)
+_MAY_BE_A_SEAL: Final = "it may be a seal: seals are never deleted, and a damaged seal still blocks its slot"
+
+
+class CopyState(Enum):
+    WHOLE = "whole"
+    DAMAGED = "damaged"
+    ABSENT = "absent"
+    UNKNOWN = "unknown"
+
+
+@dataclass(frozen=True, slots=True)
+class ObjectCopy:
+    """The state of one store's copy. ``entry``: the copy is an intact log entry, not a seal."""
+
+    state: CopyState
+    size: int = 0
+    digest: bytes = b""
+    entry: bool = False
+    why: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class LogFacts:
+    """Facts about the log, read before the scrub began. They stay true while the log grows.
+
+    ``covered``: entries below this (epoch, slot) are in segments. Of these, only slot 0 of the ``kept`` epochs is
+    needed. ``earlier``: for each earlier part of the log, the epoch that ended it and its own ``covered``.
+    """
+
+    counts: EntryFilter
+    newest_epoch: int
+    covered: tuple[int, int] = (0, 0)
+    kept: frozenset[int] = frozenset()
+    earlier: tuple[tuple[int, tuple[int, int]], ...] = ()
+
+    def is_covered(self, at: tuple[int, int]) -> bool:
+        """Whether a segment holds the bytes of this slot, so that the slot is not needed."""
+        own = next((covered for ended_by, covered in self.earlier if at[0] < ended_by), self.covered)
+        return at < own and not (at[1] == 0 and at[0] in self.kept)
+
+
+@dataclass(slots=True)
+class RepairPlan:
+    """How to repair one object; the tuples hold store names. The caller does ``copy_to`` first, then ``replace``.
+
+    ``why``: for the other stores, the reason why nothing is done.
+    """
+
+    missing: tuple[str, ...] = ()
+    damaged: tuple[str, ...] = ()
+    unknown: tuple[str, ...] = ()
+    copy_to: tuple[str, ...] = ()
+    replace: tuple[str, ...] = ()
+    why: dict[str, str] = field(default_factory=dict)
+    lost: bool = False  # every store answered, and none has an intact copy
+
+    @property
+    def fine(self) -> bool:
+        return not (self.missing or self.damaged or self.unknown)
+
+
+def prefix_of(key: str) -> str:
+    return key.partition("/")[0]
+
+
+def cursor_prefix(prefix: str) -> str:
+    """How a scrub's record names the prefix. Earlier versions fail on "documents", and take "" as the start."""
+    return "" if prefix == object_keys.DOCUMENTS else prefix
+
+
+def position_of(key: str) -> tuple[int, int] | None:
+    """(epoch, slot) of a key in log/."""
+    parts = key.split("/")
+    try:
+        return (int(parts[1], 16), int(parts[2], 16)) if len(parts) == 3 else None
+    except ValueError:
+        return None
+
+
+def plan_repair(
+    key: str, copies: Mapping[str, ObjectCopy], log: LogFacts | None, *, replaced: bool = False
+) -> RepairPlan:
+    """``log`` is None if the log could not be read: then nothing in log/ is changed.
+
+    ``replaced``: the object is a wrapped key that a newer one replaces. It is being removed, so it is not restored.
+    """
+    if replaced:
+        return RepairPlan(unknown=_stores_in_state(copies, CopyState.UNKNOWN))
+    prefix = prefix_of(key)
+    if prefix == object_keys.LOG:
+        return _in_log(key, copies, log)
+    if prefix in _NEVER_DELETED:
+        return _copy_if_two_agree(copies, _NEVER_DELETED[prefix])
+    if prefix == object_keys.MEMBERS:
+        return _announcement(copies)
+    if prefix == object_keys.DOCUMENTS:
+        return _document(copies)
+    if prefix == "keys":
+        copies = _mark_minority_damaged(copies)
+    return _content(copies)
+
+
+def _content(copies: Mapping[str, ObjectCopy]) -> RepairPlan:
+    """For objects that are verified by their content: any intact copy may be copied."""
+    found = _new_decision(copies)
+    whole = _stores_in_state(copies, CopyState.WHOLE)
+    found.missing = _stores_in_state(copies, CopyState.ABSENT)
+    if not whole:
+        found.lost = not found.unknown
+        found.why = dict.fromkeys((*found.missing, *found.damaged), "no store that answers has it whole")
+        return found
+    found.copy_to = found.missing
+    _replace(found, len(whole) + len(found.copy_to), found.damaged)
+    return found
+
+
+def document_sources(copies: Mapping[str, ObjectCopy]) -> list[str]:
+    """The stores that hold the body of a document that counts."""
+    whole = {name: copy.digest for name, copy in copies.items() if copy.state is CopyState.WHOLE}
+    winner = winning_digest(list(whole.values()))
+    return [name for name, digest in whole.items() if digest == winner]
+
+
+def _document(copies: Mapping[str, ObjectCopy]) -> RepairPlan:
+    sources, found = document_sources(copies), _new_decision(copies)
+    if not sources and not found.damaged:
+        return found  # it was removed after the listing
+    if len(sources) == 1 and len(copies) - len(found.unknown) < STORES:
+        found.missing = _stores_in_state(copies, CopyState.ABSENT)
+        why = "only one store that answers has it intact: it is copied when all stores answer"
+        found.why = dict.fromkeys((*found.missing, *found.damaged), why)
+        return found
+    return _content({name: copy for name, copy in copies.items() if name in sources or not copy.digest})
+
+
+def _announcement(copies: Mapping[str, ObjectCopy]) -> RepairPlan:
+    """For membership announcements: copied to stores that lack them, and never deleted."""
+    found = _content(copies)
+    found.replace = ()
+    found.why |= dict.fromkeys(found.damaged, _DAMAGED_ANNOUNCEMENT)
+    return found
+
+
+def _in_log(key: str, copies: Mapping[str, ObjectCopy], log: LogFacts | None) -> RepairPlan:
+    found, at = _new_decision(copies), position_of(key)
+    if log is None or at is None:
+        why = "the log is unreadable, so the correct content of this slot is unknown" if at else "unknown key format"
+        found.why = dict.fromkeys(found.damaged, why)
+        return found
+    if not log.counts(*at):
+        found.why = dict.fromkeys(found.damaged, _MAY_BE_A_SEAL)
+        if at[0] < log.newest_epoch and any(
+            copy.state is CopyState.WHOLE and not copy.entry for copy in copies.values()
+        ):
+            found.missing = found.copy_to = _stores_in_state(copies, CopyState.ABSENT)
+        return found
+    if log.is_covered(at):
+        found.why = dict.fromkeys(found.damaged, "not needed: a segment holds its bytes")
+        return found
+    entries = [name for name, copy in copies.items() if copy.state is CopyState.WHOLE and copy.entry]
+    found.missing = _stores_in_state(copies, CopyState.ABSENT)
+    if not entries:
+        found.lost = not found.unknown and bool(found.damaged)
+        found.why = dict.fromkeys((*found.missing, *found.damaged), "no store that answers has it whole")
+        return found
+    if len({copies[name].digest for name in entries}) > 1:
+        found.why = dict.fromkeys(copies, "two stores hold different entries: change nothing and report this as a bug")
+        found.damaged = tuple(copies)
+        return found
+    found.copy_to = found.missing
+    found.why = {name: _MAY_BE_A_SEAL for name in found.damaged if copies[name].size <= SEAL_BYTES}
+    _replace(found, len(entries) + len(found.copy_to), [name for name in found.damaged if name not in found.why])
+    return found
+
+
+def _copy_if_two_agree(copies: Mapping[str, ObjectCopy], why: str) -> RepairPlan:
+    found = _new_decision(copies)
+    found.why = dict.fromkeys(found.damaged, why)
+    if _majority_digest(copies):
+        found.missing = found.copy_to = _stores_in_state(copies, CopyState.ABSENT)
+    return found
+
+
+def _mark_minority_damaged(copies: Mapping[str, ObjectCopy]) -> dict[str, ObjectCopy]:
+    """Treat a wrapped key that differs from two identical copies as damaged: it cannot be opened without its secret."""
+    agreed = _majority_digest(copies)
+    if not agreed:
+        return dict(copies)
+    return {
+        name: ObjectCopy(CopyState.DAMAGED, copy.size, why="it differs from the copies on two other stores")
+        if copy.state is CopyState.WHOLE and copy.digest != agreed
+        else copy
+        for name, copy in copies.items()
+    }
+
+
+def _replace(found: RepairPlan, whole: int, stores: tuple[str, ...] | list[str]) -> None:
+    if whole >= QUORUM:  # these intact copies are on other stores than the damaged ones
+        found.replace = tuple(stores)
+        return
+    found.why |= dict.fromkeys(
+        stores, "only one store has an intact copy: this one is replaced once two others have it"
+    )
+
+
+def _new_decision(copies: Mapping[str, ObjectCopy]) -> RepairPlan:
+    return RepairPlan(
+        damaged=_stores_in_state(copies, CopyState.DAMAGED), unknown=_stores_in_state(copies, CopyState.UNKNOWN)
+    )
+
+
+def _stores_in_state(copies: Mapping[str, ObjectCopy], state: CopyState) -> tuple[str, ...]:
+    return tuple(name for name, copy in copies.items() if copy.state is state)
+
+
+def _majority_digest(copies: Mapping[str, ObjectCopy]) -> bytes:
+    """The digest that at least two intact copies share, or b"" if there is none."""
+    digests = [copy.digest for copy in copies.values() if copy.state is CopyState.WHOLE]
+    return next((digest for digest in digests if digests.count(digest) >= QUORUM), b"")

@@ -1,0 +1,429 @@
+"""Scrub: reads and verifies every object on every store at a limited rate, and repairs missing and damaged copies.
+
+A scrub goes through the prefixes one after the other, each in key order. A cursor (scrub_record.py) stores its
+progress, and an interrupted scrub resumes there. repair_plan.py explains which repairs are safe. The log is read once
+at the start: the facts about its slots stay true while leaders append, trim and take over, and newer slots are not
+checked. A copy that is not listed counts as missing only after the store reported it absent by key.
+
+``repair`` handles one store. It checks only the objects that this store lists differently from the others, and those
+that the last scrub found damaged there. That makes it fast.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import math
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import BadInput, Damaged, NotFound, Unavailable
+from threefold.kernel.keys import Keyring
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.majority import QUORUM
+from threefold.kernel.progress import Progress
+from threefold.operations.upkeep.listing import ListedCopies, holdings, union
+from threefold.operations.upkeep.lost_objects import RecoveryPoint, newest_point
+from threefold.operations.upkeep.rate_limit import RateLimit
+from threefold.operations.upkeep.repair import Defect, Repairer
+from threefold.operations.upkeep.repair_plan import PREFIXES, LogFacts, cursor_prefix
+from threefold.operations.upkeep.scrub_record import ScrubRecord, read_record, write_record
+from threefold.operations.upkeep.wal_needs import WalNeeds, first_needed_lsns
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.history import EarlierPart, Piece
+from threefold.storage.quorum.objects import Codec
+from threefold.storage.quorum.obsolete_keys import obsolete_keys_on
+from threefold.storage.quorum.recovery_reader import Extent, agreed_format, expected_segments, read_extent
+from threefold.storage.quorum.store_status import Format, read_store_statuses
+from threefold.storage.quorum.upgrade_notice import copy_notice
+from threefold.storage.quorum.validation import entry_filter
+from threefold.storage.stores.health import HealthBook
+from threefold.storage.stores.store import ObjectStore
+from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.delete_intents import read_marks
+from threefold.storage.vault.manifest import Summary
+
+_BATCH: Final = 8
+_LARGE_BATCH: Final = 3  # for segments, packs and manifests: limits the memory use
+_LARGE_PREFIXES: Final = {object_keys.WAL, "packs", "snapshots"}
+_SAVE_INTERVAL_S: Final = 5.0
+_MAX_CACHE_AGE_S: Final = 60.0  # for the marks and delete intents of prune, and the objects that snapshots need
+_KEPT_STARTS: Final = 3  # slot 0 of the newest epochs is never trimmed (quorum/trim.py)
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotNeeds:
+    """What one snapshot needs: the keys of its packs, and the log from its start on."""
+
+    packs: frozenset[str]
+    snapshot: Summary
+
+
+@dataclass(slots=True)
+class ScrubReport:
+    """The result of a scrub or repair."""
+
+    run: str
+    resumed: bool
+    seconds: float
+    objects: Mapping[str, int]
+    bytes: Mapping[str, int]
+    findings: Sequence[Defect]
+    counts: Mapping[str, Mapping[str, int]]
+    away: Mapping[str, str]
+    notes: list[str] = field(default_factory=list)
+    lost: list[str] = field(default_factory=list)
+    newest_point: RecoveryPoint | None = None  # if objects are lost: the newest recovery point that is left
+
+    @property
+    def unmended(self) -> list[Defect]:
+        return [finding for finding in self.findings if not finding.mended]
+
+
+class Scrub:
+    """One scrub of all stores, or one repair of a single store."""
+
+    def __init__(
+        self,
+        stores: Mapping[str, ObjectStore],
+        keyring: Keyring,
+        clock: Clock,
+        health: HealthBook,
+        progress: Progress,
+        *,
+        bytes_per_second: float | None = None,
+    ) -> None:
+        self._all = stores
+        self._stores = stores
+        self._keyring = keyring
+        self._clock = clock
+        self._health = health
+        self._progress = progress
+        self._pace = RateLimit(clock, bytes_per_second)
+        self._record = ScrubRecord()
+        self._notes: list[str] = []
+        self._extent: Extent | None = None
+        self._earlier: dict[int, Extent] = {}  # parts of the log that have a snapshot
+        self._facts: LogFacts | None = None
+        self._saved_at = clock.monotonic()
+        self._vault = Vault(stores, keyring, clock)
+        self._snapshots: dict[str, Summary] = {}
+        self._packs_of: dict[str, list[str]] = {}
+        self._lost_log = ""
+        self._segment_bytes = object_keys.SEGMENT_BYTES
+        self._format_findings: list[Defect] = []
+        self._found_now: dict[str, dict[str, int]] = {}  # findings of this run: store → kind → count
+        self._marked = self._being_deleted = frozenset[str]()
+        self._marks_at = self._needs_at = -math.inf
+        self._needs: dict[str, SnapshotNeeds] = {}
+        self._needed: dict[str, SnapshotNeeds] | None = None
+        self._wal_seen: dict[int, int] = {}  # timeline → highest segment with an intact copy
+
+    async def run_pass(self, *, fresh: bool = False) -> ScrubReport:
+        """Scrub all stores. Raises Unavailable if fewer than two answer, NotFound if there is no log."""
+        before = await read_record(self._all, self._keyring)
+        return await self._run(before, fresh=fresh, only=None)
+
+    async def repair(self, only: str) -> ScrubReport:
+        """Restore missing and known damaged copies on the store ``only`` from the other stores."""
+        if only not in self._all:
+            raise BadInput(f"store not found: {only}", hint=f"the stores are {', '.join(self._all)}")
+        before = await read_record(self._all, self._keyring)
+        return await self._run(before, fresh=True, only=only)
+
+    async def _run(self, before: ScrubRecord, *, fresh: bool, only: str | None) -> ScrubReport:
+        began = self._clock.monotonic()
+        repairer = await self._begin(only)
+        await copy_notice(self._all, [only] if only else self._stores, self._keyring)
+        resumed = bool(before.run) and not before.finished and not fresh
+        known = {finding.key for finding in before.findings if finding.store == only and not finding.mended}
+        self._record = (
+            before
+            if resumed
+            else ScrubRecord(
+                run=self._clock.new_id()[:16], started=self._clock.now().isoformat(timespec="seconds"), days=before.days
+            )
+        )
+        self._record.away = {}
+        for finding in [] if resumed else self._format_findings:
+            self._record.add(finding)
+        if resumed:
+            self._progress.note(f"resuming the interrupted scrub after {self._record.after or 'its start'}")
+        read_before = dict(self._record.objects), dict(self._record.bytes)
+        try:
+            for prefix in PREFIXES[PREFIXES.index(self._record.prefix) if resumed and self._record.prefix else 0 :]:
+                after = self._record.after if cursor_prefix(prefix) == self._record.prefix else ""
+                self._record.prefix, self._record.after = cursor_prefix(prefix), after
+                await self._scrub_prefix(repairer, prefix, after, only, known)
+            self._record.finished = True
+        finally:
+            self._update_record(repairer, *read_before)
+            kept = self._record if only is None else before.repaired(only, self._record.findings)
+            await write_record(self._all, kept, self._keyring, self._clock)
+        return await self._report(resumed, began)
+
+    async def _begin(self, only: str | None) -> Repairer:
+        self._progress.step("scrub-log-end", "finding the end of the log", unit="objects")
+        statuses = await Driver(self._all, self._clock).run(read_store_statuses(tuple(self._all)))
+        agreed = agreed_format(statuses, self._keyring, QUORUM)
+        await self._read_marks()
+        self._stores = {name: store for name, store in self._all.items() if name in statuses.members or name == only}
+        for name in statuses.uninitialised:
+            if name != only:
+                self._notes.append(f"{name} holds no log (new or emptied): a running `threefold protect` fills it")
+        try:
+            self._extent = await read_extent(self._all, self._keyring, self._clock, self._progress.note)
+            await self._read_earlier(self._extent)
+            self._facts = log_facts(self._extent, self._earlier)
+        except Damaged as damage:
+            self._notes.append(f"the log is unreadable, so log entries are verified but not repaired: {damage.message}")
+            self._lost_log = damage.message
+        codec = Codec(self._keyring, agreed.log)
+        size = self._segment_bytes = agreed.segment_bytes
+        repairer = Repairer(
+            self._stores,
+            self._keyring,
+            codec,
+            self._clock,
+            self._pace,
+            segment_bytes=size,
+            replaced=await obsolete_keys_on(self._all.values(), self._keyring),
+        )
+        for name in statuses.silent:
+            body = await self._all[name].read(object_keys.FORMAT)
+            if isinstance(body, bytes):
+                self._add_format_finding(name, body)
+        return repairer
+
+    async def _read_earlier(self, newest: Extent) -> None:
+        if not newest.earlier:
+            return
+        for part in {each.part for each in (await self._vault.catalogue()).summaries} - {newest.part}:
+            self._earlier[part] = await read_extent(
+                self._all, self._keyring, self._clock, self._progress.note, part=part
+            )
+
+    def _add_format_finding(self, name: str, body: bytes) -> None:
+        try:
+            Format.decode(body)
+        except Damaged as damage:
+            why = (
+                f"{damage.message}; the store does not vote: delete this object by hand, and the store is filled again"
+            )
+            self._format_findings.append(Defect(name, object_keys.FORMAT, "damaged", why))
+
+    async def _scrub_prefix(
+        self, repairer: Repairer, prefix: str, after: str, only: str | None, known: set[str]
+    ) -> None:
+        total = None
+        silent: dict[str, str] = {}
+        if only is None:
+            counted = await holdings(self._stores, prefix, self._clock, silent)
+            total = sum(each.bytes for each in counted.values())
+        self._progress.step(f"scrub-{prefix}", f"{'comparing' if only else 'verifying'} {prefix}", total=total)
+        at_once = _LARGE_BATCH if prefix in _LARGE_PREFIXES else _BATCH
+        expected = await self._expected(prefix)
+        instead = {other: first for first, others in expected.items() for other in others}
+        batch: list[ListedCopies] = []
+        async for seen in union(self._stores, prefix, self._clock, silent, after=after):
+            expected.pop(seen.key, None)
+            expected.pop(instead.get(seen.key, ""), None)
+            if only is not None and _listed_with_same_size(seen, only) and seen.key not in known:
+                continue
+            if await self._is_being_deleted(seen.key):
+                continue  # a prune is deleting it store by store: do not restore it
+            batch.append(seen)
+            if len(batch) == at_once:
+                await self._scrub_batch(repairer, batch, only)
+                batch = []
+        # Needed objects that no store lists are checked by key.
+        batch += [ListedCopies(key, {}) for key in sorted(expected.keys() - self._being_deleted) if key > after]
+        for at in range(0, len(batch), at_once):
+            await self._scrub_batch(repairer, batch[at : at + at_once], only)
+        for name, why in silent.items():
+            repairer.away.setdefault(name, why)
+
+    async def _scrub_batch(self, repairer: Repairer, batch: Sequence[ListedCopies], only: str | None) -> None:
+        before = sum(repairer.read_bytes.values())
+        found = await asyncio.gather(
+            *(repairer.repair(seen, self._facts, only=only, first=place) for place, seen in enumerate(batch))
+        )
+        for at, findings in enumerate(found):
+            # A scrub can take days. Prune may have deleted objects that were needed when the scrub began.
+            if any(finding.what == "lost" for finding in findings) and await self._is_unneeded(batch[at].key):
+                found[at] = []
+        for finding in (each for findings in found for each in findings):
+            self._record.add(finding)
+            now = self._found_now.setdefault(finding.store, {})
+            now[finding.what] = now.get(finding.what, 0) + 1
+            self._note_finding(finding)
+        if batch[0].key.startswith(f"{object_keys.WAL}/"):
+            self._note_segments(batch, found)
+        self._record.after = batch[-1].key
+        self._progress.advance(sum(repairer.read_bytes.values()) - before)
+        if only is None and self._clock.monotonic() - self._saved_at >= _SAVE_INTERVAL_S:
+            self._saved_at = self._clock.monotonic()
+            await write_record(self._all, self._record, self._keyring, self._clock)
+
+    def _note_segments(self, batch: Sequence[ListedCopies], found: Sequence[Sequence[Defect]]) -> None:
+        for seen, findings in zip(batch, found, strict=True):
+            at = object_keys.segment_of(seen.key)
+            if at is not None and not any(finding.what == "lost" for finding in findings):
+                timeline, number = at
+                self._wal_seen[timeline] = max(self._wal_seen.get(timeline, 0), number)
+
+    def _note_finding(self, finding: Defect) -> None:
+        done = "repaired" if finding.mended else finding.why
+        where = f" on {finding.store}" if finding.store else ""
+        self._progress.note(f"{finding.key} is {finding.what}{where}: {done}")
+
+    async def _expected(self, prefix: str) -> dict[str, Sequence[str]]:
+        """Keys of objects that must exist, each with its alternative keys.
+
+        The manifests name the packs; the extent of the log determines the segments.
+        """
+        if prefix == "packs":
+            await self._read_manifests()
+            return {key: () for packs in self._packs_of.values() for key in packs}
+        if prefix == object_keys.WAL and self._extent is not None:
+            await self._read_manifests()
+            begins = first_needed_lsns(self._snapshots.values())
+            return {
+                first: others
+                for extent in (*self._earlier.values(), self._extent)
+                for first, *others in expected_segments(extent, begins.get(extent.part, extent.end))
+            }
+        return {}
+
+    async def _read_marks(self) -> None:
+        marks = await read_marks(self._all, self._keyring)
+        self._marked, self._being_deleted = marks.marked_keys(), marks.intent_keys()
+        self._marks_at = self._clock.monotonic()
+
+    async def _is_being_deleted(self, key: str) -> bool:
+        """Whether a prune is deleting this object. The delete intents are read again after a minute."""
+        if key in self._marked and self._clock.monotonic() - self._marks_at > _MAX_CACHE_AGE_S:
+            await self._read_marks()
+        return key in self._being_deleted
+
+    async def _is_unneeded(self, key: str) -> bool:
+        """Whether no snapshot that is listed now needs the object. If that is unknown, it counts as needed."""
+        prefix = key.partition("/")[0]
+        if prefix not in {"snapshots", "packs", object_keys.WAL}:
+            return False
+        if self._clock.monotonic() - self._needs_at > _MAX_CACHE_AGE_S:
+            self._needed = await self._needs_now()
+            self._needs_at = self._clock.monotonic()
+        if self._needed is None:
+            return False
+        if prefix == "snapshots":
+            return key not in self._needed
+        if prefix == "packs":
+            return not any(key in needs.packs for needs in self._needed.values())
+        begins = first_needed_lsns(needs.snapshot for needs in self._needed.values())
+        newest = self._extent.part if self._extent is not None else 0
+        return not WalNeeds(begins, newest).needs(key, self._segment_bytes)
+
+    async def _needs_now(self) -> dict[str, SnapshotNeeds] | None:
+        """What each snapshot needs, by manifest key.
+
+        None if a listing is incomplete, a manifest is unreadable, or there is no snapshot.
+        """
+        silent: dict[str, str] = {}
+        listed = [seen.key async for seen in union(self._stores, "snapshots", self._clock, silent)]
+        try:
+            for key in listed:
+                if key not in self._needs:  # manifests are immutable
+                    manifest = await self._vault.manifest(key.rpartition("/")[2])
+                    self._needs[key] = SnapshotNeeds(frozenset(manifest.pack_keys()), manifest.summary)
+        except (Damaged, NotFound, Unavailable):
+            return None
+        return {key: self._needs[key] for key in listed} if listed and not silent else None
+
+    async def _read_manifests(self) -> None:
+        if self._snapshots:
+            return
+        for summary in (await self._vault.catalogue()).summaries:
+            try:
+                manifest = await self._vault.any_revision(summary.id)
+            except (Damaged, NotFound, Unavailable):
+                continue
+            self._snapshots[summary.id] = summary
+            self._packs_of[summary.id] = manifest.pack_keys()
+
+    def _update_record(self, repairer: Repairer, objects: Mapping[str, int], size: Mapping[str, int]) -> None:
+        now = self._clock.monotonic()
+        day = f"{self._clock.now():%Y-%m-%d}"
+        health = {each.name: each for each in self._health.snapshot(now)}
+        self._record.away = dict(repairer.away)
+        for name in self._stores:
+            self._record.objects[name] = objects.get(name, 0) + repairer.read_objects[name]
+            self._record.bytes[name] = size.get(name, 0) + repairer.read_bytes[name]
+            tally = self._record.tally(day, name)
+            tally.objects += repairer.read_objects[name]
+            tally.damaged += self._found_now.get(name, {}).get("damaged", 0)
+            tally.missing += self._found_now.get(name, {}).get("missing", 0)
+            if name in health:
+                tally.took(health[name])
+
+    async def _report(self, resumed: bool, began: float) -> ScrubReport:
+        record = self._record
+        lost = [finding.key for finding in record.findings if finding.what == "lost"]
+        report = ScrubReport(
+            run=record.run,
+            resumed=resumed,
+            seconds=round(self._clock.monotonic() - began, 3),
+            objects=record.objects,
+            bytes=record.bytes,
+            findings=record.findings,
+            counts=record.counts,
+            away=record.away,
+            notes=self._notes,
+            lost=[*lost, *([self._lost_log] if self._lost_log else [])],
+        )
+        if report.lost:
+            await self._read_manifests()
+            report.newest_point = newest_point(
+                self._snapshots, self._packs_of, lost, self._pieces(), self._segment_bytes
+            )
+        return report
+
+    def _pieces(self) -> list[Piece]:
+        if self._extent is not None:
+            return [piece for extent in (*self._earlier.values(), self._extent) for piece in extent.pieces()]
+        # The end of the log is unreadable, but the intact segments can still be recovered.
+        if not self._wal_seen:
+            return []
+        timeline = max(self._wal_seen)
+        return [Piece(timeline, Lsn(0), Lsn((self._wal_seen[timeline] + 1) * self._segment_bytes))]
+
+
+def log_facts(extent: Extent, earlier: Mapping[int, Extent]) -> LogFacts:
+    """Facts about the log's slots that stay true while a leader writes.
+
+    ``earlier``: the earlier parts of the log that have a snapshot. The slots of other earlier parts are not needed.
+    """
+    found = extent.found
+    epochs = sorted({span.epoch for span in found.spans} | {extent.epoch})
+    spans = (*(span for part in extent.earlier for span in part.spans), *found.spans)
+    return LogFacts(
+        counts=entry_filter(spans, -1, lambda: -1),
+        newest_epoch=extent.epoch,
+        covered=found.segment.position if found.segment else (0, 0),
+        kept=frozenset(epochs[-_KEPT_STARTS:]),
+        earlier=tuple((part.ended_by, _covered(part, earlier.get(part.number))) for part in extent.earlier),
+    )
+
+
+def _covered(part: EarlierPart, extent: Extent | None) -> tuple[int, int]:
+    """The position (epoch, slot) below which no entry of this part is needed."""
+    if extent is None:
+        return part.ended_by, 0
+    return extent.found.segment.position if extent.found.segment else (0, 0)
+
+
+def _listed_with_same_size(seen: ListedCopies, only: str) -> bool:
+    """Whether store ``only`` lists the object with the same size as every other store that lists it."""
+    return only in seen.sizes and len(set(seen.sizes.values())) == 1

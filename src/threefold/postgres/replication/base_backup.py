@@ -1,0 +1,131 @@
+"""Takes a base backup over a replication connection."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+
+import psycopg
+from psycopg import pq
+
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.sql_text import literal
+from threefold.postgres import server_errors
+from threefold.postgres.liveness import Work
+from threefold.postgres.replication import messages
+from threefold.postgres.replication.backup_events import BackupEnded, BackupEvent, BackupStarted, tablespace
+from threefold.postgres.replication.checksum_failures import failed_files
+from threefold.postgres.replication.messages import (
+    ArchiveData,
+    BackupProgress,
+    ManifestStarted,
+)
+from threefold.postgres.replication.results import sqlstate, text, tuples
+from threefold.postgres.replication.wire import Wire, broken, refusal
+
+_BATCH_BYTES = 2**20
+_FULL_MESSAGE_BYTES = 1 + 2**15  # the kind, and SINK_BUFFER_LENGTH of basebackup.c
+_DATA = ord("d")
+_UPLOAD_BYTES = 2**16
+_DATA_CORRUPTED = "XX001"
+
+
+async def base_backup(wire: Wire, *, label: str, fast: bool, previous: bytes | None) -> AsyncIterator[BackupEvent]:
+    """Take a base backup and yield its events: BackupStarted first, BackupEnded last.
+
+    ``fast`` requests an immediate checkpoint instead of a spread one. The backup does not wait for the primary's
+    archiving, because the log has the WAL that it needs. A link whose backup was not read to the end has to be
+    closed.
+
+    A server that finds wrong page checksums completes the backup, and only then fails the command. `BackupEnded`
+    reports that failure.
+    """
+    options = {
+        "LABEL": literal(label),
+        "CHECKPOINT": "'fast'" if fast else "'spread'",
+        "PROGRESS": "true",
+        "WAIT": "false",
+        "TABLESPACE_MAP": "true",
+        "MANIFEST": "'yes'",
+    }
+    doing = server_errors.BACKUP
+    if previous is not None:
+        await _upload_manifest(wire, previous)
+        options["INCREMENTAL"] = "true"
+    command = f"BASE_BACKUP ({', '.join(f'{name} {value}' for name, value in options.items())})"
+    results = await wire.run(command, Work.LONG)
+    if results[-1].status != pq.ExecStatus.COPY_OUT:
+        raise refusal(doing, results[-1])
+    (started,), tablespaces = (tuples(result) for result in results[:2])
+    spaces = tuple(tablespace(row) for row in tablespaces)
+    yield BackupStarted(Lsn.parse(text(started[0])), int(text(started[1])), spaces)
+    final_results: list[pq.abc.PGresult] = []
+    try:
+        with wire.notices() as warnings:
+            async for event in _copy_events(wire):
+                yield event
+            await wire.collect(final_results)
+    except psycopg.Error as error:
+        raise broken(error) from None
+    ended, failed = None, None
+    for result in final_results:
+        if result.status == pq.ExecStatus.TUPLES_OK:
+            (ended,) = tuples(result)
+        elif result.status == pq.ExecStatus.FATAL_ERROR:
+            if ended is None or sqlstate(result) != _DATA_CORRUPTED:
+                raise refusal(doing, result)
+            failed = failed_files(warnings, [(each.oid, each.location) for each in spaces if each.oid is not None])
+    if ended is not None:
+        yield BackupEnded(Lsn.parse(text(ended[0])), int(text(ended[1])), failed)
+
+
+async def _copy_events(wire: Wire) -> AsyncIterator[BackupEvent]:
+    """The events of the COPY stream. Full messages of an archive are joined, up to `_BATCH_BYTES`.
+
+    A tar header is a short message and ends a batch. So the batches of a large file are exactly its chunks, and need no
+    further copy.
+    """
+    batch: list[memoryview] = []
+    in_manifest, size, unyielded = False, 0, 0
+    while True:
+        length, message = wire.pg.get_copy_data(1)
+        if length == 0:
+            wire.pg.consume_input()
+            length, message = wire.pg.get_copy_data(1)
+        if length == 0:
+            await wire.readable()
+            continue
+        event = None
+        if length > 0 and message[0] == _DATA and not in_manifest:
+            batch.append(message[1:])
+            size += length - 1
+            if length == _FULL_MESSAGE_BYTES and size < _BATCH_BYTES:
+                continue
+        elif length > 0:
+            event = messages.decode_backup(message, in_manifest=in_manifest)
+            in_manifest = in_manifest or isinstance(event, ManifestStarted)
+        if batch and not isinstance(event, BackupProgress):
+            data, batch, unyielded, size = b"".join(batch), [], unyielded + size, 0
+            yield ArchiveData(data)
+        if event is not None:
+            yield event
+        if length < 0:
+            return
+        if unyielded >= _BATCH_BYTES:  # let the uploads run, however fast the server sends
+            unyielded = 0
+            await wire.yield_to_loop()
+
+
+async def _upload_manifest(wire: Wire, manifest: bytes) -> None:
+    results = await wire.run("UPLOAD_MANIFEST")
+    if results[-1].status == pq.ExecStatus.COPY_IN:
+        wire.silence.work = Work.LONG
+        try:
+            for at in range(0, len(manifest), _UPLOAD_BYTES):
+                wire.pg.put_copy_data(manifest[at : at + _UPLOAD_BYTES])
+            wire.pg.put_copy_end()
+            wire.flush()
+            await wire.collect(results)
+        except psycopg.Error as error:
+            raise broken(error) from None
+    if results[-1].status != pq.ExecStatus.COMMAND_OK:
+        raise refusal(server_errors.BACKUP, results[-1])

@@ -1,0 +1,363 @@
+"""A replication connection to the primary: replication slots, the WAL stream and base backups.
+
+The commit path uses `watch` and `receive_nowait`, which need no task; `receive` waits, and handles the end of a stream.
+Neither reads ahead: a slow consumer slows the primary down instead of filling our memory. A walsender accepts only the
+simple query protocol (PostgreSQL documentation, "Streaming Replication Protocol"); libpq's COPY functions do the
+framing.
+
+Only one coroutine at a time may use a link. Cancelling `receive` loses no data. A wait for a primary that has stopped
+answering ends with Unavailable (liveness.py).
+"""
+
+from __future__ import annotations
+
+import asyncio
+import re
+from collections.abc import AsyncIterator, Callable
+from dataclasses import dataclass
+from datetime import datetime
+from enum import Enum
+from types import TracebackType
+from typing import Self
+
+import psycopg
+from psycopg import pq
+
+from threefold.kernel.clock import Clock, SystemClock
+from threefold.kernel.errors import BadInput, Unavailable
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.postgres_versions import MAJORS, require_known
+from threefold.postgres import server_errors
+from threefold.postgres.conninfo import checked_conninfo, hosts
+from threefold.postgres.liveness import Work
+from threefold.postgres.replication import messages
+from threefold.postgres.replication.backup_events import BackupEvent
+from threefold.postgres.replication.base_backup import base_backup
+from threefold.postgres.replication.messages import (
+    Keepalive,
+    WalData,
+)
+from threefold.postgres.replication.results import sqlstate, text, tuples
+from threefold.postgres.replication.socket_watch import SocketWatch
+from threefold.postgres.replication.wire import Wire, broken, refusal
+
+DRAIN_BYTES_MAX = 4 * 2**20
+
+_ONE_READ_BYTES = 8192  # libpq has at least this much room for a read
+_NO_POSITION = Lsn(0)
+_SLOT_NAME = re.compile(r"[a-z0-9_]{1,63}")
+_PARAMETER = re.compile(r"[a-z0-9_.]{1,63}")
+
+
+@dataclass(frozen=True, slots=True)
+class Identity:
+    """The result of IDENTIFY_SYSTEM: the cluster, its timeline, and how far it has flushed WAL."""
+
+    system_id: int
+    timeline: int
+    flushed: Lsn
+
+
+@dataclass(frozen=True, slots=True)
+class SlotState:
+    """A replication slot. ``restart``: the oldest WAL that the primary keeps for it. ``lost``: it keeps none."""
+
+    name: str
+    restart: Lsn | None
+    timeline: int | None
+    lost: bool
+    created: bool
+
+
+@dataclass(frozen=True, slots=True)
+class StreamEnd:
+    """The primary ended the stream regularly.
+
+    Either the timeline ended, and the next one begins at ``next_start``; or the primary shut down after it had sent all
+    WAL, and both fields are None.
+    """
+
+    next_timeline: int | None
+    next_start: Lsn | None
+
+
+class ReplicationLink:
+    """Use it as ``async with await ReplicationLink.connect(dsn, ...) as link``."""
+
+    def __init__(self, connection: psycopg.AsyncConnection[tuple[object, ...]], clock: Clock) -> None:
+        self._wire = Wire(connection, self._ask_for_keepalive)
+        self._pg = connection.pgconn
+        self._encrypted = self._pg.ssl_in_use  # TLS may hold received data back, which the socket does not show
+        self._clock = clock
+        self._stream = _CopyState.OVER
+        self._end = StreamEnd(None, None)
+        self._drained_full = False
+        self._reported = (_NO_POSITION, _NO_POSITION, _NO_POSITION)  # written, flushed, applied, as last sent
+
+    @classmethod
+    async def connect(
+        cls, dsn: str, *, application_name: str, connect_timeout_s: float = 10, clock: Clock | None = None
+    ) -> Self:
+        """Connect. Raises BadInput for an invalid DSN or missing permissions, Unavailable where no host answers.
+
+        ``connect_timeout_s`` applies to each host of the DSN. Raises UnknownVersion.
+        """
+        conninfo = checked_conninfo(dsn, replication="true", application_name=application_name)
+        try:
+            async with asyncio.timeout(connect_timeout_s * hosts(conninfo)):
+                connection = await psycopg.AsyncConnection.connect(conninfo, autocommit=True)
+        except psycopg.Error as error:
+            raise server_errors.of_connection(error) from None
+        except TimeoutError:
+            raise Unavailable(
+                f"the primary did not answer within {connect_timeout_s:g} s",
+                hint="is it running, and is the address in system.dsn right?",
+            ) from None
+        if (major := connection.info.server_version // 10000) not in MAJORS:
+            await connection.close()
+            require_known(major, "the server")
+        return cls(connection, clock or SystemClock())
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        await self.close()
+
+    async def close(self) -> None:
+        """Close the connection. Messages that are queued and not sent yet are dropped."""
+        await self._wire.close()
+
+    @property
+    def overdue(self) -> bool:
+        """Whether the stream is silent for longer than that of an idle server. The connection may still recover."""
+        return self._wire.silence.overdue
+
+    # --- queries ---
+
+    async def identify(self) -> Identity:
+        (row,) = await self._wire.rows("IDENTIFY_SYSTEM", "identifying the primary")
+        return Identity(int(text(row[0])), int(text(row[1])), Lsn.parse(text(row[2])))
+
+    async def show(self, parameter: str) -> str:
+        """A setting, as SHOW gives it (``16MB``, ``on``)."""
+        if _PARAMETER.fullmatch(parameter) is None:
+            raise BadInput(f"invalid name of a setting: {parameter!r}")
+        (row,) = await self._wire.rows(f"SHOW {parameter}", f"reading the setting {parameter}")
+        return text(row[0])
+
+    async def now(self) -> datetime:
+        """The time of the primary's clock, which also timestamps its commits.
+
+        A walsender has no SELECT. So this starts a stream and requests a keepalive, which has a timestamp. The status
+        update reports nothing as flushed, so PostgreSQL never uses this connection as a synchronous standby.
+        """
+        at = await self.identify()
+        await self.start_streaming(slot=None, start=at.flushed, timeline=at.timeline)
+        nothing = Lsn(0)
+        self.send_status(written=nothing, flushed=nothing, applied=nothing, reply=True)
+        received = await self.receive()
+        if isinstance(received, StreamEnd):
+            raise Unavailable("the primary ended the stream before it sent its time", hint="try again")
+        try:
+            self._pg.put_copy_end()
+            self._wire.flush()
+        except psycopg.Error as error:
+            raise broken(error) from None
+        while not isinstance(await self.receive(), StreamEnd):
+            pass  # skip the messages that were sent before the end
+        return messages.moment(received[-1].sent_at)
+
+    async def timeline_history(self, timeline: int) -> bytes | None:
+        """The content of the timeline's ``.history`` file; None for timeline 1, which has none."""
+        if timeline == 1:
+            return None
+        (row,) = await self._wire.rows(f"TIMELINE_HISTORY {timeline:d}", f"reading the history of timeline {timeline}")
+        return row[1] or b""
+
+    # --- the slot ---
+
+    async def ensure_slot(self, name: str) -> SlotState:
+        """The slot's state. Creates the slot where it does not exist; it then keeps WAL from the last checkpoint on."""
+        state = await self._slot(name)
+        if state is not None:
+            return state
+        command = f'CREATE_REPLICATION_SLOT "{name}" PHYSICAL (RESERVE_WAL)'
+        results = await self._wire.run(command)
+        if results[-1].status == pq.ExecStatus.FATAL_ERROR and sqlstate(results[-1]) != "42710":  # exists by now
+            raise refusal("creating the replication slot", results[-1])
+        created = await self._slot(name)
+        if created is None:
+            raise Unavailable(f"the replication slot {name} was dropped while it was created")
+        return SlotState(name, created.restart, created.timeline, created.lost, created=True)
+
+    async def drop_slot(self, name: str) -> None:
+        """Drop the slot if it exists. Waits while another connection streams from it."""
+        (result, *_) = await self._wire.run(f'DROP_REPLICATION_SLOT "{_slot_name(name)}" WAIT', Work.LONG)
+        if result.status == pq.ExecStatus.FATAL_ERROR and sqlstate(result) != "42704":
+            raise refusal("dropping the replication slot", result)
+
+    async def _slot(self, name: str) -> SlotState | None:
+        (row,) = await self._wire.rows(f'READ_REPLICATION_SLOT "{_slot_name(name)}"', "reading the replication slot")
+        if row[0] is None:
+            return None
+        restart = None if row[1] is None else Lsn.parse(text(row[1]))
+        timeline = None if row[2] is None else int(row[2])
+        return SlotState(name, restart, timeline, lost=restart is None, created=False)
+
+    # --- streaming ---
+
+    async def start_streaming(self, *, slot: str | None, start: Lsn, timeline: int) -> None:
+        """Start to stream WAL from ``start`` on.
+
+        Raises Refused where the primary has removed that WAL, or where ``start`` is not in its history.
+
+        The primary may detect this only when it begins to send; then `receive` raises the error. If the primary left
+        the timeline before ``start``, the stream ends immediately, and `receive` returns StreamEnd. Without ``slot``
+        the primary does not keep WAL for this connection.
+        """
+        named = f'SLOT "{_slot_name(slot)}" ' if slot is not None else ""
+        command = f"START_REPLICATION {named}PHYSICAL {start} TIMELINE {timeline:d}"
+        results = await self._wire.run(command)
+        if results[-1].status == pq.ExecStatus.FATAL_ERROR:
+            raise refusal(f"streaming from {start}", results[-1])
+        self._stream = _CopyState.FLOWING if results[-1].status == pq.ExecStatus.COPY_BOTH else _CopyState.OVER
+        self._end = _stream_end(results)
+
+    async def receive(self) -> list[WalData | Keepalive] | StreamEnd:
+        """Wait for a message, then return all that have arrived, in order (up to about `DRAIN_BYTES_MAX`).
+
+        Raises Unavailable when the connection is lost. After StreamEnd the link accepts other commands again.
+        """
+        if self._drained_full:  # let the event loop run, however fast the primary sends
+            await self._wire.yield_to_loop()
+            self._drained_full = False
+        got: list[WalData | Keepalive] = []
+        size = 0
+        self._wire.silence.work = Work.STREAM if self._stream is _CopyState.FLOWING else Work.COMMAND
+        try:
+            while self._stream is _CopyState.FLOWING and size < DRAIN_BYTES_MAX:
+                length, message = self._pg.get_copy_data(1)
+                if length == 0:
+                    self._pg.consume_input()
+                    length, message = self._pg.get_copy_data(1)
+                if length > 0:
+                    got.append(messages.decode_stream(message))
+                    size += length
+                elif length < 0:
+                    self._stream = _CopyState.ENDING
+                elif got:
+                    break
+                else:
+                    await self._wire.readable()
+            self._drained_full = size >= DRAIN_BYTES_MAX
+            if not got and self._stream is _CopyState.ENDING:
+                await self._end_stream()
+        except psycopg.Error as error:
+            raise broken(error) from None
+        return got or self._end
+
+    @property
+    def drained(self) -> bool:
+        """Whether the stream goes on, and the next message will make the socket readable."""
+        return self._stream is _FLOWING and not self._drained_full
+
+    def watch(self, callback: Callable[[], None]) -> SocketWatch:
+        """A watch whose callback can use `receive_nowait` while the link is `drained`."""
+        return self._wire.watch(callback)
+
+    def receive_nowait(self) -> list[WalData | Keepalive]:
+        """The messages that have arrived, usually with one system call. Raises Unavailable."""
+        pg, size, checked = self._pg, 0, 0
+        got: list[WalData | Keepalive] = []
+        try:
+            pg.consume_input()
+            while size < DRAIN_BYTES_MAX:
+                length, message = pg.get_copy_data(1)
+                if length > 0:
+                    got.append(messages.decode_stream(message))
+                    size += length
+                elif length < 0:
+                    self._stream = _CopyState.ENDING
+                    break
+                elif size == checked or (size < _ONE_READ_BYTES and not self._encrypted):
+                    break
+                else:
+                    checked = size
+                    pg.consume_input()
+        except psycopg.Error as error:
+            raise broken(error) from None
+        self._drained_full = size >= DRAIN_BYTES_MAX
+        return got
+
+    async def _end_stream(self) -> None:
+        results: list[pq.abc.PGresult] = []
+        try:
+            await self._wire.collect(results)
+            if results and results[-1].status == pq.ExecStatus.COPY_IN:
+                self._pg.put_copy_end()
+                await self._wire.collect(results)
+        except psycopg.Error:
+            # A primary that shuts down completes the command, then closes the connection.
+            if pq.ExecStatus.COMMAND_OK not in {result.status for result in results}:
+                raise
+        self._stream = _CopyState.OVER
+        for result in results:
+            if result.status == pq.ExecStatus.FATAL_ERROR:
+                raise refusal("streaming WAL", result)
+        self._end = _stream_end(results)
+
+    def send_status(self, *, written: Lsn, flushed: Lsn, applied: Lsn, reply: bool = False) -> None:
+        """Send a standby status update. ``flushed`` releases the commits up to that position.
+
+        Never waits: data that does not fit into the socket's buffer is sent later. `receive` reports a lost connection.
+        """
+        self._reported = (written, flushed, applied)
+        sent_at = messages.microseconds(self._clock.now())
+        message = messages.encode_status(
+            written=written, flushed=flushed, applied=applied, sent_at=sent_at, reply=reply
+        )
+        try:
+            self._pg.put_copy_data(message)
+            self._wire.flush()
+        except psycopg.Error:
+            return
+
+    def _ask_for_keepalive(self) -> None:
+        written, flushed, applied = self._reported
+        self.send_status(written=written, flushed=flushed, applied=applied, reply=True)
+
+    # --- base backup ---
+
+    def base_backup(
+        self, *, label: str, fast: bool = True, previous: bytes | None = None
+    ) -> AsyncIterator[BackupEvent]:
+        """See base_backup.py. ``previous``: the manifest of an earlier backup, for an incremental one (from 17 on)."""
+        return base_backup(self._wire, label=label, fast=fast, previous=previous)
+
+
+class _CopyState(Enum):
+    FLOWING = "flowing"
+    ENDING = "ending"
+    OVER = "over"
+
+
+_FLOWING = _CopyState.FLOWING
+
+
+def _stream_end(results: list[pq.abc.PGresult]) -> StreamEnd:
+    for result in results:
+        if result.status == pq.ExecStatus.TUPLES_OK:
+            (row,) = tuples(result)
+            return StreamEnd(int(text(row[0])), Lsn.parse(text(row[1])))
+    return StreamEnd(None, None)
+
+
+def _slot_name(name: str) -> str:
+    if _SLOT_NAME.fullmatch(name) is None:
+        raise BadInput(
+            f"invalid replication slot name: {name!r}", hint="use lower-case letters, digits and _, at most 63"
+        )
+    return name

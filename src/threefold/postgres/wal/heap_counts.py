@@ -1,0 +1,247 @@
+"""Counts the rows that each transaction changes, by relation file. Pure, and written for mypyc.
+
+A busy system commits millions of transactions an hour. So the counter itself discards the small ones, and keeps state
+only for open transactions and for files.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from threefold.postgres.wal.heap import (
+    DELETE_IS_MOVE,
+    DELETE_IS_SUPER,
+    INSERT,
+    MULTI_INSERT,
+    UPDATE,
+    HeapDecoder,
+    XidMark,
+    precedes,
+)
+from threefold.postgres.wal.heap_events import FileCreated, LockEvent
+from threefold.postgres.wal.splitter import uint16
+
+if TYPE_CHECKING:
+    from mypy_extensions import i64
+
+# The roles of files. A transaction matches if it changes a SELECTED file; its size includes the COUNTED files.
+UNKNOWN: Final = 0
+IGNORED: Final = 1
+COUNTED: Final = 2
+SELECTED: Final = 3
+
+FIRST_USER_OID: Final = 16384
+_PG_CLASS: Final = 1259
+
+
+class RelationFile:
+    """``added``: inserted minus deleted rows, of all commits that the counter has read."""
+
+    def __init__(self, database: i64, number: i64) -> None:
+        self.database = database
+        self.number = number
+        self.role: i64 = IGNORED if number < FIRST_USER_OID or database == 0 else UNKNOWN
+        self.is_pg_class = number == _PG_CLASS
+        self.added: i64 = 0
+
+
+class FileCounts:
+    """``moved``: rows that left for another partition, where they count as inserted."""
+
+    def __init__(self, file: RelationFile) -> None:
+        self.file = file
+        self.inserted: i64 = 0
+        self.updated: i64 = 0
+        self.deleted: i64 = 0
+        self.moved: i64 = 0
+
+
+class SchemaSteps:
+    """What a transaction does to whole relations. ``copied``: the files that it fills with whole pages."""
+
+    def __init__(self) -> None:
+        self.locked: list[int] = []
+        self.created: list[int] = []
+        self.copied: set[int] = set()
+        self.dropped_files: list[int] = []  # in the order in which they were dropped
+        self.dropped_relations: set[int] = set()
+
+
+class CountedTransaction:
+    """``start``: the LSN of the commit. ``rows``: those in files that count."""
+
+    def __init__(self, xid: i64) -> None:
+        self.xid = xid
+        self.database: i64 = 0
+        self.microseconds: i64 = 0
+        self.start: i64 = 0
+        self.rows: i64 = 0
+        self.files: dict[RelationFile, FileCounts] = {}
+        self.schema: SchemaSteps | None = None
+
+    def counts_of(self, file: RelationFile) -> FileCounts:
+        counts = self.files.get(file)
+        if counts is None:
+            counts = FileCounts(file)
+            self.files[file] = counts
+            self.database = file.database
+        return counts
+
+    def schema_steps(self) -> SchemaSteps:
+        if self.schema is None:
+            self.schema = SchemaSteps()
+        return self.schema
+
+    def include(self, other: CountedTransaction) -> None:
+        """Add a subtransaction."""
+        self.database = self.database or other.database
+        for theirs in other.files.values():
+            ours = self.counts_of(theirs.file)
+            ours.inserted += theirs.inserted
+            ours.updated += theirs.updated
+            ours.deleted += theirs.deleted
+            ours.moved += theirs.moved
+        if other.schema is not None:
+            steps = self.schema_steps()
+            steps.locked += other.schema.locked
+            steps.created += other.schema.created
+            steps.copied |= other.schema.copied
+
+
+class CountedBatch:
+    """The commits of some WAL, in order.
+
+    ``matches``: the number of matching transactions; ``large``: those of them with at least ``min_rows``.
+    ``undecided``: the transactions that change an UNKNOWN file, or create or drop files. The caller decides these.
+    ``pg_class``: (database, compression, bytes) of the page images and rows of that catalog.
+    """
+
+    def __init__(self) -> None:
+        self.matches: i64 = 0
+        self.large: list[CountedTransaction] = []
+        self.undecided: list[CountedTransaction] = []
+        self.pg_class: list[tuple[int, int, bytes]] = []
+
+    def largest(self, limit: int) -> list[CountedTransaction]:
+        """The largest transactions; of equal ones, the newest."""
+        return sorted(self.large, key=lambda each: each.rows)[-limit:]
+
+
+class ChangeCounter(HeapDecoder):
+    """Reports the transactions that commit at or after the LSN ``first_commit``."""
+
+    def __init__(self, first_commit: int, min_rows: int = 1) -> None:
+        super().__init__()
+        self.min_rows: i64 = min_rows
+        self._first_commit: i64 = first_commit
+        self._files: dict[int, RelationFile] = {}
+        self._open: dict[int, CountedTransaction] = {}
+        self._batch = CountedBatch()
+        # Consecutive records often have the same file or transaction.
+        self._last_file = RelationFile(0, 0)
+        self._last_transaction = CountedTransaction(-1)
+
+    def take(self) -> CountedBatch:
+        """The commits since the last call."""
+        batch, self._batch = self._batch, CountedBatch()
+        return batch
+
+    def file_of(self, database: i64, number: i64) -> RelationFile:
+        if self._last_file.number != number or self._last_file.database != database:
+            key = database << 32 | number
+            file = self._files.get(key)
+            if file is None:
+                file = RelationFile(database, number)
+                self._files[key] = file
+            self._last_file = file
+        return self._last_file
+
+    def on_rows(self, xid: i64, operation: i64, data: bytes, at: i64, length: i64) -> None:
+        main = self.parse_rows(operation, data, at, length)
+        file = self.file_of(self.database, self.file)
+        if file.is_pg_class:
+            self._keep_pg_class(data, main)
+        if file.role == IGNORED:
+            return
+        counts = self._transaction(xid).counts_of(file)
+        if operation == UPDATE:
+            counts.updated += 1
+        elif operation == INSERT:
+            counts.inserted += 1
+        elif operation == MULTI_INSERT:
+            counts.inserted += uint16(data, main + 2)
+        elif data[main + 7] & DELETE_IS_SUPER:
+            counts.inserted -= 1
+        elif data[main + 7] & DELETE_IS_MOVE:
+            counts.moved += 1
+        else:
+            counts.deleted += 1
+
+    def on_image(self, xid: i64, copied: bool, data: bytes, at: i64, length: i64) -> None:
+        main = self.parse_blocks(data, at, length)
+        if self.file_of(self.database, self.file).is_pg_class:
+            self._keep_pg_class(data, main)
+        if copied and xid:
+            self._transaction(xid).schema_steps().copied.add(self.file)
+
+    def on_relation(self, event: LockEvent | FileCreated) -> None:
+        if event.xid and event.database:
+            transaction = self._transaction(event.xid)
+            transaction.database = event.database
+            if isinstance(event, LockEvent):
+                transaction.schema_steps().locked.append(event.relation)
+            else:
+                transaction.schema_steps().created.append(event.file)
+
+    def on_mark(self, mark: XidMark) -> None:
+        """Discard the transactions that a crash has ended without a record."""
+        if mark.oldest_running:
+            self._open = {xid: each for xid, each in self._open.items() if not precedes(xid, mark.oldest_running)}
+
+    def on_end(self, xid: i64, committed: bool, microseconds: i64) -> None:
+        transaction = self._transaction(xid)
+        self._open.pop(xid, None)
+        for child in self.subtransactions:
+            if child in self._open:
+                transaction.include(self._open.pop(child))
+        if not committed:
+            return
+        for counts in transaction.files.values():
+            counts.file.added += counts.inserted - counts.deleted - counts.moved
+        if self.start >= self._first_commit:
+            transaction.start = self.start
+            transaction.microseconds = microseconds
+            self._classify(transaction)
+
+    def _classify(self, transaction: CountedTransaction) -> None:
+        steps = transaction.schema
+        undecided = selected = False
+        if steps is not None and (steps.created or self.dropped_files):
+            steps.dropped_files = [file for _, file in reversed(self.dropped_files)]
+            steps.dropped_relations = set(self.dropped_relations)
+            undecided = True
+        for counts in transaction.files.values():
+            if counts.file.role == UNKNOWN:
+                undecided = True
+            elif counts.file.role != IGNORED:
+                transaction.rows += counts.inserted + counts.updated + counts.deleted
+                selected = selected or counts.file.role == SELECTED
+        if undecided:
+            self._batch.undecided.append(transaction)
+        elif selected and transaction.rows > 0:
+            self._batch.matches += 1
+            if transaction.rows >= self.min_rows:
+                self._batch.large.append(transaction)
+
+    def _transaction(self, xid: i64) -> CountedTransaction:
+        if self._last_transaction.xid != xid:
+            transaction = self._open.get(xid)
+            if transaction is None:
+                transaction = CountedTransaction(xid)
+                self._open[xid] = transaction
+            self._last_transaction = transaction
+        return self._last_transaction
+
+    def _keep_pg_class(self, data: bytes, main: i64) -> None:
+        end = self.payload + self.image_bytes if self.compression else main
+        self._batch.pg_class.append((self.database, self.compression, data[self.payload : end]))

@@ -1,0 +1,87 @@
+"""Decompresses the page images in WAL records (wal_compression). Pure.
+
+Only a few catalog pages are read, so pglz and LZ4 need no library.
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+import zstandard
+
+from threefold.kernel.errors import Damaged
+from threefold.postgres.wal.layout import PAGE_BYTES
+
+_PGLZ: Final = 0x04
+_LZ4: Final = 0x08
+
+
+def decompress_image(compression: int, image: bytes) -> bytes:
+    """The page without its free space. ``compression``: the BKPIMAGE_COMPRESS flag, or 0. Raises Damaged."""
+    if not compression:
+        return image
+    try:
+        page = _pglz(image) if compression == _PGLZ else _lz4(image) if compression == _LZ4 else _zstd(image)
+    except (IndexError, zstandard.ZstdError):
+        raise _invalid() from None
+    if len(page) > PAGE_BYTES:
+        raise _invalid()
+    return page
+
+
+def _invalid() -> Damaged:
+    return Damaged("invalid page image in the WAL", hint="run `threefold verify` for a full report")
+
+
+def _zstd(image: bytes) -> bytes:
+    if zstandard.frame_content_size(image) > PAGE_BYTES:  # `decompress` would allocate it
+        raise _invalid()
+    return zstandard.decompress(image, max_output_size=PAGE_BYTES)
+
+
+def _pglz(image: bytes) -> bytes:
+    """Each bit of a control byte announces a literal byte or a match (common/pg_lzcompress.c)."""
+    page, at, control = bytearray(), 0, 1
+    while at < len(image):
+        if control == 1:
+            control, at = image[at] | 0x100, at + 1
+            continue
+        if control & 1:
+            length, distance = (image[at] & 0x0F) + 3, (image[at] & 0xF0) << 4 | image[at + 1]
+            at += 2
+            if length == 18:
+                length, at = length + image[at], at + 1
+            _repeat(page, distance, length)
+        else:
+            page.append(image[at])
+            at += 1
+        control >>= 1
+    return bytes(page)
+
+
+def _lz4(image: bytes) -> bytes:
+    """Each token has the lengths of some literal bytes and of a match. The last one has no match."""
+    page, at = bytearray(), 0
+    while True:
+        token = image[at]
+        length, at = _lz4_length(image, at + 1, token >> 4)
+        page += image[at : at + length]
+        at += length
+        if at >= len(image):
+            return bytes(page)
+        distance = image[at] | image[at + 1] << 8
+        length, at = _lz4_length(image, at + 2, token & 0x0F)
+        _repeat(page, distance, length + 4)
+
+
+def _lz4_length(image: bytes, at: int, length: int) -> tuple[int, int]:
+    continues = length == 15
+    while continues:
+        length, continues, at = length + image[at], image[at] == 255, at + 1
+    return length, at
+
+
+def _repeat(page: bytearray, distance: int, length: int) -> None:
+    if not 0 < distance <= len(page) or len(page) + length > PAGE_BYTES:
+        raise _invalid()
+    page += (page[-distance:][:length] * (length // distance + 1))[:length]

@@ -1,0 +1,157 @@
+"""Finds rare WAL records by their type, and replaces their bytes. Pure.
+
+Parsing every record is too slow for gigabytes. Records begin at multiples of 8, so their info byte and resource manager
+begin a word of 8 bytes. These two columns are searched first. A match counts only if the chain of records on its page
+leads to it, because a table's data may contain a whole WAL record.
+
+A record's header is followed by block references, the length of the main data, the blocks' images and data, and the
+main data (access/xlogrecord.h).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterator
+from dataclasses import dataclass
+from typing import Final
+
+import google_crc32c
+
+from threefold.kernel.lsn import Lsn
+from threefold.postgres.wal.layout import PAGE_BYTES, Record, first_boundary, records
+
+RecordType = tuple[int, int]  # resource manager, and the upper half of the info byte
+
+HEADER_BYTES: Final = 24
+_INFO_AT, _CRC_AT = 16, 20
+_SHORT_PAGE_HEADER, _LONG_PAGE_HEADER = 24, 40
+_ORIGIN, _TOPLEVEL, _SHORT, _LONG = 253, 252, 255, 254  # XLR_BLOCK_ID_*
+_NOOP: Final = bytes([0x20, 0])  # XLOG_NOOP, RM_XLOG_ID
+_MAX_TRIED: Final = 32  # with more matches, parsing the whole page is faster
+_NOT_ZERO: Final = bytes([0]) + bytes([1]) * 255
+
+
+@dataclass(frozen=True, slots=True)
+class WholeRecord:
+    """A record with its bytes, without the page headers in between."""
+
+    record: Record
+    raw: bytes
+
+    @property
+    def type(self) -> RecordType:
+        return self.record.resource_manager, self.record.info & 0xF0
+
+    @property
+    def xid(self) -> int:
+        return int.from_bytes(self.raw[4:8], "little")
+
+    @property
+    def data(self) -> bytes:
+        """The main data of a record without block references."""
+        return main_data(self.raw)
+
+    def with_data(self, data: bytes) -> bytes:
+        """The record's bytes with other main data of the same length."""
+        return _with_checksum(self.raw[: len(self.raw) - len(data)] + data)
+
+    def without_effect(self) -> bytes:
+        """The bytes of a record of the same length that the replay skips."""
+        filler = len(self.raw) - HEADER_BYTES - 5
+        header = self.raw[:_INFO_AT] + _NOOP + self.raw[_INFO_AT + 2 : HEADER_BYTES]
+        return _with_checksum(header + bytes([_LONG]) + filler.to_bytes(4, "little") + bytes(filler))
+
+
+def find_records(
+    wal: bytes | bytearray, types: Collection[RecordType], *, start: int, segment_size: int
+) -> Iterator[WholeRecord]:
+    """The complete records of up to eight types, in order. ``wal`` begins with the page at ``start``."""
+    for page in sorted(set(_candidate_pages(wal, types, start, segment_size))):
+        for record in records_on_page(wal, page, start=start, segment_size=segment_size):
+            if (record.resource_manager, record.info & 0xF0) in types:
+                yield WholeRecord(record, record_bytes(wal, record, start=start, segment_size=segment_size))
+
+
+def records_on_page(
+    wal: bytes | bytearray | memoryview, page: int, *, start: int, segment_size: int
+) -> Iterator[Record]:
+    """The complete records that begin on a page."""
+    view = memoryview(wal)
+    first = first_boundary(view[page - start :], start=Lsn(page))
+    for record in records(view, start=Lsn(start), at=first, segment_size=segment_size) if first is not None else ():
+        if record.start >= page + PAGE_BYTES:
+            return
+        yield record
+
+
+def record_bytes(wal: bytes | bytearray | memoryview, record: Record, *, start: int, segment_size: int) -> bytes:
+    """The record's bytes, without the page headers in between."""
+    return b"".join(wal[at - start : at - start + count] for at, count in pieces(record, segment_size))
+
+
+def pieces(record: Record, segment_size: int) -> Iterator[tuple[int, int]]:
+    """(LSN, length) of the record's part on each page."""
+    at, left = int(record.start), record.length
+    while left:
+        if at % PAGE_BYTES == 0:
+            at += _page_header(at, segment_size)
+        count = min(left, PAGE_BYTES - at % PAGE_BYTES)
+        yield at, count
+        at, left = at + count, left - count
+
+
+def patches(record: Record, raw: bytes, segment_size: int) -> Iterator[tuple[int, bytes]]:
+    """(LSN, bytes) that replace the record by ``raw``, which has its length."""
+    for at, count in pieces(record, segment_size):
+        yield at, raw[:count]
+        raw = raw[count:]
+
+
+def main_data(raw: bytes) -> bytes:
+    """The main data of a record without block references; empty for other records."""
+    at = HEADER_BYTES
+    while at < len(raw) and raw[at] in {_ORIGIN, _TOPLEVEL}:
+        at += 3 if raw[at] == _ORIGIN else 5
+    if at >= len(raw) or raw[at] not in {_SHORT, _LONG}:
+        return b""
+    return raw[at + (2 if raw[at] == _SHORT else 5) :]
+
+
+def _candidate_pages(
+    wal: bytes | bytearray, types: Collection[RecordType], start: int, segment_size: int
+) -> Iterator[int]:
+    """The pages on which such a record may begin."""
+    view, matches, word = memoryview(wal), _matching_words(wal, types), -1
+    while (word := matches.find(1, word + 1)) >= 0:
+        at = start + word * 8
+        page = at - at % PAGE_BYTES
+        header, next_page = _page_header(page, segment_size), (page + PAGE_BYTES - start) // 8
+        position = at - _INFO_AT - (header if at - page < header + _INFO_AT else 0)
+        if position >= page and matches.count(1, word, next_page) > _MAX_TRIED:
+            word = next_page - 1
+            yield page
+        elif (
+            position >= start
+            and wal.startswith(b"\0\0", at - start + 2)  # the header's padding
+            and next(records(view, start=Lsn(start), at=Lsn(position), segment_size=segment_size), None)
+        ):
+            yield position - position % PAGE_BYTES
+
+
+def _matching_words(wal: bytes | bytearray, types: Collection[RecordType]) -> bytes:
+    """1 for each word that begins with one of the types. Each type is a bit, and long integers compare the columns."""
+    infos, managers = bytearray(256), bytearray(256)
+    for bit, (manager, info) in enumerate(types):
+        managers[manager] |= 1 << bit
+        for flags in range(4):  # XLR_SPECIAL_REL_UPDATE, XLR_CHECK_CONSISTENCY
+            infos[info | flags] |= 1 << bit
+    first, second = (int.from_bytes(wal[at::8].translate(bits), "little") for at, bits in enumerate((infos, managers)))
+    return (first & second).to_bytes(len(wal) // 8 + 1, "little").translate(_NOT_ZERO)
+
+
+def _page_header(page: int, segment_size: int) -> int:
+    return _SHORT_PAGE_HEADER if page % segment_size else _LONG_PAGE_HEADER
+
+
+def _with_checksum(raw: bytes) -> bytes:
+    crc: int = google_crc32c.extend(google_crc32c.value(raw[HEADER_BYTES:]), raw[:_CRC_AT])
+    return raw[:_CRC_AT] + crc.to_bytes(4, "little") + raw[HEADER_BYTES:]

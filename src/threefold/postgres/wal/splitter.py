@@ -1,0 +1,153 @@
+"""Splits a stream of WAL bytes into records (the layout is in layout.py). Pure.
+
+The bytes come from the stores and are authenticated, so CRCs are not checked, but all lengths are.
+This module is written for mypyc: ``i64`` is a machine integer there, and ``int`` otherwise.
+"""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final
+
+from threefold.kernel.errors import Damaged
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.postgres_versions import require_known_wal
+
+if TYPE_CHECKING:
+    from mypy_extensions import i64
+
+RECORD_HEADER: Final = 24
+_PAGE_BYTES: Final = 8192
+_SHORT_HEADER: Final = 24
+_LONG_HEADER: Final = 40
+_MAGIC_HIGH_BYTE: Final = 0xD1
+_FIRST_IS_CONTRECORD: Final = 0x1
+_XLOG_SWITCH: Final = 0x40
+
+
+def uint16(data: bytes, at: i64) -> i64:
+    low: i64 = data[at]
+    high: i64 = data[at + 1]
+    return low | high << 8
+
+
+def uint32(data: bytes, at: i64) -> i64:
+    first: i64 = data[at]
+    second: i64 = data[at + 1]
+    third: i64 = data[at + 2]
+    fourth: i64 = data[at + 3]
+    return first | second << 8 | third << 16 | fourth << 24
+
+
+def int64(data: bytes, at: i64) -> i64:
+    """Signed, so that the compiled code and Python agree on every value."""
+    return uint32(data, at) + ((uint32(data, at + 4) ^ 0x80000000) - 0x80000000) * 0x100000000
+
+
+class WalSplitter:
+    """Calls `record` for each complete record. The newest one is at [``start``, ``end``); both are 0 before it."""
+
+    def __init__(self) -> None:
+        self.start: i64 = 0
+        self.end: i64 = 0
+        self.magic: i64 = 0  # of the pages, which depends on PostgreSQL's version
+        self._segment_size: i64 = 0
+        self._first: i64 = 0
+        self._received: i64 = 0
+        self._position: i64 = 0
+        self._unparsed = b""
+        # The record that continues on the next page:
+        self._pieces: list[bytes] = []
+        self._pieces_start: i64 = 0
+        self._missing: i64 = 0
+
+    def seek(self, first: i64, segment_size: i64) -> i64:
+        """Report the records that begin at or after ``first``. Returns the LSN at which `feed` has to begin."""
+        self._segment_size, self._first = segment_size, first
+        self._received = self._position = first - first % _PAGE_BYTES
+        self._unparsed, self._pieces = b"", []
+        return self._position
+
+    def feed(self, chunk: bytes) -> None:
+        """Parse the next bytes, of any length. Raises Damaged."""
+        data = self._unparsed + chunk if self._unparsed else chunk
+        self._received += len(chunk)
+        base = self._received - len(data)
+        position: i64 = -1
+        while position < self._position < self._received:
+            position = self._position
+            if position % _PAGE_BYTES == 0:
+                self._position = self._enter_page(data, base, position)
+            else:
+                self._position = self._split_page(data, base, position)
+        self._unparsed = data[self._position - base :]
+
+    def record(self, data: bytes, at: i64, length: i64) -> None:
+        """Receives the record ``data[at : at + length]``."""
+        raise NotImplementedError
+
+    def _enter_page(self, data: bytes, base: i64, page: i64) -> i64:
+        """Parse a page's header and the rest of a record after it. Returns ``page`` if more bytes are needed."""
+        at = page - base
+        header: i64 = _SHORT_HEADER if page % self._segment_size else _LONG_HEADER
+        if page + header > self._received:
+            return page
+        magic = uint16(data, at)
+        if magic == 0 and not self._pieces:  # the zeros after a switch record
+            return page + _PAGE_BYTES
+        if magic >> 8 != _MAGIC_HIGH_BYTE or int64(data, at + 8) != page:
+            raise invalid_wal(page)
+        if magic != self.magic:
+            require_known_wal(magic)
+            self.magic = magic
+        if not data[at + 2] & _FIRST_IS_CONTRECORD:
+            self._pieces = []  # a crash left the record incomplete, and PostgreSQL has overwritten its rest
+            return page + header
+        remaining = uint32(data, at + 16)
+        taken = min(remaining, _PAGE_BYTES - header)
+        if page + header + taken > self._received:
+            return page
+        end = page + header + (taken + 7 & ~7)
+        if self._pieces:
+            if remaining != self._missing:
+                raise invalid_wal(page)
+            self._missing -= taken
+            self._pieces.append(data[at + header : at + header + taken])
+            if taken == remaining:
+                whole, self._pieces = b"".join(self._pieces), []
+                return self._report(whole, 0, len(whole), self._pieces_start, end)
+        return end
+
+    def _split_page(self, data: bytes, base: i64, position: i64) -> i64:
+        """Parse records up to the end of the page or of the data. Returns the position after them."""
+        page_end = position - position % _PAGE_BYTES + _PAGE_BYTES
+        limit = min(page_end, self._received)
+        while position + 4 <= limit:
+            length = uint32(data, position - base)
+            if length == 0:  # after a switch record that began before the first page
+                return page_end
+            if length < RECORD_HEADER:
+                raise invalid_wal(position)
+            if position + length > limit:
+                if limit < page_end:
+                    break
+                self._pieces, self._pieces_start = [data[position - base : page_end - base]], position
+                self._missing = position + length - page_end
+                return page_end
+            position = self._report(data, position - base, length, position, position + (length + 7 & ~7))
+        return position
+
+    def _report(self, data: bytes, at: i64, length: i64, start: i64, end: i64) -> i64:
+        if data[at + 17] == 0 and data[at + 16] & 0xF0 == _XLOG_SWITCH:
+            end += -end % self._segment_size
+        if start >= self._first:
+            self.start = start
+            self.end = end
+            try:
+                self.record(data, at, length)
+            except IndexError:  # its headers lead beyond its end, and there are no further bytes
+                raise invalid_wal(start) from None
+        return end
+
+
+def invalid_wal(position: int) -> Damaged:
+    return Damaged(f"invalid WAL at {Lsn(position)}", hint="run `threefold verify` for a full report")

@@ -1,0 +1,226 @@
+"""Derives the services of a system from its settings: their commands, and what each reads and writes."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Final
+
+from threefold.assembly.bootstrap.calls import spool_folders
+from threefold.assembly.bootstrap.failover import data_dir_of, site_of
+from threefold.assembly.settings.sections import Settings, Site
+from threefold.kernel.errors import BadInput, Fenced
+from threefold.postgres.conninfo import database_name
+from threefold.service.roles import SHARED_ROLES, Role, service_name
+from threefold.service.system_settings import SystemSettings, check_shared_environment
+from threefold.service.units import Schedule, Service
+
+AGENT_SERVICES: Final = "THREEFOLD_AGENT_SERVICES"  # `protect` starts no agent for these systems
+_STORES: Final = ("system", "keys", "store")
+# role: (description, command, the sections whose secrets it reads)
+_ROLES: Final = {
+    Role.PROTECT: ("DRaaS server", "protect --wait", (*_STORES, "alerts")),
+    Role.STANDBY: ("standby agent", "standby", (*_STORES, "alerts")),
+    Role.SENTINEL: ("sentinel", "sentinel", (*_STORES, "alerts")),
+    Role.SOURCE: ("copy of the managed database", "source run", ("system", "source")),
+    Role.CRM: ("CRM", "crm serve", ("crm",)),
+    Role.RECORDS: ("records API", "records serve --api-only", (*_STORES, "records", "crm")),
+    Role.WATCH: ("mass change alerts", "records watch", (*_STORES, "records", "alerts")),
+    Role.PLAN: ("disaster plan", "plan serve", (*_STORES, "crm", "calls")),
+    Role.SNAPSHOT: ("daily snapshot", "snapshot", _STORES),
+    Role.PRUNE: ("daily prune", "prune", _STORES),
+    Role.SCRUB: ("monthly scrub", "store scrub --rate 20MB/s", _STORES),
+    Role.DRILL: ("drill, when it is due", "drill run --if-due", _STORES),
+}
+_SCHEDULES: Final = {
+    Role.SNAPSHOT: Schedule("*-*-* 00:00", spread="4h", retry="15min"),
+    Role.PRUNE: Schedule("*-*-* 05:00", spread="2h", retry="1h"),
+    Role.SCRUB: Schedule("*-*-01 08:00", spread="1d", retry="1d"),
+    Role.DRILL: Schedule("*-*-* 01:00", spread="3h", retry=None),  # the command decides when to try again
+}
+_SOCKET_DIRS: Final = (Path("/run/postgresql"), Path("/tmp"))  # noqa: S108 - Debian's default and PostgreSQL's own
+_SLOW_WATCHDOG_S: Final = 300  # these processes delete and scan large folders between two iterations of the event loop
+
+
+def system_services(system: SystemSettings, roles: Sequence[Role], site: str | None) -> list[Service]:
+    """One service for each role; without ``roles``, for those that the settings imply. Raises BadInput."""
+    return [_service(system, role, site) for role in _roles(system, roles)]
+
+
+def shared_services(systems: Sequence[SystemSettings], roles: Sequence[Role], site: str | None) -> list[Service]:
+    """The services of all systems, with one process for each of the `SHARED_ROLES`. Raises BadInput."""
+    services = []
+    protected = [system for system in systems if isinstance(system.settings, Settings)]
+    for role in Role:
+        concerned = protected if protected and role is not Role.CRM else systems
+        each = [_service(system, role, site) for system in concerned if role in _roles(system, roles)]
+        if each and role in SHARED_ROLES:
+            check_shared_environment(systems)
+            each = [_merge(role, each, systems[0].file.parent)]
+        services += each
+    return services
+
+
+def _roles(system: SystemSettings, chosen: Sequence[Role]) -> list[Role]:
+    settings = system.settings
+    if not isinstance(settings, Settings):
+        return list(chosen or [Role.CRM])
+    implied = {
+        Role.SOURCE: settings.source,
+        Role.CRM: settings.crm,
+        Role.RECORDS: settings.crm and settings.crm.records_url,
+        Role.PLAN: "plan" in settings.model_fields_set,
+    }
+    roles = set(chosen) or {Role.PROTECT, *_SCHEDULES, *(role for role, setting in implied.items() if setting)}
+    if Role.PROTECT in roles and _has_agent(settings):
+        roles.add(Role.STANDBY)  # `protect` would otherwise start it, without a watchdog and outside the journal
+    return [role for role in Role if role in roles]
+
+
+def _has_agent(settings: Settings) -> bool:
+    return settings.recovery.standby == "warm" and settings.recovery.data_dir is not None
+
+
+def _service(system: SystemSettings, role: Role, site: str | None) -> Service:
+    if role is Role.STORAGE:
+        raise BadInput("a storage server belongs to no system", hint="see threefold service install-storage --help")
+    description, command, sections = _ROLES[role]
+    site_option = ("--site", site) if site and role in {Role.STANDBY, Role.SENTINEL} else ()
+    service = Service(
+        name=service_name(role, system.name),
+        description=f"Threefold {description} ({system.name})",
+        arguments=(*command.split(), *site_option, "--config", str(system.file)),
+        environment_files=(system.environment_file,),
+        reads=system.needed_files(sections),
+        schedule=_SCHEDULES.get(role),
+    )
+    settings = system.settings
+    if role is Role.CRM:
+        return _crm(service, system)
+    if not isinstance(settings, Settings):
+        raise _missing(system, role, "[[store]]")
+    match role:
+        case Role.PROTECT:
+            return _protect(service, system, settings)
+        case Role.STANDBY:
+            return _standby(service, system, settings, site_of(settings, site))
+        case Role.SOURCE:
+            return _source(service, system, settings)
+        case Role.RECORDS:
+            return _records(service, system, settings)
+        case Role.PLAN:
+            return _plan(service, system, settings)
+        case Role.DRILL:
+            return _drill(service, system, settings)
+        case _:
+            return service
+
+
+def _protect(service: Service, system: SystemSettings, settings: Settings) -> Service:
+    spools = settings.failover.without_quorum == "spool"
+    return replace(
+        service,
+        folders=(system.path(settings.failover.spool_dir),) if spools else (),
+        environment={AGENT_SERVICES: system.name} if _has_agent(settings) else {},
+        starts_postgres=True,  # through its own agent, if the standby becomes warm after the installation
+    )
+
+
+def _source(service: Service, system: SystemSettings, settings: Settings) -> Service:
+    if settings.source is None:
+        raise _missing(system, Role.SOURCE, "[source]")
+    return replace(service, final_exit_code=Fenced.exit_code)  # the copy was promoted
+
+
+def _standby(service: Service, system: SystemSettings, settings: Settings, site: Site) -> Service:
+    """The server's log, its tablespaces and the agent's lock are next to the data folder.
+
+    A former primary also has the folders that its links lead to.
+    """
+    section = settings.system if site == settings.sites()[0] else settings.recovery
+    data_dir = system.path(section.data_dir or data_dir_of(settings, site))  # the second raises the error
+    if system.file.parent.resolve().is_relative_to(data_dir.parent.resolve()):
+        raise BadInput(
+            f"the data folder {data_dir} would let a service change the settings of all systems",
+            hint=f'in {system.file}, set data_dir = "/var/lib/threefold/{system.name}/{data_dir.name}", and move an '
+            "existing folder there",
+        )
+    linked = []
+    with suppress(PermissionError):
+        linked = [link.resolve() for link in (data_dir / "pg_wal", *data_dir.glob("pg_tblspc/*")) if link.is_symlink()]
+    return replace(
+        service,
+        folders=(data_dir.parent,),
+        data_dirs=(data_dir, *(each for each in linked if not each.is_relative_to(data_dir.parent.resolve()))),
+        socket_dirs=_SOCKET_DIRS,
+        starts_postgres=True,
+        watchdog_s=_SLOW_WATCHDOG_S,
+    )
+
+
+def _crm(service: Service, system: SystemSettings) -> Service:
+    crm = system.settings.crm
+    if crm is None:
+        raise _missing(system, Role.CRM, "[crm]")
+    return replace(
+        service,
+        folders=(system.path(crm.mail.journal),) if crm.mail.smtp_server else (),
+        files=(system.path(crm.erasures),),
+        port=int(crm.listen.rpartition(":")[2]),
+    )
+
+
+def _records(service: Service, system: SystemSettings, settings: Settings) -> Service:
+    own = settings.records
+    dsn = own.dsn or (settings.crm.dsn if settings.crm else None)
+    if dsn is None or settings.records_token is None:
+        raise _missing(system, Role.RECORDS, "[records] dsn and token")
+    return replace(
+        service,
+        arguments=(*service.arguments, "--database", database_name(dsn)),
+        folders=(system.path(own.work_dir),) if own.work_dir else (),
+        files=(system.path(own.audit),),
+        watchdog_s=_SLOW_WATCHDOG_S,
+    )
+
+
+def _plan(service: Service, system: SystemSettings, settings: Settings) -> Service:
+    tls_files = (system.path(path) for path in (settings.plan.tls_certificate, settings.plan.tls_key) if path)
+    return replace(
+        service,
+        reads=(*service.reads, *tls_files),
+        folders=tuple(spool_folders(settings)[:1]) if "calls" in settings.model_fields_set else (),
+        port=int(settings.plan.listen.rpartition(":")[2]),
+    )
+
+
+def _drill(service: Service, system: SystemSettings, settings: Settings) -> Service:
+    work_dir = (system.path(settings.drill.work_dir),) if settings.drill.work_dir else ()
+    reports = system.path(settings.drill.reports) / settings.system.name
+    return replace(service, folders=(reports, *work_dir))
+
+
+def _merge(role: Role, services: Sequence[Service], systems_dir: Path) -> Service:
+    """The unit stays the same for a new system without variables, spool or agent, so a reload can add that system."""
+    agents = " ".join(name for each in services if (name := each.environment.get(AGENT_SERVICES)))
+    arguments = services[0].arguments
+    return replace(
+        services[0],
+        name=service_name(role, None),
+        description=f"Threefold {_ROLES[role][0]} (all systems)",
+        arguments=(*arguments[: arguments.index("--config")], "--all"),
+        environment={"THREEFOLD_SYSTEMS_DIR": str(systems_dir)} | ({AGENT_SERVICES: agents} if agents else {}),
+        environment_files=tuple(path for each in services for path in each.environment_files if path.exists()),
+        reads=(systems_dir, *(path for each in services for path in each.reads)),
+        folders=tuple(path for each in services for path in each.folders),
+        reloads=True,
+    )
+
+
+def _missing(system: SystemSettings, role: Role, setting: str) -> BadInput:
+    return BadInput(
+        f"the role {role} requires {setting} in {system.file}",
+        hint="see docs/reference/configuration.md, or choose other roles with --role",
+    )

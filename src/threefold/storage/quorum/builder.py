@@ -1,0 +1,121 @@
+"""Builds segments from settled WAL. Pure.
+
+A segment is complete when the first entry after it arrives: only then is it known which slot holds the byte after its
+end, where readers continue. The first segment of a new timeline also contains the bytes before the fork, as the first
+WAL segment file of a new timeline does in PostgreSQL.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
+from typing import Final
+
+from threefold.kernel.lsn import Lsn
+from threefold.storage.quorum.history import wal_of
+from threefold.storage.quorum.objects import Frame, LogObject
+
+# Pieces of at least this size keep their own zstd frame. Smaller ones are joined, because they compress better
+# together.
+LARGE_BYTES: Final = 64 * 1024
+
+
+@dataclass(slots=True)
+class SettledWal:
+    """Settled WAL from ``start`` on, and the slot that holds it.
+
+    ``compressed``: all of ``data``, compressed by `Codec.compress`; None if not available.
+    """
+
+    timeline: int
+    start: Lsn
+    data: bytes
+    epoch: int
+    slot: int
+    compressed: bytes | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class WholeSegment:
+    """A segment to write: its bytes in pieces, and the slot that holds the byte after its end."""
+
+    timeline: int
+    start: Lsn
+    end: Lsn
+    parts: tuple[bytes | Frame, ...]
+    next_epoch: int
+    next_slot: int
+
+
+class SegmentBuilder:
+    """Takes settled WAL in order; appends complete segments to `whole`, in order."""
+
+    def __init__(self, start: Lsn, segment_bytes: int, large_bytes: int = LARGE_BYTES) -> None:
+        """``start``: the first byte that is in no segment yet: the first byte of the log, or a segment boundary."""
+        self._segment_bytes = segment_bytes
+        self._large_bytes = large_bytes
+        self._start = start
+        self._parts: list[bytes | Frame] = []  # the segment's pieces so far
+        self._small = bytearray()  # the small pieces after them, not yet joined
+        self._size = 0
+        self._timeline = 0
+        self.whole: deque[WholeSegment] = deque()
+
+    @property
+    def end(self) -> Lsn:
+        return Lsn(self._start + self._size)
+
+    def feed(self, settled: SettledWal) -> None:
+        """Add the next settled WAL; bytes that were already added are skipped."""
+        self._timeline, data = settled.timeline, settled.data
+        skip = self._start + self._size - settled.start
+        room = self._segment_bytes - self._start % self._segment_bytes - self._size
+        if skip == 0 and len(data) <= room and len(data) < self._large_bytes:  # the usual case, in fewer steps
+            self._small += data
+            self._size += len(data)
+            return
+        if skip < 0:
+            raise ValueError(f"bytes {self.end} to {settled.start} are missing")
+        place = skip
+        while place < len(data):
+            boundary = Lsn((self._start // self._segment_bytes + 1) * self._segment_bytes)
+            if self.end == boundary:
+                self._close(settled.epoch, settled.slot)
+                continue
+            part = data[place : place + (boundary - self.end)]
+            self._size += len(part)
+            place += len(part)
+            if len(part) < self._large_bytes:
+                self._small += part
+            else:
+                self._gather_small()
+                compressed = settled.compressed if len(part) == len(data) else None
+                # A copy, because the result of zstandard keeps its whole, larger output buffer allocated.
+                self._parts.append(part if compressed is None else Frame(bytes(memoryview(compressed))))
+
+    def _gather_small(self) -> None:
+        if self._small:
+            self._parts.append(bytes(self._small))
+            self._small.clear()
+
+    def _close(self, epoch: int, slot: int) -> None:
+        # The pieces are compressed and joined later, in a thread, so that commits do not wait for it.
+        self._gather_small()
+        self.whole.append(WholeSegment(self._timeline, self._start, self.end, tuple(self._parts), epoch, slot))
+        self._start = self.end
+        self._parts, self._size = [], 0
+
+
+def effective_wal(recent: Sequence[LogObject]) -> list[SettledWal]:
+    """The WAL of these entries that is part of the final history: bytes after a later fork are cut off."""
+    line: list[SettledWal] = []
+    for entry in recent:
+        header = entry.header
+        while line and line[-1].timeline != header.timeline and line[-1].start >= header.start:
+            line.pop()
+        if line and line[-1].timeline != header.timeline:
+            last = line[-1]
+            line[-1] = replace(last, data=last.data[: header.start - last.start], compressed=None)
+        line.append(SettledWal(header.timeline, header.start, wal_of(entry), header.epoch, header.slot))
+    return line

@@ -1,0 +1,114 @@
+"""Bundles: copies of many small entries in one object, so that a reader needs fewer requests. Pure.
+
+A segment is complete after 16 MiB of WAL. A quiet database may need a day and tens of thousands of entries for that,
+and a take-over would read each entry from two stores. So the leader also writes every `BUNDLE_SLOTS` settled entries,
+unchanged, into one object on each store:
+
+    bundles/{epoch}/{slot // BUNDLE_SLOTS}     kind BUNDLE, payload: for each entry its length and its stored bytes
+
+A bundle is an optimisation; the log is complete without it. A reader verifies each entry in it as if it came from its
+slot. The encryption of the bundle proves that the leader wrote it, and so that the entries are settled. If a bundle is
+missing or damaged, the reader reads the slots. Large entries are not bundled: their size, not the number of requests,
+determines the cost of reading them.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Sequence
+from typing import Final
+
+from threefold.kernel.errors import Damaged
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.objects import Header, LogObject, ObjectKind
+from threefold.storage.quorum.requests import Answer, Answers, FanOut, Procedure, Read
+from threefold.storage.quorum.slot_view import Scope, decode_answer
+from threefold.storage.stores.store import ABSENT
+
+# The maximum size of a bundle. Above it, reading the slots is as fast, and a further copy of the bytes costs more.
+BUNDLE_BYTES: Final = 1024 * 1024
+_LENGTH: Final = struct.Struct(">I")
+
+
+def slots_of(number: int, bundle_slots: int) -> range:
+    """The slots of a bundle. Slot 0 is in no bundle, because every reader starts with it."""
+    return range(max(number * bundle_slots, 1), (number + 1) * bundle_slots)
+
+
+class Bundler:
+    """Collects the settled entries of an epoch, and returns each bundle when it is complete."""
+
+    def __init__(self, bundle_slots: int) -> None:
+        self._bundle_slots = bundle_slots
+        self._bodies: list[bytes] = []
+        self._bytes = 0
+
+    def feed(self, slot: int, body: bytes) -> tuple[int, bytes] | None:
+        """Add the next settled slot. Returns (number, payload) if it completes a bundle that is small enough."""
+        self._bytes += len(body) + _LENGTH.size
+        if self._bytes <= BUNDLE_BYTES:
+            self._bodies.append(body)
+        if (slot + 1) % self._bundle_slots:
+            return None
+        number = slot // self._bundle_slots
+        whole = len(self._bodies) == len(slots_of(number, self._bundle_slots))
+        payload = b"".join(_LENGTH.pack(len(each)) + each for each in self._bodies) if whole else b""
+        self._bodies, self._bytes = [], 0
+        return (number, payload) if whole else None
+
+
+def header(scope: Scope, epoch: int, number: int) -> Header:
+    return Header(ObjectKind.BUNDLE, epoch, number, scope.writer)
+
+
+def read_bundles(scope: Scope, epoch: int, numbers: Sequence[int]) -> Procedure[dict[int, list[LogObject]]]:
+    """Read bundles of an epoch from all stores: the entries of each bundle that at least one store has undamaged.
+
+    After a damaged copy, the other stores' answers are awaited.
+    """
+    requests = tuple(Read(store, object_keys.bundle_key(epoch, number)) for number in numbers for store in scope.stores)
+    width = len(scope.stores)
+    found: dict[int, list[LogObject]] = {}
+    absent = dict.fromkeys(numbers, 0)
+    judged: set[int] = set()
+
+    def decided(answers: Answers) -> bool:
+        for place in answers.keys() - judged:  # called after each answer: decode each bundle only once
+            judged.add(place)
+            number = numbers[place // width]
+            absent[number] += answers[place] is ABSENT
+            if number not in found and (entries := _entries(scope, epoch, number, answers[place])):
+                found[number] = entries
+        return all(number in found or absent[number] >= scope.decisive for number in numbers)
+
+    decided((yield FanOut(requests, decided)))
+    return found
+
+
+def _entries(scope: Scope, epoch: int, number: int, answer: Answer) -> list[LogObject]:
+    """The entries of one copy of a bundle; empty if the copy is damaged or another object."""
+    bundle = decode_answer(scope.codec, answer)
+    if bundle is None or bundle.header.kind is not ObjectKind.BUNDLE or bundle.position != (epoch, number):
+        return []
+    try:
+        entries = [scope.codec.open(body) for body in _split(bundle.payload)]
+    except Damaged:
+        return []
+    slots = [(epoch, slot) for slot in slots_of(number, scope.bundle_slots)]
+    whole = [each.position for each in entries] == slots and all(
+        each.header.kind is ObjectKind.ENTRY for each in entries
+    )
+    return entries if whole else []
+
+
+def _split(payload: bytes) -> list[bytes]:
+    """The stored bytes of each entry in the payload of a bundle. Raises Damaged."""
+    bodies, place = [], 0
+    while place < len(payload):
+        if len(payload) - place < _LENGTH.size:
+            raise Damaged("a bundle ends within a length")
+        (length,) = _LENGTH.unpack_from(payload, place)
+        place += _LENGTH.size
+        bodies.append(payload[place : place + length])
+        place += length
+    return bodies

@@ -1,0 +1,85 @@
+"""Claims an epoch: the writer that creates the claim object on two of three stores owns the epoch.
+
+- Epoch numbers are never skipped. A slow writer could later claim a skipped number, below an epoch that is in use.
+  Also, a take-over seals every lower epoch, so there should be few.
+- A claim that was lost, or whose outcome is unknown, is never used. A take-over still handles it as a lower epoch.
+- Claims are never deleted: otherwise a second writer could claim the same epoch.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Sequence
+
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.list_procedure import list_on_stores
+from threefold.storage.quorum.requests import Answers, Create, FanOut, Pause, Procedure, Read
+from threefold.storage.quorum.slot_view import GRACE_S, Scope
+from threefold.storage.stores.store import ABSENT, CreateResult, ListedObject
+
+_RETRY_PAUSE_S = 0.3
+
+
+def claim(scope: Scope) -> Procedure[int]:
+    """Claim the next epoch and return its number. Retries while fewer than two stores answer."""
+    body = json.dumps({"writer": scope.writer}).encode()
+    beaten: set[int] = set()  # numbers to give up: another writer's claim is on a store
+    while True:
+        highest = yield from highest_claim(scope, decisive=QUORUM)
+        number = max([highest, *beaten]) + 1
+        answers: Answers = yield FanOut(
+            tuple(Create(store, object_keys.epoch_key(number), body) for store in scope.stores), _created_on_quorum
+        )
+        mine = sum(answer is CreateResult.CREATED for answer in answers.values())
+        held = mine
+        doubtful = [s for place, s in enumerate(scope.stores) if answers.get(place) is not CreateResult.CREATED]
+        if mine < QUORUM:
+            answers = yield FanOut(tuple(Read(store, object_keys.epoch_key(number)) for store in doubtful))
+            mine += sum(answer == body for answer in answers.values())
+            held += sum(isinstance(answer, bytes) for answer in answers.values())
+        if mine >= QUORUM:
+            return number
+        if held >= QUORUM:
+            beaten.add(number)
+        yield Pause(_RETRY_PAUSE_S)
+
+
+def highest_claim(scope: Scope, *, decisive: int) -> Procedure[int]:
+    """The highest epoch with a claim on at least ``decisive`` stores; 0 if there is none.
+
+    A listing gives the number to start from. From there, reads by key find the highest one.
+    """
+    highest = yield from _listed(scope, decisive)
+
+    def definite(answers: Answers) -> bool:
+        return sum(answer is ABSENT or isinstance(answer, bytes) for answer in answers.values()) >= scope.decisive
+
+    while True:
+        key = object_keys.epoch_key(highest + 1)
+        answers: Answers = yield FanOut(tuple(Read(store, key) for store in scope.stores), definite, GRACE_S)
+        held = sum(isinstance(answer, bytes) for answer in answers.values())
+        absent = sum(answer is ABSENT for answer in answers.values())
+        if held >= decisive:
+            highest += 1
+        elif absent + held >= min(scope.decisive, len(scope.stores)):
+            return highest
+        else:
+            yield Pause(_RETRY_PAUSE_S)
+
+
+def _listed(scope: Scope, decisive: int) -> Procedure[int]:
+    seen: dict[int, set[str]] = {}
+
+    def receive(store: str, page: Sequence[ListedObject]) -> None:
+        for claimed in page:
+            number = object_keys.last_number(claimed.key)
+            if number is not None:
+                seen.setdefault(number, set()).add(store)
+
+    yield from list_on_stores(scope, object_keys.EPOCHS, QUORUM, receive)
+    return max((number for number, stores in seen.items() if len(stores) >= decisive), default=0)
+
+
+def _created_on_quorum(answers: Answers) -> bool:
+    return sum(answer is CreateResult.CREATED for answer in answers.values()) >= QUORUM

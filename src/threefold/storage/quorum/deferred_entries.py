@@ -1,0 +1,34 @@
+"""Decides which entries a joining store may receive after it has begun to vote. Pure.
+
+A busy leader writes entries faster than they can be copied one by one, so a replacement must not wait for them. An
+entry that both remaining stores hold is on a quorum of the new three already, if it stays there. A fenced leader of the
+old three can still put a complete segment on one remaining store and the leaving one, and then trim the segment's
+entries. So only entries from the last, incomplete segment on are deferred: no earlier leader can complete that one.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.builder import SettledWal
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.objects import SEAL_BYTES, Header
+
+
+def first_deferred_key(start: Header, recent: Sequence[SettledWal], segment_bytes: int) -> str:
+    """The first slot that no leader before this epoch can trim.
+
+    ``start``: the epoch's slot 0. ``recent``: the settled WAL that was in no segment when the epoch began.
+    """
+    boundary = start.end - start.end % segment_bytes
+    for wal in recent:
+        if wal.timeline == start.timeline and wal.start + len(wal.data) > boundary:
+            return object_keys.slot_key(wal.epoch, wal.slot)
+    return object_keys.slot_key(start.epoch, 0)
+
+
+def is_deferred(key: str, sizes: Iterable[int], first_key: str) -> bool:
+    """``sizes``: of the object on each source. A seal in the entry's slot is no copy of the entry."""
+    in_range = key.startswith(f"{object_keys.LOG}/") and key >= first_key
+    return in_range and sum(size > SEAL_BYTES for size in sizes) >= QUORUM

@@ -1,0 +1,194 @@
+"""Procedures that create, read and list stored documents (documents.py). Pure.
+
+**A name has the body that two stores hold.** A store creates a key once, so two bodies cannot both be on two of three
+stores. A writer reports a body only when two stores hold it.
+
+**Two writers.** If each put its body on another store, the name would be undecided while the third is away. To make
+that rare, a writer adopts a copy that it finds. Otherwise it creates the object on one store, the first by name that
+answers, and passes on what that store holds. Copies can differ only if the writers reach different stores. If all
+stores answer and no body is on two, readers and writers choose the smallest hash, and the next writer copies it.
+
+**A lost store.** One intact copy is enough for a reader: the other may have been on a store that was lost. So a
+document whose writer reported "unknown" can appear. It is absent only if two stores say so and none shows a copy.
+
+**Replacing a store.** A result counts if two of its stores still vote afterwards (announcements.py).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Sequence
+from dataclasses import dataclass, field
+from functools import partial
+from typing import Final
+
+from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
+from threefold.kernel.keys import REPLACE_HINT, Keyring, digest
+from threefold.storage.quorum.announcements import newest_announcement
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.list_procedure import listed
+from threefold.storage.quorum.membership import StoreReplacedError
+from threefold.storage.quorum.requests import Answer, Answers, Create, FanOut, List, Procedure, Read
+from threefold.storage.quorum.slot_view import GRACE_S
+from threefold.storage.stores.store import ABSENT, CreateResult, Page, Unreadable
+
+_LAST_STORE_GRACE_S: Final = 1.5  # how long the third store may take longer than the others
+_FIRST_STORE_WAIT_S: Final = 5.0
+_HINT: Final = "two of the three stores are needed: see `threefold status`"
+
+Decrypt = Callable[[bytes], bytes]  # raises Damaged
+
+
+@dataclass(slots=True)
+class Copies:
+    """What the stores hold under one key. A store that is in none of the fields is unknown."""
+
+    decrypt: Decrypt
+    bodies: dict[str, bytes] = field(default_factory=dict)
+    absent: set[str] = field(default_factory=set)
+    damaged: dict[str, Damaged] = field(default_factory=dict)
+    sealed: dict[bytes, bytes] = field(default_factory=dict)  # body → the object as it is stored
+
+    def add(self, store: str, answer: Answer) -> None:
+        if store in self.bodies or store in self.damaged:
+            return
+        if answer is ABSENT:
+            self.absent.add(store)
+        elif isinstance(answer, Unreadable):
+            self.damaged[store] = Damaged(answer.reason)
+        elif isinstance(answer, bytes):
+            self.absent.discard(store)
+            try:
+                self.bodies[store] = self.decrypt(answer)
+                self.sealed.setdefault(self.bodies[store], answer)
+            except Damaged as damage:
+                self.damaged[store] = damage
+
+    def best(self) -> bytes | None:
+        """The body that counts; None without an intact copy."""
+        by_digest = {digest(body): body for body in self.sealed}
+        return by_digest.get(winning_digest([digest(body) for body in self.bodies.values()]))
+
+    def holders(self) -> list[str]:
+        """The stores that hold the best body."""
+        best = self.best()
+        return [store for store, body in self.bodies.items() if body == best]
+
+    @property
+    def answered(self) -> set[str]:
+        return {*self.bodies, *self.absent, *self.damaged}
+
+
+def winning_digest(digests: Sequence[bytes]) -> bytes:
+    """Of the SHA-256 of each intact copy's body: the most frequent, then the smallest. Empty without a copy."""
+    return min(digests, key=lambda each: (-digests.count(each), each), default=b"")
+
+
+def create_document(
+    stores: Sequence[str], key: str, sealed: bytes, decrypt: Decrypt, keyring: Keyring
+) -> Procedure[bytes]:
+    """The body that two stores hold. Raises Unavailable (it may still be stored), Damaged, StoreReplacedError."""
+    copies = Copies(decrypt)
+    yield from _read(stores, key, copies, lambda: len(copies.answered) >= QUORUM, GRACE_S)
+    if len(copies.answered) < QUORUM:
+        raise _too_few(len(copies.answered), stores)
+    if not copies.bodies and len(copies.damaged) >= QUORUM:
+        raise _damage(key, copies)
+    if not copies.bodies:
+        yield from _create([min(copies.absent)], key, sealed, copies, 0)
+    best = copies.best()
+    lacking = [store for store in stores if store not in copies.bodies and store not in copies.damaged]
+    needed = QUORUM - len(copies.holders())
+    yield from _create(lacking, key, sealed if best is None else copies.sealed[best], copies, needed)
+    best, holders = copies.best(), copies.holders()
+    if best is None or len(holders) < QUORUM:
+        raise _too_few(len(holders), stores)
+    yield from _check_voters(stores, holders, keyring)
+    return best
+
+
+def read_document(stores: Sequence[str], key: str, decrypt: Decrypt) -> Procedure[bytes | None]:
+    """The body; None if there is none. Raises Unavailable if that is unknown, Damaged if no copy is intact."""
+    copies = Copies(decrypt)
+    yield from _read(stores, key, copies, lambda: bool(copies.bodies), GRACE_S)
+    silent = [store for store in stores if store not in copies.answered]
+    if len(copies.holders()) < QUORUM and len(copies.sealed) > 1 and silent:
+        yield from _read(silent, key, copies, lambda: False, 0)
+        if len(copies.answered) < len(stores):
+            raise Unavailable(f"the copies of {key} differ, and the store that decides does not answer", hint=_HINT)
+    if copies.bodies:
+        return copies.best()
+    if len(copies.damaged) >= QUORUM or (copies.damaged and not silent):
+        raise _damage(key, copies)
+    if len(copies.absent) < QUORUM:
+        raise Unavailable(f"no store that answers has {key}", hint=_HINT)
+    return None
+
+
+def list_documents(stores: Sequence[str], prefix: str, at_least: int, keyring: Keyring) -> Procedure[set[str]]:
+    """The keys that any store lists. Raises Unavailable if fewer than ``at_least`` list all, StoreReplacedError."""
+    keys: set[str] = set()
+    complete: list[str] = []
+    after = dict.fromkeys(stores, "")
+    while after:
+        asked = tuple(after)
+        requests = tuple(List(store, prefix, after[store]) for store in asked)
+        answers: Answers = yield FanOut(requests, partial(listed, at_least - len(complete)), _LAST_STORE_GRACE_S)
+        after = {}
+        for place, store in enumerate(asked):
+            if isinstance(page := answers.get(place), Page):
+                keys.update(each.key for each in page.objects)
+                if page.last or not page.objects:
+                    complete.append(store)
+                else:
+                    after[store] = page.objects[-1].key
+    if len(complete) < at_least:
+        raise _too_few(len(complete), stores)
+    if at_least >= QUORUM:
+        yield from _check_voters(stores, complete, keyring)
+    return keys
+
+
+def _read(stores: Sequence[str], key: str, copies: Copies, enough: Callable[[], bool], grace: float) -> Procedure[None]:
+    def add(answers: Answers) -> bool:
+        for place, answer in answers.items():
+            copies.add(stores[place], answer)
+        return enough()
+
+    add((yield FanOut(tuple(Read(store, key) for store in stores), add, grace)))
+
+
+def _create(stores: Sequence[str], key: str, sealed: bytes, copies: Copies, needed: int) -> Procedure[None]:
+    """Create the object, and read it where it exists. Waits for ``needed`` stores, and a short time for the others."""
+
+    def enough(answers: Answers) -> bool:
+        return sum(answer is CreateResult.CREATED for answer in answers.values()) >= needed
+
+    grace = _LAST_STORE_GRACE_S if copies.bodies or needed else _FIRST_STORE_WAIT_S
+    answers: Answers = yield FanOut(tuple(Create(store, key, sealed) for store in stores), enough, grace)
+    for place, answer in answers.items():
+        if answer is CreateResult.CREATED:
+            copies.add(stores[place], sealed)
+    taken = [stores[place] for place, answer in answers.items() if answer is CreateResult.EXISTS]
+    yield from _read(taken, key, copies, lambda: len(copies.holders()) >= QUORUM, 0)
+
+
+def _check_voters(stores: Sequence[str], answered: Collection[str], keyring: Keyring) -> Procedure[None]:
+    now = yield from newest_announcement(stores, keyring)
+    if now.generation and sum(store in now.stores for store in answered) < QUORUM:
+        raise StoreReplacedError(now)
+
+
+def _too_few(count: int, stores: Sequence[str]) -> Unavailable:
+    return Unavailable(f"too few stores answer: {count} of {len(stores)}", hint=_HINT)
+
+
+def _damage(key: str, copies: Copies) -> Damaged:
+    other_keys = [each.key_id for each in copies.damaged.values() if isinstance(each, UnknownMasterKey)]
+    if len(other_keys) >= QUORUM:
+        return Damaged(
+            f"{key} is encrypted with master key {other_keys[0]}, which is not in this key file", hint=REPLACE_HINT
+        )
+    return Damaged(
+        f"{key} is damaged on {' and '.join(sorted(copies.damaged))}",
+        hint="`threefold store scrub` repairs it if another store has an intact copy",
+    )

@@ -1,0 +1,158 @@
+"""Performs the requests of the quorum log's pure code against real stores.
+
+This module contains no protocol decisions. A request whose result is no longer needed continues in the background: it
+may take effect later or never, and the protocol allows for both.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Mapping
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Unavailable
+from threefold.storage.quorum.requests import Answer, Create, Delete, FanOut, List, Pause, Procedure, Read, Request, T
+from threefold.storage.stores.store import (
+    CreateStream,
+    ObjectStore,
+    StreamListener,
+    Unknown,
+    create_nowait,
+    create_stream,
+    hangs,
+)
+
+# The maximum number of abandoned reads of one store. Each holds a connection, and so a file descriptor.
+_MAX_ABANDONED_READS = 128
+
+
+class Driver:
+    """Performs requests and procedures."""
+
+    def __init__(self, stores: Mapping[str, ObjectStore], clock: Clock) -> None:
+        self._stores = stores
+        self._clock = clock
+        self._abandoned: set[asyncio.Task[Answer]] = set()
+        self._abandoned_reads: dict[str, dict[asyncio.Task[Answer], None]] = {}  # oldest first
+        self._hanging: set[str] = set()  # stores that exceeded a grace period and have not answered since
+
+    async def perform(self, request: Request) -> Answer:
+        store = self._stores[request.store]
+        match request:
+            case Create(_, key, body):
+                return await store.create(key, body)
+            case Read(_, key, length):
+                return await store.read(key, length=length)
+            case List(_, prefix, after):
+                return await store.list(prefix, after=after)
+            case Delete(_, keys):
+                return await store.delete(keys)
+
+    def create_nowait(self, request: Create, callback: Callable[[Answer], None]) -> bool:
+        """See `store.create_nowait`."""
+        return create_nowait(self._stores[request.store], request.key, request.body, callback)
+
+    def create_stream(self, store: str, listener: StreamListener) -> CreateStream | None:
+        """See `store.create_stream`."""
+        return create_stream(self._stores[store], listener)
+
+    async def run(self, procedure: Procedure[T], *, timeout_s: float | None = None) -> T:
+        """Run a procedure to its end and return its result.
+
+        ``timeout_s``: the timeout, in seconds. It restarts whenever the procedure reads a key for the first time, so a
+        long log can be read for longer than that; a procedure that only repeats its requests times out.
+
+        Raises Unavailable after the timeout, with the last error of each store.
+        """
+        errors: dict[str, str] = {}  # the last error of each store that has not answered since
+        read: set[str] = set()
+        try:
+            async with asyncio.timeout(timeout_s) as limit:
+                step = next(procedure)
+                while True:
+                    if isinstance(step, Pause):
+                        await self._clock.sleep(step.seconds * (0.5 + self._clock.random()))
+                        step = procedure.send(None)
+                    else:
+                        new_keys = {request.key for request in step.requests if isinstance(request, Read)} - read
+                        if timeout_s is not None and new_keys:
+                            limit.reschedule(asyncio.get_running_loop().time() + timeout_s)
+                            read |= new_keys
+                        step = procedure.send(await self._fan_out(step, errors))
+        except StopIteration as done:
+            result: T = done.value
+            return result
+        except TimeoutError:
+            reasons = "; ".join(f"{store}: {reason}" for store, reason in sorted(errors.items()))
+            raise Unavailable(
+                f"too few stores answered in {timeout_s:g} s ({reasons or 'no answer'})",
+                hint="two of the three stores are needed: see `threefold status`",
+            ) from None
+        finally:
+            procedure.close()
+
+    async def _fan_out(self, fan_out: FanOut, errors: dict[str, str]) -> dict[int, Answer]:
+        tasks = {asyncio.create_task(self.perform(request)): place for place, request in enumerate(fan_out.requests)}
+        answers: dict[int, Answer] = {}
+        # A callback for each task, because asyncio.wait would iterate over all tasks each time one completes.
+        completed: deque[asyncio.Task[Answer]] = deque()
+        arrived = asyncio.Event()
+
+        def on_done(task: asyncio.Task[Answer]) -> None:
+            completed.append(task)
+            arrived.set()
+
+        for task in tasks:
+            task.add_done_callback(on_done)
+        try:
+            while len(answers) < len(tasks):
+                # The grace period is spent on a hanging store once, and not again in each of the following steps.
+                late = {request.store for place, request in enumerate(fan_out.requests) if place not in answers}
+                grace = fan_out.grace if fan_out.enough(answers) else None
+                if grace is not None and (grace == 0.0 or all(self._is_hanging(store) for store in late)):
+                    break
+                try:
+                    async with asyncio.timeout(grace):
+                        await arrived.wait()
+                except TimeoutError:
+                    self._hanging |= late
+                    break
+                arrived.clear()
+                while completed:
+                    task = completed.popleft()
+                    answer = answers[tasks[task]] = task.result()
+                    store = fan_out.requests[tasks[task]].store
+                    if isinstance(answer, Unknown):
+                        errors[store] = answer.reason
+                    else:
+                        errors.pop(store, None)
+                        self._hanging.discard(store)
+        finally:
+            for task, place in tasks.items():
+                if not task.done():
+                    self._abandon(task, fan_out.requests[place])
+        return answers
+
+    def _is_hanging(self, store: str) -> bool:
+        return store in self._hanging or hangs(self._stores[store])
+
+    def _abandon(self, task: asyncio.Task[Answer], request: Request) -> None:
+        """Let the task finish in the background.
+
+        Each read of a hanging store holds a connection, so beyond `_MAX_ABANDONED_READS` the oldest are cancelled.
+        """
+
+        def on_done(done: asyncio.Task[Answer]) -> None:
+            self._abandoned.discard(done)
+            if not done.cancelled() and done.exception() is None and not isinstance(done.result(), Unknown):
+                self._hanging.discard(request.store)
+
+        self._abandoned.add(task)
+        task.add_done_callback(on_done)
+        if isinstance(request, Read | List):
+            reads = self._abandoned_reads.setdefault(request.store, {})
+            reads[task] = None
+            task.add_done_callback(lambda done: reads.pop(done, None))
+            for oldest in list(reads)[: max(len(reads) - _MAX_ABANDONED_READS, 0)]:
+                oldest.cancel()

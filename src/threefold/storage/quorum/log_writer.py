@@ -1,0 +1,146 @@
+"""Performs the requests of an Appender against real stores. This module contains no protocol decisions.
+
+Commits wait for the creates of entries, so each takes the cheapest way that its store offers: a stream, an idle HTTP
+connection, or a task. A settled LSN is reported before any other work is done.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Sequence
+from functools import partial
+from math import inf
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.lsn import Lsn
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.appender import Appender, Encode, Encoded, Send
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.objects import Codec
+from threefold.storage.quorum.requests import Answer, Create
+from threefold.storage.stores.store import CreateStream, StreamListener
+
+
+class LogWriter:
+    """Takes WAL through `offer` and reports the settled LSN through ``on_settled``."""
+
+    def __init__(
+        self, driver: Driver, appender: Appender, codec: Codec, clock: Clock, on_settled: Callable[[Lsn], None]
+    ) -> None:
+        self.appender = appender
+        self.fenced = asyncio.Event()  # set when the appender is fenced or blocked: this epoch settles nothing more
+        self._driver = driver
+        self._codec = codec.fork()
+        self._clock = clock
+        self._on_settled = on_settled
+        self._reported = appender.settled
+        self._loop = asyncio.get_running_loop()  # cached: before Python 3.12 each call costs a system call
+        self._tasks: set[asyncio.Task[None]] = set()
+        self._closed = False
+        self._timer: asyncio.TimerHandle | None = None
+        self._timer_at = inf
+        self._room = asyncio.Event()  # set when the buffer may have become smaller
+        self._streams: dict[str, CreateStream] = {}
+        for store in appender.queues:
+            listener = StreamListener(object_keys.LOG, self._on_answers, partial(self._connected, store))
+            if (stream := driver.create_stream(store, listener)) is not None:
+                self._streams[store] = stream
+
+    def offer(self, *data: bytes | memoryview) -> None:
+        """Append the next bytes of the log, in the pieces in which they were received."""
+        for piece in data:
+            self.appender.offer(piece)
+        self.pump()
+
+    async def wait_for_room(self, max_bytes: int) -> None:
+        """Wait until fewer than ``max_bytes`` are buffered: back-pressure on a primary that sends too fast."""
+        while self.appender.buffered >= max_bytes and not self.fenced.is_set():
+            self._room.clear()
+            await self._room.wait()
+
+    def pump(self) -> None:
+        """Start all requests that the appender has ready."""
+        now = self._clock.monotonic()
+        if sends := self.appender.poll(now):
+            self._start_all(sends, now)
+        self._room.set()
+        at = self.appender.next_retry()
+        if at is not None and at < self._timer_at:  # an earlier timer stays: that is cheaper than moving it each time
+            if self._timer is not None:
+                self._timer.cancel()
+            self._timer, self._timer_at = self._loop.call_later(max(at - now, 0.001), self._on_timer), at
+
+    async def close(self) -> None:
+        """Stop sending requests. A request under way may still take effect; nothing more is acknowledged."""
+        self._closed = True
+        if self._timer is not None:
+            self._timer.cancel()
+        for stream in self._streams.values():
+            stream.close()
+        tasks = list(self._tasks)
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    def _start_all(self, sends: list[Send], now: float) -> None:
+        for send in sends:
+            request = send.request
+            if not (
+                send.digest
+                and isinstance(request, Create)
+                and (stream := self._streams.get(request.store)) is not None
+                and stream.add(send.token, request.key, request.body, send.digest, now)
+            ):
+                self._start(send)
+        for stream in self._streams.values():
+            stream.flush()
+
+    def _start(self, send: Send) -> None:
+        request = send.request
+        if isinstance(request, Create) and self._driver.create_nowait(request, partial(self._on_answer, send.token)):
+            return
+        task = self._loop.create_task(self._perform(send))
+        self._tasks.add(task)
+        task.add_done_callback(self._tasks.discard)
+
+    async def _perform(self, send: Send) -> None:
+        answer: Answer | Encoded
+        if isinstance(send.request, Encode):
+            codec = self._codec.fork()  # one for each thread: a bundle and a segment can be encoded at the same time
+            answer = Encoded(await asyncio.to_thread(codec.encode_parts, send.request.header, send.request.parts))
+        else:
+            answer = await self._driver.perform(send.request)
+        self._on_answer(send.token, answer)
+
+    def _on_answer(self, token: int, answer: Answer | Encoded) -> None:
+        self._on_answers(((token, answer),), self._clock.monotonic())
+
+    def _on_answers(self, answers: Sequence[tuple[int, Answer | Encoded]], now: float) -> None:
+        if self._closed:
+            return
+        appender = self.appender
+        for token, answer in answers:
+            if answer is None:  # a stream has declined the create
+                self._start(appender.create_of(token))
+            else:
+                appender.answer(token, answer, now)
+        if appender.fenced or appender.blocked:
+            self.fenced.set()
+            self._room.set()
+            return
+        if appender.settled != self._reported:
+            self._reported = appender.settled
+            self._on_settled(self._reported)
+        self.pump()
+
+    def _on_timer(self) -> None:
+        self._timer, self._timer_at = None, inf
+        self.pump()
+
+    def _connected(self, store: str, connected: bool) -> None:
+        third = self.appender.third
+        if connected:
+            third.capable.add(store)
+        else:
+            third.capable.discard(store)
+            third.end()

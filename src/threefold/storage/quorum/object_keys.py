@@ -1,0 +1,103 @@
+"""The object keys of each store. Numbers are fixed-width hexadecimal, so that listings are in numeric order.
+
+format                        identifies the log and this store's incarnation
+keys/{key id}[-{suffix}]      the wrapped master keys: one object for each way to unwrap them
+epochs/{epoch}                the claim of an epoch: the id of its writer
+log/{epoch}/{slot}            entry or seal
+bundles/{epoch}/{number}      many small entries in one object, for readers (bundles.py)
+wal/{timeline}/{segment}      16 MiB of the log in one object; segment = LSN >> 24
+timelines/{timeline}          PostgreSQL's .history file
+members/{generation}          announces that a store was replaced, or is being replaced (announcements.py)
+snapshots/{id}, packs/{id}    snapshots (threefold.storage.vault)
+documents/{kind}/{name}       drill reports, the plan, incidents and call switches (documents.py)
+beacons/{name}                overwritten regularly by a process to show that it is alive
+"""
+
+from __future__ import annotations
+
+from typing import Final
+
+FORMAT: Final = "format"
+EPOCHS: Final = "epochs"
+LOG: Final = "log"
+BUNDLES: Final = "bundles"
+WAL: Final = "wal"
+TIMELINES: Final = "timelines"
+MEMBERS: Final = "members"
+WRAPPED: Final = "keys"
+DOCUMENTS: Final = "documents"
+# With [locks] in the settings, these objects are created with a retention lock. Manifests are locked later.
+LOCKED_PREFIXES: Final = (WRAPPED, TIMELINES, WAL, "packs", "switches", MEMBERS, DOCUMENTS)
+
+SEGMENT_BYTES: Final = 16 * 1024 * 1024
+BUNDLE_SLOTS: Final = 256
+
+
+def epoch_key(epoch: int) -> str:
+    return f"{EPOCHS}/{epoch:08x}"
+
+
+def log_prefix(epoch: int) -> str:
+    return f"{LOG}/{epoch:08x}"
+
+
+def slot_key(epoch: int, slot: int) -> str:
+    return f"{LOG}/{epoch:08x}/{slot:012x}"
+
+
+def bundle_prefix(epoch: int) -> str:
+    return f"{BUNDLES}/{epoch:08x}"
+
+
+def bundle_key(epoch: int, number: int) -> str:
+    return f"{BUNDLES}/{epoch:08x}/{number:010x}"
+
+
+def wal_prefix(timeline: int) -> str:
+    return f"{WAL}/{timeline:08x}"
+
+
+def segment_key(timeline: int, segment: int) -> str:
+    return f"{WAL}/{timeline:08x}/{segment:010x}"
+
+
+def segment_of(key: str) -> tuple[int, int] | None:
+    """(timeline, number) of a key in wal/; None for any other."""
+    parts = key.split("/")
+    try:
+        return (int(parts[1], 16), int(parts[2], 16)) if parts[0] == WAL and len(parts) == 3 else None
+    except ValueError:
+        return None
+
+
+def segment_start(key: str, segment_bytes: int) -> int | None:
+    """The first LSN of the log segment with this key; None for any other key."""
+    at = segment_of(key)
+    return at[1] * segment_bytes if at is not None else None
+
+
+def timeline_key(timeline: int) -> str:
+    return f"{TIMELINES}/{timeline:08x}"
+
+
+def wrapped_key(key_id: str, which: str = "") -> str:
+    """The object key of a wrapped master key. Each way to unwrap it has an object: the first has no suffix."""
+    return f"{WRAPPED}/{key_id}-{which}" if which else f"{WRAPPED}/{key_id}"
+
+
+def wrapped_master_key_id(key: str) -> str:
+    """The id of the master key that an object under `WRAPPED` wraps."""
+    return key.rpartition("/")[2].partition("-")[0]
+
+
+def announcement_key(generation: int) -> str:
+    return f"{MEMBERS}/{generation:08x}"
+
+
+def last_number(key: str) -> int | None:
+    """The number at the end of an object key; None where the key does not end with one."""
+    tail = key.rpartition("/")[2]
+    try:
+        return int(tail, 16)
+    except ValueError:
+        return None

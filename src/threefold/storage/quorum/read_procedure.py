@@ -1,0 +1,122 @@
+"""Reads the log without taking over: for recovery, drills and verification, possibly while a leader is writing.
+
+The result contains everything that was acknowledged before the read started: it is on two stores, and at least two are
+read. The result may also contain an unsettled tail. A caller that needs a definite end has to take over. This module
+writes nothing to the stores.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from threefold.kernel.errors import Damaged
+from threefold.storage.quorum.claim import highest_claim
+from threefold.storage.quorum.history import earlier_parts
+from threefold.storage.quorum.log_walk import (
+    DAMAGED_LOG_HINT,
+    LogState,
+    SupersededError,
+    check_membership,
+    walk,
+    walk_earlier,
+)
+from threefold.storage.quorum.membership import Membership, MembershipChangedError
+from threefold.storage.quorum.parts import part_of
+from threefold.storage.quorum.requests import Pause, Procedure
+from threefold.storage.quorum.segments import RETRY_PAUSE_S
+from threefold.storage.quorum.slot_view import Scope, SlotView, confirm_vacant, read_positions, read_slots
+
+_SLOT_ZEROS_AT_ONCE = 8
+_MAX_DAMAGED_READS = 3  # damage in transit does not repeat
+
+
+def read_log(scope: Scope, *, up_to_damage: bool = False) -> Procedure[LogState | None]:
+    """The current log; None if it has never started. Retries while too few stores answer.
+
+    ``up_to_damage``: if a required object is damaged or missing on all stores, return the log before it, instead of
+    raising Damaged.
+
+    The newest epoch is determined before and after reading, and the log is read again if it has changed. A new epoch
+    may have moved entries into segments of a new timeline, and deleted them while this procedure was reading.
+
+    Raises MembershipChangedError if the membership has changed. This is also checked before and after, because entries
+    may have been trimmed after they were put into segments that only the new members have.
+    """
+    highest, head = yield from _newest_start(scope)
+    while True:
+        superseded, found = False, None
+        if head is not None:
+            try:
+                found = yield from walk(scope, head, decide_by_reading, up_to_damage=up_to_damage)
+            except SupersededError:
+                superseded = True
+                yield Pause(RETRY_PAUSE_S)
+        before = highest, head.epoch if head else 0
+        highest, head = yield from _newest_start(scope)
+        if not superseded and before == (highest, head.epoch if head else 0):
+            return found
+
+
+def read_part(scope: Scope, number: int) -> Procedure[LogState | None]:
+    """Read a part of the log, by its number; None if the log has no such part. Raises as `read_log`.
+
+    If the slot 0 that starts a part is on a single store, one read can find it and the next one miss it. The previous
+    part is then the newest one, and is read as such.
+    """
+    while True:
+        _, head = yield from _newest_start(scope)
+        if head is None or head.entry is None:
+            return None
+        earlier = earlier_parts(head.entry)
+        for place, part in enumerate(earlier):
+            if part.number == number:
+                found = yield from walk_earlier(scope, part)
+                return replace(found, membership=scope.membership, earlier=earlier[:place])
+        if part_of(head.entry.header.timeline) != number:
+            return None
+        newest = yield from read_log(scope)
+        if newest is not None and part_of(newest.timeline) == number:
+            return newest
+        yield Pause(RETRY_PAUSE_S)
+
+
+def membership_now(scope: Scope) -> Procedure[Membership]:
+    """The membership in the newest slot 0 on these stores; the one of ``scope`` if no epoch has started."""
+    try:
+        yield from _newest_start(scope)
+    except MembershipChangedError as moved:
+        return moved.membership
+    return scope.membership
+
+
+def decide_by_reading(scope: Scope, view: SlotView) -> Procedure[None]:
+    """Decide one slot by reading only: it has an entry if any store has one, and is vacant if enough stores say so.
+
+    If every copy is damaged, the slot stays undecided (`SlotView.hopeless`).
+    """
+    damaged_reads = 0
+    while view.entry is None and view.vacant() < scope.decisive and damaged_reads < _MAX_DAMAGED_READS:
+        yield Pause(RETRY_PAUSE_S)
+        (again,) = yield from read_slots(scope, view.epoch, [view.slot])
+        view.update_from(again)
+        damaged_reads += view.is_unrecoverable(scope)
+    if view.entry is None:
+        view.update_from((yield from confirm_vacant(scope, view)))
+
+
+def _newest_start(scope: Scope) -> Procedure[tuple[int, SlotView | None]]:
+    """The highest claimed epoch, and slot 0 of the highest epoch that has started."""
+    highest = yield from highest_claim(scope, decisive=1)
+    # The highest claimed epochs may have no slot 0. They are usually few, so slot 0s are read in small groups.
+    for top in range(highest, 0, -_SLOT_ZEROS_AT_ONCE):
+        views: list[SlotView] = yield from read_positions(
+            scope, [(epoch, 0) for epoch in range(top, max(top - _SLOT_ZEROS_AT_ONCE, 0), -1)]
+        )
+        for view in views:
+            yield from decide_by_reading(scope, view)
+            if view.entry is not None:
+                check_membership(scope, view)
+                return highest, view
+            if view.is_unrecoverable(scope):
+                raise Damaged(view.damage, hint=DAMAGED_LOG_HINT)
+    return highest, None

@@ -1,0 +1,410 @@
+"""Reads the log for recovery: its extent, and its WAL, from any two stores, or from one store on request.
+
+A segment is read from the store that returns a valid copy first. WAL that is in no segment yet was read together with
+the extent. The WAL is checked to be contiguous and complete up to the end of the extent.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from itertools import pairwise
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, Unavailable
+from threefold.kernel.keys import Keyring
+from threefold.kernel.lsn import Lsn
+from threefold.storage.quorum import degraded, object_keys
+from threefold.storage.quorum.builder import SettledWal, effective_wal
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.entry_cache import EntryCache
+from threefold.storage.quorum.history import EarlierPart, Piece, Span, pieces, systems_of
+from threefold.storage.quorum.log_walk import LogState
+from threefold.storage.quorum.membership import ConfiguredStores, Membership, MembershipChangedError
+from threefold.storage.quorum.objects import Codec, ObjectKind
+from threefold.storage.quorum.parts import part_of, timeline_of
+from threefold.storage.quorum.read_procedure import read_log, read_part
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.store_status import Format, StoreStatuses, read_store_statuses
+from threefold.storage.quorum.timelines import open_history
+from threefold.storage.stores.fan_out import answers_before_deadline
+from threefold.storage.stores.reads import Reader
+from threefold.storage.stores.store import ObjectStore, Page
+
+READ_TIMEOUT_S = 60.0
+_DEGRADED_TIMEOUT_S = 2.0
+_FORMAT_TIMEOUT_S = 2.0  # short, because a store that refuses connections usually continues to do so
+_FORMAT_RETRY_PAUSE_S = 0.1
+_MAX_PREFETCHED_SEGMENTS = 4
+
+
+@dataclass(frozen=True, slots=True)
+class Extent:
+    """One part of the log at the time of reading: WAL [start, end), ending on PostgreSQL's ``timeline``.
+
+    The keys of ``history_files`` are PostgreSQL's timelines. The timelines of `pieces` are lines, as in object keys
+    (parts.py). ``notes``: warnings for the user.
+    """
+
+    format: Format
+    stores: tuple[str, ...]
+    found: LogState
+    history_files: Mapping[int, bytes]
+    notes: Sequence[str]
+    system: int = 0  # the part's system identifier, where slot 0 is lost
+
+    @property
+    def system_identifier(self) -> int:
+        """PostgreSQL's system identifier in this part."""
+        return self.system or self.systems[-1]
+
+    @property
+    def systems(self) -> tuple[int, ...]:
+        """The system identifiers of the log up to this part."""
+        return systems_of(self.format.log, self.earlier)
+
+    @property
+    def segment_size(self) -> int:
+        """PostgreSQL's wal_segment_size, bytes."""
+        return self.format.wal_segment_bytes
+
+    @property
+    def part(self) -> int:
+        """The number of this part of the log."""
+        return part_of(self.found.timeline)
+
+    @property
+    def earlier(self) -> tuple[EarlierPart, ...]:
+        """The parts before this one, oldest first."""
+        return self.found.earlier
+
+    @property
+    def timeline(self) -> int:
+        return timeline_of(self.found.timeline)
+
+    @property
+    def start(self) -> Lsn:
+        return self.found.start
+
+    @property
+    def end(self) -> Lsn:
+        return self.found.end
+
+    @property
+    def epoch(self) -> int:
+        """The newest epoch that has started."""
+        return self.found.recent[-1].header.epoch if self.found.recent else self.found.spans[-1].epoch
+
+    def pieces(self) -> list[Piece]:
+        """The log in order, including the tail."""
+        spans = list(self.found.spans)
+        if self.end > self.found.placed:
+            spans.append(Span(self.epoch, 0, self.found.timeline, self.found.placed, self.end))
+        return list(pieces(spans))
+
+
+async def read_extent(
+    stores: Mapping[str, ObjectStore],
+    keyring: Keyring,
+    clock: Clock,
+    note: Callable[[str], None] = lambda _: None,
+    *,
+    timeout_s: float = READ_TIMEOUT_S,
+    hurried: bool = False,
+    part: int | None = None,
+    cache: EntryCache | None = None,
+) -> Extent:
+    """Read the extent of the log. Two stores are required, unless ``stores`` contains only one.
+
+    ``part``: the number of an earlier part of the log; None: the newest part.
+
+    ``hurried``: skip stores that are known to hang when checking for declarations of reduced durability (degraded.py).
+
+    ``cache``: the settled entries of earlier reads, which are not read again.
+
+    Raises NotFound only if there is no log or no such part, Damaged if the log cannot be read, BadInput for a wrong
+    master key, Unavailable if too few stores answer, Refused if the stores have different logs.
+    """
+    driver = Driver(stores, clock)
+    decisive = min(QUORUM, len(stores))
+    statuses = await _read_statuses(driver, tuple(stores), clock, decisive, min(timeout_s, _FORMAT_TIMEOUT_S))
+    found_format = agreed_format(statuses, keyring, decisive)
+    members = tuple(statuses.members)
+    notes = [f"{name} does not answer ({why}); the other stores are used" for name, why in statuses.silent.items()]
+    notes += [
+        f"{name} has no log (it is new, or was emptied); the other stores are used" for name in statuses.uninitialised
+    ]
+    for sentence in notes:
+        note(sentence)
+    codec = Codec(keyring, found_format.log)
+    scope = Scope(members, codec, clock.new_id(), decisive, found_format.segment_bytes, thorough=True)
+    while True:
+        if cache is not None:
+            incarnations = {name: statuses.members[name].incarnation for name in scope.stores}
+            scope = replace(scope, settled=cache.entries(incarnations, clock.monotonic()))
+        try:
+            found = await driver.run(read_log(scope), timeout_s=timeout_s)
+            if found is not None and part is not None and part != part_of(found.timeline):
+                found = await driver.run(read_part(scope, part), timeout_s=timeout_s)
+                if found is None:
+                    raise NotFound(f"the log has no part {part}", hint="`threefold list` shows the parts")
+            break
+        except MembershipChangedError as moved:
+            scope = _moved(scope, tuple(stores), moved.membership)
+    members = scope.stores
+    if found is None:
+        raise NotFound("the log is empty: nothing has been protected yet", hint="start `threefold protect`")
+    for sentence in _damage(found):
+        notes.append(sentence)
+        note(sentence)
+    for sentence in await _degraded(stores, keyring, wait_for_all=not hurried):
+        notes.append(sentence)
+        note(sentence)
+    reader = Reader({name: stores[name] for name in members}, clock, note)
+    return Extent(found_format, members, found, await read_histories(reader, keyring, found), tuple(notes))
+
+
+async def read_histories(reader: Reader, keyring: Keyring, found: LogState) -> dict[int, bytes]:
+    """The history files of the log, by PostgreSQL's timeline. Raises Damaged, Unavailable."""
+    timelines = {span.timeline for span in found.spans} | {found.timeline}
+    histories = {}
+    for timeline in sorted(timelines):
+        if timeline_of(timeline) > 1:
+            histories[timeline_of(timeline)] = await _history(reader, keyring, timeline)
+    return histories
+
+
+def expected_segments(extent: Extent, start: Lsn) -> Iterator[tuple[str, ...]]:
+    """The segments that must exist for the WAL from ``start`` to the end of the newest segment.
+
+    Yields the possible object keys of each segment; one of them must exist. A segment at the end of a timeline has
+    several: it may have been completed by the first entry of the next timeline, and then has a key of that timeline. If
+    a fork is within a segment, the newer timeline's segment has all of its WAL. Timelines without segments are skipped.
+    """
+    size, newest = extent.format.segment_bytes, extent.found.segment
+    if newest is None:
+        return
+    pieces = [piece for piece in extent.pieces() if piece.timeline <= newest.timeline]
+    for place, piece in enumerate(pieces):
+        timelines = dict.fromkeys(each.timeline for each in pieces[place:])
+        first, stop = max(piece.start, start), min(piece.end, newest.end)
+        for number in range(first // size, -(-stop // size)):
+            last_of_all = piece.timeline == newest.timeline and number == newest.number
+            if last_of_all or (number + 1) * size <= stop:
+                yield tuple(object_keys.segment_key(timeline, number) for timeline in timelines)
+
+
+async def _read_statuses(
+    driver: Driver, stores: tuple[str, ...], clock: Clock, decisive: int, timeout_s: float
+) -> StoreStatuses:
+    """Read the ``format`` objects, and retry briefly.
+
+    With one store down, a single failed request to another one must not stop a recovery.
+    """
+    until, pause = clock.monotonic() + timeout_s, _FORMAT_RETRY_PAUSE_S
+    while True:
+        statuses = await driver.run(read_store_statuses(stores))
+        if len(statuses.members) >= decisive or not statuses.silent or clock.monotonic() + pause > until:
+            return statuses
+        await clock.sleep(pause * (0.5 + clock.random()))
+        pause *= 2
+
+
+def _moved(scope: Scope, named: tuple[str, ...], now: Membership) -> Scope:
+    """``scope`` with the current membership. Raises Refused if the settings lack its stores, Unavailable."""
+    voters = ConfiguredStores(named).known(now)
+    members = tuple(store for store in scope.stores if store in voters)
+    if len(members) < scope.decisive:
+        raise Unavailable(
+            f"too few of the log's stores ({', '.join(now.stores)}) answer: {', '.join(members) or 'none'}",
+            hint="wait until the stores answer",
+        )
+    return replace(scope, stores=members, membership=now)
+
+
+async def _degraded(stores: Mapping[str, ObjectStore], keyring: Keyring, *, wait_for_all: bool) -> list[str]:
+    """The messages of all declarations of reduced durability that are in force (degraded.py)."""
+    timeout_s = _DEGRADED_TIMEOUT_S
+    pages = await answers_before_deadline(
+        stores, lambda store: store.list(degraded.DEGRADED), timeout_s, wait_for_all=wait_for_all
+    )
+    listed = {each.key: name for name, page in pages.items() if isinstance(page, Page) for each in page.objects}
+    messages = []
+    for key in degraded.active_declarations(listed):
+        body = await stores[listed[key]].read(key)
+        try:
+            messages.append(degraded.decode(body if isinstance(body, bytes) else b"", key, keyring).sentence)
+        except Damaged:
+            messages.append(f"changes may be missing: {key} declares it, but is damaged on {listed[key]}")
+    return messages
+
+
+def _damage(found: LogState) -> list[str]:
+    keys_on: dict[str, list[str]] = {}
+    for store, key in found.damaged:
+        keys_on.setdefault(store, []).append(key)
+    return [
+        f"{bad[0]}{f' and {len(bad) - 1} more are' if len(bad) > 1 else ' is'} damaged on {store}: "
+        "another store's copy is used"
+        for store, bad in sorted(keys_on.items())
+    ]
+
+
+def agreed_format(statuses: StoreStatuses, keyring: Keyring, decisive: int) -> Format:
+    """The ``format`` object that enough stores agree on. Raises as `read_extent`."""
+    if len(statuses.members) < decisive:
+        silent = "; ".join(f"{name}: {why}" for name, why in statuses.silent.items())
+        if statuses.silent:
+            known = (
+                f"only {', '.join(statuses.members)} answers with the log" if statuses.members else "no store answers"
+            )
+            lone = next(iter(statuses.members), "") or next(iter(statuses.uninitialised), "")
+            alone = f", or recover from {lone} alone, which may lack the last changes: --from {lone}"
+            total = len(statuses.members) + len(statuses.silent) + len(statuses.uninitialised)
+            raise Unavailable(
+                f"{known}, {decisive} of {total} must ({silent})",
+                hint=f"wait until the stores answer{alone if lone else ''}",
+            )
+        if statuses.members:
+            only = ", ".join(statuses.members)
+            raise Unavailable(
+                f"only {only} has the log, the other stores are empty",
+                hint=f"recover with --from {only}; the last changes may be missing",
+            )
+        raise NotFound("the stores have no log of this system", hint="check the stores' urls and the [system] name")
+    first = next(iter(statuses.members.values()))
+    for name, other in statuses.members.items():
+        if (other.log, other.key_id) != (first.log, first.key_id):
+            raise Refused(
+                f"{name} has the log of another database system ({other.log}, not {first.log})",
+                hint="two deployments use the same location; give each its own prefix",
+            )
+    if first.key_id != keyring.founding:
+        raise BadInput(
+            f"wrong key file: its first master key is {keyring.founding}, that of the log is {first.key_id}",
+            hint="use the key file that `threefold init` wrote, or the passphrase of this log",
+        )
+    return first
+
+
+async def read_wal(
+    stores: Mapping[str, ObjectStore],
+    keyring: Keyring,
+    clock: Clock,
+    extent: Extent,
+    *,
+    start: Lsn,
+    end: Lsn,
+    note: Callable[[str], None] = lambda _: None,
+) -> AsyncIterator[tuple[int, Lsn, bytes]]:
+    """Read the WAL [start, end) in order. Yields verified, contiguous pieces: (PostgreSQL's timeline, LSN, bytes).
+
+    Raises NotFound for WAL that no store has, Damaged for WAL that no store has undamaged, Unavailable.
+    """
+    if not extent.start <= start <= end <= extent.end:
+        raise BadInput(f"the log contains {extent.start} to {extent.end}, not {start} to {end}")
+    log = _LogBytes(stores, keyring, clock, extent, note)
+    under_way: deque[asyncio.Task[bytes]] = deque()
+    wanted = deque(log.parts(start, end))
+    plan = deque(wanted)
+    position = start
+    try:
+        while plan:
+            while wanted and len(under_way) < _MAX_PREFETCHED_SEGMENTS:
+                under_way.append(asyncio.create_task(log.read(wanted.popleft())))
+            part = plan.popleft()
+            data = await under_way.popleft()
+            if part.start != position or len(data) != part.end - part.start:
+                raise Damaged(f"the log has a gap at {position}", hint="run `threefold verify` for a full report")
+            yield timeline_of(part.timeline), part.start, data
+            position = part.end
+    finally:
+        for task in under_way:
+            task.cancel()
+        await asyncio.gather(*under_way, return_exceptions=True)
+    if position != end:
+        raise Damaged(f"the log ends at {position}, before {end}")
+
+
+class _LogBytes:
+    """Reads WAL from segments, and from the recent entries."""
+
+    def __init__(
+        self,
+        stores: Mapping[str, ObjectStore],
+        keyring: Keyring,
+        clock: Clock,
+        extent: Extent,
+        note: Callable[[str], None],
+    ) -> None:
+        self._reader = Reader({name: stores[name] for name in extent.stores}, clock, note)
+        self._extent = extent
+        self._codec = Codec(keyring, extent.format.log)
+        self._recent = effective_wal(extent.found.recent)
+
+    def parts(self, start: Lsn, end: Lsn) -> list[Piece]:
+        """Split [start, end) at the ends of segments and timelines, and at the start of the recent entries."""
+        size = self._extent.format.segment_bytes
+        cuts = {start, end}
+        if self._recent:
+            cuts.add(self._recent[0].start)
+        cuts.update(Lsn(boundary) for boundary in range(start - start % size + size, end, size))
+        parts = []
+        for piece in self._extent.pieces():
+            inside = sorted(cut for cut in cuts | {piece.start, piece.end} if piece.start <= cut <= piece.end)
+            parts += [Piece(piece.timeline, one, two) for one, two in pairwise(inside) if start <= one and two <= end]
+        return parts
+
+    async def read(self, part: Piece) -> bytes:
+        if self._recent and part.start >= self._recent[0].start:
+            return _slice(self._recent, part.start, part.end)
+        number = part.start // self._extent.format.segment_bytes
+        # The WAL before a fork is in the old timeline's segment, if that was completed, and in the new timeline's.
+        later = [piece.timeline for piece in self._extent.pieces() if piece.timeline >= part.timeline]
+        for timeline in later:
+            try:
+                return await self._from_segment(timeline, number, part)
+            except NotFound:
+                if timeline == later[-1]:
+                    raise
+        raise NotFound(f"no segment contains {part.start}")
+
+    async def _from_segment(self, timeline: int, number: int, part: Piece) -> bytes:
+        async def accept(body: bytes) -> bytes:
+            found = await asyncio.to_thread(self._codec.fork().open, body)
+            header = found.header
+            if header.kind is not ObjectKind.SEGMENT or header.timeline != timeline:
+                raise Damaged("the object is not the segment of its key")
+            if not header.start <= part.start <= part.end <= header.end:
+                raise Damaged(f"the segment contains only {header.start} to {header.end}")
+            return found.payload[part.start - header.start : part.end - header.start]
+
+        return await self._reader.read(
+            object_keys.segment_key(timeline, number), accept, expected_bytes=self._extent.format.segment_bytes
+        )
+
+
+def _slice(line: Sequence[SettledWal], start: Lsn, end: Lsn) -> bytes:
+    parts = []
+    for part in line:
+        one, two = max(part.start, start), min(part.start + len(part.data), end)
+        if one < two:
+            parts.append(part.data[one - part.start : two - part.start])
+    return b"".join(parts)
+
+
+async def _history(reader: Reader, keyring: Keyring, timeline: int) -> bytes:
+    async def accept(body: bytes) -> bytes:
+        return open_history(keyring, timeline, body)
+
+    try:
+        return await reader.read(object_keys.timeline_key(timeline), accept)
+    except NotFound as error:
+        # Not NotFound: callers take that for "there is no log yet", but here the log exists and is incomplete.
+        raise Damaged(
+            f"the history file of timeline {timeline} is missing in the log: {error.message}",
+            hint="run `threefold verify` for a full report",
+        ) from None

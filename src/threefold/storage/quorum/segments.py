@@ -1,0 +1,168 @@
+"""Finds the newest segment. After it, a reader continues with the slots.
+
+The segments of a timeline are written in order, and the next one starts only when the current one is on two stores. So
+the newest one is found by key: start from an existing segment, and go forward until enough stores say that the next one
+is absent. A listing only gives the segment to start from (invariant 2).
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+
+from threefold.kernel.errors import Damaged
+from threefold.kernel.lsn import Lsn
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.constants import QUORUM, STORES
+from threefold.storage.quorum.list_procedure import list_on_stores
+from threefold.storage.quorum.objects import HEADER_BYTES, Header, ObjectKind
+from threefold.storage.quorum.requests import Answer, Answers, FanOut, Pause, Procedure, Read
+from threefold.storage.quorum.slot_view import GRACE_S, Scope, decode_answer
+from threefold.storage.stores.store import ABSENT, ListedObject
+
+RETRY_PAUSE_S = 0.2
+_SINGLE_STEPS = 8  # the search for the newest segment reads so many one by one
+
+
+@dataclass(frozen=True, slots=True)
+class SegmentAt:
+    """A segment, and where reading continues: slot ``next_slot`` of ``next_epoch`` has the byte at ``end``."""
+
+    timeline: int
+    number: int
+    start: Lsn
+    end: Lsn
+    next_epoch: int
+    next_slot: int
+
+    @property
+    def position(self) -> tuple[int, int]:
+        return self.next_epoch, self.next_slot
+
+
+def segment_of(scope: Scope, lsn: int) -> int:
+    """The number of the segment with the byte at ``lsn``."""
+    return lsn // scope.segment_bytes
+
+
+def newest_segment(
+    scope: Scope, timeline: int, known: SegmentAt | None, at: Lsn | None = None
+) -> Procedure[SegmentAt | None]:
+    """The newest segment of the timeline; None if there is none. Raises Damaged if it cannot be determined (`_usable`).
+
+    The search starts at ``known``, or else at the segment with the byte ``at``: if that byte was trimmed from the
+    slots, its segment exists. The stores are listed only if neither is available.
+    """
+    newest = known
+    if newest is None and at is not None:
+        newest = yield from _segment(scope, timeline, segment_of(scope, at))
+    if newest is None:
+        for number in (yield from _hints(scope, timeline)):
+            newest = yield from _segment(scope, timeline, number)
+            if newest is not None:
+                break
+        else:
+            return None
+    newest = yield from _last_segment(scope, newest)
+    if not (yield from _usable(scope, newest)):
+        # The writer failed after the first copy, and that copy is damaged. Its entries were never trimmed.
+        newest = yield from _segment(scope, timeline, newest.number - 1)
+    return newest
+
+
+def _last_segment(scope: Scope, newest: SegmentAt) -> Procedure[SegmentAt]:
+    """The segment from ``newest`` on whose successor is absent. The steps grow: an epoch can have thousands."""
+    step, found = 1, 0
+    while step:
+        following = yield from _segment(scope, newest.timeline, newest.number + step)
+        if following is None:
+            step //= 2
+        else:
+            newest, found = following, found + 1
+            step = 2 * step if found >= _SINGLE_STEPS else 1
+    return newest
+
+
+def _segment(scope: Scope, timeline: int, number: int) -> Procedure[SegmentAt | None]:
+    """Read the header of a segment by key; None if enough stores say that it is absent."""
+    key = object_keys.segment_key(timeline, number)
+    requests = tuple(Read(store, key, HEADER_BYTES) for store in scope.stores)
+
+    def header(answer: Answer) -> Header | None:
+        return _header(scope, timeline, number, answer)
+
+    def absent(answers: Answers) -> int:
+        return sum(answer is ABSENT for answer in answers.values())
+
+    def enough(answers: Answers) -> bool:
+        return absent(answers) >= scope.decisive or any(header(answer) for answer in answers.values())
+
+    while True:
+        answers: Answers = yield FanOut(requests, enough)
+        for answer in answers.values():
+            found = header(answer)
+            if found is not None:
+                return SegmentAt(timeline, number, found.start, found.end, found.epoch, found.slot)
+        if absent(answers) >= scope.decisive:
+            if not scope.thorough or len(answers) == len(requests):
+                return None
+            answers = yield FanOut(requests, enough, GRACE_S)
+            for answer in answers.values():
+                found = header(answer)
+                if found is not None:
+                    return SegmentAt(timeline, number, found.start, found.end, found.epoch, found.slot)
+            return None
+        yield Pause(RETRY_PAUSE_S)
+
+
+def _usable(scope: Scope, at: SegmentAt) -> Procedure[bool]:
+    """Whether enough stores have the segment, or one has it undamaged. A valid header alone is not sufficient.
+
+    Raises Damaged if all copies found are damaged, and a store that was not read may have an undamaged one. In that
+    case the entries of the segment may have been trimmed. Continuing from the previous segment would find the first of
+    them missing, and wrongly take that for the end of the log.
+    """
+    key = object_keys.segment_key(at.timeline, at.number)
+
+    def headers(answers: Answers) -> bool:
+        found = sum(_header(scope, at.timeline, at.number, answer) is not None for answer in answers.values())
+        return found >= scope.decisive
+
+    answers: Answers = yield FanOut(tuple(Read(store, key, HEADER_BYTES) for store in scope.stores), headers, GRACE_S)
+    while not headers(answers):
+        answers = yield FanOut(tuple(Read(store, key) for store in scope.stores))
+        if any(decode_answer(scope.codec, answer) for answer in answers.values()):
+            return True
+        if all(answer is ABSENT or isinstance(answer, bytes) for answer in answers.values()):
+            if QUORUM <= len(scope.stores) < STORES and scope.decisive == QUORUM:
+                raise Damaged(
+                    f"{key} is damaged, and {', '.join(scope.stores)} have no undamaged copy",
+                    hint="bring the third store back, or recover to an earlier point (--to)",
+                )
+            return False
+        yield Pause(RETRY_PAUSE_S)
+        answers = {}
+    return True
+
+
+def _header(scope: Scope, timeline: int, number: int, answer: Answer) -> Header | None:
+    if not isinstance(answer, bytes):
+        return None
+    try:
+        found = scope.codec.open_header(answer)
+    except Damaged:
+        return None
+    fits = found.kind is ObjectKind.SEGMENT and found.timeline == timeline and segment_of(scope, found.start) == number
+    return found if fits else None
+
+
+def _hints(scope: Scope, timeline: int) -> Procedure[list[int]]:
+    """The newest segment number in the listing of each store, highest first."""
+    newest: dict[str, str] = {}
+
+    def receive(store: str, page: Sequence[ListedObject]) -> None:
+        newest[store] = page[-1].key
+
+    yield from list_on_stores(scope, object_keys.wal_prefix(timeline), scope.decisive, receive)
+    numbers = {object_keys.last_number(key) for key in newest.values()}
+    return sorted((number for number in numbers if number is not None), reverse=True)

@@ -1,0 +1,97 @@
+"""The objects that the appender has to create, and the queue of each store. Pure."""
+
+from __future__ import annotations
+
+from collections import deque
+from dataclasses import dataclass, field
+
+from threefold.kernel.lsn import Lsn
+from threefold.storage.quorum.builder import SettledWal
+from threefold.storage.quorum.constants import QUORUM, WINDOW
+
+# After this many damaged reads the stored copy counts as damaged, and the entry needs the other two stores.
+MAX_DAMAGED_READS = 3
+
+
+@dataclass(slots=True)
+class QueuedObject:
+    """An object to create on all members: an entry, a segment, or a bundle."""
+
+    key: str
+    body: bytes
+    end: Lsn
+    part: SettledWal | None  # an entry's WAL, until the entry is settled and the segment builder has the bytes
+    digest: bytes = b""  # an entry's SHA-256
+    cut_at: float = 0.0  # when an entry was cut, in monotonic seconds
+    segment: bool = False
+    optional: bool = False  # a bundle: readers can do without it
+    order: int = 0  # increases with each object that is queued
+    damaged_reads: dict[str, int] = field(default_factory=dict)  # by store: how often its copy was read back damaged
+    on: set[str] = field(default_factory=set)  # the stores that have it
+    foreign: set[str] = field(default_factory=set)  # the stores with an object of an unknown master key in its place
+
+    @property
+    def is_settled(self) -> bool:
+        return self.optional or len(self.on) >= QUORUM
+
+    def is_unusable_on(self, store: str) -> bool:
+        """The store has a damaged copy, or an object encrypted with an unknown master key, and never this object."""
+        return self.damaged_reads.get(store, 0) >= MAX_DAMAGED_READS or store in self.foreign
+
+
+@dataclass(slots=True)
+class SendQueue:
+    """The send queue of one member (raft: Progress)."""
+
+    waiting: deque[tuple[QueuedObject, bool]] = field(
+        default_factory=deque
+    )  # sorted by `order`; the flag: read it back first
+    waiting_bytes: int = 0
+    flying: int = 0
+    flying_bytes: int = 0  # of entries and bundles
+    flying_segments: int = 0
+    failures: int = 0  # failed requests since the last success
+    pauses: int = 0  # how many of these failures started a pause
+    retry_at: float = 0.0
+    missing: int = 0  # objects that the store lacks and that left the queue; protect/fill.py copies them
+    dropped_bytes: int = 0  # the size of the missing objects that left the queue because it was full
+    reason: str = ""
+
+    def may_send(self, flying_bytes: int, flying: int = WINDOW) -> bool:
+        """Whether the next object may be sent. A store gets one segment at a time.
+
+        If the store hangs, the segment stays in memory until the long timeout of bulk requests.
+        """
+        if not self.waiting or self.flying >= flying:
+            return False
+        if self.waiting[0][0].segment:
+            return not self.flying_segments
+        return self.flying_bytes < flying_bytes
+
+    def take_unsettled(self) -> list[tuple[QueuedObject, bool]]:
+        """Remove the entries for which commits wait. There are at most WINDOW, and they are the newest entries."""
+        newest: deque[tuple[QueuedObject, bool]] = deque()
+        entries = 0
+        while self.waiting and entries < WINDOW:
+            newest.appendleft(self.waiting.pop())
+            entries += bool(newest[0][0].digest)
+        taken: list[tuple[QueuedObject, bool]] = []
+        for item, read in newest:
+            (taken if item.digest and not item.is_settled else self.waiting).append((item, read))
+        return taken
+
+    def put_back(self, item: QueuedObject, *, read: bool) -> None:
+        """Queue a failed object again, before all later ones: a higher slot cannot settle before a lower one."""
+        before = 0
+        while before < len(self.waiting) and self.waiting[before][0].order < item.order:
+            before += 1
+        self.waiting.insert(before, (item, read))
+        self.waiting_bytes += len(item.body)
+
+    def count(self, item: QueuedObject, sign: int) -> None:
+        """Update the in-flight counters. ``sign``: 1 when a request is sent, -1 when its answer arrives."""
+        self.flying += sign
+        if item.segment:
+            self.flying_segments += sign
+        else:
+            self.flying_bytes += sign * len(item.body)

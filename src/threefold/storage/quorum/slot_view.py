@@ -1,0 +1,273 @@
+"""The state of one slot on all stores: which have an entry, which a seal, and which have confirmed that it is empty.
+
+A timeout or an error counts as unknown, which is neither present nor absent (invariant 7). A damaged copy never counts
+as "no entry".
+
+A copy that is encrypted with an unknown master key counts as damaged if only one store has it, because that store may
+be faulty. If a quorum of stores has it, the log continues with a master key that is not in the keyring, and an error is
+raised.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from itertools import islice
+
+from threefold.kernel.errors import Damaged, Refused, UnknownMasterKey
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.entry_cache import SettledEntries
+from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
+from threefold.storage.quorum.object_keys import BUNDLE_SLOTS, SEGMENT_BYTES
+from threefold.storage.quorum.objects import Codec, LogObject, ObjectKind
+from threefold.storage.quorum.requests import Answer, Answers, Create, FanOut, Procedure, Read
+from threefold.storage.stores.store import ABSENT, CreateResult
+
+# How long to wait for further answers when there are already enough (seconds).
+GRACE_S = 0.3
+
+_Decoded = dict[bytes, LogObject]  # by body
+
+
+@dataclass(frozen=True, slots=True)
+class Scope:
+    """The parameters that all procedures share.
+
+    ``stores``: the voting members.
+
+    ``writer``: the random id of this writer.
+
+    ``decisive``: how many definite answers are needed for a decision. Two, or one when a single store is read on
+    purpose.
+
+    ``membership``: the membership that ``stores`` belong to. If the newest epoch has another one,
+    MembershipChangedError is raised.
+
+    ``settled``: the entries that earlier walks of these stores have read (entry_cache.py). None: no cache.
+
+    ``thorough``: when enough stores say that an object is absent, wait briefly for the others, too. If two stores have
+    lost an object, the third one may have it.
+
+    ``own_end``: (epoch, slot), if this process wrote that epoch, settled nothing after that slot, and has stopped. A
+    later slot in which no store has an entry is then known to be unsettled, even if few stores answer.
+
+    ``primary_resends``: whether the primary will send its WAL again from the end of the log. If so, the log may end at
+    a slot that is damaged on all stores that had it.
+    """
+
+    stores: tuple[str, ...]
+    codec: Codec
+    writer: str
+    decisive: int = QUORUM
+    segment_bytes: int = SEGMENT_BYTES
+    bundle_slots: int = BUNDLE_SLOTS
+    membership: Membership = INITIAL_MEMBERSHIP
+    settled: SettledEntries | None = None
+    thorough: bool = False
+    own_end: tuple[int, int] | None = None
+    primary_resends: bool = False
+
+
+@dataclass(slots=True)
+class SlotView:
+    """One slot, and the stores by what they have in it."""
+
+    epoch: int
+    slot: int
+    entry: LogObject | None = None
+    copies: set[str] = field(default_factory=set)
+    seals: set[str] = field(default_factory=set)
+    absent: set[str] = field(default_factory=set)
+    damaged: set[str] = field(default_factory=set)
+    foreign: dict[str, str] = field(default_factory=dict)  # the unknown master key's id, by store
+
+    @property
+    def key(self) -> str:
+        return object_keys.slot_key(self.epoch, self.slot)
+
+    def vacant(self) -> int:
+        """The number of stores that have confirmed that there is no entry."""
+        return len(self.seals) + len(self.absent)
+
+    def update_from(self, again: SlotView) -> None:
+        """Replace the state by that of a later read."""
+        self.entry, self.copies, self.seals = again.entry, again.copies, again.seals
+        self.absent, self.damaged = again.absent, again.damaged
+
+    def is_after_own_end(self, scope: Scope) -> bool:
+        """Whether the slot has no entry, and this process knows from `Scope.own_end` that it never settled one."""
+        end = scope.own_end
+        return self.entry is None and end is not None and self.epoch == end[0] and self.slot > end[1]
+
+    def may_be_sent_again(self, scope: Scope) -> bool:
+        """Whether the slot is unrecoverable after all three stores answered, and the primary sends its WAL again."""
+        return scope.primary_resends and len(scope.stores) > QUORUM and self.is_unrecoverable(scope)
+
+    def is_unrecoverable(self, scope: Scope) -> bool:
+        """Whether every store has answered, none has an undamaged entry, and too few confirm that the slot is empty."""
+        answered = len(self.damaged) + self.vacant() == len(scope.stores)
+        return self.entry is None and answered and self.vacant() < scope.decisive
+
+    @property
+    def damage(self) -> str:
+        """The error message for a `is_unrecoverable` slot."""
+        return f"{self.key} is damaged on {', '.join(sorted(self.damaged))}, and no store has an undamaged copy"
+
+    def learn(self, codec: Codec, store: str, answer: Answer, decoded: _Decoded | None = None) -> None:
+        """Process the answer to a read of this slot. Raises Refused if the slot has entries of two writers."""
+        if answer is ABSENT:
+            self.absent.add(store)
+            return
+        if not isinstance(answer, bytes):
+            return
+        self.absent.discard(store)
+        found = decode_answer(codec, answer, decoded)
+        if (
+            found is None
+            or found.header.kind in {ObjectKind.SEGMENT, ObjectKind.BUNDLE}
+            or found.position != (self.epoch, self.slot)
+        ):
+            self.damaged.add(store)  # an intact object of another key also counts as damaged
+            if (key_id := named_key(codec, answer)) is not None:
+                self.foreign[store] = key_id
+            return
+        if found.is_seal:
+            self.seals.add(store)
+            return
+        if self.entry is not None and self.entry.digest != found.digest:
+            raise Refused(
+                f"slot {self.slot} of epoch {self.epoch} holds two different entries",
+                hint="two writers used one epoch; stop, leave all three stores unchanged, and report this as a bug",
+            )
+        self.entry = found
+        self.copies.add(store)
+
+
+def read_slots(scope: Scope, epoch: int, slots: Sequence[int]) -> Procedure[list[SlotView]]:
+    """Read slots of one epoch in parallel, until `Scope.decisive` stores have answered for each."""
+    return (yield from read_positions(scope, [(epoch, slot) for slot in slots]))
+
+
+def read_positions(
+    scope: Scope, positions: Sequence[tuple[int, int]], *, grace: float = 0.0
+) -> Procedure[list[SlotView]]:
+    """Read slots, given as (epoch, slot), in parallel, until `Scope.decisive` stores have answered for each.
+
+    ``grace``: how many seconds longer to wait for the other stores.
+    """
+    requests = tuple(Read(store, object_keys.slot_key(*position)) for position in positions for store in scope.stores)
+    width = len(scope.stores)
+
+    decided = [0] * len(positions)
+    foreign = [0] * len(positions)
+    judged, undecided = 0, len(positions)
+    decoded: _Decoded = {}
+
+    def enough(answers: Answers) -> bool:
+        nonlocal judged, undecided
+        for place in islice(answers, judged, None):  # called after each answer: earlier answers are counted already
+            judged += 1
+            # A damaged copy is not counted: otherwise the wait could end before a store with an intact one answers.
+            tally, other = decided, foreign
+            if answers[place] is not ABSENT and decode_answer(scope.codec, answers[place], decoded) is None:
+                if named_key(scope.codec, answers[place]) is None:
+                    continue
+                tally, other = foreign, decided
+            tally[place // width] += 1
+            undecided -= tally[place // width] == scope.decisive > other[place // width]
+        return undecided == 0
+
+    answers: Answers = yield FanOut(requests, enough, grace)
+    views = [SlotView(epoch, slot) for epoch, slot in positions]
+    for place, answer in answers.items():
+        views[place // width].learn(scope.codec, requests[place].store, answer, decoded)
+    for view in views:
+        _refuse_other_key(scope, view)
+    return views
+
+
+def confirm_vacant(scope: Scope, view: SlotView) -> Procedure[SlotView]:
+    """With `Scope.thorough`: read a slot that seems to be vacant again, and wait for the other stores as well.
+
+    An entry that was appended between the two reads does not count: a reader would follow a busy leader for ever.
+    """
+    known = len(view.copies) + view.vacant() + len(view.damaged)
+    if not scope.thorough or known == len(scope.stores):
+        return view
+    (again,) = yield from read_positions(scope, [(view.epoch, view.slot)], grace=GRACE_S)
+    appended = view.vacant() >= scope.decisive and again.copies & view.absent
+    return view if appended else again
+
+
+def decode_answer(codec: Codec, answer: Answer, decoded: _Decoded | None = None) -> LogObject | None:
+    """Decode the answer to a read; None if it is damaged or not an object.
+
+    ``decoded``: the earlier results, so that the equal copies of an object are decoded once.
+    """
+    if not isinstance(answer, bytes):
+        return None
+    decoded = {} if decoded is None else decoded
+    if answer not in decoded:
+        try:
+            decoded[answer] = codec.open(answer)
+        except Damaged:
+            return None
+    return decoded[answer]
+
+
+def named_key(codec: Codec, answer: Answer) -> str | None:
+    """The id of the object's master key, if that key is not in the keyring; None in all other cases."""
+    if not isinstance(answer, bytes):
+        return None
+    try:
+        codec.open_header(answer)
+    except UnknownMasterKey as other:
+        return other.key_id
+    except Damaged:
+        return None
+    return None
+
+
+def _refuse_other_key(scope: Scope, view: SlotView) -> None:
+    if view.entry is None and len(view.foreign) >= scope.decisive:
+        raise scope.codec.other_key(next(iter(view.foreign.values())))
+
+
+def _any(answers: Answers) -> bool:
+    return any(isinstance(answer, bytes) for answer in answers.values())
+
+
+def put(
+    scope: Scope,
+    view: SlotView,
+    body: bytes,
+    stores: Sequence[str],
+    *,
+    wait_for_all: bool = False,
+    needed: int | None = None,
+) -> Procedure[None]:
+    """Create ``body`` in the slot on ``stores``, and update ``view`` with what the slot contains then.
+
+    For every answer other than CREATED, the slot is read back. The procedure waits for ``needed`` definite answers
+    (default: `Scope.decisive`). ``wait_for_all``: wait for all stores, when an earlier attempt was not sufficient.
+    """
+    creates = tuple(Create(store, view.key, body) for store in stores)
+
+    def enough(answers: Answers) -> bool:
+        made = sum(isinstance(answer, CreateResult) for answer in answers.values())
+        return not wait_for_all and made >= min(needed or scope.decisive, len(stores))
+
+    answers: Answers = yield FanOut(creates, enough, GRACE_S)
+    doubtful = []
+    for place, store in enumerate(stores):
+        if answers.get(place) is CreateResult.CREATED:
+            view.learn(scope.codec, store, body)
+        elif place in answers:
+            doubtful.append(store)
+    if doubtful:
+        reads = tuple(Read(store, view.key) for store in doubtful)
+        answers = yield FanOut(reads, _any, GRACE_S)
+        for place, store in enumerate(doubtful):
+            view.learn(scope.codec, store, answers.get(place))
+        _refuse_other_key(scope, view)

@@ -1,0 +1,103 @@
+"""Starts an epoch by writing its slot 0. When it is on two stores, no lower epoch acknowledges anything any more.
+
+Slot 0 contains the history, the WAL adopted from the tail of the previous epoch, and the timeline of this epoch. An
+epoch writes one timeline only: a new timeline needs a new epoch, which starts at the fork.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, replace
+
+from threefold.kernel.errors import Fenced, Refused
+from threefold.kernel.lsn import Lsn
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.history import EarlierPart, History, Span, encode_start
+from threefold.storage.quorum.log_walk import LogState
+from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership, check_step
+from threefold.storage.quorum.objects import Header, LogObject, ObjectKind
+from threefold.storage.quorum.parts import part_of
+from threefold.storage.quorum.requests import Pause, Procedure
+from threefold.storage.quorum.segments import RETRY_PAUSE_S
+from threefold.storage.quorum.slot_view import Scope, SlotView, put
+
+
+@dataclass(frozen=True, slots=True)
+class EpochOpening:
+    """The contents of slot 0. ``wal`` is the WAL [start, start + len(wal)) of ``timeline``.
+
+    ``membership``: the membership from this epoch on. ``earlier``: the parts of the log before this one.
+    """
+
+    history: History
+    timeline: int
+    start: Lsn
+    wal: bytes
+    membership: Membership = INITIAL_MEMBERSHIP
+    earlier: tuple[EarlierPart, ...] = ()
+
+    @property
+    def end(self) -> Lsn:
+        """The LSN of the first byte to append."""
+        return Lsn(self.start + len(self.wal))
+
+
+def opening(found: LogState | None, timeline: int, at: Lsn) -> EpochOpening:
+    """The slot 0 that continues the log ``found``. ``at``: the fork of a new timeline, or the first byte of a new log.
+
+    Raises ValueError if the timeline is new and the log has a tail. In that case an epoch of the old timeline must
+    first bring the tail to two stores.
+    """
+    if found is None:
+        return EpochOpening((), timeline, at, b"")
+    if timeline == found.timeline:
+        return EpochOpening(found.spans, timeline, found.placed, found.tail_bytes(), found.membership, found.earlier)
+    if found.tail or at > found.placed:
+        raise ValueError("a new timeline requires that the old one is on two stores up to the fork")
+    return EpochOpening(found.spans, timeline, at, b"", found.membership, found.earlier)
+
+
+def opening_of_part(
+    found: LogState, epoch: int, timeline: int, at: Lsn, *, ended: str, reason: str, successor: int = 0
+) -> EpochOpening:
+    """The slot 0 with which ``epoch`` starts a new part of the log. ``at``: the part's first byte.
+
+    ``timeline``: the line of the new part (parts.py). The keyword arguments are stored with the previous part.
+    Raises ValueError if the previous part has a tail: another epoch must first bring it to two stores.
+    """
+    if found.tail or not found.spans or part_of(timeline) <= part_of(found.timeline):
+        raise ValueError("a new part requires that the previous one is completely on two stores")
+    before = EarlierPart(found.spans, epoch, ended, reason, successor)
+    return EpochOpening((), timeline, at, b"", found.membership, (*found.earlier, before))
+
+
+def log_after_start(found: LogState, first: LogObject) -> LogState:
+    """The log ``found``, continued on its timeline by the slot 0 that `start` returned, which contains the tail."""
+    header = first.header
+    spans = (*found.spans, Span(header.epoch, 0, header.timeline, header.start, header.end))
+    recent = (*found.recent[: len(found.recent) - len(found.tail)], first)
+    return replace(found, spans=spans, placed=header.end, recent=recent, tail=())
+
+
+def start(scope: Scope, epoch: int, begin: EpochOpening) -> Procedure[LogObject]:
+    """Put slot 0 on two stores. Raises Fenced if the slot has a seal or another writer's slot 0.
+
+    With a change of membership, ``scope.stores`` are the two remaining stores. Slot 0 must not be on a third store:
+    a reader could find it there, although a seal on a remaining store has prevented the epoch from starting.
+    """
+    check_step(scope.stores, scope.membership, begin.membership)
+    header = Header(ObjectKind.START, epoch, 0, scope.writer, begin.timeline, begin.start, begin.end)
+    ours = scope.codec.encode(header, encode_start(begin.history, begin.wal, begin.membership, begin.earlier))
+    view = SlotView(epoch, 0)
+    retry = False
+    while len(view.copies) < QUORUM:
+        lacking = [store for store in scope.stores if store not in view.copies]
+        try:
+            yield from put(scope, view, ours.body, lacking, wait_for_all=retry)
+        except Refused:
+            raise Fenced(f"another DRaaS server started epoch {epoch}") from None
+        if view.seals or (view.entry is not None and view.entry.digest != ours.digest):
+            raise Fenced(f"epoch {epoch} was ended by another DRaaS server before it started")
+        retry = True
+        if len(view.copies) < QUORUM:
+            yield Pause(RETRY_PAUSE_S)
+    return ours

@@ -1,0 +1,88 @@
+"""Determines which stores vote: those that have the log's ``format`` object.
+
+A store that answers and has no ``format`` object is new or has lost its data. It would answer "absent" to every read
+and accept every create. If it counted, a quorum could miss settled entries. So such a store is not a member: it is
+filled from the other stores, and votes from the next epoch on.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Mapping
+from dataclasses import dataclass
+
+from threefold.kernel.errors import Damaged
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.object_keys import SEGMENT_BYTES
+from threefold.storage.quorum.requests import Answer, Answers, FanOut, Procedure, Read
+from threefold.storage.stores.store import ABSENT, Unknown
+
+VERSION = 1
+_GRACE_S = 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class Format:
+    """The ``format`` object: identifies the log in one store.
+
+    ``incarnation``: a random id of this store's contents. It changes when an emptied store is filled again.
+    """
+
+    log: int  # the id of the log: PostgreSQL's system identifier in its first part
+    key_id: str
+    incarnation: str
+    segment_bytes: int = SEGMENT_BYTES
+    wal_segment_bytes: int = SEGMENT_BYTES  # PostgreSQL's wal_segment_size
+    version: int = VERSION
+
+    def encode(self) -> bytes:
+        return json.dumps({name: getattr(self, name) for name in self.__slots__}, sort_keys=True).encode()
+
+    @classmethod
+    def decode(cls, body: bytes) -> Format:
+        """Raises Damaged."""
+        try:
+            found = cls(**json.loads(body))
+        except (ValueError, TypeError) as error:
+            raise Damaged("the format object is invalid") from error
+        if found.version != VERSION:
+            raise Damaged(
+                f"the log has format version {found.version}, this program supports {VERSION}",
+                hint="use the version of threefold that wrote the log",
+            )
+        return found
+
+
+@dataclass(frozen=True, slots=True)
+class StoreStatuses:
+    """The status of each store, by the answer to a read of its ``format`` object."""
+
+    members: Mapping[str, Format]
+    uninitialised: tuple[str, ...]  # uninitialised: the store answers and has no format object (new, or emptied)
+    silent: Mapping[str, str]  # no answer, or an invalid one: the reason
+
+
+def read_store_statuses(stores: tuple[str, ...]) -> Procedure[StoreStatuses]:
+    """Read the ``format`` object of every store. Once two have one, the others get `_GRACE_S` seconds to answer."""
+
+    def has_quorum(answers: Answers) -> bool:
+        return sum(isinstance(answer, bytes) for answer in answers.values()) >= QUORUM
+
+    answers: Answers = yield FanOut(tuple(Read(store, object_keys.FORMAT) for store in stores), has_quorum, _GRACE_S)
+    return classify_stores({store: answers.get(place) for place, store in enumerate(stores)})
+
+
+def classify_stores(answers: Mapping[str, Answer]) -> StoreStatuses:
+    members, uninitialised, silent = {}, [], {}
+    for store, answer in answers.items():
+        if isinstance(answer, bytes):
+            try:
+                members[store] = Format.decode(answer)
+            except Damaged as damage:
+                silent[store] = damage.message
+        elif answer is ABSENT:
+            uninitialised.append(store)
+        else:
+            silent[store] = answer.reason if isinstance(answer, Unknown) else "did not answer"
+    return StoreStatuses(members, tuple(uninitialised), silent)

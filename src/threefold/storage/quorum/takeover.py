@@ -1,0 +1,142 @@
+"""Takes over: ends (fences) all lower epochs, and returns the final log.
+
+The old leader may still be running, appending, writing segments and trimming. Why this is safe:
+
+- Each slot is either *adopted* (an entry found on any store becomes part of the log, acknowledged or not) or *sealed*
+  on two stores. An entry in a sealed slot can never be on two stores. Acknowledgements are contiguous, so the old
+  leader acknowledges nothing from that slot on. One sealed slot is enough, even with several slots in flight.
+- A slot with two seals and no entry was either never settled, or it was settled, put into a segment and trimmed before
+  the take-over. So log_walk.py checks the segments again before it accepts the end of the log.
+- If slot 0 of an epoch is on any store, its history is binding. Lower epochs are not evaluated again, because a second
+  evaluation could have a different result.
+- An epoch whose slot 0 is sealed on two stores has not started, and never will.
+- The take-over assumes a membership. If the newest slot 0 has another one, it stops without a result (membership.py).
+
+A take-over can be interrupted at any point and repeated by any process: it only adds seals and copies of existing
+entries.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from threefold.kernel.errors import Fenced, Refused
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.claim import highest_claim
+from threefold.storage.quorum.constants import QUORUM, WINDOW
+from threefold.storage.quorum.list_procedure import listed
+from threefold.storage.quorum.log_walk import LogState, SupersededError, check_membership, walk
+from threefold.storage.quorum.objects import SEAL_BYTES, Header, ObjectKind
+from threefold.storage.quorum.requests import Answers, FanOut, List, Pause, Procedure, Read
+from threefold.storage.quorum.segments import RETRY_PAUSE_S
+from threefold.storage.quorum.slot_view import GRACE_S, Scope, SlotView, decode_answer, put, read_slots
+from threefold.storage.stores.store import Page, Unknown
+
+# How often an adopted entry is written to the stores that lack it. After that, its WAL is put into the new slot 0.
+_MAX_COPY_ATTEMPTS = 3
+# How often a slot must be read as damaged before it counts as damaged: damage in transit does not repeat.
+_MIN_DAMAGED_READS = 3
+
+
+def take_over(scope: Scope, epoch: int) -> Procedure[LogState | None]:
+    """Fence all epochs below ``epoch``, which the caller has claimed. Returns the log; None if it has never started.
+
+    Retries while fewer than two stores answer. Raises Fenced if a higher epoch is in use, MembershipChangedError if the
+    membership has changed, Refused if the log contradicts itself.
+    """
+    for lower in range(epoch - 1, 0, -1):
+        (head,) = yield from read_slots(scope, lower, [0])
+        check_membership(scope, head)
+        yield from seal_or_adopt(scope, head)
+        if head.entry is None:
+            continue
+        try:
+            found = yield from walk(scope, head, seal_or_adopt, _seal_ahead)
+            yield from _check_log_end(scope, lower, found)
+        except SupersededError:
+            raise Fenced(f"a higher epoch than {epoch} is in use") from None
+        except Refused:
+            # The leader of a higher epoch may have moved these entries into segments of a new timeline.
+            if (yield from highest_claim(scope, decisive=1)) > epoch:
+                raise Fenced(f"a higher epoch than {epoch} was claimed during the take-over") from None
+            raise
+        return found
+    return None
+
+
+def seal_or_adopt(scope: Scope, view: SlotView) -> Procedure[None]:
+    """Decide one slot. Returns when an entry was found (and copied to two stores, if possible) or two seals exist.
+
+    Also returns if damaged copies make both impossible. Exception: in slot 0 this would mean giving up everything that
+    the epoch has confirmed, because it is unknown whether the epoch started. So slot 0 is retried.
+    """
+    seal = scope.codec.encode(Header(ObjectKind.SEAL, view.epoch, view.slot, scope.writer)).body
+    contested, damaged_reads = False, 0
+    while view.entry is None and len(view.seals) < QUORUM:
+        if contested:
+            yield Pause(RETRY_PAUSE_S)
+        yield from put(scope, view, seal, [s for s in scope.stores if s not in view.seals], wait_for_all=contested)
+        contested = True
+        damaged_reads += view.slot > 0 and view.may_be_sent_again(scope)
+        if damaged_reads >= _MIN_DAMAGED_READS:
+            return
+    if view.entry is not None and contested and view.slot > 0:
+        # The old leader is still appending. A seal at a higher slot stops it; a fast one needs `_seal_ahead`.
+        ahead = SlotView(view.epoch, view.slot + 2 * WINDOW)
+        barrier = scope.codec.encode(Header(ObjectKind.SEAL, ahead.epoch, ahead.slot, scope.writer)).body
+        yield from put(scope, ahead, barrier, scope.stores)
+    if view.slot == 0:
+        check_membership(scope, view)  # checked before copying: a membership change must stay on the remaining stores
+    if view.entry is not None:
+        yield from _copy_to_quorum(scope, view, view.entry.body)
+
+
+def _seal_ahead(scope: Scope, epoch: int, slot: int) -> Procedure[int]:
+    """A `Barrier`. The distance doubles, so it overtakes a leader of any speed. The walk still decides every slot."""
+    distance = scope.bundle_slots
+    while True:
+        (ahead,) = yield from read_slots(scope, epoch, [slot + distance])
+        if ahead.entry is None and ahead.vacant() >= QUORUM:
+            seal = scope.codec.encode(Header(ObjectKind.SEAL, epoch, ahead.slot, scope.writer)).body
+            yield from put(scope, ahead, seal, scope.stores)
+        if ahead.entry is None:
+            return ahead.slot
+        distance *= 2
+
+
+def _copy_to_quorum(scope: Scope, view: SlotView, body: bytes) -> Procedure[None]:
+    for attempt in range(_MAX_COPY_ATTEMPTS):
+        lacking = [store for store in scope.stores if store not in view.copies and store not in view.seals]
+        if len(view.copies) >= QUORUM or not lacking:
+            return
+        if attempt:
+            yield Pause(RETRY_PAUSE_S)
+        needed = QUORUM - len(view.copies)  # so that a hanging store does not delay every slot
+        yield from put(scope, view, body, lacking, wait_for_all=attempt > 0, needed=needed)
+
+
+def _check_log_end(scope: Scope, epoch: int, found: LogState) -> Procedure[None]:
+    """Check the end of the log: a writer has at most WINDOW unsettled slots, so no entry can be further above it."""
+    last = max((e.header.slot for e in found.recent if e.header.epoch == epoch), default=0)
+    after = object_keys.slot_key(epoch, last + WINDOW)
+    requests = tuple(List(store, object_keys.log_prefix(epoch), after) for store in scope.stores)
+    answers: Answers = yield FanOut(requests, partial(listed, scope.decisive), GRACE_S)
+    suspects = [
+        Read(store, beyond.key)
+        for place, store in enumerate(scope.stores)
+        if isinstance(page := answers.get(place), Page)
+        for beyond in page.objects
+        if beyond.size > SEAL_BYTES
+    ]
+    while suspects:
+        answers = yield FanOut(tuple(suspects))
+        for place, request in enumerate(suspects):
+            found_there = decode_answer(scope.codec, answers.get(place))
+            if found_there is not None and not found_there.is_seal:
+                raise Refused(
+                    f"{request.store} holds {request.key}, beyond the end of its epoch at slot {last}",
+                    hint="nothing was truncated; do not change any of the three stores, and report this as a bug",
+                )
+        suspects = [r for place, r in enumerate(suspects) if isinstance(answers.get(place), Unknown)]
+        if suspects:
+            yield Pause(RETRY_PAUSE_S)

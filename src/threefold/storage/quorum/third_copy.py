@@ -1,0 +1,68 @@
+"""Decides when the third store gets its copies in batches. Pure.
+
+A commit needs two stores. While entries follow each other closely, the store that answered last gets several entries
+at once, and syncs its disk once for them. To the protocol it is a slow store, so no invariant depends on this module.
+
+Batching ends at once when an entry is late or a request fails, and after `BatchLimits.choice_s`. All three stores then
+get each entry again, until the slowest one is known anew.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Set as AbstractSet
+from dataclasses import dataclass
+from typing import Final
+
+from threefold.storage.quorum.constants import QUORUM, STORES
+
+_WEIGHT: Final = 1 / 8  # of a new sample in the smoothed latency
+
+
+@dataclass(frozen=True, slots=True)
+class BatchLimits:
+    """Times in seconds."""
+
+    entries: int = 16  # a batch is sent when it has this many entries,
+    size: int = 128 * 1024  # or this many bytes,
+    hold_s: float = 0.05  # or when its first entry has waited this long
+    quick_s: float = 0.01  # an entry is quick if it settles this soon after it was cut, and after the one before it
+    streak: int = 8  # batching begins after this many quick entries in a row
+    late_s: float = 0.002  # an entry is late when it takes this much longer than twice the usual time
+    choice_s: float = 1.0
+
+
+class ThirdCopy:
+    """``store``: the one that gets batches, or "". ``capable``: the stores that can sync several entries together."""
+
+    def __init__(self, limits: BatchLimits) -> None:
+        self.store = ""
+        self.capable: set[str] = set()
+        self._limits = limits
+        self._latency = self._settled_at = self._until = 0.0
+        self._streak = 0
+
+    def settled(self, on: AbstractSet[str], cut_at: float, now: float) -> None:
+        """Record that an entry has settled on these stores."""
+        limits, took = self._limits, now - cut_at
+        quick = took <= limits.quick_s and now - self._settled_at <= limits.quick_s
+        self._latency += (min(took, limits.quick_s) - self._latency) * _WEIGHT
+        self._settled_at = now
+        if self.store:
+            if now >= self._until:
+                self.end()
+            return
+        self._streak = self._streak + 1 if quick else 0
+        if self._streak >= limits.streak and len(self.capable) == STORES and len(on) == QUORUM:
+            self.store, self._until = min(self.capable - on), now + limits.choice_s
+
+    def end(self) -> None:
+        self.store, self._streak = "", 0
+
+    def late_at(self, cut_at: float) -> float:
+        """When an entry that is not settled needs the third store."""
+        return cut_at + 2 * self._latency + self._limits.late_s
+
+    def due_at(self, entries: int, size: int, first_cut_at: float) -> float:
+        """When a batch has to be sent."""
+        limits = self._limits
+        return first_cut_at if entries >= limits.entries or size >= limits.size else first_cut_at + limits.hold_s

@@ -1,0 +1,80 @@
+"""Deletes entries whose WAL is in segments. It can run on the stores in any order, and be repeated.
+
+Never deleted:
+
+- seals: a stalled writer could otherwise create its entry in that slot and acknowledge it
+- claims
+- slot 0 of the newest three epochs: readers find the history there
+
+The keys to delete come from a listing, which also gives the size of each object. Seals are recognised by their size: no
+other object has it, and objects never change.
+
+A bundle is deleted when all its entries are in segments.
+
+A delayed delete may remove a seal that a take-over has put into the emptied slot. That seal is not needed: the slot's
+WAL is in segments on two stores, and every take-over continues after them.
+"""
+
+from __future__ import annotations
+
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.history import History
+from threefold.storage.quorum.objects import SEAL_BYTES
+from threefold.storage.quorum.requests import Answers, Delete, FanOut, List, Procedure
+from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.stores.store import Page
+
+_MIN_SLOT_ZEROS = 3
+
+
+def trim(scope: Scope, spans: History, epoch: int, covered: tuple[int, int]) -> Procedure[int]:
+    """Delete the entries below the position ``covered``: segments on two stores have their WAL.
+
+    ``spans``: the epochs before ``epoch``, which is the current one. Slots after the last one of an older epoch are
+    kept: they contain seals, or entries that are not part of the log. Returns the number of deletes requested.
+    """
+    epochs = [span.epoch for span in spans] + [epoch]
+    last_slots = {span.epoch: span.last_slot for span in spans}
+    keep_starts = set(epochs[-_MIN_SLOT_ZEROS:])
+    requested = 0
+    for lower in epochs:
+        if lower > covered[0]:
+            break
+        first = 1 if lower in keep_starts else 0
+        below = covered[1] if lower == covered[0] else last_slots[lower] + 1
+        for store in scope.stores:
+            requested += yield from _trim_epoch(store, lower, first, below)
+            yield from _trim_bundles(store, lower, below // scope.bundle_slots)
+    return requested
+
+
+def _trim_epoch(store: str, epoch: int, first: int, below: int) -> Procedure[int]:
+    after, requested = "", 0
+    while True:
+        answers: Answers = yield FanOut((List(store, object_keys.log_prefix(epoch), after),))
+        page = answers.get(0)
+        if not isinstance(page, Page) or not page.objects:
+            return requested
+        slots = [(object_keys.last_number(listed.key), listed) for listed in page.objects]
+        covered_keys = tuple(
+            listed.key
+            for slot, listed in slots
+            if slot is not None and first <= slot < below and listed.size > SEAL_BYTES
+        )
+        if covered_keys:
+            requested += len(covered_keys)
+            yield FanOut((Delete(store, covered_keys),))
+        after = page.objects[-1].key
+        if page.last or (slots[-1][0] or 0) >= below:
+            return requested
+
+
+def _trim_bundles(store: str, epoch: int, below: int) -> Procedure[None]:
+    """Delete the bundles below a number. Only the first page of the listing is used; the next trim continues."""
+    answers: Answers = yield FanOut((List(store, object_keys.bundle_prefix(epoch)),))
+    page = answers.get(0)
+    if isinstance(page, Page):
+        numbers = [(object_keys.last_number(listed.key), listed.key) for listed in page.objects]
+        covered_keys = tuple(key for number, key in numbers if number is not None and number < below)
+        if covered_keys:
+            yield FanOut((Delete(store, covered_keys),))

@@ -1,0 +1,161 @@
+"""The notice of an upgrade of PostgreSQL, ``beacons/upgrade``. Only `threefold upgrade` changes it.
+
+While it is in progress, agents neither order a switch nor start PostgreSQL. Its *successor* permits the leader to begin
+a new part of the log for another database system.
+
+The notice is written to two stores and read from two, so a reader finds the last completed write. Confirmed changes do
+not depend on it (invariant 2): slot 0 states which system a part belongs to. A successor names the one part that it may
+end, so an old copy of the notice permits nothing once that part has ended.
+
+`copy_notice` keeps the newest notice on two stores when one of them is emptied or replaced. Stores have no conditional
+overwrite, so it could replace a notice that a command writes after its read. Both therefore read again after they have
+written, and the one that reads last restores the newer notice.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Mapping
+from dataclasses import asdict, dataclass, replace
+from typing import Any, Final
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
+from threefold.kernel.keys import Keyring
+from threefold.kernel.sealed_document import DocumentFormat, nonce_from
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.stores.beacons import decode_copies, write_beacon
+from threefold.storage.stores.fan_out import answers_before_deadline
+from threefold.storage.stores.store import ABSENT, ObjectStore, Unknown, Unreadable
+
+KEY: Final = "beacons/upgrade"
+_FORMAT: Final = DocumentFormat("upgrade")
+_TIMEOUT_S: Final = 5.0
+_MAX_COPY_ROUNDS: Final = 3
+_STORES_HINT: Final = "see `threefold store status`, then try again"
+
+
+@dataclass(frozen=True, slots=True)
+class Successor:
+    """The database system that an operator accepted to follow the part ``after_part``, and why that part ends."""
+
+    after_part: int
+    system_identifier: int
+    reason: str
+
+
+@dataclass(frozen=True, slots=True)
+class UpgradeNotice:
+    """The default is the state of a system that was never upgraded. Times are ISO 8601."""
+
+    number: int = 0  # grows with each write
+    written: str = ""
+    since: str = ""  # when the upgrade began; "": none is in progress
+    to_major: int = 0  # 0: the major version stays
+    databases: tuple[str, ...] = ()  # of the primary when the upgrade began
+    successor: Successor | None = None  # the newest one; it stays after the upgrade has finished
+
+    @property
+    def in_progress(self) -> bool:
+        return bool(self.since)
+
+    @property
+    def sentence(self) -> str:
+        return f"an upgrade {f'to PostgreSQL {self.to_major}' if self.to_major else 'of PostgreSQL'} is in progress"
+
+    def ends(self, part: int) -> bool:
+        """Whether another database system was accepted after this part of the log."""
+        return self.successor is not None and self.successor.after_part >= part
+
+
+async def find_notice(
+    stores: Mapping[str, ObjectStore], keyring: Keyring, within: float = _TIMEOUT_S
+) -> tuple[UpgradeNotice, bool]:
+    """The newest notice that was read, and whether that is certain. Returns as soon as two stores have answered."""
+    tasks = {name: asyncio.create_task(store.read(KEY)) for name, store in stores.items()}
+    pending = set(tasks.values())
+    try:
+        while True:
+            done, pending = await asyncio.wait(pending, timeout=within, return_when=asyncio.FIRST_COMPLETED)
+            answers = {name: task.result() for name, task in tasks.items() if task.done()}
+            copies = decode_copies(answers, lambda body: _open(body, keyring))
+            # Damaged copies do not count, unless no other answer can follow: the notice could never be replaced.
+            complete = not (pending or copies.unknown_keys or any(isinstance(a, Unknown) for a in answers.values()))
+            certain = complete or len(copies.by_store) + copies.absent >= QUORUM
+            if certain or not done or not pending:
+                return copies.newest(_order) or UpgradeNotice(), certain
+    finally:
+        for task in pending:
+            task.cancel()
+        await asyncio.gather(*pending, return_exceptions=True)
+
+
+async def read_notice(stores: Mapping[str, ObjectStore], keyring: Keyring) -> UpgradeNotice:
+    """Raises Unavailable."""
+    notice, certain = await find_notice(stores, keyring)
+    if not certain:
+        raise Unavailable("too few stores answer to know whether PostgreSQL is being upgraded", hint=_STORES_HINT)
+    return notice
+
+
+async def write_notice(
+    stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, changed: UpgradeNotice
+) -> tuple[UpgradeNotice, list[str]]:
+    """Store a changed result of `read_notice`. Returns it, and the stores that missed it.
+
+    Raises Unavailable: it is unknown then which notice readers find.
+    """
+    notice = replace(changed, number=changed.number + 1, written=clock.now().isoformat(timespec="milliseconds"))
+    body = _FORMAT.seal(asdict(notice), KEY, keyring, nonce_from(clock.new_id()))
+    answers = await write_beacon(stores, KEY, body, _TIMEOUT_S)
+    accepted = {name: stores[name] for name, answer in answers.items() if answer is None}
+    if len(accepted) < QUORUM:
+        raise Unavailable("fewer than two stores accepted the notice of the upgrade", hint=_STORES_HINT)
+    await copy_notice(accepted, accepted, keyring)
+    return notice, [name for name in stores if name not in accepted]
+
+
+async def copy_notice(stores: Mapping[str, ObjectStore], targets: Collection[str], keyring: Keyring) -> bool:
+    """Bring the newest notice of ``stores`` to those of ``targets`` that have an older one, a damaged one or none.
+
+    Returns whether all stores answered, and no target is left behind.
+    """
+    for _ in range(_MAX_COPY_ROUNDS):
+        answers = await answers_before_deadline(stores, lambda store: store.read(KEY), _TIMEOUT_S)
+        known = {name: a for name, a in answers.items() if isinstance(a, Unreadable) or not isinstance(a, Unknown)}
+        copies = decode_copies(known, lambda body: _open(body, keyring)).by_store
+        newest = max(copies, key=lambda name: _order(copies[name]), default="")
+        body = known.get(newest)
+        if not isinstance(body, bytes):
+            return len(known) == len(stores)
+        behind = [name for name in targets if name in known and _is_behind(known[name], copies[newest], keyring)]
+        if not behind:
+            return len(known) == len(stores)
+        for name in behind:  # the next round shows the result
+            await (stores[name].create if known[name] is ABSENT else stores[name].write)(KEY, body)
+    return False
+
+
+def _is_behind(answer: object, newest: UpgradeNotice, keyring: Keyring) -> bool:
+    try:
+        return not isinstance(answer, bytes) or _order(_open(answer, keyring)) < _order(newest)
+    except UnknownMasterKey:
+        return False  # it may be newer
+    except Damaged:
+        return True
+
+
+def _order(notice: UpgradeNotice) -> tuple[int, str]:
+    return notice.number, notice.written
+
+
+def _open(body: bytes, keyring: Keyring) -> UpgradeNotice:
+    return _FORMAT.open(body, KEY, keyring, _notice_from)
+
+
+def _notice_from(record: Mapping[str, Any]) -> UpgradeNotice:
+    found = record["successor"]
+    successor = Successor(found["after_part"], found["system_identifier"], found["reason"]) if found else None
+    return UpgradeNotice(
+        record["number"], record["written"], record["since"], record["to_major"], tuple(record["databases"]), successor
+    )

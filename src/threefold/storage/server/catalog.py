@@ -1,0 +1,145 @@
+"""The in-memory index of buckets and objects, and the amount of journal space that live records use.
+
+It is rebuilt from the journal at start. Records are always applied in the order of the journal, so a restart produces
+the same catalog.
+
+Keys are in a dict for lookups, and in a list for listings. The list is sorted only when a listing needs it, because
+writes are frequent and listings are rare. Deleted keys are removed from it later. Python compares strings by code
+point, which is the order of their UTF-8 bytes, and so S3's order.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_left
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from threefold.storage.server.entries import CatalogEntry, JournalPosition
+
+_SLACK = 10_000
+
+
+@dataclass(frozen=True, slots=True)
+class Listing:
+    """A page of objects and common prefixes. ``last``: the last one in sort order. ``more``: others follow it."""
+
+    objects: tuple[tuple[str, CatalogEntry], ...]
+    prefixes: tuple[str, ...]
+    last: str
+    more: bool
+
+
+class Bucket:
+    """The objects of one bucket."""
+
+    def __init__(self, place: JournalPosition) -> None:
+        self.place = place
+        self.objects: dict[str, CatalogEntry] = {}
+        self._ordered: list[str] = []
+        self._in_order = True
+
+    def put(self, key: str, entry: CatalogEntry) -> CatalogEntry | None:
+        """Add an entry and return the one that it replaces."""
+        before = self.objects.get(key)
+        self.objects[key] = entry
+        if before is None:
+            self._ordered.append(key)
+            self._in_order = False
+            if len(self._ordered) > 2 * len(self.objects) + _SLACK:
+                self._ordered = list(self.objects)
+        return before
+
+    def delete(self, key: str) -> CatalogEntry | None:
+        return self.objects.pop(key, None)
+
+    def _keys_from(self, start: str) -> Iterator[str]:
+        if not self._in_order:
+            self._ordered.sort()  # fast, because it is nearly sorted: a merge of two runs
+            self._in_order = True
+        before = None
+        for index in range(bisect_left(self._ordered, start), len(self._ordered)):
+            key = self._ordered[index]
+            if key != before and key in self.objects:
+                yield key
+            before = key
+
+    def list(self, *, prefix: str, after: str, delimiter: str, limit: int) -> Listing:
+        """List keys with ``prefix`` that sort after ``after``. Keys that share ``prefix…delimiter`` are grouped."""
+        objects: list[tuple[str, CatalogEntry]] = []
+        prefixes: list[str] = []
+        last = after
+        start = max(prefix, after)
+        while True:
+            for key in self._keys_from(start):
+                if not key.startswith(prefix):
+                    return Listing(tuple(objects), tuple(prefixes), last, more=False)
+                if key <= after:
+                    continue
+                cut = key.find(delimiter, len(prefix)) if delimiter else -1
+                group = key[: cut + len(delimiter)] if cut >= 0 else ""
+                if group and after.startswith(group):
+                    start = _past(group)
+                    break
+                if len(objects) + len(prefixes) >= limit:
+                    return Listing(tuple(objects), tuple(prefixes), last, more=True)
+                if group:
+                    prefixes.append(group)
+                    last = group
+                    start = _past(group)
+                    break
+                objects.append((key, self.objects[key]))
+                last = key
+            else:
+                return Listing(tuple(objects), tuple(prefixes), last, more=False)
+
+
+def _past(prefix: str) -> str:
+    """The first string that sorts after all strings with ``prefix``."""
+    return prefix[:-1] + chr(ord(prefix[-1]) + 1)
+
+
+class Catalog:
+    """All buckets, and the number of journal bytes that live records use."""
+
+    def __init__(self) -> None:
+        self.buckets: dict[str, Bucket] = {}
+        self.live_bytes = 0
+        self.vanished_batch = 0  # the newest batch with a delete: "not found" is returned only when it is durable
+        self.lengthened_batch = 0  # the newest batch that extends a lock
+
+    def make_bucket(self, name: str, place: JournalPosition) -> None:
+        bucket = self.buckets.get(name)
+        if bucket is None:
+            self.buckets[name] = Bucket(place)
+        else:
+            self.live_bytes -= bucket.place.record_bytes
+            bucket.place = place
+        self.live_bytes += place.record_bytes
+
+    def put(self, bucket: str, key: str, entry: CatalogEntry) -> CatalogEntry | None:
+        """Add an entry and return the one that it replaces."""
+        before = self.buckets[bucket].put(key, entry)
+        self.live_bytes += entry.place.record_bytes
+        if before is not None:
+            self.live_bytes -= before.place.record_bytes
+        return before
+
+    def delete(self, bucket: str, key: str, batch: int) -> CatalogEntry | None:
+        before = self.buckets[bucket].delete(key)
+        self.vanished_batch = batch
+        if before is not None:
+            self.live_bytes -= before.place.record_bytes
+        return before
+
+    def extend_lock(self, entry: CatalogEntry, mode: int, until_ms: int, batch: int) -> None:
+        entry.extend_lock(mode, until_ms)
+        self.lengthened_batch = batch
+
+    def entry(self, bucket: str, key: str) -> CatalogEntry | None:
+        there = self.buckets.get(bucket)
+        return there.objects.get(key) if there else None
+
+    def move(self, entry: CatalogEntry, place: JournalPosition) -> None:
+        """Set the new position of an entry whose record was copied by compaction."""
+        self.live_bytes += place.record_bytes - entry.place.record_bytes
+        entry.place = place

@@ -1,0 +1,69 @@
+"""The checksums that S3 clients add to an upload (Amazon S3 User Guide, "Checking object integrity").
+
+All of them are computed incrementally. CRC-64/NVME is the default of current AWS clients. Its library is imported when
+the first upload uses it.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import zlib
+from base64 import b64encode
+from collections.abc import Callable, Iterable
+from typing import Final, Protocol
+
+import google_crc32c
+
+from threefold.storage.server.s3 import S3Error
+
+PREFIX: Final = "x-amz-checksum-"
+KINDS: Final = ("crc32", "crc32c", "crc64nvme", "sha1", "sha256")
+
+
+class Checksum(Protocol):
+    """The interface of hashlib's objects."""
+
+    def update(self, piece: bytes, /) -> None: ...
+
+    def digest(self) -> bytes: ...
+
+
+class _Crc:
+    """``step``: computes the new value from a piece and the previous value."""
+
+    def __init__(self, step: Callable[[bytes, int], int], size: int) -> None:
+        self._step, self._size, self._value = step, size, 0
+
+    def update(self, piece: bytes, /) -> None:
+        self._value = self._step(piece, self._value)
+
+    def digest(self) -> bytes:
+        return self._value.to_bytes(self._size, "big")
+
+
+def start(kind: str) -> Checksum:
+    """Start a checksum. ``kind``: one of `KINDS`. Raises S3Error for an unknown one."""
+    if kind == "crc32":
+        return _Crc(zlib.crc32, 4)
+    if kind == "crc32c":
+        return _Crc(lambda piece, value: google_crc32c.extend(value, piece), 4)
+    if kind == "crc64nvme":
+        import anycrc  # noqa: PLC0415 - most servers do not use it
+
+        return _Crc(anycrc.Model("CRC64-NVME").calc, 8)
+    if kind in {"sha1", "sha256"}:
+        return hashlib.new(kind, usedforsecurity=False)
+    raise S3Error(501, "NotImplemented", f"unknown checksum {kind}: use one of {', '.join(KINDS)}")
+
+
+def encoded(digest: bytes) -> str:
+    return b64encode(digest).decode()
+
+
+def composite(kind: str, parts: Iterable[bytes]) -> str:
+    """The checksum of a multipart upload: the checksum of its parts' checksums, and the number of parts."""
+    whole, count = start(kind), 0
+    for digest in parts:
+        whole.update(digest)
+        count += 1
+    return f"{encoded(whole.digest())}-{count}"

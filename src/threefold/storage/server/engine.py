@@ -1,0 +1,345 @@
+"""The storage engine of one data folder. Operations take effect in the order of their journal records.
+
+    DIR/LOCK                 flock: one process owns the folder
+    DIR/journal/*.journal    every change, and small objects themselves (journal_format.py)
+    DIR/objects/??/*         large objects (blobs.py)
+    DIR/uploads/             parts of multipart uploads in progress (uploads.py)
+
+**Invariant: every response reflects only durable state.** A decision (does the key exist?) and the resulting append
+happen in one event-loop iteration, so that no other request can intervene. The records on which the decision depends
+may not be durable yet, so the response waits for them too. A create gets status 412 only when the existing object is
+durable, and a new object can be read only when it is durable.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import AsyncIterator, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from pathlib import Path
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Damaged, ThreefoldError
+from threefold.storage.server.blobs import Blobs, BlobWriter
+from threefold.storage.server.catalog import Bucket, Catalog, Listing
+from threefold.storage.server.compaction import compact_oldest, is_due
+from threefold.storage.server.disk import DiskFull, FolderLock, NoNextFile, free_bytes, make_folder
+from threefold.storage.server.entries import (
+    INLINE,
+    LOCK_MODES,
+    CatalogEntry,
+    JournalPosition,
+    encode_delete,
+    encode_lock,
+    encode_put,
+)
+from threefold.storage.server.journal import DurableCallback, Journal
+from threefold.storage.server.journal_format import RecordKind
+from threefold.storage.server.replay import open_journal
+from threefold.storage.server.s3 import (
+    Precondition,
+    S3Error,
+    disk_full,
+    locked,
+    no_such_bucket,
+    no_such_key,
+    precondition_failed,
+)
+
+_log = logging.getLogger(__name__)
+_NOWHERE = JournalPosition(0, 0, 0, 0, 0, 0, 0)
+_TICK_S = 1.0
+
+
+@dataclass(frozen=True, slots=True)
+class EngineOptions:
+    """``journal_file_bytes``: size of one journal file. ``inline_bytes_max``: larger objects get a file.
+
+    ``min_free_bytes``: with less free space, puts are refused. Deletes, compaction and restarts use the reserve.
+    """
+
+    journal_file_bytes: int = 16 << 20
+    inline_bytes_max: int = 256 << 10
+    min_free_bytes: int = 256 << 20
+
+
+class Engine:
+    """Used from one event loop."""
+
+    def __init__(self, data_dir: Path, clock: Clock, options: EngineOptions) -> None:
+        self.options = options
+        self.data_dir = data_dir
+        self._clock = clock
+        make_folder(data_dir)
+        self._lock = FolderLock(data_dir)
+        try:
+            folder = data_dir / "journal"
+            make_folder(folder)
+            replayed = open_journal(folder, file_bytes=options.journal_file_bytes)
+            for bucket, key in replayed.damaged:
+                _log.error(
+                    "the object %s/%s is damaged: upload it again, or let repair copy it from another store",
+                    bucket,
+                    key,
+                )
+            self._catalog: Catalog = replayed.catalog
+            self.blobs = Blobs.open(data_dir)
+            self.blobs.delete_unreferenced(entry.file_id for entry in self._entries())
+            self._measure()
+            self.journal = Journal(folder, replayed.state, file_bytes=options.journal_file_bytes, clock=clock)
+        except BaseException:
+            self._lock.release()
+            raise
+        self._tender = asyncio.create_task(self._maintenance_loop())
+
+    def _entries(self) -> list[CatalogEntry]:
+        return [entry for bucket in self._catalog.buckets.values() for entry in bucket.objects.values()]
+
+    async def close(self) -> None:
+        self._tender.cancel()
+        await asyncio.gather(self._tender, return_exceptions=True)
+        await self.journal.close()
+        self._lock.release()
+
+    # buckets
+
+    async def make_bucket(self, name: str) -> bool:
+        """Create a bucket. Returns False if it exists already."""
+        bucket = self._catalog.buckets.get(name)
+        made = bucket is None
+        if bucket is None:
+            place = self._append(RecordKind.BUCKET, name.encode())
+            self._catalog.make_bucket(name, place)
+        else:
+            place = bucket.place
+        await self.journal.durable(place.batch)
+        return made
+
+    async def buckets(self) -> list[str]:
+        await self.journal.durable(self.journal.newest_batch)
+        return list(self._catalog.buckets)
+
+    def bucket(self, name: str) -> Bucket:
+        """Raises S3Error if the bucket does not exist. It is not created on use, so an emptied disk is noticed."""
+        bucket = self._catalog.buckets.get(name)
+        if bucket is None:
+            raise no_such_bucket()
+        return bucket
+
+    # reading
+
+    async def find(self, bucket: str, key: str) -> CatalogEntry:
+        """The object's entry, when it is durable. Raises S3Error if the object does not exist."""
+        while (entry := self.bucket(bucket).objects.get(key)) is not None:
+            if (batch := self._required_batch(entry)) <= self.journal.durable_batch:
+                break
+            await self.journal.durable(batch)  # then look it up again: it may have changed or moved
+        if entry is None:
+            await self.journal.durable(self._catalog.vanished_batch)
+            raise no_such_key()
+        self.journal.files[entry.place.file].check_linked()
+        return entry
+
+    async def read_small(self, entry: CatalogEntry) -> bytes:
+        """The bytes of an object in the journal, right after `find`. Raises Damaged."""
+        file, place = self.journal.files[entry.place.file], entry.place
+        body = None if entry.damaged else file.read_cached(place)
+        if body is None and not entry.damaged:
+            body = await asyncio.to_thread(file.read, place)
+        if body is None:
+            raise Damaged("the object is damaged: its checksum does not match")
+        return body
+
+    def read_file(self, entry: CatalogEntry, start: int, end: int) -> AsyncIterator[bytes]:
+        return self.blobs.read(entry, start, end)
+
+    async def list(self, bucket: str, *, prefix: str, after: str, delimiter: str, limit: int) -> Listing:
+        listing = self.bucket(bucket).list(prefix=prefix, after=after, delimiter=delimiter, limit=limit)
+        await self.journal.durable(self.journal.newest_batch)
+        return listing
+
+    # writing
+
+    async def admit(self, bucket: str, key: str, condition: Precondition, size: int) -> None:
+        """Raises S3Error if the put must be refused. If this returns without waiting, append before any other await."""
+        before = self.bucket(bucket).objects.get(key)
+        if not condition.holds(before.etag if before else None):
+            await self.journal.durable(before.place.batch if before else self._catalog.vanished_batch)
+            raise no_such_key() if before is None else precondition_failed()
+        await self._check_lock(before)
+        self.check_room(size)
+
+    def check_room(self, size: int) -> None:
+        """Raises S3Error if the disk is nearly full."""
+        if self._room < size:
+            self._measure()
+            if self._room < size:
+                raise disk_full()
+
+    async def put_small(
+        self,
+        bucket: str,
+        key: str,
+        body: bytes,
+        *,
+        sha256: bytes,
+        condition: Precondition,
+        attributes: bytes,
+        lock: tuple[str, int],
+    ) -> CatalogEntry:
+        """Store a small object in the journal, durably."""
+        entry = self._entry(len(body), sha256, INLINE, b"", attributes, lock)
+        await self._commit(bucket, key, entry, RecordKind.PUT, body, condition)
+        return entry
+
+    def create_nowait(self, bucket: str, key: str, body: bytes, sha256: bytes, callback: DurableCallback) -> bool:
+        """Create a small object if the key is free. ``callback`` is called when it is durable.
+
+        False: nothing was done. The caller then uses `put_small`, which creates the object or reports the reason.
+        """
+        appended = self.append_new(bucket, key, body, sha256)
+        if appended:
+            self.journal.when_durable(self.journal.newest_batch, callback)
+        return appended
+
+    def append_new(self, bucket: str, key: str, body: bytes, sha256: bytes) -> bool:
+        """As `create_nowait`. The caller answers only when the journal's newest batch is durable."""
+        found = self._catalog.buckets.get(bucket)
+        if found is None or key in found.objects or self._room < len(body) or self.journal.failure is not None:
+            return False
+        entry = CatalogEntry(
+            len(body), int(self._clock.now().timestamp() * 1000), 0, 0, sha256, INLINE, b"", b"", _NOWHERE
+        )
+        try:
+            entry.place = self.journal.append(RecordKind.PUT, encode_put(bucket, key, entry), body)
+        except (ThreefoldError, OSError):
+            return False
+        self._catalog.put(bucket, key, entry)
+        self._room -= entry.size  # until the next measurement
+        return True
+
+    async def put_file(
+        self,
+        bucket: str,
+        key: str,
+        writer: BlobWriter,
+        *,
+        sha256: bytes,
+        condition: Precondition,
+        attributes: bytes,
+        lock: tuple[str, int],
+    ) -> CatalogEntry:
+        """Store a large object, whose file is written, durably. After an S3Error, the caller deletes the file."""
+        checksums = await self.blobs.run_in_thread(writer.finish)
+        entry = self._entry(writer.size, sha256, writer.file_id, checksums, attributes, lock)
+        await self._commit(bucket, key, entry, RecordKind.PUT_FILE, b"", condition)
+        return entry
+
+    async def delete(self, bucket: str, key: str) -> None:
+        """Delete the object durably; a missing one is accepted. Raises S3Error for a locked object."""
+        before = self.bucket(bucket).objects.get(key)
+        if before is None:
+            await self.journal.durable(self._catalog.vanished_batch)
+            return
+        await self._check_lock(before)
+        place = self._append(RecordKind.DELETE, encode_delete(bucket, key))
+        self._catalog.delete(bucket, key, place.batch)
+        await self.journal.durable(place.batch)
+        await self._discard(before)
+
+    async def delete_many(self, bucket: str, keys: Sequence[str]) -> Sequence[BaseException | None]:
+        """As `delete` for each key; returns what it raises. A log entry needs no task: there is one for each commit."""
+        objects, others = self.bucket(bucket).objects, []
+        for key in keys:
+            entry = objects.get(key)
+            if entry is not None and entry.file_id == INLINE and not entry.locked_until_ms:
+                with suppress(S3Error):  # the disk is full, which `delete` reports
+                    self._catalog.delete(bucket, key, self._append(RecordKind.DELETE, encode_delete(bucket, key)).batch)
+                    continue
+            others.append(key)
+        answers = await asyncio.gather(*(self.delete(bucket, key) for key in others), return_exceptions=True)
+        await self.journal.durable(self._catalog.vanished_batch)
+        errors = dict(zip(others, answers, strict=True))
+        return [errors.get(key) for key in keys]
+
+    async def extend_lock(self, bucket: str, key: str, lock: tuple[str, int]) -> None:
+        """Extend a lock durably. Raises S3Error if the new lock would end before the current one."""
+        entry = await self.find(bucket, key)
+        mode, until_ms = LOCK_MODES.index(lock[0]), lock[1]
+        if until_ms < entry.locked_until_ms and entry.locked_until_ms > self._clock.now().timestamp() * 1000:
+            raise locked()
+        place = self._append(RecordKind.LOCK, encode_lock(bucket, key, mode, until_ms))
+        self._catalog.extend_lock(entry, mode, until_ms, place.batch)
+        await self.journal.durable(place.batch)
+
+    async def _commit(
+        self, bucket: str, key: str, entry: CatalogEntry, kind: RecordKind, body: bytes, condition: Precondition
+    ) -> None:
+        await self.admit(bucket, key, condition, entry.size)
+        entry.place = self._append(kind, encode_put(bucket, key, entry), body)
+        before = self._catalog.put(bucket, key, entry)
+        self._room -= entry.size  # until the next measurement
+        await self.journal.durable(entry.place.batch)
+        if before is not None:
+            await self._discard(before)
+
+    async def _discard(self, before: CatalogEntry) -> None:
+        """Delete the file of an entry whose removal is durable. If this fails, the next start deletes the file."""
+        if before.file_id == INLINE:
+            return
+        try:
+            await self.blobs.remove(before.file_id)
+        except OSError as error:
+            _log.warning("a large object's file could not be removed: %s", error)
+
+    def _entry(
+        self, size: int, sha256: bytes, file_id: bytes, checksums: bytes, attributes: bytes, lock: tuple[str, int]
+    ) -> CatalogEntry:
+        return CatalogEntry(
+            size=size,
+            modified_ms=int(self._clock.now().timestamp() * 1000),
+            locked_until_ms=lock[1],
+            lock_mode=LOCK_MODES.index(lock[0]),
+            sha256=sha256,
+            file_id=file_id,
+            attributes=attributes,
+            checksums=checksums,
+            place=_NOWHERE,
+        )
+
+    async def _check_lock(self, entry: CatalogEntry | None) -> None:
+        """Returns without waiting, or raises S3Error once the lock is durable."""
+        if entry is not None and entry.locked_until_ms > self._clock.now().timestamp() * 1000:
+            await self.journal.durable(self._required_batch(entry))
+            raise locked()
+
+    def _required_batch(self, entry: CatalogEntry) -> int:
+        """The batch that must be durable before a response may depend on the entry."""
+        return max(entry.place.batch, self._catalog.lengthened_batch) if entry.lock_mode else entry.place.batch
+
+    def _append(self, kind: RecordKind, meta: bytes, body: bytes = b"") -> JournalPosition:
+        try:
+            return self.journal.append(kind, meta, body)
+        except DiskFull:
+            raise disk_full() from None
+
+    # upkeep
+
+    def _measure(self) -> None:
+        self._room = free_bytes(self.data_dir) - self.options.min_free_bytes
+
+    async def _maintenance_loop(self) -> None:
+        """Once a second, check that the data folder exists, measure the free space, and compact the journal if due."""
+        while self.journal.failure is None:
+            await self._clock.sleep(_TICK_S)
+            try:
+                self.journal.check_linked()
+                self._measure()
+                while is_due(self.journal, self._catalog, file_bytes=self.options.journal_file_bytes):
+                    await compact_oldest(self.journal, self._catalog)
+            except (NoNextFile, OSError) as error:
+                _log.warning("the journal could not be compacted: %s", error)
+            except ThreefoldError as error:
+                _log.error("the journal has stopped: %s", error)

@@ -1,0 +1,425 @@
+"""An HTTP/1.1 server on asyncio, with the llhttp parser. Independent of S3.
+
+Each connection handles one request at a time; pipelined requests wait. The handler starts when the request head has
+been parsed, so a request is authenticated before more of its body is read. A request that arrived completely can be
+handled without a task. Bodies are streamed: the server stops reading from the socket while the handler is behind, so a
+connection buffers at most a few hundred kB.
+
+Limits: the size of the head and of trailers, the number of connections (idle unauthenticated ones are closed first),
+the time for a head, the time without progress, and the responses that a client does not read. If a request is answered
+before its body was read, the server reads and discards the rest of the body, and then closes the connection. Closing it
+earlier would reset the connection, and the client could lose the response.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from functools import partial
+from http import HTTPStatus
+from typing import Any
+
+import httptools
+
+from threefold.kernel.clock import Clock
+from threefold.storage.server.messages import (
+    Disconnected,
+    Handler,
+    HttpResponse,
+    NowaitHandler,
+    Request,
+    Upgraded,
+    UpgradeHandler,
+    encode_head,
+    encode_refusal,
+    header_name,
+)
+
+_log = logging.getLogger(__name__)
+HEAD_BYTES_MAX = 32 << 10
+BUFFERED_BYTES_MAX = 256 << 10
+HEAD_TIMEOUT_S = 20.0
+IDLE_TIMEOUT_S = 120.0
+STALL_TIMEOUT_S = 30.0
+DISCARD_TIMEOUT_S = 10.0
+CONNECTIONS_MAX = 512
+
+
+class HttpServer:
+    """The state that connections share: the handler, the clock, and the open connections."""
+
+    def __init__(
+        self,
+        handler: Handler,
+        clock: Clock,
+        handle_nowait: NowaitHandler = lambda _request, _answer: False,
+        upgrade: UpgradeHandler = lambda _request, _transport: None,
+        announcement: str = "",
+    ) -> None:
+        """``handle_nowait``: called first for requests that arrived completely. If it accepts, no task is created.
+
+        ``announcement``: a header line for every response.
+        """
+        self.upgrade = upgrade
+        self._announcement = announcement
+        self.handler = handler
+        self.handle_nowait = handle_nowait
+        self.clock = clock
+        self.connections: set[Connection] = set()
+        self._date = (0, "")
+        self.closing = False
+        self.requests = 0
+
+    def common_lines(self) -> str:
+        """The Date header (RFC 9110, 6.6.1) and the announcement, made once a second."""
+        now = self.clock.now()
+        second = int(now.timestamp())
+        if self._date[0] != second:
+            self._date = (second, f"date: {now:%a, %d %b %Y %H:%M:%S} GMT\r\n{self._announcement}")
+        return self._date[1]
+
+    async def watch(self) -> None:
+        """Close connections that are too slow. Never returns."""
+        while True:
+            await self.clock.sleep(1.0)
+            now = self.clock.monotonic()
+            for connection in list(self.connections):
+                connection.end_if_slow(now)
+
+    def has_room(self) -> bool:
+        """Make room for a connection. At the limit, closes an idle one: first those without a successful request."""
+        if len(self.connections) < CONNECTIONS_MAX:
+            return True
+        idle = [connection for connection in self.connections if connection.idle]
+        if not idle:
+            return False
+        victim = min(idle, key=lambda connection: connection.eviction_order)
+        self.connections.discard(victim)
+        victim.abort()
+        return True
+
+    async def close(self, *, within_s: float) -> None:
+        """Let requests in progress finish, then close all connections."""
+        self.closing = True
+        for connection in list(self.connections):
+            connection.end_when_idle()
+        until = self.clock.monotonic() + within_s
+        while self.connections and self.clock.monotonic() < until:
+            await self.clock.sleep(0.02)
+        for connection in list(self.connections):
+            connection.abort()
+
+
+class Connection(asyncio.Protocol):
+    """One client."""
+
+    def __init__(self, server: HttpServer, *, secure: bool) -> None:
+        self.secure = secure
+        self.address = ""
+        self._server = server
+        self._loop = asyncio.get_running_loop()
+        self._parser: Any = httptools.HttpRequestParser(self)
+        self._transport: asyncio.Transport | None = None
+        self._url = b""
+        self._arriving: Request | None = None  # its head or body is being parsed
+        self._waiting: deque[Request] = deque()  # their heads are complete, the handler has not started
+        self._serving: Request | None = None
+        self._new = False  # the handler of `_serving` has not started
+        self._task: asyncio.Task[None] | None = None
+        self._wake: asyncio.Future[None] | None = None
+        self._drained: asyncio.Future[None] | None = None
+        self._unbounded_bytes = 0  # bytes of the current head or trailers
+        self._in_head = False
+        self._authenticated = False  # a request succeeded, so the client is authenticated
+        self._reading = True
+        self._continue_sent = False
+        self._upgraded: Upgraded | None = None
+        self._since = server.clock.monotonic()
+
+    # asyncio.Protocol
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = transport  # type: ignore[assignment]  # create_server hands out transports that read and write
+        peer = transport.get_extra_info("peername")
+        self.address = str(peer[0]) if peer else ""
+        if self._server.closing or not self._server.has_room():
+            self.abort()
+            return
+        self._server.connections.add(self)
+
+    def connection_lost(self, _exc: Exception | None) -> None:
+        self._server.connections.discard(self)
+        self._transport = None
+        for waiter in (self._wake, self._drained):
+            if waiter is not None and not waiter.done():
+                waiter.set_exception(Disconnected())
+
+    def data_received(self, data: bytes) -> None:
+        if self._upgraded is not None:
+            self._upgraded.received(data)
+            self._since = self._server.clock.monotonic()
+            return
+        if (
+            self._arriving is None or self._arriving is self._serving
+        ):  # heads and discarded bodies have a total time limit
+            self._since = self._server.clock.monotonic()
+        self._unbounded_bytes += len(data)
+        try:
+            self._parser.feed_data(data)
+        except httptools.HttpParserUpgrade:
+            self._upgrade()
+        except (httptools.HttpParserError, ValueError, UnicodeDecodeError):
+            self._refuse(400)
+        else:
+            if self._arriving is not None and self._unbounded_bytes > HEAD_BYTES_MAX:
+                self._refuse(431)
+            elif self._new:
+                self._begin()
+
+    def eof_received(self) -> bool:
+        return False
+
+    def pause_writing(self) -> None:
+        self._drained = self._loop.create_future()
+
+    def resume_writing(self) -> None:
+        if self._drained is not None and not self._drained.done():
+            self._drained.set_result(None)
+        self._drained = None
+
+    # httptools
+
+    def on_message_begin(self) -> None:
+        self._arriving = Request(self)
+        self._url = b""
+        self._in_head = True
+
+    def on_url(self, url: bytes) -> None:
+        self._url += url
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        request = self._arriving
+        if request is None or not self._in_head:  # ignore HTTP trailers: no signature covers them
+            return
+        key, text = header_name(name), value.decode("latin-1")
+        if key in request.headers:
+            text = f"{request.headers[key]},{text}"
+        request.headers[key] = text
+
+    def on_headers_complete(self) -> None:
+        request = self._arriving
+        if request is None:
+            return
+        self._in_head = False
+        self._unbounded_bytes = 0
+        self._server.requests += 1
+        target = self._url.decode("latin-1")
+        if not target.startswith("/"):
+            raise ValueError("not an origin-form target")
+        request.path, _, request.query = target.partition("?")
+        request.method = self._parser.get_method().decode("ascii")
+        request.keep_alive = self._parser.should_keep_alive()
+        if self._serving is None:
+            self._serving, self._new = request, True  # started after all received data is parsed
+        else:
+            self._waiting.append(request)
+            self._pause_reading()
+
+    def on_body(self, piece: bytes) -> None:
+        request = self._arriving
+        self._unbounded_bytes = 0
+        if request is None or request.discarded:
+            return
+        request.pieces.append(piece)
+        request.buffered += len(piece)
+        if request.buffered > BUFFERED_BYTES_MAX:
+            self._pause_reading()
+        if request is self._serving:
+            self._notify_reader()
+
+    def on_message_complete(self) -> None:
+        request = self._arriving
+        if request is None:
+            return
+        request.whole = True
+        self._arriving = None
+        self._unbounded_bytes = 0
+        if request.discarded and self._transport is not None:
+            self._transport.close()
+        elif request is self._serving:
+            self._notify_reader()
+
+    # called by requests
+
+    async def wait_for_more(self, request: Request) -> None:
+        """Wait until more of the body has arrived. Raises Disconnected."""
+        if self._transport is None:
+            raise Disconnected
+        if request.headers.get("expect", "").lower() == "100-continue" and not self._continue_sent:
+            self._continue_sent = True
+            self._transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+        self._resume_reading()
+        self._wake = self._loop.create_future()
+        try:
+            await self._wake
+        finally:
+            self._wake = None
+
+    # serving
+
+    def _upgrade(self) -> None:
+        """Switch to another protocol (RFC 9110, 7.8). The parser has stopped, so no further request can follow."""
+        request = self._serving
+        if request is None or self._transport is None or not self._new or self._waiting or request.method != "GET":
+            self._refuse(501)
+            return
+        self._upgraded = self._server.upgrade(request, self._transport)
+        if self._upgraded is None:  # the handler names the reason, and slows down a client that guesses the secret
+            request.keep_alive = False
+            self._pause_reading()
+            self._begin()
+        else:
+            self._serving, self._new, self._authenticated = None, False, True
+
+    def _begin(self) -> None:
+        request = self._serving
+        self._new = False
+        self._continue_sent = False
+        if request is None:
+            return
+        # A client that is not reading responses must wait for the next one, which only a task can do.
+        answer = partial(self._write_nowait, request)
+        if request.whole and self._drained is None and self._server.handle_nowait(request, answer):
+            return
+        self._task = self._loop.create_task(self._answer(request))
+
+    def _write_nowait(self, request: Request, reply: HttpResponse) -> None:
+        """``reply`` has its body in memory."""
+        if self._transport is None:
+            return
+        try:
+            if not isinstance(reply.body, bytes):
+                raise TypeError("only a task can stream")
+            last = not request.keep_alive or self._server.closing
+            self._authenticated = self._authenticated or reply.status < HTTPStatus.BAD_REQUEST
+            self._transport.write(encode_head(reply, self._server.common_lines(), last=last) + reply.body)
+            self._finished(request, close=last)
+        except Exception:  # noqa: BLE001 - as in `_answer`: an error affects only this connection
+            _log.exception("an answer broke off")
+            self.abort()
+
+    async def _answer(self, request: Request) -> None:
+        try:
+            try:
+                reply = await self._server.handler(request)
+            except Disconnected:
+                raise
+            except Exception:  # noqa: BLE001 - an error in one request must not affect others; it is logged with its traceback
+                _log.exception("a request failed")
+                reply = HttpResponse(500)
+            await self._write(request, reply)
+        except Disconnected:
+            self.abort()
+        except Exception:  # noqa: BLE001 - as above
+            # The status was already sent. Only closing before the announced length shows the client that this failed.
+            _log.exception("an answer broke off")
+            self.abort()
+
+    async def _write(self, request: Request, reply: HttpResponse) -> None:
+        transport = self._transport
+        if transport is None:
+            raise Disconnected
+        self._authenticated = self._authenticated or reply.status < HTTPStatus.BAD_REQUEST
+        last = not request.keep_alive or not request.whole or self._server.closing
+        streamed = not isinstance(reply.body, bytes)
+        encoded = encode_head(reply, self._server.common_lines(), last=last)
+        if isinstance(reply.body, bytes):
+            transport.write(encoded + reply.body)
+        else:
+            transport.write(encoded)
+            async for piece in reply.body:
+                if self._transport is None:
+                    raise Disconnected
+                transport.write(piece)
+                self._since = self._server.clock.monotonic()
+                if self._drained is not None:
+                    await self._drained
+        if self._drained is not None:  # wait while the client does not read its responses
+            await self._drained
+        if streamed and self._transport is None:
+            raise Disconnected
+        self._finished(request, close=last)
+
+    def _finished(self, request: Request, *, close: bool) -> None:
+        self._serving = None
+        self._since = self._server.clock.monotonic()
+        if self._transport is None:
+            return
+        if not request.whole:
+            request.discarded = True
+            request.pieces.clear()
+            self._resume_reading()
+        elif close:
+            self._transport.close()
+        elif self._waiting:
+            self._serving = self._waiting.popleft()
+            self._begin()
+        else:
+            self._resume_reading()
+
+    def _refuse(self, status: int) -> None:
+        """Close the connection after invalid data. Sends ``status`` first, unless a response is in progress."""
+        if self._transport is not None:
+            if self._serving is None:
+                self._transport.write(encode_refusal(status))
+                self._transport.close()
+            else:
+                self.abort()
+
+    def _pause_reading(self) -> None:
+        if self._reading and self._transport is not None:
+            self._reading = False
+            self._transport.pause_reading()
+
+    def _resume_reading(self) -> None:
+        if not self._reading and self._transport is not None:
+            self._reading = True
+            self._transport.resume_reading()
+
+    def _notify_reader(self) -> None:
+        if self._wake is not None and not self._wake.done():
+            self._wake.set_result(None)
+
+    # ending
+
+    @property
+    def idle(self) -> bool:
+        return self._serving is None and self._drained is None
+
+    @property
+    def eviction_order(self) -> tuple[bool, float]:
+        """The order in which idle connections are closed at the limit: the lowest first."""
+        return self._authenticated, self._since
+
+    def end_if_slow(self, now: float) -> None:
+        quiet = now - self._since
+        if self._wake is not None or self._drained is not None:
+            limit = STALL_TIMEOUT_S
+        elif self._serving is None:
+            discarding = self._arriving is not None and self._arriving.discarded
+            limit = DISCARD_TIMEOUT_S if discarding else HEAD_TIMEOUT_S if self._in_head else IDLE_TIMEOUT_S
+        else:
+            return
+        if quiet > limit:
+            self.abort()
+
+    def end_when_idle(self) -> None:
+        if self._upgraded is not None:
+            self._upgraded.end_when_idle()
+        elif self._serving is None and self._transport is not None:
+            self._transport.close()
+
+    def abort(self) -> None:
+        if self._transport is not None:
+            self._transport.abort()

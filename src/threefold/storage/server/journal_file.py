@@ -1,0 +1,80 @@
+"""An open journal file. It is durable before its first use, and bodies in the page cache are read without blocking."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+from typing import Final
+
+import google_crc32c
+
+from threefold.storage.server.disk import Vanished, fill_with_zeros, sync_folder, write_all
+from threefold.storage.server.entries import JournalPosition
+from threefold.storage.server.journal_format import PAGE, FileHeader, encode_file_header
+from threefold.storage.server.link_count import link_count
+
+_NOWAIT: Final[int] = getattr(os, "RWF_NOWAIT", 0)  # Linux: EAGAIN instead of waiting for the disk
+
+
+def path_of(folder: Path, number: int) -> Path:
+    return folder / f"{number:016x}.journal"
+
+
+class JournalFile:
+    """A journal file. Its descriptor is closed when the last reference is dropped."""
+
+    def __init__(self, path: Path, header: FileHeader) -> None:
+        self.path = path
+        self.header = header
+        self.fd = os.open(path, os.O_RDWR | os.O_CLOEXEC)
+        self.size = os.fstat(self.fd).st_size
+
+    def __del__(self) -> None:
+        if hasattr(self, "fd"):  # missing if opening the file failed
+            os.close(self.fd)
+
+    @classmethod
+    def make(cls, folder: Path, header: FileHeader, size: int) -> JournalFile:
+        """Create a zero-filled, durable file. It gets its name only after its content is durable."""
+        path = path_of(folder, header.number)
+        draft = path.with_suffix(".new")
+        fd = os.open(draft, os.O_RDWR | os.O_CREAT | os.O_TRUNC | os.O_CLOEXEC, 0o600)
+        try:
+            write_all(fd, encode_file_header(header), 0)
+            fill_with_zeros(fd, PAGE, size)
+            os.fsync(fd)
+        except OSError:
+            draft.unlink(missing_ok=True)
+            raise
+        finally:
+            os.close(fd)
+        draft.rename(path)
+        sync_folder(folder)
+        return cls(path, header)
+
+    def check_linked(self) -> None:
+        """Raises Vanished if the file was unlinked, because data written to it would be lost."""
+        if link_count(self.fd) == 0:
+            raise Vanished(
+                f"{self.path} was removed while the server ran",
+                hint="restart the server, and let repair copy the objects from the other stores",
+            )
+
+    def read_cached(self, place: JournalPosition) -> bytes | None:
+        """The record's body from the page cache. None if this would block on the disk, or if the body is damaged."""
+        if not _NOWAIT:
+            return None
+        body = bytearray(place.body_bytes)
+        try:
+            got = os.preadv(self.fd, [body], place.body_at, _NOWAIT)
+        except OSError:
+            return None
+        if got != place.body_bytes:
+            return None
+        data = bytes(body)
+        return data if google_crc32c.value(data) == place.body_crc else None
+
+    def read(self, place: JournalPosition) -> bytes | None:
+        """The record's body, or None if it is damaged."""
+        data = os.pread(self.fd, place.body_bytes, place.body_at)
+        return data if google_crc32c.value(data) == place.body_crc else None

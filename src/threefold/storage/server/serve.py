@@ -1,0 +1,198 @@
+"""Starts the server, runs it until a signal arrives, and shuts it down cleanly.
+
+The server is one process, so that a kill -9 or SIGSTOP affects the whole store: an event loop for HTTP, one thread for
+the journal, and a few for large files. If the journal fails (failed fdatasync, emptied folder), the requests in
+progress get a 5xx response and the process exits, because the state of its disk is unknown.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import gc
+import ipaddress
+import os
+import resource
+import signal
+import ssl
+import sys
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+
+import uvloop
+
+from threefold.kernel import frames
+from threefold.kernel.clock import Clock, SystemClock
+from threefold.kernel.errors import BadInput, Refused
+from threefold.storage.server import credentials, s3
+from threefold.storage.server.app import App, AppOptions
+from threefold.storage.server.engine import Engine, EngineOptions
+from threefold.storage.server.frame_stream import FrameStreams
+from threefold.storage.server.http import HEAD_TIMEOUT_S, Connection, HttpServer
+from threefold.storage.server.metrics import StorageMetrics
+from threefold.storage.server.sigv4 import Credentials
+
+_DRAIN_S = 5.0
+_FAILURE_DRAIN_S = 0.5
+_BACKLOG = 512
+_GC_THRESHOLD = 50_000
+_SWITCH_INTERVAL_S = 0.0005  # the journal's thread waits no longer than this for the interpreter after a sync
+
+# Publishes the metrics of the server on this port while the context is open.
+PublishMetrics = Callable[[StorageMetrics, int], contextlib.AbstractAsyncContextManager[None]]
+
+
+@dataclass(frozen=True, slots=True)
+class ServeConfig:
+    """The configuration of a storage server.
+
+    ``data_dir``: created if it is missing; only one process can use it. ``host``, ``port``: port 0 selects a free one.
+    ``credentials_file``: a line per key, ``ACCESS_KEY_ID SECRET_ACCESS_KEY``, mode 0600; None: from
+    THREEFOLD_STORAGE_ACCESS_KEY_ID and THREEFOLD_STORAGE_SECRET_ACCESS_KEY. ``tls_cert``, ``tls_key``: PEM files,
+    both or neither. Without them, the server accepts only loopback addresses unless ``allow_http`` is set: without TLS,
+    an attacker on the network could answer "stored" in its place, and request signatures do not prevent that.
+    ``engine.min_free_bytes``: with less free space, puts get status 507; reads and deletes still work.
+    Any region is accepted: the signature covers the one that the client names.
+    """
+
+    data_dir: Path
+    host: str = "127.0.0.1"
+    port: int = 9101
+    credentials_file: Path | None = None
+    tls_cert: Path | None = None
+    tls_key: Path | None = None
+    allow_http: bool = False
+    engine: EngineOptions = field(default_factory=EngineOptions)
+    app: AppOptions = field(default_factory=AppOptions)
+
+
+def serve(
+    config: ServeConfig,
+    *,
+    environment: Mapping[str, str] | None = None,
+    clock: Clock | None = None,
+    on_ready: Callable[[str, int], None] = lambda _host, _port: None,
+    publish: PublishMetrics = lambda _metrics, _port: contextlib.nullcontext(),
+) -> None:
+    """Serve until SIGTERM or SIGINT, then shut down cleanly and return.
+
+    ``on_ready(host, port)`` is called with the actual port when the server accepts requests.
+    Raises BadInput (credentials, TLS files, address), Refused (another process owns the folder; no TLS), Damaged (the
+    journal lost acknowledged records), Unavailable (the disk failed or the folder was emptied while serving). The
+    caller reports the error and exits with its code. Logs go to `logging` (never to stdout).
+    """
+    owners = (
+        credentials.from_file(config.credentials_file)
+        if config.credentials_file is not None
+        else credentials.from_environment(os.environ if environment is None else environment)
+    )
+    tls = tls_context(config)
+    _raise_file_limit()
+    sys.setswitchinterval(_SWITCH_INTERVAL_S)
+    uvloop.run(_serve(config, owners, tls, clock or SystemClock(), on_ready, publish))
+
+
+def create_bucket(data_dir: Path, bucket: str, *, options: EngineOptions | None = None) -> bool:
+    """Create a bucket in a data folder that no server uses (`threefold init`). Creates the folder if it is missing.
+
+    Returns False if the bucket exists already. Raises BadInput (invalid name), Damaged, and Refused if a server uses
+    the folder: create the bucket with an S3 request then.
+    """
+    try:
+        s3.check_bucket(bucket)
+    except s3.S3Error as error:
+        raise BadInput(error.message) from None
+
+    async def make() -> bool:
+        engine = Engine(data_dir, SystemClock(), options or EngineOptions())
+        try:
+            return await engine.make_bucket(bucket)
+        finally:
+            await engine.close()
+
+    return asyncio.run(make())
+
+
+async def _serve(
+    config: ServeConfig,
+    owners: Mapping[str, Credentials],
+    tls: ssl.SSLContext | None,
+    clock: Clock,
+    on_ready: Callable[[str, int], None],
+    publish: PublishMetrics,
+) -> None:
+    loop = asyncio.get_running_loop()
+    stop = asyncio.Event()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, stop.set)
+    engine = Engine(config.data_dir, clock, config.engine)
+    engine.journal.on_failure = stop.set
+    gc.freeze()  # the catalog is long-lived and has no cycles: scanning it repeatedly would delay commits
+    gc.set_threshold(_GC_THRESHOLD)
+    app = App(engine, owners, clock, config.app)
+    streams = FrameStreams(engine, owners, clock, config.app.object_bytes_max)
+    server = HttpServer(app, clock, app.handle_nowait, streams.upgrade, f"{frames.ANNOUNCEMENT}: {frames.PROTOCOL}\r\n")
+    try:
+        try:
+            listener = await loop.create_server(
+                lambda: Connection(server, secure=tls is not None),
+                config.host,
+                config.port,
+                ssl=tls,
+                ssl_handshake_timeout=HEAD_TIMEOUT_S if tls else None,
+                backlog=_BACKLOG,
+                reuse_address=True,
+            )
+        except OSError as error:
+            raise BadInput(
+                f"cannot listen on {config.host}:{config.port}: {error.strerror}", hint="choose another --listen"
+            ) from None
+        watch = loop.create_task(server.watch())
+        host, port = listener.sockets[0].getsockname()[:2]
+        async with publish(StorageMetrics(engine, server), port):
+            on_ready(host, port)
+            await stop.wait()
+        listener.close()
+        await server.close(within_s=_DRAIN_S if engine.journal.failure is None else _FAILURE_DRAIN_S)
+        watch.cancel()
+        with contextlib.suppress(asyncio.CancelledError):
+            await watch
+    finally:
+        await engine.close()
+    if engine.journal.failure is not None:
+        raise engine.journal.failure
+
+
+def tls_context(config: ServeConfig) -> ssl.SSLContext | None:
+    """None for plain HTTP. Raises BadInput, and Refused if the address requires TLS."""
+    if config.tls_cert is None and config.tls_key is None:
+        if not config.allow_http and not _is_loopback(config.host):
+            raise Refused(
+                f"TLS is required to listen on {config.host}, because clients could not authenticate the server",
+                hint="add --tls-cert and --tls-key, or --allow-http if a proxy in front of the server terminates TLS",
+            )
+        return None
+    if config.tls_cert is None or config.tls_key is None:
+        raise BadInput("TLS requires a certificate and its key", hint="use --tls-cert and --tls-key together")
+    context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    context.minimum_version = ssl.TLSVersion.TLSv1_2
+    context.set_alpn_protocols(["http/1.1"])
+    try:
+        context.load_cert_chain(config.tls_cert, config.tls_key)
+    except (OSError, ssl.SSLError) as error:
+        raise BadInput(f"the TLS certificate {config.tls_cert} or its key cannot be used: {error}") from None
+    return context
+
+
+def _is_loopback(host: str) -> bool:
+    try:
+        return host == "localhost" or ipaddress.ip_address(host).is_loopback
+    except ValueError:
+        return False
+
+
+def _raise_file_limit() -> None:
+    """Raise the soft limit of open files to the hard limit: each journal file and connection uses a descriptor."""
+    _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (hard_limit, hard_limit))

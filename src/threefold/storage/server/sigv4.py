@@ -1,0 +1,195 @@
+"""Verifies AWS Signature Version 4 in the Authorization header (AWS General Reference, "Signature Version 4").
+
+S3 differs from the other AWS services: the path is encoded once and never normalised, because ``a/../b`` is a valid
+key. A query parameter without a value gets ``=``.
+
+The signature must cover ``host`` and every ``x-amz-*`` header of the request. The date may differ from the server's by
+15 minutes. Dates are compared as text: their format is fixed, so the order is the same.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from hashlib import sha256
+from hmac import compare_digest, digest
+from urllib.parse import quote, unquote_to_bytes
+
+from threefold.storage.server.aws_chunked import ChunkSigner
+
+ALGORITHM = "AWS4-HMAC-SHA256"
+UNSIGNED = "UNSIGNED-PAYLOAD"
+UNSIGNED_TRAILER = "STREAMING-UNSIGNED-PAYLOAD-TRAILER"
+SIGNED_CHUNKS = frozenset({"STREAMING-AWS4-HMAC-SHA256-PAYLOAD", "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER"})
+SKEW = timedelta(minutes=15)
+_DATE = re.compile(r"\d{8}T\d{6}Z", re.ASCII)
+_PLAIN_PATH = re.compile(r"(?:[A-Za-z0-9\-._~/]|%[0-9A-F]{2})*", re.ASCII)
+_SIGNATURE = ", Signature="
+_KEYS_CACHED = 64
+
+
+class SignatureError(Exception):
+    """An invalid signature: S3's error code, the message, and additional elements of the response."""
+
+    def __init__(self, code: str, message: str, details: tuple[tuple[str, str], ...] = ()) -> None:
+        super().__init__(message)
+        self.code = code
+        self.message = message
+        self.details = details
+
+
+@dataclass(frozen=True, slots=True)
+class Credentials:
+    """One access key; ``repr`` never shows the secret."""
+
+    access_key_id: str
+    secret_access_key: str
+
+    def __repr__(self) -> str:
+        return f"Credentials({self.access_key_id})"
+
+
+def canonical_path(raw: str) -> str:
+    """The encoded path. A path that is already encoded in the canonical way is returned as it is."""
+    if _PLAIN_PATH.fullmatch(raw):
+        return raw
+    return quote(unquote_to_bytes(raw.encode("latin-1")), safe="/-._~")
+
+
+def canonical_query(raw: str) -> str:
+    if not raw:
+        return ""
+    pairs = []
+    for part in raw.split("&"):
+        name, _, value = part.partition("=")
+        pairs.append((_canonical_part(name), _canonical_part(value)))
+    return "&".join(f"{name}={value}" for name, value in sorted(pairs))
+
+
+def _canonical_part(raw: str) -> str:
+    return quote(unquote_to_bytes(raw.encode("latin-1")), safe="-._~")
+
+
+def string_to_sign(
+    method: str, path: str, query: str, headers: Mapping[str, str], names: Sequence[str], payload: str, scope: str
+) -> str:
+    """Build the string to sign. Header names are lower-case, values Latin-1 as sent. ``names``: the signed headers."""
+    lines = [f"{name}:{_trim(headers.get(name, ''))}\n" for name in names]
+    request_line = f"{method}\n{canonical_path(path)}\n{canonical_query(query)}"
+    request = f"{request_line}\n{''.join(lines)}\n{';'.join(names)}\n{payload}".encode("latin-1")
+    return f"{ALGORITHM}\n{headers['x-amz-date']}\n{scope}\n{sha256(request).hexdigest()}"
+
+
+def _trim(value: str) -> str:
+    return " ".join(value.split()) if "  " in value else value.strip()
+
+
+def signing_key(secret: str, date: str, region: str, service: str) -> bytes:
+    key = digest(b"AWS4" + secret.encode(), date.encode(), "sha256")
+    for part in (region, service, "aws4_request"):
+        key = digest(key, part.encode(), "sha256")
+    return key
+
+
+@dataclass(frozen=True, slots=True)
+class _Authorization:
+    """The parsed Authorization header without the signature. It is cached, because a client repeats it for a day.
+
+    Parsing it takes a fifth of the time of a small put.
+    """
+
+    credential: str
+    scope: str  # the credential scope, without the access key id
+    day: str
+    names: tuple[str, ...]  # of the signed headers
+    host: bool
+
+
+class Verifier:
+    """Verifies the signatures of requests with the configured access keys."""
+
+    def __init__(self, credentials: Mapping[str, Credentials]) -> None:
+        self._credentials = dict(credentials)
+        self._keys: dict[str, bytes] = {}
+        self._terms: dict[str, _Authorization] = {}  # by the Authorization header up to the signature
+        self._window: tuple[datetime, str, str] | None = None
+
+    def verify(self, method: str, path: str, query: str, headers: Mapping[str, str], now: datetime) -> str:
+        """Verify a request and return its signed ``x-amz-content-sha256``. Raises SignatureError."""
+        authorization = headers.get("authorization")
+        if authorization is None:
+            raise SignatureError("AccessDenied", "the request is not signed")
+        unsigned_part, _, last = authorization.rpartition(_SIGNATURE)
+        terms, signature = self._terms.get(unsigned_part), last
+        if terms is None:
+            terms, signature = _parse(authorization)
+        payload = headers.get("x-amz-content-sha256")
+        date = headers.get("x-amz-date", "")
+        if payload is None or not _DATE.fullmatch(date):
+            raise SignatureError("AccessDenied", "x-amz-content-sha256 and x-amz-date are required")
+        earliest, latest = self._dates(now)
+        if not earliest <= date <= latest:
+            times = (("RequestTime", date), ("ServerTime", f"{now:%Y-%m-%dT%H:%M:%SZ}"))
+            raise SignatureError(
+                "RequestTimeTooSkewed", "the request's time differs from the server's by more than 15 minutes", times
+            )
+        names = terms.names
+        if not terms.host or [name for name in headers if name not in names and name.startswith("x-amz-")]:
+            raise SignatureError("AccessDenied", "host and all x-amz- headers must be signed")
+        if date[:8] != terms.day:
+            raise SignatureError(
+                "AuthorizationHeaderMalformed", "the credential's scope must be for S3 and the date of the request"
+            )
+        key = self._key(terms)
+        text = string_to_sign(method, path, query, headers, terms.names, payload, terms.scope)
+        if not compare_digest(digest(key, text.encode(), "sha256").hex().encode(), signature.encode()):
+            raise SignatureError("SignatureDoesNotMatch", "the signature does not match: check the secret access key")
+        # Cache only authenticated requests, so that others cannot fill the memory, and only if the signature comes
+        # last.
+        if unsigned_part not in self._terms and signature == last:
+            if len(self._terms) >= _KEYS_CACHED:
+                self._terms.clear()
+            self._terms[unsigned_part] = terms
+        return payload
+
+    def chunk_signer(self, headers: Mapping[str, str]) -> ChunkSigner:
+        """The verifier for the chunks of a request that `verify` has accepted."""
+        terms, signature = _parse(headers["authorization"])
+        return ChunkSigner(self._key(terms), headers["x-amz-date"], terms.scope, signature)
+
+    def signing_key(self, headers: Mapping[str, str]) -> bytes:
+        """The signing key of a request that `verify` has accepted."""
+        return self._key(_parse(headers["authorization"])[0])
+
+    def _dates(self, now: datetime) -> tuple[str, str]:
+        second = now.replace(microsecond=0)
+        if self._window is None or self._window[0] != second:
+            form = "%Y%m%dT%H%M%SZ"
+            self._window = (second, (second - SKEW).strftime(form), (second + SKEW).strftime(form))
+        return self._window[1], self._window[2]
+
+    def _key(self, terms: _Authorization) -> bytes:
+        key = self._keys.get(terms.credential)
+        if key is None:
+            access_key_id, *scope = terms.credential.split("/")
+            owner = self._credentials.get(access_key_id)
+            if owner is None:
+                raise SignatureError("InvalidAccessKeyId", "unknown access key id")
+            if len(self._keys) >= _KEYS_CACHED:
+                self._keys.clear()
+            key = self._keys[terms.credential] = signing_key(owner.secret_access_key, *scope[:3])
+        return key
+
+
+def _parse(authorization: str) -> tuple[_Authorization, str]:
+    """Split the Authorization header into its terms and the signature."""
+    algorithm, _, rest = authorization.partition(" ")
+    fields = dict(part.strip().partition("=")[::2] for part in rest.split(","))
+    if algorithm != ALGORITHM or not {"Credential", "SignedHeaders", "Signature"} <= fields.keys():
+        raise SignatureError("AccessDenied", f"only {ALGORITHM} in the authorization header is supported")
+    credential, names = fields["Credential"], tuple(fields["SignedHeaders"].split(";"))
+    _, *scope = credential.split("/")
+    day = scope[0] if len(scope) == 4 and scope[2:] == ["s3", "aws4_request"] else ""  # "" matches no date
+    return _Authorization(credential, "/".join(scope), day, names, "host" in names), fields["Signature"]

@@ -1,0 +1,196 @@
+"""Creates the clients of a store: obstore's for each provider, and direct connections for S3 with fixed credentials."""
+
+from __future__ import annotations
+
+import ssl
+from collections.abc import Callable, Hashable, Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import astuple, replace
+from datetime import timedelta
+from functools import partial
+from typing import Any, TypeVar
+from urllib.parse import urlsplit
+
+from obstore.exceptions import BaseError
+from obstore.store import AzureStore, GCSStore, S3Store
+
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import BadInput
+from threefold.kernel.text_file import pem_text
+from threefold.storage.stores.address import (
+    PORTS,
+    StoreConfig,
+    StoreLocation,
+    asks_through_proxy,
+    endpoint_of,
+    may_speak_http,
+    region_of,
+)
+from threefold.storage.stores.environment import IDENTITY, provider_variables
+from threefold.storage.stores.http_pool import MAX_IDLE_S, ConnectionPool
+from threefold.storage.stores.remote import Clients
+from threefold.storage.stores.s3_bulk import S3BulkCreates
+from threefold.storage.stores.s3_direct import DirectS3
+from threefold.storage.stores.s3_lock import S3Locks
+
+_shared: ContextVar[dict[Hashable, Any] | None] = ContextVar("shared clients", default=None)
+
+T = TypeVar("T")
+
+
+@contextmanager
+def shared_clients() -> Iterator[None]:
+    """Within this context, stores that differ only in name and prefix share obstore's client and its connections.
+
+    All stores with the same certificates share a TLS context. Reading the certificates is most of the time and of the
+    memory that it takes to open a store. Stores in one bucket also share the direct connections, whatever their
+    credentials, because each request has its own signature.
+    """
+    token = _shared.set({})
+    try:
+        yield
+    finally:
+        _shared.reset(token)
+
+
+def _once(key: Hashable, create: Callable[[], T]) -> T:
+    known: dict[Hashable, T] | None = _shared.get()
+    if known is None:
+        return create()
+    if key not in known:
+        known[key] = create()
+    return known[key]
+
+
+def open_clients(config: StoreConfig, place: StoreLocation) -> Clients:
+    """Create the clients without connecting. Raises BadInput."""
+    settings = repr(astuple(replace(config, name="", url=f"{place.scheme}://{place.bucket}")))
+    client = _once((settings, _certificates(config)), partial(_provider_client, config, place))
+    arguments = _direct_arguments(config, place)
+    if arguments is None:
+        return Clients(client)
+    clock, endpoint, tls = SystemClock(), arguments["endpoint"], arguments.pop("tls")
+    pool = _once((endpoint, place.bucket, tls), partial(connection_pool, endpoint, tls))
+    direct = DirectS3(**arguments, pool=pool, clock=clock)
+    locks = S3Locks(**arguments, tls=tls, clock=clock, mode=config.lock_mode)
+    return Clients(client, direct, locks, S3BulkCreates(endpoint, tls, direct.signed_head))
+
+
+def connection_pool(endpoint: str, tls: ssl.SSLContext | None) -> ConnectionPool:
+    url = urlsplit(endpoint)
+    return ConnectionPool(url.hostname or "", url.port or PORTS[url.scheme], tls)
+
+
+def _provider_client(config: StoreConfig, place: StoreLocation) -> S3Store | GCSStore | AzureStore:
+    identity = IDENTITY[place.scheme] if config.secret_access_key is None else frozenset[str]()
+    try:
+        with provider_variables(identity, proxies=asks_through_proxy(config)):
+            return _CLIENTS[place.scheme](config, place)
+    except (BaseError, ValueError):  # the error text may contain a key, so it is not passed on
+        raise BadInput(
+            f"invalid settings for store {config.name}",
+            hint="check access_key_id, secret_access_key and endpoint, and that ca_file contains PEM certificates",
+        ) from None
+
+
+def _direct_arguments(config: StoreConfig, place: StoreLocation) -> dict[str, Any] | None:
+    """Arguments for direct S3 connections. None unless the store is S3 with fixed credentials and without a proxy."""
+    if place.scheme != "s3" or not config.access_key_id or config.secret_access_key is None or config.headers:
+        return None
+    endpoint = endpoint_of(config)
+    url = urlsplit(endpoint)
+    if url.path.strip("/") or url.scheme not in PORTS or asks_through_proxy(config):
+        return None
+    tls = trusted(config) if url.scheme == "https" else None
+    if tls is None and not may_speak_http(config):
+        return None
+    return {
+        "endpoint": endpoint,
+        "bucket": place.bucket,
+        "region": region_of(config),
+        "access_key_id": config.access_key_id,
+        "secret_access_key": config.secret_access_key,
+        "tls": tls,
+    }
+
+
+def _s3(config: StoreConfig, place: StoreLocation) -> S3Store:
+    if config.endpoint is None and not config.region:
+        raise BadInput(
+            f"store {config.name} has neither endpoint nor region",
+            hint='set region = "eu-central-1" for AWS, or endpoint = "https://..." for another server',
+        )
+    settings: dict[str, Any] = {
+        "region": region_of(config),
+        "endpoint": endpoint_of(config),
+        "skip_signature": False,
+    }
+    if config.secret_access_key is not None:
+        key, secret = config.access_key_id or "", config.secret_access_key
+        settings["credential_provider"] = lambda: {
+            "access_key_id": key,
+            "secret_access_key": secret,
+            "token": None,
+            "expires_at": None,
+        }
+    return S3Store(place.bucket, **settings, **_options(config))
+
+
+def _gs(config: StoreConfig, place: StoreLocation) -> GCSStore:
+    settings: dict[str, Any] = {"base_url": config.endpoint} if config.endpoint else {}
+    if config.secret_access_key is not None:
+        settings["service_account_key"] = config.secret_access_key
+    return GCSStore(place.bucket, config=settings, **_options(config))  # type: ignore[arg-type]  # built by parts
+
+
+def _az(config: StoreConfig, place: StoreLocation) -> AzureStore:
+    settings: dict[str, Any] = {"account_name": config.access_key_id} if config.access_key_id else {}
+    if config.secret_access_key is not None:
+        settings |= {"account_key": config.secret_access_key, "skip_signature": False}
+    if config.endpoint is not None:
+        settings["endpoint"] = config.endpoint
+    return AzureStore(place.bucket, **settings, **_options(config))
+
+
+def _options(config: StoreConfig) -> dict[str, Any]:
+    client: dict[str, Any] = {
+        "allow_http": may_speak_http(config),
+        "connect_timeout": timedelta(seconds=config.log_timeout),
+        "timeout": timedelta(seconds=config.bulk_timeout),
+        "pool_idle_timeout": timedelta(seconds=MAX_IDLE_S),
+    }
+    if config.headers:
+        client["default_headers"] = dict(config.headers)
+    if config.ca_file is not None:
+        client["root_certificate"] = _certificates(config)
+    return {"client_options": client, "retry_config": {"max_retries": 0, "retry_timeout": timedelta(0)}}
+
+
+def _certificates(config: StoreConfig) -> bytes:
+    try:
+        return b"" if config.ca_file is None else pem_text(config.ca_file.read_bytes(), str(config.ca_file)).encode()
+    except OSError as error:
+        raise BadInput(
+            f"cannot read the ca_file of store {config.name}: {error.strerror}",
+            hint=f"check the path {config.ca_file}",
+        ) from None
+
+
+def trusted(config: StoreConfig) -> ssl.SSLContext:
+    """A TLS context that trusts the system's certificate authorities and those in ca_file."""
+    return _once(_certificates(config), partial(_tls_context, config))
+
+
+def _tls_context(config: StoreConfig) -> ssl.SSLContext:
+    context = ssl.create_default_context()
+    if config.ca_file is not None:
+        context.load_verify_locations(cadata=_certificates(config).decode() or " ")
+    return context
+
+
+_CLIENTS: dict[str, Callable[[StoreConfig, StoreLocation], S3Store | GCSStore | AzureStore]] = {
+    "s3": _s3,
+    "gs": _gs,
+    "az": _az,
+}

@@ -1,0 +1,138 @@
+"""Interprets the client library's errors: which results are definite, and which are unknown.
+
+obstore maps the providers' responses to exceptions that are too general. Every 404 becomes FileNotFoundError, even if
+the whole bucket is missing. Every 409 to a create becomes AlreadyExistsError, even AWS's "conflicting request, retry".
+Both would break invariant 7 ("Unknown is an answer"): a deleted bucket would look like a log without entries, and an
+empty slot would look taken. So the class of the exception is not used. The result is determined by the HTTP status and
+the provider's error code, which obstore 0.12 includes in the text:
+
+    ... Server returned non-2xx status code: 404 Not Found: <Error><Code>NoSuchKey</Code>...
+
+| result | definite only for | sources |
+|---|---|---|
+| absent | 404 NoSuchKey (S3, GCS), 404 BlobNotFound (Azure) | S3 "Error responses"; Azure "Blob service error codes" |
+| exists | 412 (S3, GCS), 409 BlobAlreadyExists (Azure)      | S3 "Conditional writes"; GCS "Request preconditions" |
+
+A bulk delete reports each key in another form: ``... failed for key K: The specified blob does not exist. (code:
+404)``. A range that starts past the end of the object is refused with 416, or by the library itself if the server sends
+an invalid response (Azurite).
+
+If a new version of the library changes the text, the result is Unknown, which is safe, and the conformance tests fail.
+
+The text is never passed on, because it may contain a signed URL.
+"""
+
+from __future__ import annotations
+
+import re
+import ssl
+from dataclasses import dataclass
+
+from threefold.storage.stores import hints
+
+SILENT = "did not answer in time"
+_NOT_REACHED = "cannot be reached"
+_STATUS = re.compile(r"Server returned non-2xx status code: (\d{3})")
+_CODE = re.compile(r"<Code>([\w.]{1,64})</Code>")
+_ONE_OF_MANY = re.compile(r"failed for key .*: (.*) \(code: (\w{1,64})\)")
+_PAST_THE_END = "Wanted range starting at"
+_OTHER_REASONS = {
+    "Received non-partial response": "ignored the requested byte range",
+    "Received redirect without LOCATION": "has its bucket in another region",
+    "token request": "returned no access token",
+}
+_TRANSPORT = re.compile(r"HttpError \{\s*kind: (\w+)")
+_TRANSPORT_REASONS = {
+    "Timeout": SILENT,
+    "Connect": _NOT_REACHED,
+    "Interrupted": "closed the connection early",
+    "Request": "closed the connection early",
+    "Decode": "sent an incomplete response",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class Failure:
+    """A failed request. ``reason`` is a short phrase that follows the store's name, and contains no secret."""
+
+    reason: str
+    status: int = 0
+    code: str = ""
+    hint: str = ""  # how the user can solve it
+
+    @property
+    def absent(self) -> bool:
+        """The bucket exists, and the object definitely does not."""
+        return self.status == 404 and self.code in {"NoSuchKey", "BlobNotFound"}
+
+    @property
+    def exists(self) -> bool:
+        """A create definitely found an existing object."""
+        return self.status == 412 or (self.status == 409 and self.code == "BlobAlreadyExists")
+
+    @property
+    def silent(self) -> bool:
+        """The request timed out. Another request would probably time out too."""
+        return self.reason == SILENT
+
+    @property
+    def unreachable(self) -> bool:
+        """There was no connection or no response. An unintelligible response counts as a response."""
+        return self.silent or self.reason.startswith(_NOT_REACHED)
+
+    @property
+    def throttled(self) -> bool:
+        """The server limits the request rate. Some allow one write per second to the same key."""
+        return self.status in {429, 503}
+
+    @property
+    def damaged(self) -> bool:
+        """The server reports that its copy is damaged. Only `threefold storage serve` does (server/app.py)."""
+        return self.status == 500 and self.code == "ObjectDamaged"
+
+    @property
+    def past_the_end(self) -> bool:
+        """The object exists, but ends before the requested range starts."""
+        return self.status == 416
+
+
+def of_status(status: int, text: str) -> Failure:
+    """Interpret a response whose status is not 2xx. ``text`` is its body."""
+    code = _CODE.search(text)
+    word = code[1] if code is not None else ""
+    return Failure(f"answered {status} {word}".rstrip(), status, word, hints.of_answer(status, word, text))
+
+
+def not_connected(error: OSError) -> Failure:
+    """Interpret the error of a direct connection (http_pool.py, s3_lock.py) that could not be opened."""
+    if isinstance(error, ssl.SSLCertVerificationError):
+        reason, hint = hints.of_certificate(error.verify_message)
+        return Failure(reason, hint=hint)
+    if isinstance(error, ssl.SSLError):
+        return Failure("does not speak TLS", hint=hints.NO_TLS)
+    return Failure(SILENT if isinstance(error, TimeoutError) else _NOT_REACHED)
+
+
+def failure_of(error: Exception) -> Failure:
+    """Interpret an exception of the client library."""
+    if isinstance(error, TimeoutError):
+        return Failure(SILENT)
+    text, _, debug = str(error).partition("\n\nDebug source:")
+    status = _STATUS.search(text)
+    if status is not None:
+        return of_status(int(status[1]), text[status.end() :])
+    one_of_many = _ONE_OF_MANY.search(text)
+    if one_of_many is not None:
+        if one_of_many.groups() == ("The specified blob does not exist.", "404"):
+            return Failure("answered 404 BlobNotFound", 404, "BlobNotFound")
+        return Failure(f"answered {one_of_many[2]}")
+    if _PAST_THE_END in text:
+        return Failure("has an object that ends before the requested range", 416)
+    transport = _TRANSPORT.search(debug)
+    if transport is not None:
+        reason, hint = hints.of_connection(debug)
+        return Failure(reason or _TRANSPORT_REASONS.get(transport[1], "closed the connection early"), hint=hint)
+    for words, reason in _OTHER_REASONS.items():
+        if words in text:
+            return Failure(reason, 301 if "redirect" in words else 0)
+    return Failure(f"failed with {type(error).__name__}")

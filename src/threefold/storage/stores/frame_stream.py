@@ -1,0 +1,223 @@
+"""The client's end of a frame stream (kernel/frames.py): creates of small objects on Threefold's storage server.
+
+The stream connects in the background, and only to a server that has announced the protocol in an HTTP response. While
+it is not connected, it accepts no creates, and the caller uses HTTP. Invariant 7 applies: when the connection ends or
+an answer is overdue, every unanswered create is Unknown, and none is sent again from here.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from hashlib import sha256
+from typing import Any, Final, cast
+
+import httptools
+
+from threefold.kernel import frames
+from threefold.kernel.clock import Clock
+from threefold.storage.stores.failures import SILENT
+from threefold.storage.stores.s3_direct import DirectS3
+from threefold.storage.stores.store import CreateResult, StreamAnswers, StreamListener, Unknown
+
+# The pause after an attempt to connect. It doubles until a frame creates an object: a proxy may never pass one.
+_RETRY_FIRST_S: Final = 0.25
+_RETRY_MAX_S: Final = 60.0
+_RESULTS: Final = {frames.CREATED: CreateResult.CREATED, frames.DECLINED: None}
+
+
+class FrameStream:
+    """A `CreateStream`. ``http``: the store's current HTTP client for creates. ``root``: the prefix of all keys."""
+
+    def __init__(
+        self,
+        name: str,
+        http: Callable[[], DirectS3 | None],
+        listener: StreamListener,
+        *,
+        root: str,
+        timeout_s: float,
+        clock: Clock,
+    ) -> None:
+        self._name, self._http, self._listener = name, http, listener
+        self._root, self._timeout_s, self._clock = root, timeout_s, clock
+        self._loop = asyncio.get_running_loop()
+        self._transport: asyncio.Transport | None = None
+        self._session = self._rest = b""
+        self._number = 0
+        self._unwritten: list[bytes] = []
+        self._pending: dict[bytes, tuple[int, int, float]] = {}  # by tag, oldest first: token, size, time of sending
+        self._timer: asyncio.TimerHandle | None = None
+        self._connecting: asyncio.Task[None] | None = None
+        self._retry_at, self._retry_s = 0.0, _RETRY_FIRST_S
+
+    def add(self, token: int, key: str, body: bytes, digest: bytes, now: float) -> bool:
+        if self._transport is None or self._transport.is_closing():
+            self._connect_soon(now)
+            return False
+        if len(body) > frames.BODY_BYTES_MAX:
+            return False
+        name = (self._root + key).encode()
+        tag = frames.tag(self._session, self._number, name, digest)
+        self._number += 1
+        self._unwritten += (frames.HEAD.pack(len(body), len(name), tag), name, body)
+        self._pending[tag] = (token, len(body), now)
+        return True
+
+    def flush(self) -> None:
+        if self._unwritten and self._transport is not None:
+            self._transport.write(b"".join(self._unwritten))
+            self._unwritten.clear()
+            if self._timer is None:
+                self._timer = self._loop.call_later(self._timeout_s, self._check_overdue)
+
+    def close(self) -> None:
+        self._retry_at = float("inf")
+        if self._connecting is not None:
+            self._connecting.cancel()
+        self._disconnect("closed the connection early")
+
+    def _received(self, data: bytes) -> None:
+        data = self._rest + data
+        whole = len(data) - len(data) % frames.ANSWER_BYTES
+        self._rest = data[whole:]
+        answers: StreamAnswers = []
+        created, size, sent_at = 0, 0, 0.0
+        for at in range(frames.TAG_BYTES, whole, frames.ANSWER_BYTES):
+            try:
+                result = _RESULTS[data[at : at + 1]]
+                token, body_bytes, sent_at = self._pending.pop(data[at - frames.TAG_BYTES : at])
+            except KeyError:
+                self._disconnect("sent an unexpected response")
+                break
+            answers.append((token, result))
+            if result is not None:
+                created += 1
+                size += body_bytes
+        now = self._clock.monotonic()
+        self._listener.answered(answers, now)
+        if created:
+            self._retry_s = _RETRY_FIRST_S
+            self._listener.measured(created, size, now - sent_at, None, now)
+
+    def _check_overdue(self) -> None:
+        """One timer for the oldest create: a timer for each would cost more than sending it."""
+        self._timer = None
+        if not self._pending:
+            return
+        left = next(iter(self._pending.values()))[2] + self._timeout_s - self._clock.monotonic()
+        if left > 0:
+            self._timer = self._loop.call_later(max(left, 0.001), self._check_overdue)
+            return
+        if (http := self._http()) is not None:
+            http.pool.close_idle()  # the network may have dropped these connections too
+        self._disconnect(SILENT)
+
+    def _lost(self, transport: asyncio.Transport) -> None:
+        if transport is self._transport:
+            self._disconnect("closed the connection early")
+
+    def _disconnect(self, reason: str) -> None:
+        transport, self._transport = self._transport, None
+        if transport is None:
+            return
+        transport.abort()
+        if self._timer is not None:
+            self._timer.cancel()
+        pending, self._pending, self._unwritten, self._timer = self._pending.values(), {}, [], None
+        unknown, now = Unknown(f"{self._name} {reason}"), self._clock.monotonic()
+        self._listener.connected(False)
+        for _, size, sent_at in pending:
+            self._listener.measured(1, size, now - sent_at, unknown.reason, now)
+        self._listener.answered([(token, unknown) for token, _, _ in pending], now)
+
+    def _connect_soon(self, now: float) -> None:
+        http = self._http()
+        if http is not None and http.pool.offers_frames and now >= self._retry_at and not self._busy:
+            self._retry_at = now + self._retry_s
+            self._retry_s = min(2 * self._retry_s, _RETRY_MAX_S)
+            self._connecting = self._loop.create_task(self._connect(http))
+
+    @property
+    def _busy(self) -> bool:
+        return self._transport is not None or (self._connecting is not None and not self._connecting.done())
+
+    async def _connect(self, http: DirectS3) -> None:
+        """A failure is not reported: the creates over HTTP show whether the store works."""
+        transport = None
+        try:
+            async with http.pool.opening_stream, asyncio.timeout(self._timeout_s):
+                protocol = _Protocol(http, self._loop.create_future(), self._received, self._lost)
+                transport = await http.pool.connect(protocol)
+                self._listener.requested()
+                session = await protocol.opened
+            if session and not transport.is_closing():
+                self._transport, self._session, self._number, self._rest = transport, session, 1, b""
+                self._listener.connected(True)
+        except OSError:  # TimeoutError and ssl.SSLError are of this kind
+            return
+        finally:
+            if transport is not None and transport is not self._transport:
+                transport.abort()
+
+
+class _Protocol(asyncio.Protocol):
+    """Opens the stream, and passes later data on. ``opened``: the session key; empty if the stream cannot be used.
+
+    Frame 0 is empty, and the server declines it. So no commit waits for a proxy that passes the upgrade but no frames.
+    """
+
+    def __init__(
+        self,
+        http: DirectS3,
+        opened: asyncio.Future[bytes],
+        received: Callable[[bytes], None],
+        lost: Callable[[asyncio.Transport], None],
+    ) -> None:
+        self.opened = opened
+        self._request, self._session_key = http.upgrade_request()
+        self._received, self._lost = received, lost
+        self._parser: Any = httptools.HttpResponseParser(self)
+        self._session = self._expected = b""
+        self._step: Callable[[bytes], None] = self._read_response
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+        self._transport.write(self._request)
+
+    def data_received(self, data: bytes) -> None:
+        self._step(data)
+
+    def connection_lost(self, _exc: Exception | None) -> None:
+        self._decide(b"")
+        self._lost(self._transport)
+
+    def _read_response(self, data: bytes) -> None:
+        try:
+            self._parser.feed_data(data)
+        except httptools.HttpParserUpgrade:
+            tag = frames.tag(self._session, 0, b"", sha256().digest())
+            self._expected, self._step = tag + frames.DECLINED, self._read_first_answer
+            self._transport.write(frames.HEAD.pack(0, 0, tag))
+        except httptools.HttpParserError:
+            self._decide(b"")
+
+    def _read_first_answer(self, data: bytes) -> None:
+        if data == self._expected:
+            self._step = self._received
+            self._decide(self._session)
+        elif not self._expected.startswith(data):
+            self._decide(b"")
+        self._expected = self._expected[len(data) :]
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        if name.lower() == frames.NONCE_HEADER.encode():
+            self._session = self._session_key(value.decode("latin-1"))
+
+    def on_headers_complete(self) -> None:
+        if self._parser.get_status_code() != 101:
+            self._decide(b"")
+
+    def _decide(self, session: bytes) -> None:
+        if not self.opened.done():
+            self.opened.set_result(session)

@@ -1,0 +1,272 @@
+"""HTTP/1.1 connections to one server, each with one request at a time. The systems of a process can share a pool.
+
+Invariant 7 applies as in remote.py: a response counts only when it is complete, and no request is sent twice. A
+connection returns to the pool only after its one response, so that a late response cannot be mistaken for that of the
+next request. After a timeout, the idle connections are closed too: if the network dropped one connection, it may have
+dropped all, and each would make another request time out.
+
+A TLS handshake takes as much processor time as dozens of requests. If a busy process replaced the connection of each
+request that its caller stops waiting for, it would never catch up. So cancelling a request ends neither its connection
+nor the attempt to open one, and only a limited number of connections are opened at the same time. Commits wait for
+urgent requests, so these get the next free connection, and the limit of open connections does not apply to them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import partial
+from operator import attrgetter
+from typing import Any, Final, cast
+
+import httptools
+
+from threefold.kernel import frames
+from threefold.storage.stores.failures import SILENT, Failure, not_connected, of_status
+
+MAX_CONNECTING: Final = 10
+_MAX_CONNECTING_URGENT: Final = MAX_CONNECTING + 20  # enough for the race of probe.py
+MAX_OPEN: Final = 96  # `threefold storage serve` accepts 512 connections of all its clients
+MAX_IDLE_S: Final = 15.0  # the network may drop an idle connection silently
+_MAX_BODY_BYTES: Final = 64 << 20
+_MAX_ERROR_BYTES: Final = 4096  # of an error response, which contains the error code
+_ANNOUNCEMENT: Final = frames.ANNOUNCEMENT.encode()
+_LENGTH_HEADERS: Final = (b"content-length", b"transfer-encoding")
+
+Outcome = bytes | Failure  # the body of a successful response
+# Only the end of the connection marks the end of such a response, so a truncated one would look complete.
+NO_LENGTH: Final = Failure("sent a response without a length")
+
+
+@dataclass(eq=False, slots=True)
+class _Request:
+    head: bytes
+    body: bytes
+    seconds: float
+    urgent: bool
+    callback: Callable[[Outcome], None]
+
+
+class ConnectionPool:
+    """``tls``: the TLS context, for https."""
+
+    def __init__(self, host: str, port: int, tls: ssl.SSLContext | None) -> None:
+        self.offers_frames = False  # the last response announced the frame stream (frame_stream.py)
+        self.opening_stream = asyncio.Lock()  # no commit waits for a frame stream, so they open one at a time
+        self._host, self._port, self._tls = host, port, tls
+        self._users: set[object] = set()
+        self._idle: list[_Connection] = []  # the most recently used is last, and is used next
+        self._open: set[_Connection] = set()
+        self._waiting: dict[_Request, bool] = {}  # oldest first; the value: a connection is being opened for it
+        self._connecting: set[asyncio.Task[None]] = set()
+
+    def has_idle(self) -> bool:
+        """Whether a connection is idle. Closes those that have been idle for too long."""
+        while self._idle and self._idle[0].expired:
+            self._idle[0].close()
+        return bool(self._idle)
+
+    def send_nowait(self, head: bytes, body: bytes, seconds: float, callback: Callable[[Outcome], None]) -> None:
+        """Send a request on an idle connection (`has_idle`). ``callback`` is called later, not from here."""
+        self._idle.pop().send(head, body, seconds, callback)
+
+    async def send(self, head: bytes, body: bytes, seconds: float, *, urgent: bool = False) -> Outcome:
+        """Send a request on the first connection that is free. ``seconds``: the timeout, including that wait."""
+        answer: asyncio.Future[Outcome] = asyncio.get_running_loop().create_future()
+        callback = partial(_set_result, answer)
+        if self.has_idle():
+            self.send_nowait(head, body, seconds, callback)
+            return await answer
+        request = _Request(head, body, seconds, urgent, callback)
+        self._waiting[request] = False
+        self._start_connecting()
+        try:
+            async with asyncio.timeout(seconds):
+                return await answer
+        except TimeoutError:
+            return Failure(SILENT)
+        finally:
+            self._waiting.pop(request, None)
+
+    async def connect(self, protocol: asyncio.Protocol) -> asyncio.Transport:
+        """Open a connection that the caller owns. Raises OSError."""
+        loop = asyncio.get_running_loop()
+        transport, _ = await loop.create_connection(lambda: protocol, self._host, self._port, ssl=self._tls)
+        return transport
+
+    def close_idle(self) -> None:
+        while self._idle:
+            self._idle.pop().close()
+
+    def add_user(self, user: object) -> None:
+        self._users.add(user)
+
+    async def remove_user(self, user: object) -> None:
+        """After the last user, all connections are closed, and requests in progress fail."""
+        self._users.discard(user)
+        if self._users:
+            return
+        waiting, self._waiting = self._waiting, {}
+        for request in waiting:
+            request.callback(Failure("closed the connection early"))
+        for task in self._connecting:
+            task.cancel()
+        self.close_idle()
+        for connection in list(self._open):
+            connection.close()
+        await asyncio.gather(*self._connecting, return_exceptions=True)
+
+    def _start_connecting(self) -> None:
+        for request, started in self._waiting.items():
+            limit = _MAX_CONNECTING_URGENT if request.urgent else min(MAX_CONNECTING, MAX_OPEN - len(self._open))
+            if not started and len(self._connecting) < limit:
+                self._waiting[request] = True
+                task = asyncio.create_task(self._connect_for(request))
+                self._connecting.add(task)
+                task.add_done_callback(self._attempt_ended)
+
+    async def _connect_for(self, request: _Request) -> None:
+        connection = _Connection(self, asyncio.get_running_loop())
+        try:
+            async with asyncio.timeout(request.seconds):
+                await self.connect(connection)
+        except OSError as error:  # TimeoutError and ssl.SSLError are of this kind
+            if self._waiting.pop(request, False):
+                request.callback(not_connected(error))
+        else:
+            self.release(connection)
+            if request in self._waiting:  # another request got the connection
+                self._waiting[request] = False
+
+    def _attempt_ended(self, task: asyncio.Task[None]) -> None:
+        self._connecting.discard(task)
+        self._start_connecting()
+
+    # For the connections
+
+    def release(self, connection: _Connection) -> None:
+        """Give a free connection to the oldest waiting request, an urgent one first, or keep it for a later one."""
+        if self._waiting:
+            request = max(self._waiting, key=attrgetter("urgent"))
+            del self._waiting[request]
+            connection.send(request.head, request.body, request.seconds, request.callback)
+        elif connection in self._open:
+            self._idle.append(connection)
+
+    def opened(self, connection: _Connection) -> None:
+        self._open.add(connection)
+
+    def discard(self, connection: _Connection) -> None:
+        self._open.discard(connection)
+        if connection in self._idle:
+            self._idle.remove(connection)
+        self._start_connecting()
+
+
+class _Connection(asyncio.Protocol):
+    """One connection, for one request at a time. After a complete response it returns to its pool."""
+
+    def __init__(self, pool: ConnectionPool, loop: asyncio.AbstractEventLoop) -> None:
+        self._used_at = loop.time()
+        self._pool = pool
+        self._loop = loop  # cached: before Python 3.12, looking it up costs a system call
+        self._offers_frames = False  # the current response announces them
+        self._callback: Callable[[Outcome], None] | None = None  # receives the result of the current request, once
+        self._parser: Any = httptools.HttpResponseParser(self)
+        self._transport: asyncio.Transport | None = None
+        self._timer: asyncio.TimerHandle | None = None
+        self._body = bytearray()
+        self._has_length: bool | None = None  # of the current response; None: not known yet
+        # The responses in the last received data, each with whether the connection can be reused.
+        self._answers: list[tuple[Outcome, bool]] = []
+
+    @property
+    def expired(self) -> bool:
+        return self._loop.time() - self._used_at > MAX_IDLE_S
+
+    def send(self, head: bytes, body: bytes, seconds: float, callback: Callable[[Outcome], None]) -> None:
+        """Send a request. ``callback`` is called later, not from here."""
+        self._callback = callback
+        self._used_at = self._loop.time()
+        self._timer = self._loop.call_at(self._used_at + seconds, self._time_out)
+        if self._transport is None or self._transport.is_closing():
+            self._loop.call_soon(self._end, Failure("closed the connection early"))
+        else:
+            self._transport.writelines((head, body))
+
+    def close(self) -> None:
+        self._pool.discard(self)
+        if self._transport is not None:
+            self._transport.abort()
+
+    def _time_out(self) -> None:
+        self._pool.close_idle()
+        self._end(Failure(SILENT))
+
+    def _end(self, outcome: Outcome, *, reusable: bool = False) -> None:
+        callback, self._callback = self._callback, None
+        if self._timer is not None:
+            self._timer.cancel()
+            self._timer = None
+        if reusable:
+            self._pool.release(self)  # before the callback, which may send the next request
+        else:
+            self.close()
+        if callback is not None:
+            callback(outcome)
+
+    # asyncio.Protocol
+
+    def connection_made(self, transport: asyncio.BaseTransport) -> None:
+        self._transport = cast("asyncio.Transport", transport)
+        self._pool.opened(self)
+
+    def data_received(self, data: bytes) -> None:
+        try:
+            self._parser.feed_data(data)
+        except (httptools.HttpParserError, httptools.HttpParserUpgrade):
+            self._end(Failure("sent an incomplete response"))
+            return
+        answers, self._answers = self._answers, []
+        unexpected = self._callback is None or len(answers) > 1 or (answers and self._body)
+        if unexpected or len(self._body) > _MAX_BODY_BYTES:  # of several responses, the right one is unknown
+            self._end(Failure("sent an unexpected response"))
+        elif answers:
+            outcome, reusable = answers[0]
+            self._end(outcome, reusable=reusable)
+
+    def connection_lost(self, _exc: Exception | None) -> None:
+        self._transport = None
+        self._end(NO_LENGTH if self._has_length is False else Failure("closed the connection early"))
+
+    # httptools
+
+    def on_header(self, name: bytes, value: bytes) -> None:
+        name = name.lower()
+        if name in _LENGTH_HEADERS:
+            self._has_length = True
+        elif name == _ANNOUNCEMENT:
+            self._offers_frames = frames.PROTOCOL in value.decode("latin-1").replace(",", " ").split()
+
+    def on_headers_complete(self) -> None:
+        self._has_length = bool(self._has_length)
+
+    def on_body(self, piece: bytes) -> None:
+        self._body += piece
+
+    def on_message_complete(self) -> None:
+        status, self._has_length = self._parser.get_status_code(), None
+        if status < 200:  # interim response: the final one follows (RFC 9110, 15.2)
+            return
+        self._pool.offers_frames, self._offers_frames = self._offers_frames, False
+        body = bytes(self._body)
+        self._body.clear()
+        outcome = body if status < 300 else of_status(status, body[:_MAX_ERROR_BYTES].decode("latin-1"))
+        self._answers.append((outcome, self._parser.should_keep_alive()))
+
+
+def _set_result(answer: asyncio.Future[Outcome], outcome: Outcome) -> None:
+    if not answer.done():  # the caller may have been cancelled
+        answer.set_result(outcome)

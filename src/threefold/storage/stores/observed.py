@@ -1,0 +1,231 @@
+"""A store wrapper that measures every request: latency for health.py, and counts by operation and purpose.
+
+The purpose is the first part of the key (``log``, ``wal``, ``packs``, ``beacons``, ...). Requests are counted as
+providers bill them: a failed request counts, because the store may have executed it, and a listing counts once for each
+page request. Only the bytes of bodies are counted. A cancelled read counts as a request, but its bytes are unknown.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime
+from typing import Final, TypeVar
+
+from threefold.kernel.clock import Clock
+from threefold.storage.stores.health import SMALL, HealthBook, StoreOperation
+from threefold.storage.stores.store import (
+    CreateResult,
+    CreateStream,
+    Gone,
+    Locked,
+    ObjectStore,
+    Page,
+    StreamListener,
+    Unknown,
+    create_nowait,
+    create_stream,
+)
+from threefold.storage.stores.traffic import Traffic
+
+T = TypeVar("T")
+HANGS_S: Final = 0.9  # less than the usual timeout of one second in fan_out.py
+_LARGE_PURPOSES: Final = frozenset(
+    {"packs", "wal", "snapshots"}
+)  # large objects: a slow request does not mean that a store hangs
+
+
+@dataclass(slots=True)
+class _Count:
+    requests: int = 0
+    unknown: int = 0
+    bytes_out: int = 0
+    bytes_in: int = 0
+    large_bytes: int = 0
+    large_seconds: float = 0.0
+
+
+@dataclass(frozen=True, slots=True)
+class _Request:
+    """One request in progress. ``prompt``: it is small, so a response is expected soon."""
+
+    operation: StoreOperation
+    count: _Count
+    sent: int
+    began: float
+    prompt: bool
+
+
+class ObservedStore:
+    """An ObjectStore that wraps ``store``. ``health`` must know the store's name."""
+
+    def __init__(self, store: ObjectStore, clock: Clock, health: HealthBook) -> None:
+        self._store = store
+        self._clock = clock
+        self._health = health
+        self._counts: dict[tuple[StoreOperation, str], _Count] = {}
+        self._unanswered_since: float | None = None  # start of the current silence, measured by small requests
+        self._in_flight = 0
+
+    @property
+    def name(self) -> str:
+        return self._store.name
+
+    @property
+    def hangs(self) -> bool:
+        """Whether the store has not answered any request for `HANGS_S`, although small requests are waiting.
+
+        A caller that has answers from the other two stores need not wait for this one.
+        """
+        since = self._unanswered_since
+        return since is not None and self._clock.monotonic() - since >= HANGS_S
+
+    def traffic(self) -> tuple[Traffic, ...]:
+        """The traffic since the start of the process, by operation and purpose."""
+        return tuple(
+            Traffic(
+                self.name,
+                operation,
+                purpose,
+                count.requests,
+                count.unknown,
+                count.bytes_out,
+                count.bytes_in,
+                count.large_bytes,
+                count.large_seconds,
+            )
+            for (operation, purpose), count in sorted(
+                self._counts.items(), key=lambda item: (item[0][0].value, item[0][1])
+            )
+        )
+
+    def requests(self, *operations: StoreOperation) -> int:
+        """The number of these requests since the start of the process."""
+        return sum(count.requests for (operation, _), count in self._counts.items() if operation in operations)
+
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
+        return await self._watch(StoreOperation.CREATE, key, self._store.create(key, body), sent=len(body))
+
+    def create_nowait(self, key: str, body: bytes, callback: Callable[[CreateResult | Unknown], None]) -> bool:
+        """As `store.create_nowait`."""
+
+        def on_answer(answer: CreateResult | Unknown) -> None:
+            self._answered(pending, answer)
+            callback(answer)
+
+        if not create_nowait(self._store, key, body, on_answer):
+            return False
+        pending = self._begin(StoreOperation.CREATE, key, len(body))
+        return True
+
+    def create_stream(self, listener: StreamListener) -> CreateStream | None:
+        """As `store.create_stream`. Creates that are answered together count as one sample of the latency."""
+        name, operation = self.name, StoreOperation.CREATE
+        count = self._counts.setdefault((operation, listener.purpose), _Count())
+
+        def measured(creates: int, sent: int, took: float, error: str | None, now: float) -> None:
+            count.requests += creates
+            count.bytes_out += sent
+            self._health.record(name, operation, took, sent, error, now)
+            if error is None:
+                self._unanswered_since = now if self._in_flight else None
+            else:
+                count.unknown += creates
+
+        def requested() -> None:
+            self._counts.setdefault((StoreOperation.READ, listener.purpose), _Count()).requests += 1
+
+        return create_stream(self._store, replace(listener, measured=measured, requested=requested))
+
+    async def create_locked(self, key: str, body: bytes, until: datetime) -> CreateResult | Unknown:
+        return await self._watch(
+            StoreOperation.CREATE, key, self._store.create_locked(key, body, until), sent=len(body)
+        )
+
+    async def lock(self, key: str, until: datetime) -> None | Unknown:
+        return await self._watch(StoreOperation.WRITE, key, self._store.lock(key, until))
+
+    async def locked_until(self, key: str) -> datetime | None | Unknown:
+        return await self._watch(StoreOperation.READ, key, self._store.locked_until(key))
+
+    async def write(self, key: str, body: bytes) -> None | Unknown:
+        return await self._watch(StoreOperation.WRITE, key, self._store.write(key, body), sent=len(body))
+
+    async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
+        return await self._watch(StoreOperation.READ, key, self._store.read(key, start=start, length=length))
+
+    async def list(self, prefix: str, *, after: str = "", limit: int = 1000) -> Page | Unknown:
+        return await self._watch(StoreOperation.LIST, prefix, self._store.list(prefix, after=after, limit=limit))
+
+    async def delete(self, keys: Sequence[str]) -> None | Locked | Unknown:
+        return await self._watch(StoreOperation.DELETE, keys[0] if keys else "", self._store.delete(keys))
+
+    async def erase(self, key: str) -> None | Locked | Unknown:
+        return await self._watch(StoreOperation.DELETE, key, self._store.erase(key))
+
+    async def close(self) -> None:
+        await self._store.close()
+
+    def _asked_at(self, now: float) -> None:
+        self._in_flight += 1
+        if self._unanswered_since is None:
+            self._unanswered_since = now
+
+    def _ended(self, now: float, *, responded: bool, early: bool) -> None:
+        """Update the silence after a small request. ``responded``: the store sent a response, or an early error.
+
+        A request cancelled ``early`` shows nothing about the store. If no other request is in flight, its silence is
+        not counted.
+        """
+        self._in_flight -= 1
+        since = self._unanswered_since
+        if responded:
+            self._unanswered_since = now if self._in_flight else None
+        elif early and not self._in_flight and since is not None and now - since < HANGS_S:
+            self._unanswered_since = None
+
+    async def _watch(self, operation: StoreOperation, key: str, request: Awaitable[T], *, sent: int = 0) -> T:
+        pending = self._begin(operation, key, sent)
+        try:
+            answer = await request
+        except asyncio.CancelledError:
+            now = self._clock.monotonic()
+            self._health.record_cancelled(self.name, operation, now - pending.began, now)
+            if pending.prompt:
+                self._ended(now, responded=False, early=now - pending.began < HANGS_S)
+            raise
+        self._answered(pending, answer)
+        return answer
+
+    def _begin(self, operation: StoreOperation, key: str, sent: int) -> _Request:
+        counted = (operation, key.partition("/")[0])
+        count = self._counts.get(counted)
+        if count is None:
+            count = self._counts[counted] = _Count()
+        count.requests += 1
+        count.bytes_out += sent
+        prompt = sent <= SMALL and counted[1] not in _LARGE_PURPOSES  # a response is expected soon
+        began = self._clock.monotonic()
+        if prompt:
+            self._asked_at(began)
+        return _Request(operation, count, sent, began, prompt)
+
+    def _answered(self, pending: _Request, answer: object) -> None:
+        now = self._clock.monotonic()
+        took, count = now - pending.began, pending.count
+        error = answer.reason if isinstance(answer, Unknown) else None
+        early = took < HANGS_S  # an early error is a response from the store; a later one is a timeout
+        if pending.prompt:
+            self._ended(now, responded=error is None or early, early=early)
+        elif error is None:
+            self._unanswered_since = now if self._in_flight else None
+        received = len(answer) if isinstance(answer, bytes) else 0
+        self._health.record(self.name, pending.operation, took, pending.sent + received, error, now)
+        count.unknown += error is not None
+        count.bytes_in += received
+        if isinstance(answer, Page):
+            count.requests += answer.requests - 1
+        if error is None and pending.sent + received > SMALL:
+            count.large_bytes += pending.sent + received
+            count.large_seconds += took

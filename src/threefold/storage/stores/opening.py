@@ -1,0 +1,48 @@
+"""Opens a store from its settings.
+
+| url | access_key_id | secret_access_key | endpoint |
+|---|---|---|---|
+| ``s3://bucket/prefix`` | access key id | secret key | the server's address; for AWS none, but a region |
+| ``gs://bucket/prefix`` | not used | service account key, the JSON text | none |
+| ``az://container/prefix`` | storage account | account key | none; for Azurite its address |
+
+Without a secret, the credentials come from the provider's own credential chain (instance role, workload identity,
+managed identity). Address, region and all other values come only from the settings: environment.py hides other
+variables.
+
+Threefold does not create buckets: the owner of a bucket chooses its region, lock and lifecycle.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from threefold.kernel.clock import SystemClock
+from threefold.storage.stores.address import StoreConfig, StoreLocation, location_of, shares_objects
+from threefold.storage.stores.clients import open_clients, trusted
+from threefold.storage.stores.redirect import Redirects
+from threefold.storage.stores.remote import Clients, RemoteStore
+from threefold.storage.stores.store import ObjectStore
+
+__all__ = ["StoreConfig", "location_of", "open_store", "shares_objects"]
+
+
+def open_store(config: StoreConfig) -> ObjectStore:
+    """Open the store without connecting. Raises BadInput for invalid settings."""
+    place = location_of(config)
+    return RemoteStore(
+        config.name,
+        open_clients(config, place),
+        prefix=place.prefix,
+        log_timeout=config.log_timeout,
+        bulk_timeout=config.bulk_timeout,
+        clock=SystemClock(),
+        redirected=_redirects(config, place).resolve if place.scheme == "s3" else None,
+    )
+
+
+def _redirects(config: StoreConfig, place: StoreLocation) -> Redirects:
+    def reopen(endpoint: str, region: str) -> Clients:
+        return open_clients(replace(config, endpoint=endpoint, region=region or config.region), place)
+
+    return Redirects(config, place.bucket, trusted, reopen)

@@ -1,0 +1,297 @@
+"""Tests that a store behaves as the log requires. A store that fails may not vote; the report gives the reason.
+
+Documentation is not sufficient: some servers silently ignore ``If-None-Match``, some do not apply it atomically, and
+one ignores it when the bucket is versioned. If a create could overwrite an object, two writers could both believe that
+they own a slot, and fencing would fail. So these properties are tested on the bucket and prefix that will be used:
+
+1. Second create: it returns "exists", and the first object is unchanged.
+2. Race: in each of ``ROUNDS`` rounds, ``RIVALS`` concurrent creates of one key have exactly one winner, whose bytes are
+   read back.
+3. Missing key: the answer is a definite "absent". With "unknown", a take-over could never finish.
+4. Ranges: from the middle, to the end and past the end; also an object of several megabytes.
+5. Consistency: a new object can be read and listed immediately, in key order and page by page with ``after``.
+6. Overwrite (for beacons), delete, and delete of a missing object.
+
+The test objects are under ``probe/{id}/`` and are deleted at the end. Throttled requests are retried more slowly
+(retrying.py), except in the race, which only needs one winner.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Iterable
+from dataclasses import dataclass
+from functools import lru_cache
+
+from threefold.kernel.clock import Clock
+from threefold.storage.stores import hints
+from threefold.storage.stores.retrying import RetryingStore
+from threefold.storage.stores.store import ABSENT, CreateResult, Gone, ObjectStore, Page, Unknown
+
+ROUNDS = 5
+RIVALS = 20
+AT_ONCE = 6  # probes in one process: those of a hundred new systems would make each other time out
+LATENCY_SAMPLES = 12
+_LARGE_BYTES = 3 << 20  # more than any server stores inline with its metadata
+_ENTRY_BYTES = 8192  # the log entry of a small commit
+_NO_ANSWER_HINT = "check the store's address, credentials, permissions and bucket, then run `threefold check` again"
+_OTHER_STORE_HINT = "use another store (docs/reference/stores.md lists those that pass)"
+_CONDITIONAL_HINT = (
+    "this store does not apply If-None-Match atomically: use another store (docs/reference/stores.md); "
+    "on Ceph the bucket must not be versioned"
+)
+_PERMISSIONS_HINT = (
+    "the credentials need permission to put, get, list and delete; a default retention lock must not cover probe/"
+)
+
+
+@dataclass(frozen=True, slots=True)
+class ProbeFinding:
+    """The result of one test."""
+
+    name: str
+    passed: bool
+    detail: str
+    hint: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class ProbeReport:
+    """All findings for one store, and the latency of creates of 8 kB in seconds (0 if none succeeded)."""
+
+    store: str
+    findings: tuple[ProbeFinding, ...]
+    create_p50: float
+    create_p99: float
+
+    @property
+    def passed(self) -> bool:
+        return all(finding.passed for finding in self.findings)
+
+    @property
+    def refusal(self) -> str:
+        """Why the store failed, in one line; "" if it passed."""
+        return "; ".join(finding.detail for finding in self.findings if not finding.passed)
+
+
+async def probe(store: ObjectStore, clock: Clock) -> ProbeReport:
+    """Run all tests: about 160 requests, and a second on a fast connection. Store failures are not raised."""
+    async with _places(asyncio.get_running_loop()):
+        return await _run_tests(store, clock)
+
+
+@lru_cache(maxsize=1)
+def _places(_: asyncio.AbstractEventLoop) -> asyncio.Semaphore:
+    return asyncio.Semaphore(AT_ONCE)
+
+
+async def _run_tests(store: ObjectStore, clock: Clock) -> ProbeReport:
+    tests = _Probe(store, clock)
+    findings: list[ProbeFinding] = []
+    try:
+        for name, attempt in tests.test_cases():
+            findings.append(await _run_test(name, attempt))
+            if name == "answers" and not findings[-1].passed:
+                break  # the other tests need a store that answers
+    finally:
+        leftover = await store.delete(sorted(tests.written))
+    if leftover is not None and findings[0].passed:
+        findings.append(
+            ProbeFinding(
+                "clean up",
+                passed=False,
+                detail=leftover.reason,
+                hint=getattr(leftover, "hint", "") or _PERMISSIONS_HINT,
+            )
+        )
+    took = sorted(tests.took)
+    return ProbeReport(
+        store.name,
+        tuple(findings),
+        create_p50=took[len(took) // 2] if took else 0.0,
+        create_p99=took[-1] if took else 0.0,
+    )
+
+
+class _TestFailed(Exception):
+    """A test failed."""
+
+    def __init__(self, detail: str, hint: str) -> None:
+        super().__init__(detail)
+        self.hint = hint
+
+
+async def _run_test(name: str, attempt: Callable[[], Awaitable[str]]) -> ProbeFinding:
+    try:
+        return ProbeFinding(name, passed=True, detail=await attempt())
+    except _TestFailed as broken:
+        return ProbeFinding(name, passed=False, detail=str(broken), hint=broken.hint)
+
+
+class _Probe:
+    def __init__(self, store: ObjectStore, clock: Clock) -> None:
+        self._unpaced = store
+        self._store = RetryingStore(store, clock)
+        self._clock = clock
+        self._test_prefix = f"probe/{clock.new_id()}"
+        self.written: set[str] = set()
+        self.took: list[float] = []
+
+    def test_cases(self) -> tuple[tuple[str, Callable[[], Awaitable[str]]], ...]:
+        return (
+            ("answers", self._answers),
+            ("create once", self._create_once),
+            ("race", self._race),
+            ("ranges", self._ranges),
+            ("large object", self._large),
+            ("list", self._list),
+            ("overwrite", self._overwrite),
+            ("delete", self._delete),
+        )
+
+    async def _answers(self) -> str:
+        """Test that a missing key is absent, then measure the latency of small creates."""
+        self._expect(
+            await self._store.read(f"{self._test_prefix}/nothing"), ABSENT, "a read of a key that was never written"
+        )
+        for number in range(LATENCY_SAMPLES):
+            began = self._clock.monotonic()
+            await self._made(f"latency/{number:02}", bytes(_ENTRY_BYTES))
+            self.took.append(self._clock.monotonic() - began)
+        return f"{LATENCY_SAMPLES} creates of 8 kB, the slowest in {max(self.took) * 1000:.0f} ms"
+
+    async def _create_once(self) -> str:
+        key = await self._made("once", b"the first")
+        second = await self._store.create(key, b"the second")
+        if second is CreateResult.CREATED:
+            raise _TestFailed("a second create of the same key succeeded", _CONDITIONAL_HINT)
+        self._expect(second, CreateResult.EXISTS, "a second create of the same key")
+        self._expect(await self._store.read(key), b"the first", "the key after a second create")
+        return "the second create was refused, and the first object is unchanged"
+
+    async def _race(self) -> str:
+        """Start each round when the previous one has a winner: SeaweedFS delays the losers for seconds."""
+        async with asyncio.TaskGroup() as running:
+            rounds: list[tuple[str, dict[asyncio.Task[CreateResult | Unknown], bytes]]] = []
+            for number in range(ROUNDS):
+                key = self._key(f"race/{number}")
+                bodies = [f"round {number} rival {rival} ".encode() * 400 for rival in range(RIVALS)]
+                rounds.append((key, {running.create_task(self._unpaced.create(key, body)): body for body in bodies}))
+                await _wait_for_winner(rounds[-1][1])
+        undecided = 0
+        for key, rivals in rounds:
+            winners = [body for rival, body in rivals.items() if rival.result() is CreateResult.CREATED]
+            answers = [rival.result() for rival in rivals]
+            unknown = [answer.reason for answer in answers if isinstance(answer, Unknown)]
+            undecided += len(unknown)  # a loser may get an error such as 409 on AWS; the winner must get a success
+            if len(winners) > 1:
+                raise _TestFailed(
+                    f"{len(winners)} of {RIVALS} concurrent creates of one key succeeded",
+                    _CONDITIONAL_HINT,
+                )
+            if not winners:
+                why = f": {unknown[0]}" if unknown else ""
+                raise _TestFailed(f"none of {RIVALS} concurrent creates of one key succeeded{why}", _NO_ANSWER_HINT)
+            self._expect(await self._store.read(key), winners[0], "the winner's object after a race")
+        return f"one winner in each of {ROUNDS} rounds of {RIVALS}" + (f", {undecided} undecided" if undecided else "")
+
+    async def _ranges(self) -> str:
+        body = bytes(range(256)) * 4
+        key = await self._made("ranges", body)
+        for start, length in (
+            (0, None),
+            (100, 300),
+            (1000, None),
+            (1000, 300),
+            (0, 1),
+            (1024, 10),
+            (5000, None),
+            (7, 0),
+        ):
+            wanted = body[start:] if length is None else body[start : start + length]
+            answer = await self._store.read(key, start=start, length=length)
+            self._expect(answer, wanted, f"a read of {'the rest' if length is None else length} from byte {start}")
+        return "ranges from the middle, to the end and past it are correct"
+
+    async def _large(self) -> str:
+        body = self._test_prefix.ljust(64).encode() * (_LARGE_BYTES // 64)
+        key = await self._made("large", body)
+        self._expect(await self._store.create(key, body[1:]), CreateResult.EXISTS, "a second create of a large object")
+        self._expect(await self._store.read(key), body, "a large object")
+        tail = await self._store.read(key, start=len(body) - 9)
+        self._expect(tail, body[-9:], "the tail of a large object")
+        return f"an object of {len(body) >> 20} MiB was created once and read back"
+
+    async def _list(self) -> str:
+        keys = [await self._made(f"list/{number:03}", bytes(number)) for number in range(7)]
+        await self._made("listed-elsewhere", b"")  # shares a string prefix, but not a complete path part
+        found: list[tuple[str, int]] = []
+        after = ""
+        for _ in range(3):
+            page = await self._store.list(f"{self._test_prefix}/list", after=after, limit=3)
+            if not isinstance(page, Page):
+                raise _TestFailed(f"a listing: {page.reason}", page.hint or _NO_ANSWER_HINT)
+            found += [(listed.key, listed.size) for listed in page.objects]
+            after = found[-1][0] if found else ""
+            if page.last:
+                break
+        if found != [(key, number) for number, key in enumerate(keys)]:
+            raise _TestFailed(
+                f"a listing of {len(keys)} new objects in pages of three returned {len(found)}, or in the wrong order",
+                "the store must list new objects immediately, in key order, and continue after a given key",
+            )
+        return "new objects are listed immediately, in order and page by page"
+
+    async def _overwrite(self) -> str:
+        key = self._key("overwrite")
+        for body in (b"one", b"two"):
+            self._expect(await self._store.write(key, body), None, "an overwrite")
+            self._expect(await self._store.read(key), body, "an object after it was overwritten")
+        return "a read returns the last write"
+
+    async def _delete(self) -> str:
+        keys = [await self._made(f"delete/{number}", b"x") for number in range(3)]
+        for batch in (keys[:1], keys):  # in the second delete, the first key is already missing
+            self._expect(await self._store.delete(batch), None, "a delete", hint=_PERMISSIONS_HINT)
+        for key in keys:
+            self._expect(await self._store.read(key), ABSENT, "a deleted object", hint=_PERMISSIONS_HINT)
+        self._expect(await self._store.create(keys[0], b"y"), CreateResult.CREATED, "a create after a delete")
+        return "deleted objects are absent, and deleting a missing object succeeds"
+
+    def _key(self, tail: str) -> str:
+        key = f"{self._test_prefix}/{tail}"
+        self.written.add(key)
+        return key
+
+    async def _made(self, tail: str, body: bytes) -> str:
+        key = self._key(tail)
+        self._expect(await self._store.create(key, body), CreateResult.CREATED, "a create of a new key")
+        return key
+
+    def _expect(self, answer: object, wanted: object, what: str, *, hint: str = "") -> None:
+        if answer == wanted:
+            return
+        if isinstance(answer, Unknown):
+            raise _TestFailed(f"{what}: {answer.reason}", answer.hint or hint or _NO_ANSWER_HINT)
+        if isinstance(answer, bytes) and hints.is_web_page(answer):
+            raise _TestFailed(f"{what} returned a web page", hints.NO_STORE)
+        raise _TestFailed(
+            f"{what} returned {_describe(answer)} instead of {_describe(wanted)}", hint or _OTHER_STORE_HINT
+        )
+
+
+async def _wait_for_winner(rivals: Iterable[asyncio.Task[CreateResult | Unknown]]) -> None:
+    """Wait until one create has succeeded, or all have failed."""
+    waiting = set(rivals)
+    while waiting:
+        done, waiting = await asyncio.wait(waiting, return_when=asyncio.FIRST_COMPLETED)
+        if any(rival.result() is CreateResult.CREATED for rival in done):
+            return
+
+
+def _describe(answer: object) -> str:
+    if isinstance(answer, bytes):
+        return f"{len(answer)} bytes" if len(answer) > 24 else f"{answer!r}"
+    if isinstance(answer, (CreateResult, Gone)):
+        return f'"{answer.value}"'
+    return "done" if answer is None else "something else"

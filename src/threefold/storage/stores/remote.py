@@ -1,0 +1,353 @@
+"""A store at a provider, accessed with obstore: S3 and compatible stores, Google Cloud Storage, Azure Blob Storage.
+
+This class implements invariant 7: an answer is definite only if failures.py says so; everything else is Unknown.
+Neither this class nor the client below it retries a create (``max_retries=0`` in clients.py), because a retried create
+would find its own object and report "exists". The only exception raised is for an invalid key, which is a bug of the
+caller.
+
+Timeouts: small requests have ``log_timeout``; requests that move more than a megabyte have ``bulk_timeout``. The size
+of a read is known when the response headers arrive, so an unresponsive store is always detected within ``log_timeout``.
+transfer.py detects a store that stops responding during a longer request.
+
+On S3 with fixed credentials, creates, small overwrites and polled reads use direct connections (s3_direct.py,
+s3_bulk.py). A polled read has ``log_timeout`` whatever its size.
+
+The class uses obstore's async calls, and not its blocking calls in threads. A create of 8 kB then needs less processor
+time (measured alternately under uvloop, best of six: 129 instead of 168 µs for single requests, 79 instead of 96 µs
+with eight concurrent ones). An async request can also be cancelled at its timeout, while a blocked thread would delay
+the requests behind it. This class adds 10 to 20 µs.
+
+HEAD is never used: its 404 has no body, which is needed to distinguish a missing key from a missing bucket.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from math import inf
+from typing import Any, TypeVar
+
+import obstore
+from obstore.store import AzureStore, GCSStore, S3Store
+
+from threefold.kernel.clock import Clock
+from threefold.storage.stores.failures import Failure, failure_of
+from threefold.storage.stores.frame_stream import FrameStream
+from threefold.storage.stores.http_pool import NO_LENGTH
+from threefold.storage.stores.s3_bulk import S3BulkCreates
+from threefold.storage.stores.s3_direct import DirectS3
+from threefold.storage.stores.s3_lock import S3Locks
+from threefold.storage.stores.store import (
+    ABSENT,
+    CreateResult,
+    CreateStream,
+    Gone,
+    ListedObject,
+    Locked,
+    NotLocked,
+    Page,
+    StreamListener,
+    Throttled,
+    Unknown,
+    Unreadable,
+)
+from threefold.storage.stores.transfer import transfer_timeout
+
+_LOCK_REFUSED = frozenset({400, 403, 501})
+# The statuses that remain after the client library has followed a redirect without a signature. 0: not reachable.
+_MAYBE_REDIRECTED = frozenset({0, 400, 403})
+_EXPLANATION_VALID_S = 60.0  # the explanation of a refusal is reused for this time
+SMALL = 1 << 20  # bytes; a connection of 2 Mbit/s transfers this within the default log_timeout
+_SMALL_READ = "format"  # an object that every log has; "absent" also shows that the store works
+_POLLED = ("beacons/", "switches/", _SMALL_READ)  # small objects that idle processes read every few seconds
+_FALLBACK_S = 600.0
+_PAGE = 1000  # objects in one listing response of S3 and GCS
+_PAGE_AZURE = 5000
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class Clients:
+    """The clients for one address. ``direct`` handles small requests to S3 with fixed credentials."""
+
+    client: S3Store | GCSStore | AzureStore
+    direct: DirectS3 | None = None
+    locks: S3Locks | None = None
+    bulk: S3BulkCreates | None = None  # large creates, where there is ``direct``
+
+
+class RemoteStore:
+    """An ObjectStore that uses ``clients`` and adds ``prefix`` to every key.
+
+    Until the store has answered once, ``redirected`` is called after a refusal. It returns clients for another address,
+    or an explanation of the failure. Polled reads and overwrites use the direct connections after that first answer.
+    """
+
+    def __init__(
+        self,
+        name: str,
+        clients: Clients,
+        *,
+        prefix: str,
+        log_timeout: float,
+        bulk_timeout: float,
+        clock: Clock,
+        redirected: Callable[[Failure], Awaitable[Clients | Failure]] | None = None,
+    ) -> None:
+        self._client, self._direct, self._locks = clients.client, clients.direct, clients.locks
+        self._redirected = redirected
+        self._bulk = clients.bulk
+        self._to_close = [clients.direct]
+        self._fallback_until = -inf
+        self._answered = False
+        self._refusal: tuple[float, Failure, Failure] | None = None  # time, failure, explained failure
+        self._name = name
+        self._root = f"{prefix}/" if prefix else ""
+        self._log_timeout = log_timeout
+        self._bulk_timeout = bulk_timeout
+        self._clock = clock
+        self._page = _PAGE_AZURE if isinstance(clients.client, AzureStore) else _PAGE
+
+    @property
+    def name(self) -> str:
+        return self._name
+
+    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
+        failure = await self._create(key, body)
+        if failure is not None and not failure.exists:
+            explained = await self._resolve_redirect(failure)
+            failure = await self._create(key, body) if explained is None else explained
+        return self._create_answer(failure)
+
+    async def _create(self, key: str, body: bytes) -> Failure | None:
+        if self._direct is not None and len(body) <= SMALL:
+            return await self._direct.create(f"{self._root}{key}", body, self._log_timeout)
+        if self._direct is not None and self._bulk is not None:
+            request = self._bulk.create(f"{self._root}{key}", body, self._log_timeout)
+            return await self._ask_once(self._bulk_timeout, request)
+        return await self._put(key, body, "create")
+
+    def create_nowait(self, key: str, body: bytes, callback: Callable[[CreateResult | Unknown], None]) -> bool:
+        """As `store.create_nowait`, for small bodies, if an idle connection is available."""
+        if self._direct is None or len(body) > SMALL:
+            return False
+        path = f"{self._root}{key}"
+        return self._direct.create_nowait(
+            path, body, self._log_timeout, lambda failure: callback(self._create_answer(failure))
+        )
+
+    def create_stream(self, listener: StreamListener) -> CreateStream:
+        """As `store.create_stream`. It connects only to Threefold's own storage server."""
+        return FrameStream(
+            self._name, lambda: self._direct, listener, root=self._root, timeout_s=self._log_timeout, clock=self._clock
+        )
+
+    def _create_answer(self, failure: Failure | None) -> CreateResult | Unknown:
+        if failure is None:
+            return CreateResult.CREATED
+        if 300 <= failure.status < 400:
+            self._direct, self._answered = None, False  # the next request determines the bucket's address
+        return CreateResult.EXISTS if failure.exists else self._unknown(failure)
+
+    async def create_locked(self, key: str, body: bytes, until: datetime) -> CreateResult | Unknown:
+        if self._locks is None:
+            return self._cannot_lock()
+        seconds = self._timeout_for(len(body))
+        failure = await self._ask_once(seconds, self._locks.create(f"{self._root}{key}", body, until, seconds))
+        if failure is None:
+            return CreateResult.CREATED
+        return CreateResult.EXISTS if failure.exists else self._lock_answer(failure)
+
+    async def lock(self, key: str, until: datetime) -> None | Unknown:
+        if self._locks is None:
+            return self._cannot_lock()
+        failure = await self._locks.lock(f"{self._root}{key}", until, self._log_timeout)
+        return None if failure is None else self._lock_answer(failure)
+
+    async def locked_until(self, key: str) -> datetime | None | Unknown:
+        if self._locks is None:
+            return None
+        answer = await self._locks.locked_until(f"{self._root}{key}", self._log_timeout)
+        return self._lock_answer(answer) if isinstance(answer, Failure) else answer
+
+    def _cannot_lock(self) -> NotLocked:
+        return NotLocked(f"{self._name} does not support retention locks with these settings")
+
+    def _lock_answer(self, failure: Failure) -> Unknown:
+        if failure.status in _LOCK_REFUSED:
+            return NotLocked(f"{self._name} {failure.reason}", failure.hint)
+        return self._unknown(failure)
+
+    async def write(self, key: str, body: bytes) -> None | Unknown:
+        if len(body) <= SMALL and (direct := self._for_polling()):
+            failure = await direct.write(f"{self._root}{key}", body, self._log_timeout)
+            if failure is None or not self._falls_back(failure):
+                return None if failure is None else self._unknown(failure)
+        failure = await self._put(key, body, "overwrite")
+        return None if failure is None else self._unknown(failure)
+
+    async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
+        if (start, length) == (0, None) and key.startswith(_POLLED) and (direct := self._for_polling()):
+            whole = await direct.read(f"{self._root}{key}", self._log_timeout)
+            if isinstance(whole, bytes):
+                return whole
+            if not self._falls_back(whole):
+                return ABSENT if whole.absent else self._unknown(whole)
+        # HTTP has no empty range. So for length 0 one byte is read, to find out whether the object exists.
+        end = None if length is None else start + max(length, 1)
+        wanted: Any = {"range": (start, end)} if end else {"range": {"offset": start}} if start else None
+        answer = await self._send(
+            self._log_timeout, lambda: obstore.get_async(self._client, f"{self._root}{key}", options=wanted)
+        )
+        if isinstance(answer, Failure):
+            if answer.past_the_end:
+                return b""
+            return ABSENT if answer.absent else self._unknown(answer)
+        first, last = answer.range
+        body = await self._ask_once(self._timeout_for(last - first), answer.bytes_async())
+        return self._unknown(body) if isinstance(body, Failure) else bytes(body)[:length]
+
+    def _for_polling(self) -> DirectS3 | None:
+        return self._direct if self._answered and self._clock.monotonic() >= self._fallback_until else None
+
+    def _falls_back(self, failure: Failure) -> bool:
+        """Whether only obstore handles this response. It then repeats the request, and does the polling for a while."""
+        if failure != NO_LENGTH and not 300 <= failure.status < 400:
+            return False
+        self._fallback_until = self._clock.monotonic() + _FALLBACK_S
+        return True
+
+    async def list(self, prefix: str, *, after: str = "", limit: int = 1000) -> Page | Unknown:
+        page = await self._send(self._bulk_timeout, lambda: self._list(prefix, after, limit))
+        return self._unknown(page) if isinstance(page, Failure) else page
+
+    async def delete(self, keys: Sequence[str]) -> None | Locked | Unknown:
+        if not keys:
+            return None
+        paths = [f"{self._root}{key}" for key in keys]
+        failure = await self._send(self._bulk_timeout, lambda: obstore.delete_async(self._client, paths))
+        if not isinstance(failure, Failure):
+            return None
+        # Azure and GCS report an error for a missing key, without the results for the other keys. With retention locks,
+        # one locked key can make the request fail. So delete the keys one by one.
+        if len(keys) > 1 and (failure.absent or self._locks is not None):
+            answers = [await self.delete([key]) for key in keys]
+            return next((answer for answer in answers if answer is not None), None)
+        return None if failure.absent else await self._delete_answer(keys[0], failure)
+
+    async def erase(self, key: str) -> None | Locked | Unknown:
+        if self._locks is None:
+            return await self.delete([key])
+        version = await self._locks.version(f"{self._root}{key}", self._log_timeout)
+        if isinstance(version, Failure):
+            return self._unknown(version)
+        failure = await self._locks.delete_version(f"{self._root}{key}", version, self._log_timeout)
+        return None if failure is None else await self._delete_answer(key, failure, version)
+
+    async def _delete_answer(self, key: str, failure: Failure, version: str = "") -> Locked | Unknown:
+        """The answer for a failed delete: Locked if the store reports a lock on the object, otherwise Unknown."""
+        if self._locks is not None and (failure.status == 403 or "AccessDenied" in failure.reason):
+            until = await self.locked_until(key)
+            if isinstance(until, datetime) and until > self._locks.clock.now():
+                return Locked(key, until, version)
+        return self._unknown(failure)
+
+    async def close(self) -> None:
+        """Close the direct connections. obstore closes its own when the client is garbage-collected."""
+        for direct in filter(None, self._to_close):
+            await direct.close()
+        if self._bulk is not None:
+            self._bulk.close()
+
+    async def _put(self, key: str, body: bytes, mode: Any) -> Failure | None:
+        def put() -> Awaitable[Any]:  # "create" is always one request
+            return obstore.put_async(self._client, f"{self._root}{key}", body, mode=mode)
+
+        answer = await self._send(self._timeout_for(len(body)), put)
+        return answer if isinstance(answer, Failure) else None
+
+    async def _list(self, prefix: str, after: str, limit: int) -> Page:
+        """List one page. Stops when it is full: checking whether more objects follow would cost another request.
+
+        The objects are filtered and sorted here, because one server ignores ``offset``, and S3 directory buckets do not
+        sort.
+        """
+        under = f"{self._root}{prefix}".rstrip("/")
+        stream = obstore.list(self._client, under, offset=f"{self._root}{after}" if after else None)
+        found: list[ListedObject] = []
+        in_order, came, ended = True, 0, False
+        while True:
+            # Each response is small, so the short timeout applies.
+            async with asyncio.timeout(self._log_timeout):
+                batch = await anext(stream, None)
+            if batch is None:
+                ended = True
+                break
+            came += len(batch)
+            for meta in batch:
+                key = meta["path"][len(self._root) :]
+                if key > after:
+                    in_order = in_order and (not found or found[-1].key < key)
+                    found.append(ListedObject(key, meta["size"]))
+            if in_order and len(found) >= limit:
+                break
+        found.sort(key=lambda listed: listed.key)
+        requests = max(-(-came // self._page), 1)
+        return Page(tuple(found[:limit]), last=ended and len(found) <= limit, requests=requests)
+
+    async def _send(self, seconds: float, request: Callable[[], Awaitable[T]]) -> T | Failure:
+        """Send a request. If it was redirected, send it to the new address: a redirected request has had no effect."""
+        answer = await self._ask_once(seconds, request())
+        if not isinstance(answer, Failure) or answer.absent or answer.exists:
+            self._answered = True
+            return answer
+        explained = await self._resolve_redirect(answer)
+        return await self._ask_once(seconds, request()) if explained is None else explained
+
+    async def _resolve_redirect(self, failure: Failure) -> Failure | None:
+        """Find out whether the bucket has another address. Returns None if it has, and uses it from then on.
+
+        Otherwise returns the failure, if possible with an explanation.
+        """
+        redirect = 300 <= failure.status < 400
+        suspect = redirect or (not self._answered and failure.status in _MAYBE_REDIRECTED)
+        if not suspect or failure.silent or self._redirected is None:
+            return failure
+        now = asyncio.get_running_loop().time()
+        if self._refusal is not None and self._refusal[1] == failure and now - self._refusal[0] < _EXPLANATION_VALID_S:
+            return self._refusal[2]
+        found = await self._redirected(failure)
+        if isinstance(found, Failure):
+            self._refusal = now, failure, found
+            return found
+        self._client, self._direct, self._locks = found.client, found.direct, found.locks
+        self._bulk = found.bulk
+        self._to_close.append(found.direct)
+        return None
+
+    async def _ask_once(self, seconds: float, request: Awaitable[T]) -> T | Failure:
+        long = seconds > self._log_timeout
+        try:
+            async with transfer_timeout(seconds, self._responds, self._clock) if long else asyncio.timeout(seconds):
+                return await request
+        except Exception as error:  # noqa: BLE001 (every error of the client is an answer)
+            return failure_of(error)
+
+    async def _responds(self) -> bool:
+        """Whether the store responds to a small read, with any result."""
+
+        async def read() -> None:
+            answer = await obstore.get_async(self._client, f"{self._root}{_SMALL_READ}", options={"range": (0, 1)})
+            await answer.bytes_async()  # so that the connection can be reused
+
+        answer = await self._ask_once(self._log_timeout, read())
+        return not (isinstance(answer, Failure) and answer.unreachable)
+
+    def _timeout_for(self, size: int) -> float:
+        return self._log_timeout if size <= SMALL else self._bulk_timeout
+
+    def _unknown(self, failure: Failure) -> Unknown:
+        kind = Unreadable if failure.damaged else Throttled if failure.throttled else Unknown
+        return kind(f"{self._name} {failure.reason}", failure.hint)

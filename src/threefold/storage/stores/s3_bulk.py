@@ -1,0 +1,199 @@
+"""Large creates on S3 over direct connections: packs and segments.
+
+A signature covers the SHA-256 of the body. obstore computes it for each store; here the three requests share it. Each
+request has a thread with a blocking socket, so sending and TLS need neither the event loop nor the GIL.
+
+Invariant 7 applies as in http_pool.py: a result is definite only after the complete response was read, and no request
+is sent twice. Cancelling a request closes its connection.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import select
+import socket
+import ssl
+import threading
+from collections.abc import Callable
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from hashlib import sha256
+from http import HTTPStatus
+from typing import Any, Final, TypeVar
+from urllib.parse import urlsplit
+from weakref import WeakValueDictionary
+
+import httptools
+
+from threefold.storage.stores.failures import Failure, not_connected, of_status
+
+T = TypeVar("T")
+_IDLE_MAX_S: Final = 15.0  # the network may drop an idle connection silently
+_RESPONSE_BYTES_MAX: Final = 65536
+
+
+class _Digest:
+    """The SHA-256 of a body. It keeps the body alive, so that no other object has the same ``id``."""
+
+    def __init__(self, body: bytes) -> None:
+        self.body = body
+        self.hex = _in_thread(lambda: sha256(body).hexdigest())
+
+
+_digests: WeakValueDictionary[int, _Digest] = WeakValueDictionary()  # of the requests in progress, by id of the body
+
+
+class S3BulkCreates:
+    """``signed_head``: makes the head of a create from the key, the size and the SHA-256 of the body."""
+
+    def __init__(
+        self, endpoint: str, tls: ssl.SSLContext | None, signed_head: Callable[[str, int, str], bytes]
+    ) -> None:
+        url = urlsplit(endpoint)
+        self._address = (url.hostname or "", url.port or (443 if tls else 80))
+        self._tls = tls
+        self._signed_head = signed_head
+        self._idle: list[tuple[float, _Connection]] = []  # since when, oldest first
+
+    async def create(self, key: str, body: bytes, connect_timeout_s: float) -> Failure | None:
+        """Create the object. Returns None when it is durable. The caller limits the time by cancelling."""
+        loop = asyncio.get_running_loop()
+        digest = _digests[id(body)] = _digests.get(id(body)) or _Digest(body)
+        head = self._signed_head(key, len(body), await asyncio.wrap_future(digest.hex))
+        connection = self._connection(loop.time())
+        # Connecting is a step of its own: it cannot be interrupted, and must not keep a cancelled body in memory.
+        failure = (
+            None if connection.reusable else await self._run(connection, partial(connection.open, connect_timeout_s))
+        )
+        failure = failure or await self._run(connection, partial(connection.request, head, body))
+        if connection.reusable:
+            self._idle.append((loop.time(), connection))
+        else:
+            connection.close()
+        return failure
+
+    async def _run(self, connection: _Connection, step: Callable[[], Failure | None]) -> Failure | None:
+        running = _in_thread(step)
+        try:
+            return await asyncio.wrap_future(running)
+        except BaseException:
+            connection.interrupt()
+            running.add_done_callback(lambda _: connection.close())
+            self.close()  # if the network dropped this connection, it may have dropped all
+            raise
+
+    def close(self) -> None:
+        """Close the idle connections."""
+        while self._idle:
+            self._idle.pop()[1].close()
+
+    def _connection(self, now: float) -> _Connection:
+        while self._idle:
+            since, connection = self._idle.pop(0)
+            if now - since < _IDLE_MAX_S and connection.is_quiet():
+                return connection
+            connection.close()
+        return _Connection(self._address, self._tls)
+
+
+class _Connection:
+    """While a thread is in `open` or `request`, others may only call `interrupt`."""
+
+    def __init__(self, address: tuple[str, int], tls: ssl.SSLContext | None) -> None:
+        self.reusable = False
+        self._address, self._tls = address, tls
+        self._tcp: socket.socket | None = None
+        self._stream: socket.socket | None = None  # the same connection, with TLS if the store uses it
+
+    def open(self, timeout_s: float) -> Failure | None:
+        try:
+            self._stream = self._connect(timeout_s)
+        except OSError as error:
+            return not_connected(error)
+        return None
+
+    def request(self, head: bytes, body: bytes) -> Failure | None:
+        self.reusable = sent = False
+        if (stream := self._stream) is None:
+            raise ValueError("the connection has to be opened first")
+        with suppress(OSError):  # a server may answer and close the connection before it has read the body
+            stream.sendall(head)
+            stream.sendall(body)
+            sent = True
+        try:
+            (failure, keep_alive), *others = _Responses().read(stream)
+        except OSError:
+            return Failure("closed the connection early")
+        except (httptools.HttpParserError, httptools.HttpParserUpgrade):
+            return Failure("sent an incomplete response")
+        if others or (failure is None and not sent):
+            return Failure("sent an unexpected response")
+        self.reusable = keep_alive and failure is None
+        return failure
+
+    def _connect(self, timeout_s: float) -> socket.socket:
+        stream = self._tcp = socket.create_connection(self._address, timeout_s)
+        stream.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+        if self._tls is not None:
+            with stream.dup() as duplicate:
+                stream = self._tls.wrap_socket(duplicate, server_hostname=self._address[0])
+        stream.settimeout(None)
+        return stream
+
+    def is_quiet(self) -> bool:
+        """Whether the server has neither closed the idle connection nor sent anything on it."""
+        if self._tcp is None:
+            return False
+        poll = select.poll()
+        poll.register(self._tcp, select.POLLIN)
+        return not poll.poll(0)
+
+    def interrupt(self) -> None:
+        if self._tcp is not None:
+            with suppress(OSError):
+                self._tcp.shutdown(socket.SHUT_RDWR)
+
+    def close(self) -> None:
+        for each in filter(None, (self._stream, self._tcp)):
+            each.close()
+
+
+class _Responses:
+    def __init__(self) -> None:
+        self._parser: Any = httptools.HttpResponseParser(self)
+        self._body = b""
+        self._complete: list[tuple[Failure | None, bool]] = []
+
+    def read(self, stream: socket.socket) -> list[tuple[Failure | None, bool]]:
+        """Wait for a complete response. Returns all that have arrived, each with whether the connection stays open."""
+        while not self._complete:
+            data = stream.recv(_RESPONSE_BYTES_MAX)
+            if not data:
+                raise ConnectionResetError
+            self._parser.feed_data(data)
+        return self._complete
+
+    def on_body(self, piece: bytes) -> None:
+        self._body = (self._body + piece)[:_RESPONSE_BYTES_MAX]
+
+    def on_message_complete(self) -> None:
+        status = self._parser.get_status_code()
+        if status >= HTTPStatus.OK:  # otherwise it is interim (RFC 9110, 15.2)
+            failure = None if status < HTTPStatus.MULTIPLE_CHOICES else of_status(status, self._body.decode("latin-1"))
+            self._complete.append((failure, self._parser.should_keep_alive()))
+
+
+def _in_thread(work: Callable[[], T]) -> Future[T]:
+    """Run ``work`` in a new thread. With a pool, a silent store would delay other stores and the process's exit."""
+    future: Future[T] = Future()
+    future.set_running_or_notify_cancel()
+
+    def run() -> None:
+        try:
+            future.set_result(work())
+        except Exception as error:  # noqa: BLE001 - raised where the result is awaited
+            future.set_exception(error)
+
+    threading.Thread(target=run, name="s3-bulk", daemon=True).start()
+    return future

@@ -1,0 +1,475 @@
+"""Reads and writes snapshots on the stores: the catalogue, the manifests, and the chunks.
+
+A listing may be incomplete (invariant 2). So the listings of all stores are combined, stores that do not answer are
+reported, and the presence of a pack is checked by reading its end. A truncated pack does not count as a copy.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass
+from itertools import chain
+from typing import Final, Protocol, TypeVar
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Damaged, NotFound, Unavailable
+from threefold.kernel.keys import Keyring
+from threefold.kernel.majority import QUORUM, STORES
+from threefold.kernel.postgres_versions import require_known
+from threefold.storage.stores.reads import Reader
+from threefold.storage.stores.store import ABSENT, ObjectStore, Unknown, list_pages
+from threefold.storage.vault import manifest as manifests
+from threefold.storage.vault import pack as packs
+from threefold.storage.vault.chunker import ChunkNamer
+from threefold.storage.vault.delete_intents import read_marks
+from threefold.storage.vault.manifest import Manifest, Summary
+from threefold.storage.vault.pack import ChunkLocation
+from threefold.storage.vault.presence import Presence, presence_of
+from threefold.storage.vault.revisions import by_original, original
+from threefold.storage.vault.uploads import UPLOAD_TIMEOUT_S, Uploads
+
+S = TypeVar("S")
+R = TypeVar("R")
+_Open = Callable[[bytes, ChunkLocation, bytes], bytes]  # name, location and stored bytes; raises Damaged
+
+_MAX_CONCURRENT: Final = 16
+_RETRY_PAUSES_S: Final = (0.5, 2.0, 8.0)
+_REVISIONS_CACHE_S: Final = 60.0
+_KNOWN_SNAPSHOTS: Final = 2  # unchanged chunks are in the newest snapshots, so older ones add almost nothing
+
+
+@dataclass(frozen=True, slots=True)
+class SnapshotRisk:
+    """A snapshot may lose objects that it needs.
+
+    ``why``: the reason. ``known``: False if that is only possible, because too few stores answer.
+    """
+
+    why: str
+    known: bool = True
+
+
+@dataclass(frozen=True, slots=True)
+class Catalogue:
+    """All snapshots, oldest first, each with its newest readable revision (vault/revisions.py).
+
+    ``found_on``: for each snapshot or revision id, the stores that list it.
+    """
+
+    summaries: tuple[Summary, ...]
+    found_on: Mapping[str, frozenset[str]]
+    damaged: tuple[str, ...]  # ids without any readable copy or revision
+    notes: tuple[str, ...]
+
+
+class NeededLog(Protocol):
+    """The log objects that a snapshot needs (snapshot/needed_log.py)."""
+
+    def needs(self, key: str) -> bool: ...
+
+    async def presence(self, *, enough: int) -> Mapping[str, Presence]: ...
+
+
+class Vault:
+    """The snapshots on ``stores``: on all stores, or on the single one to restore from."""
+
+    def __init__(
+        self,
+        stores: Mapping[str, ObjectStore],
+        keyring: Keyring,
+        clock: Clock,
+        *,
+        note: Callable[[str], None] = lambda _: None,
+        read_timeout_s: float = 60.0,
+    ) -> None:
+        self.stores = stores
+        self.keyring = keyring
+        self.clock = clock
+        self.note = note
+        self.reader = Reader(stores, clock, note, timeout_s=read_timeout_s)
+        self._read_snapshots: set[str] = set()  # the original ids of the snapshots read so far
+        self._revisions_cache: tuple[float, list[dict[bytes, ChunkLocation]], Unavailable | None] | None = None
+        self._unavailable_packs: set[str] = set()  # packs that could not be read because a store was unavailable
+        self._revisions_lock = asyncio.Lock()
+        self._opener = packs.PackOpener(keyring)
+        self._namer = ChunkNamer(keyring)
+
+    async def catalogue(self) -> Catalogue:
+        """List all snapshots. Raises Unavailable if no store answers."""
+        found_on, notes = await self._listed(manifests.PREFIX)
+        latest: dict[str, Summary] = {}
+        damaged = []
+        ids = sorted(key.rpartition("/")[2] for key in found_on)
+        for snapshot, summary in zip(ids, await _map_concurrently(ids, self._summary), strict=True):
+            if isinstance(summary, Summary):
+                latest[original(snapshot)] = summary
+            else:
+                damaged.append(snapshot)
+                notes.append(f"snapshot {snapshot}: {summary.message}")
+        lost = tuple(snapshot for snapshot in damaged if original(snapshot) not in latest)
+        where = {key.rpartition("/")[2]: frozenset(names) for key, names in found_on.items()}
+        return Catalogue(tuple(latest.values()), where, lost, tuple(notes))
+
+    async def manifest(self, snapshot: str) -> Manifest:
+        """Read the manifest with this id. Raises NotFound, Damaged, Unavailable."""
+
+        async def accept(data: bytes) -> Manifest:
+            return await asyncio.to_thread(manifests.decode, snapshot, data, self.keyring)
+
+        self._read_snapshots.add(original(snapshot))
+        return await self.reader.read(manifests.snapshot_key(snapshot), accept)
+
+    async def restorable(self, snapshot: str) -> Manifest:
+        """`any_revision`, for a caller that reads the database's files or its log. Also raises UnknownVersion."""
+        manifest = await self.any_revision(snapshot)
+        require_known(manifest.summary.major, f"snapshot {original(snapshot)}")
+        return manifest
+
+    async def any_revision(self, snapshot: str) -> Manifest:
+        """Read the manifest with this id, or else another revision of it. Raises NotFound, Damaged, Unavailable."""
+        try:
+            return await self.manifest(snapshot)
+        except (Damaged, NotFound, Unavailable) as error:
+            listed, _ = await self._listed(manifests.PREFIX)
+            revisions = by_original(key.rpartition("/")[2] for key in listed).get(original(snapshot), [])
+            for other in reversed([each for each in revisions if each != snapshot]):
+                with contextlib.suppress(Damaged, NotFound, Unavailable):
+                    manifest = await self.manifest(other)
+                    self.note(f"snapshot {original(snapshot)}: using its revision {other}, because {error.message}")
+                    return manifest
+            raise
+
+    async def publish(self, manifest: Manifest) -> tuple[int, Mapping[str, Sequence[str]]]:
+        """Write the manifest to all stores. Its packs and its WAL must be there already.
+
+        Returns the size of the manifest, and the keys that each store lacks.
+        """
+        body = await asyncio.to_thread(manifests.encode, manifest, self.keyring, self.clock.new_id())
+        async with Uploads(self.stores, self.clock) as uploads:
+            await uploads.put(manifests.snapshot_key(manifest.summary.id), body)
+            await uploads.finish()
+        return len(body), uploads.missing
+
+    async def known_chunks(self) -> dict[bytes, ChunkLocation]:
+        """The chunks that need no new upload: those of the newest snapshots, and of an interrupted one.
+
+        Only chunks in packs that are on two stores are included. The stores are asked for each pack.
+        """
+        found_on, _ = await self._listed(manifests.PREFIX)
+        known: dict[bytes, ChunkLocation] = {}
+        revisions = by_original(key.rpartition("/")[2] for key in found_on)
+        newest = [manifests.snapshot_key(revisions[each][-1]) for each in sorted(revisions)[-_KNOWN_SNAPSHOTS:]]
+        for key in newest:
+            try:
+                known |= (await self.manifest(key.rpartition("/")[2])).known()
+            except (Damaged, NotFound, Unavailable) as error:
+                self.note(f"no chunks of {key} are reused: {error.message}")
+        named = {place.pack for place in known.values()}
+        # Packs from the second of the newest snapshot on. The rest of an id is random, so it has no order.
+        since = newest[-1].rpartition("/")[2].partition("-")[0] if newest else ""
+        orphans, _ = await self._listed(packs.PREFIX, after=packs.pack_key(since) if since else "")
+        unnamed = [key for key in orphans if key.rpartition("/")[2] not in named]
+        indexes = await _map_concurrently(unnamed, self._index_of(orphans))
+        known = {name: place for places in reversed(indexes) for name, place in places.items()} | known
+        doomed = (await read_marks(self.stores, self.keyring)).marked_keys()
+        known = {name: place for name, place in known.items() if packs.pack_key(place.pack) not in doomed}
+        presence = await self.presence(packs.ends(known.values()), enough=QUORUM)
+        return {name: place for name, place in known.items() if len(presence[place.pack].on) >= QUORUM}
+
+    async def unaffected(self, manifest: Manifest, log: NeededLog) -> None:
+        """Check after `publish` that no prune is deleting objects of this snapshot.
+
+        Raises Unavailable if one is, or if that is unknown. The manifest is deleted only in the first case: another
+        prune may already rely on it, and a missing answer is no reason to remove a valid snapshot.
+        vault/delete_intents.py explains why this order of steps is safe.
+        """
+        trouble = await self.endangered(manifest, log)
+        if not trouble:
+            return
+        key = manifests.snapshot_key(manifest.summary.id)
+        if not trouble.known:
+            raise Unavailable(
+                f"{trouble.why}, so it is unknown whether {key} can be restored",
+                hint="the snapshot is kept; check it with `threefold verify`, or take another one",
+            )
+        held = await self._withdraw(key)
+        also = f"; {', '.join(held)} may still have its manifest" if held else ""
+        raise Unavailable(f"{trouble.why}{also}", hint="take the snapshot again; only missing data is uploaded")
+
+    async def _withdraw(self, key: str) -> list[str]:
+        """Delete a manifest on all stores. Returns the stores that may still have it.
+
+        A remaining copy must be reported: filling would copy it back to the other stores.
+        """
+        held: list[str] = []
+        clean = 0
+        for pause in (*_RETRY_PAUSES_S, None):
+            await asyncio.gather(*(store.delete([key]) for store in self.stores.values()))
+            # Check all stores, and once more after it is gone: a filling in progress may have copied it back.
+            found = await asyncio.gather(*(store.read(key, length=1) for store in self.stores.values()))
+            held = [name for name, answer in zip(self.stores, found, strict=True) if answer is not ABSENT]
+            clean = 0 if held else clean + 1
+            if clean > 1 or pause is None:
+                break
+            await self.clock.sleep(pause)
+        return held
+
+    async def endangered(self, manifest: Manifest, log: NeededLog | None = None) -> SnapshotRisk | None:
+        """Whether objects that the snapshot needs may be deleted at this moment: the reason; None if all are safe.
+
+        ``log``: None to check the packs only. A revision needs the same log as its original, which was checked before.
+
+        While stores do not answer, the result is unknown (invariant 7), and the check is repeated until the timeout of
+        an upload. A prune that starts during this time sees the manifest and keeps its packs.
+        """
+        until = self.clock.monotonic() + UPLOAD_TIMEOUT_S
+        while True:
+            found = await self._endangered(manifest, log)
+            if found is None or found.known or self.clock.monotonic() >= until:
+                return found
+            await self.clock.sleep(_RETRY_PAUSES_S[-1])
+
+    async def _endangered(self, manifest: Manifest, log: NeededLog | None) -> SnapshotRisk | None:
+        marks = await read_marks(self.stores, self.keyring)
+        going = marks.intent_keys()
+        if marks.unreadable_intent or not going.isdisjoint(manifest.pack_keys()):
+            return SnapshotRisk("`threefold prune` was deleting packs that this snapshot shares with earlier ones")
+        if log is not None and any(map(log.needs, going)):
+            return SnapshotRisk("`threefold prune` was deleting the log that this snapshot begins with")
+        if len(marks.listed) < QUORUM or marks.intent_unanswered:
+            return SnapshotRisk("too few stores answer whether a prune is deleting objects", known=False)
+        # A delete intent may have been carried out and removed since. What it deleted is absent now.
+        presence = await self.presence(packs.ends(manifest.places), enough=QUORUM)
+        trouble = _too_few(presence, "packs", needed=QUORUM)
+        if trouble is None and log is not None:
+            # One copy of a log segment is enough: the manifest protects it from prune, and a scrub adds the second.
+            trouble = _too_few(await log.presence(enough=QUORUM), "segments of the log", needed=1)
+        return trouble
+
+    async def presence(self, reaches: Mapping[str, int], *, enough: int | None = None) -> dict[str, Presence]:
+        """The stores that have each pack. ``reaches``: for each pack, the end of its last needed chunk (`ends`).
+
+        Reads the last bytes before that end, so a truncated copy does not count. ``enough``: see `presence_of`.
+        """
+
+        async def has(store: ObjectStore, pack: str) -> bool | Unknown:
+            start = reaches[pack] - packs.TAG_BYTES
+            answer = await store.read(packs.pack_key(pack), start=start, length=packs.TAG_BYTES)
+            return answer if isinstance(answer, Unknown) else isinstance(answer, bytes) and packs.ends_as_chunk(answer)
+
+        return await presence_of(self.stores, sorted(reaches), has, enough=enough)
+
+    async def chunks(self, wanted: Sequence[tuple[bytes, ChunkLocation]]) -> list[bytes]:
+        """Read adjacent chunks of one pack with one request, and return their plaintext.
+
+        If no store has an undamaged copy, the chunks are read from the packs of other revisions of the same snapshots:
+        a repack may have moved them, and deleted this pack, after the manifest was read.
+
+        Raises Damaged or NotFound if there is no undamaged copy anywhere, Unavailable if that is unknown (invariant 7).
+        """
+        return await self._chunks(wanted, self._open)
+
+    async def compressed_chunks(self, wanted: Sequence[tuple[bytes, ChunkLocation]]) -> list[bytes]:
+        """As `chunks`, but only authenticated and decrypted. Pass each to `expand`."""
+        return await self._chunks(wanted, self._opener.decrypt)
+
+    def expand(self, name: bytes, place: ChunkLocation, compressed: bytes, buffer: memoryview) -> memoryview:
+        """Decompress a chunk into ``buffer``, and check it against its name. Thread-safe. Raises Damaged."""
+        plain = buffer[: place.size]
+        packs.decompress_into(compressed, plain)
+        self._check_name(name, place, plain)
+        return plain
+
+    async def _chunks(self, wanted: Sequence[tuple[bytes, ChunkLocation]], open_chunk: _Open) -> list[bytes]:
+        pack = wanted[0][1].pack
+        if pack in self._unavailable_packs:  # do not wait for the timeout again
+            with contextlib.suppress(Damaged, NotFound, Unavailable):
+                return [
+                    await self._from_other_revision(*one, Unavailable(f"pack {pack} cannot be read now"), open_chunk)
+                    for one in wanted
+                ]
+        try:
+            return await self._read_adjacent(wanted, open_chunk)
+        except Unavailable as error:
+            self._unavailable_packs.add(pack)
+            return [await self._from_other_revision(*one, error, open_chunk) for one in wanted]
+        except (Damaged, NotFound) as error:
+            if len(wanted) == 1:
+                return [await self._from_other_revision(*wanted[0], error, open_chunk)]
+        # Every copy has a damaged chunk, but perhaps a different one in each. So read them one by one.
+        return list(chain.from_iterable([await self._chunks([one], open_chunk) for one in wanted]))
+
+    async def _read_adjacent(self, wanted: Sequence[tuple[bytes, ChunkLocation]], open_chunk: _Open) -> list[bytes]:
+        pack, start = wanted[0][1].pack, wanted[0][1].offset
+        last = wanted[-1][1]
+
+        def opened(data: bytes) -> list[bytes]:
+            view = memoryview(data)
+            return [
+                open_chunk(name, place, bytes(view[place.offset - start :][: place.stored])) for name, place in wanted
+            ]
+
+        async def accept(data: bytes) -> list[bytes]:
+            return await asyncio.to_thread(opened, data)
+
+        return await self.reader.read(
+            packs.pack_key(pack), accept, start=start, length=last.offset + last.stored - start
+        )
+
+    async def _from_other_revision(
+        self, name: bytes, place: ChunkLocation, error: Damaged | NotFound | Unavailable, open_chunk: _Open
+    ) -> bytes:
+        """Read a chunk from a pack of another revision. Raises ``error`` if there is none, Unavailable if unknown."""
+        async with self._revisions_lock:
+            now = self.clock.monotonic()
+            if self._revisions_cache is None or now - self._revisions_cache[0] >= _REVISIONS_CACHE_S:
+                self._revisions_cache = now, *await self._revisions()
+            _, others, unknown = self._revisions_cache
+        for known in others:
+            there = known.get(name)
+            if there is not None and there.pack != place.pack:
+                try:
+                    return (await self._read_adjacent([(name, there)], open_chunk))[0]
+                except Unavailable as silent:
+                    unknown = silent
+                except (Damaged, NotFound):
+                    continue
+        raise unknown or error
+
+    async def _revisions(self) -> tuple[list[dict[bytes, ChunkLocation]], Unavailable | None]:
+        """The chunk locations in all revisions of the snapshots read so far, newest revision first.
+
+        The second value is an error if there may be further revisions, because a store does not answer.
+        """
+        found = []
+        unknown: Unavailable | None = None
+        try:
+            listed, silent = await self._listed(manifests.PREFIX)
+        except Unavailable as error:
+            return [], error
+        if len(self.stores) - len(silent) < min(QUORUM, len(self.stores)):
+            unknown = Unavailable("; ".join(silent))
+        wanted = set(self._read_snapshots)
+        for snapshot in sorted((key.rpartition("/")[2] for key in listed), reverse=True):
+            if original(snapshot) in wanted:
+                try:
+                    found.append((await self.manifest(snapshot)).known())
+                except Unavailable as error:
+                    unknown = error
+                except (Damaged, NotFound):
+                    continue
+        return found, unknown
+
+    async def bad_chunks(
+        self, store: str, pack: str, chunks: Mapping[bytes, ChunkLocation]
+    ) -> set[bytes] | None | Unavailable:
+        """The damaged chunks in one store's copy of a pack. None: the store does not have the pack."""
+
+        def bad(data: bytes) -> set[bytes]:
+            view = memoryview(data)
+            return {
+                name
+                for name, place in chunks.items()
+                if not self._opens(name, place, bytes(view[place.offset :][: place.stored]))
+            }
+
+        answer = await self.stores[store].read(packs.pack_key(pack))
+        if isinstance(answer, Unknown):
+            return Unavailable(f"{store} does not answer ({answer.reason})")
+        return await asyncio.to_thread(bad, answer) if isinstance(answer, bytes) else None
+
+    def _open(self, name: bytes, place: ChunkLocation, sealed: bytes) -> bytes:
+        """Decrypt a chunk and check its content against its name, which also detects an error of the pack's writer."""
+        plain = self._opener.chunk(name, place, sealed)
+        self._check_name(name, place, plain)
+        return plain
+
+    def _check_name(self, name: bytes, place: ChunkLocation, plain: bytes | memoryview) -> None:
+        if not self._namer.is_named(plain, name):
+            raise Damaged(f"the content of a chunk in pack {place.pack} does not match its name")
+
+    def _opens(self, name: bytes, place: ChunkLocation, sealed: bytes) -> bool:
+        try:
+            self._open(name, place, sealed)
+        except Damaged:
+            return False
+        return True
+
+    async def _listed(self, prefix: str, *, after: str = "") -> tuple[dict[str, dict[str, int]], list[str]]:
+        """List all stores. Returns key → store → size, and an error message for each store that does not answer."""
+        found: dict[str, dict[str, int]] = {}
+        notes: list[str] = []
+
+        async def ask(name: str) -> None:
+            async for page in list_pages(self.stores[name], prefix, after=after):
+                if isinstance(page, Unknown):
+                    notes.append(f"cannot list {prefix}/ on {self.stores[name].name} ({page.reason})")
+                    return
+                for listed in page.objects:
+                    found.setdefault(listed.key, {})[name] = listed.size
+
+        await _map_concurrently(list(self.stores), ask)
+        if len(notes) == len(self.stores):
+            raise Unavailable(
+                f"cannot list {prefix}/ on any store: {'; '.join(notes)}",
+                hint="check the network, then run `threefold check`",
+            )
+        return found, notes
+
+    async def _summary(self, snapshot: str) -> Summary | Damaged | NotFound | Unavailable:
+        length = manifests.SUMMARY_READ_BYTES
+
+        async def accept(data: bytes) -> Summary | int:
+            return manifests.decode_summary(snapshot, data, self.keyring)
+
+        try:
+            answer = await self.reader.read(manifests.snapshot_key(snapshot), accept, length=length)
+            if isinstance(answer, int):
+                answer = await self.reader.read(manifests.snapshot_key(snapshot), accept, length=answer)
+            if isinstance(answer, int):
+                return Damaged(f"the manifest of snapshot {snapshot} is truncated")
+            return answer
+        except (Damaged, NotFound, Unavailable) as error:
+            return error
+
+    def _index_of(
+        self, sizes: Mapping[str, Mapping[str, int]]
+    ) -> Callable[[str], Awaitable[dict[bytes, ChunkLocation]]]:
+        async def index(key: str) -> dict[bytes, ChunkLocation]:
+            pack, size = key.rpartition("/")[2], max(sizes[key].values())
+            start = max(0, size - packs.INDEX_READ_BYTES)
+
+            async def accept(data: bytes) -> dict[bytes, ChunkLocation]:
+                return dict(self._opener.index(pack, data, size))
+
+            try:
+                return await self.reader.read(key, accept, start=start, length=size - start)
+            except (Damaged, NotFound, Unavailable):
+                return {}  # its chunks are uploaded again
+
+        return index
+
+
+def _too_few(presence: Mapping[str, Presence], what: str, *, needed: int) -> SnapshotRisk | None:
+    """Check that objects are on two stores. The danger is certain if fewer than ``needed`` stores can have one."""
+    few = {key: found for key, found in sorted(presence.items()) if len(found.on) < QUORUM}
+    lost = [key for key, found in few.items() if len(found.absent) > STORES - needed]
+    if lost:
+        return SnapshotRisk(f"{len(lost)} of its {what} were deleted while it was taken (the first is {lost[0]})")
+    if few:
+        why = f"{len(few)} of its {what} may not be on two stores (the first is {next(iter(few))})"
+        return SnapshotRisk(why, known=False)
+    return None
+
+
+async def _map_concurrently(items: Sequence[S], work: Callable[[S], Awaitable[R]]) -> list[R]:
+    """Run ``work`` on all items, at most `_MAX_CONCURRENT` at a time. The results are in the order of the items."""
+    room = asyncio.Semaphore(_MAX_CONCURRENT)
+
+    async def one(item: S) -> R:
+        async with room:
+            return await work(item)
+
+    return list(await asyncio.gather(*map(one, items)))

@@ -1,0 +1,150 @@
+"""Marks and delete intents: prune announces in the stores what it is going to delete.
+
+    prune/{id}             a *mark*: object keys that are no longer needed. It is created once, and deleted when all
+                           these objects are deleted or needed again. If some are needed again and others still have to
+                           wait, a new mark with the same time replaces it.
+    prune/{id}.{run}-now   a *delete intent* (`Marks.sentences`): the keys of a mark that one run is deleting. That run
+                           deletes it together with the mark; another run may delete it only when it is a day old.
+
+Both are on two stores before prune acts on them. They allow a prune and a new snapshot that reuses chunks to run at the
+same time, without clocks or locks:
+
+- Prune puts the delete intent on two stores, *then* lists the snapshots, then deletes the objects that none of them
+  needs.
+- A snapshot puts its manifest on two stores, *then* reads the delete intents. If one of them contains an object that
+  the snapshot needs, the manifest is deleted again.
+
+Each side reads two stores, so it finds what the other side wrote to two stores before. Either prune finds the manifest
+and keeps its packs and its log, or the snapshot finds the delete intent. So a snapshot that is reported as taken has
+all its packs, and the log from its start on, however long it took (snapshot/needed_log.py). A run deletes for at most
+twelve hours, and checks before every delete request that its delete intent still exists. So clocks that differ by less
+than that, or a suspended machine, can affect at most the one request in flight.
+
+Marks are written a grace period earlier, which makes conflicts rare: new snapshots do not reuse chunks in marked packs
+(chunk_store.known_chunks). A marked pack may still be needed, by a snapshot that started before the mark and finishes
+later. So filling and scrub treat marked packs like all others. They ignore objects with a delete intent, so that an
+object that was deleted on one store is not copied back from another. If it is copied back because they read the delete
+intents too early, the next prune marks it again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any, Final
+
+from threefold.kernel.errors import Damaged
+from threefold.kernel.keys import Keyring
+from threefold.kernel.sealed_document import DocumentFormat
+from threefold.storage.stores.store import ABSENT, Gone, ObjectStore, Unknown, list_keys
+
+PREFIX: Final = "prune"
+_INTENT_SUFFIX: Final = "-now"
+_FORMAT: Final = DocumentFormat("prune", compressed=True)
+_MAX_ATTEMPTS: Final = 3
+
+
+@dataclass(frozen=True, slots=True)
+class Mark:
+    """A mark or a delete intent: object keys that were not needed ``at`` that time.
+
+    ``kept``: the snapshots that the policy kept at that time. ``sentence``: the id of the prune run, if this is a
+    delete intent.
+    """
+
+    id: str
+    at: datetime
+    keys: frozenset[str]
+    kept: tuple[str, ...] = ()
+    sentence: str = ""
+
+    @property
+    def key(self) -> str:
+        return f"{PREFIX}/{self.id}" + (f".{self.sentence}{_INTENT_SUFFIX}" if self.sentence else "")
+
+
+@dataclass(slots=True)
+class Marks:
+    """All marks and delete intents in the stores. ``listed``: the stores that returned a complete listing."""
+
+    marks: list[Mark] = field(default_factory=list)
+    intents: list[Mark] = field(default_factory=list)  # the delete intents
+    unreadable: list[str] = field(default_factory=list)  # object keys whose copies are all damaged
+    silent: list[str] = field(default_factory=list)  # object keys without a valid copy, while a store did not answer
+    listed: frozenset[str] = frozenset()
+
+    def marked_keys(self) -> frozenset[str]:
+        """The object keys in all marks and delete intents."""
+        return frozenset[str]().union(*(mark.keys for mark in (*self.marks, *self.intents)))
+
+    def intent_keys(self) -> frozenset[str]:
+        """The object keys in all delete intents: those that a prune may be deleting at this moment."""
+        return frozenset[str]().union(*(mark.keys for mark in self.intents))
+
+    @property
+    def unreadable_intent(self) -> bool:
+        return any(key.endswith(_INTENT_SUFFIX) for key in self.unreadable)
+
+    @property
+    def intent_unanswered(self) -> bool:
+        return any(key.endswith(_INTENT_SUFFIX) for key in self.silent)
+
+
+def encode(mark: Mark, keyring: Keyring, nonce: bytes) -> bytes:
+    record = {"at": mark.at.isoformat(), "keys": sorted(mark.keys), "kept": mark.kept}
+    return _FORMAT.seal(record, mark.key, keyring, nonce)
+
+
+def decode(key: str, body: bytes, keyring: Keyring) -> Mark:
+    """Decode a mark or a delete intent. Raises Damaged."""
+    name, _, run = key.rpartition("/")[2].removesuffix(_INTENT_SUFFIX).partition(".")
+
+    def read(record: Mapping[str, Any]) -> Mark:
+        return Mark(name, datetime.fromisoformat(record["at"]), frozenset(record["keys"]), tuple(record["kept"]), run)
+
+    return _FORMAT.open(body, key, keyring, read)
+
+
+async def read_marks(stores: Mapping[str, ObjectStore] | Sequence[ObjectStore], keyring: Keyring) -> Marks:
+    """Read the marks and delete intents of all stores that answer."""
+    each = list(stores.values()) if isinstance(stores, Mapping) else list(stores)
+    found = Marks()
+    for _ in range(_MAX_ATTEMPTS):  # a listing may be out of date
+        lists = await asyncio.gather(*(list_keys(store, PREFIX) for store in each))
+        holders: dict[str, list[ObjectStore]] = {}
+        for store, keys in zip(each, lists, strict=True):
+            for key in keys or ():
+                holders.setdefault(key, []).append(store)
+        found = Marks(listed=frozenset(store.name for store, keys in zip(each, lists, strict=True) if keys is not None))
+        vanished = False
+        for key, listed_on in sorted(holders.items()):
+            mark = await _read(key, listed_on, keyring)
+            if isinstance(mark, Mark):
+                (found.intents if mark.sentence else found.marks).append(mark)
+            elif mark is ABSENT:
+                vanished = vanished or key.endswith(_INTENT_SUFFIX)
+            else:
+                (found.silent if isinstance(mark, Unknown) else found.unreadable).append(key)
+        if not vanished:  # otherwise read again: another delete intent may have replaced it
+            break
+    return found
+
+
+async def _read(key: str, listed_on: Sequence[ObjectStore], keyring: Keyring) -> Mark | Gone | Unknown | None:
+    """Read a mark from the stores that list it.
+
+    Returns ABSENT if it was deleted after the listing, None if all copies are damaged, Unknown if a store does not
+    answer and no other one has a valid copy.
+    """
+    answers = [await store.read(key) for store in listed_on]
+    for body in answers:
+        if isinstance(body, bytes):
+            try:
+                return decode(key, body, keyring)
+            except Damaged:
+                continue
+    if all(answer is ABSENT for answer in answers):
+        return ABSENT
+    return next((answer for answer in answers if isinstance(answer, Unknown)), None)

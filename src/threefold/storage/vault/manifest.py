@@ -1,0 +1,282 @@
+"""The manifest of a snapshot: one immutable object with everything that a restore needs, except the packs and the WAL.
+
+     0   4  magic ``3FSN``
+     4   1  version: 2 if a file is combined from several backups (`File.combined`), otherwise 1
+     5   3  zero
+     8   4  size of the encrypted summary
+    12   8  size of the encrypted body
+    20   8  random
+    28   .  summary: JSON, zstd, encrypted (kernel/keys.py)
+     .   .  body: JSON, zstd, encrypted
+Numbers are big-endian. The first 28 bytes are associated data of both parts. The encryption key is derived from the
+snapshot's id. The nonces are the 8 random bytes and 0 (summary) or 1 (body), so two attempts with one id have different
+nonces.
+
+The summary is separate, so that listing the recovery points reads only a few hundred bytes of each manifest. The body
+has the files, each with the indexes of its chunks, and the chunk table: base64 of records of name (32), pack (4),
+offset (4), stored size (4), plain size (4). The pack is an index into the list of pack ids.
+
+The manifest is written last, when all its packs are on two stores and the WAL up to its stop LSN is settled. So a
+manifest is valid even if only one store has it.
+"""
+
+from __future__ import annotations
+
+import json
+import struct
+from base64 import b64decode, b64encode
+from collections.abc import Mapping, Sequence
+from dataclasses import asdict, dataclass, field
+from datetime import UTC, datetime
+from typing import Any, Final
+
+import zstandard
+
+from threefold.kernel.errors import Damaged
+from threefold.kernel.keys import SEAL_OVERHEAD_BYTES, Keyring
+from threefold.kernel.lsn import Lsn
+from threefold.storage.vault import page_damage, server_record
+from threefold.storage.vault.chunker import CHUNK_ID_BYTES
+from threefold.storage.vault.pack import ChunkLocation, pack_key
+from threefold.storage.vault.page_damage import DamagedFile
+from threefold.storage.vault.patches import Patch
+from threefold.storage.vault.server_record import ServerRecord
+
+PREFIX: Final = "snapshots"
+_MAGICS: Final = {1: b"3FSN\x01\0\0\0", 2: b"3FSN\x02\0\0\0"}
+_HEADER: Final = struct.Struct(">8sIQ8s")
+HEADER_BYTES: Final = _HEADER.size
+# The size of the first read of a summary: sufficient for a few hundred tablespaces.
+SUMMARY_READ_BYTES: Final = 16 * 1024
+_RECORD: Final = struct.Struct(f">{CHUNK_ID_BYTES}sIIII")
+
+
+@dataclass(frozen=True, slots=True)
+class Tablespace:
+    """A tablespace other than the default ones. ``location``: its directory on the primary."""
+
+    oid: int
+    location: str
+
+
+@dataclass(frozen=True, slots=True)
+class Summary:
+    """The data for choosing a recovery point: by LSN (invariant 2), or by ``stopped`` if the target is a time."""
+
+    id: str
+    label: str
+    system_identifier: int
+    major: int  # PostgreSQL's major version
+    segment_size: int
+    timeline: int
+    start: Lsn  # where WAL replay starts
+    stop: Lsn  # where the restored database becomes consistent
+    started: datetime  # by the local clock, for display
+    stopped: datetime  # by the primary's clock, read after the stop, so no commit before ``stop`` has a later time
+    size: int  # of all files, uncompressed
+    files: int
+    tablespaces: tuple[Tablespace, ...] = ()
+    part: int = 0  # the part of the log with its WAL (quorum/parts.py)
+    damaged_pages: tuple[DamagedFile, ...] = ()  # the server had them, and they were copied as they are
+
+
+@dataclass(frozen=True, slots=True)
+class File:
+    """A regular file. ``path`` as in PostgreSQL's backup manifest; ``chunks`` are indexes into the chunk table."""
+
+    path: str
+    mode: int
+    size: int
+    mtime: int
+    crc32c: int | None
+    chunks: tuple[int, ...]
+    patches: tuple[Patch, ...] = ()
+
+    @property
+    def combined(self) -> bool:
+        """Whether it was never read in one piece: it has no checksum, may have patches, and may end within a chunk."""
+        return self.crc32c is None
+
+
+@dataclass(frozen=True, slots=True)
+class Directory:
+    path: str
+    mode: int
+
+
+@dataclass(frozen=True, slots=True)
+class Manifest:
+    """The manifest. ``names[n]`` and ``places[n]`` describe chunk n."""
+
+    summary: Summary
+    files: tuple[File, ...]
+    directories: tuple[Directory, ...]
+    names: Sequence[bytes]
+    places: Sequence[ChunkLocation]
+    backup_manifest: str = field(repr=False, default="")  # empty in version 2
+    server: ServerRecord | None = None  # None if it was not recorded
+    data_checksums: str | None = None  # the setting of the server that was read; None if it was not recorded
+
+    @property
+    def version(self) -> int:
+        """The lowest version of the format that can express it."""
+        return 2 if any(file.combined for file in self.files) else 1
+
+    def packs(self) -> list[str]:
+        """The ids of the packs that contain its chunks, sorted."""
+        return sorted({place.pack for place in self.places})
+
+    def pack_keys(self) -> list[str]:
+        """The object keys of its packs, all of which a restore needs."""
+        return [pack_key(pack) for pack in self.packs()]
+
+    def known(self) -> dict[bytes, ChunkLocation]:
+        return dict(zip(self.names, self.places, strict=True))
+
+
+def new_snapshot_id(now: datetime, random_hex: str) -> str:
+    """A new id. It starts with the time, so that ids sort by time."""
+    return f"{now:%Y%m%dT%H%M%SZ}-{random_hex[:8]}"
+
+
+def snapshot_key(snapshot: str) -> str:
+    return f"{PREFIX}/{snapshot}"
+
+
+def encode(manifest: Manifest, keyring: Keyring, random_hex: str) -> bytes:
+    """The body of the manifest object. ``random_hex``: at least 16 new random digits."""
+    packs = manifest.packs()
+    numbers = {pack: number for number, pack in enumerate(packs)}
+    table = b"".join(
+        _RECORD.pack(name, numbers[place.pack], place.offset, place.stored, place.size)
+        for name, place in zip(manifest.names, manifest.places, strict=True)
+    )
+    body: dict[str, Any] = {
+        "files": [_file_record(file) for file in manifest.files],
+        "directories": [[d.path, d.mode] for d in manifest.directories],
+        "packs": packs,
+        "chunks": b64encode(table).decode(),
+        "backup_manifest": manifest.backup_manifest,
+    }
+    if manifest.server is not None:
+        body["server"] = server_record.to_json(manifest.server)
+    if manifest.data_checksums is not None:
+        body["data_checksums"] = manifest.data_checksums
+    parts = [zstandard.compress(json.dumps(part).encode()) for part in (_summary_record(manifest.summary), body)]
+    random = bytes.fromhex(random_hex[:16])
+    sealer = keyring.sealer(f"vault snapshot {manifest.summary.id}")
+    header = _HEADER.pack(_MAGICS[manifest.version], *(len(part) + SEAL_OVERHEAD_BYTES for part in parts), random)
+    return header + b"".join(
+        sealer.seal(part, nonce=random + number.to_bytes(4, "big"), header=header) for number, part in enumerate(parts)
+    )
+
+
+def decode_summary(snapshot: str, data: bytes, keyring: Keyring) -> Summary | int:
+    """Decode the summary from the first bytes of the object.
+
+    Returns the number of bytes needed, if ``data`` is too short. Raises Damaged.
+    """
+    header, summary_bytes, _ = _header(snapshot, data)
+    if len(data) < HEADER_BYTES + summary_bytes:
+        return HEADER_BYTES + summary_bytes
+    record = _open(snapshot, keyring, header, 0, data[HEADER_BYTES : HEADER_BYTES + summary_bytes])
+    try:
+        return _summary(record)
+    except (KeyError, ValueError, TypeError):
+        raise Damaged(f"the summary of snapshot {snapshot} is invalid") from None
+
+
+def decode(snapshot: str, data: bytes, keyring: Keyring) -> Manifest:
+    """Decode the whole manifest. Raises Damaged."""
+    header, summary_bytes, body_bytes = _header(snapshot, data)
+    summary = decode_summary(snapshot, data, keyring)
+    if isinstance(summary, int) or len(data) != HEADER_BYTES + summary_bytes + body_bytes:
+        raise Damaged(f"the manifest of snapshot {snapshot} is truncated")
+    body = _open(snapshot, keyring, header, 1, data[HEADER_BYTES + summary_bytes :])
+    packs = body["packs"]
+    table = list(_RECORD.iter_unpack(b64decode(body["chunks"])))
+    return Manifest(
+        summary,
+        tuple(map(_file, body["files"])),
+        tuple(Directory(path, mode) for path, mode in body["directories"]),
+        [record[0] for record in table],
+        [ChunkLocation(packs[record[1]], *record[2:]) for record in table],
+        body["backup_manifest"],
+        _server(body.get("server")),
+        body.get("data_checksums"),
+    )
+
+
+def _file_record(file: File) -> list[object]:
+    patches = ([patch.chunk, b64encode(patch.packed).decode()] for patch in file.patches)
+    return [file.path, file.mode, file.size, file.mtime, file.crc32c, file.chunks, *patches]
+
+
+def _file(record: Sequence[Any]) -> File:
+    path, mode, size, mtime, crc32c, chunks, *rest = record
+    patches = tuple(Patch(chunk, b64decode(blocks)) for chunk, blocks in rest)
+    return File(path, mode, size, mtime, crc32c, tuple(chunks), patches)
+
+
+def _server(stored: Mapping[str, Any] | None) -> ServerRecord | None:
+    """Decode the server record. None also if it is unreadable, because the snapshot can be restored without it."""
+    try:
+        return None if stored is None else server_record.from_json(stored)
+    except (TypeError, ValueError):
+        return None
+
+
+def _header(snapshot: str, data: bytes) -> tuple[bytes, int, int]:
+    if len(data) < HEADER_BYTES:
+        raise Damaged(f"the manifest of snapshot {snapshot} is truncated")
+    magic, summary_bytes, body_bytes, _ = _HEADER.unpack_from(data)
+    if magic not in _MAGICS.values():
+        raise Damaged(f"the manifest of snapshot {snapshot} has an invalid header, or a newer format version")
+    return data[:HEADER_BYTES], summary_bytes, body_bytes
+
+
+def _open(snapshot: str, keyring: Keyring, header: bytes, part: int, sealed: bytes) -> dict[str, Any]:
+    nonce = header[-8:] + part.to_bytes(4, "big")
+    plain = keyring.sealer(f"vault snapshot {snapshot}").open(sealed, nonce=nonce, header=header)
+    record: dict[str, Any] = json.loads(zstandard.decompress(plain))
+    return record
+
+
+def _summary_record(summary: Summary) -> dict[str, Any]:
+    return {
+        "id": summary.id,
+        "label": summary.label,
+        "system_identifier": summary.system_identifier,
+        "major": summary.major,
+        "segment_size": summary.segment_size,
+        "timeline": summary.timeline,
+        "start": str(summary.start),
+        "stop": str(summary.stop),
+        "started": summary.started.astimezone(UTC).isoformat(),
+        "stopped": summary.stopped.astimezone(UTC).isoformat(),
+        "size": summary.size,
+        "files": summary.files,
+        "tablespaces": [[space.oid, space.location] for space in summary.tablespaces],
+        **({"part": summary.part} if summary.part else {}),
+        **({"damaged_pages": list(map(asdict, summary.damaged_pages))} if summary.damaged_pages else {}),
+    }
+
+
+def _summary(record: Mapping[str, Any]) -> Summary:
+    return Summary(
+        id=record["id"],
+        label=record["label"],
+        system_identifier=record["system_identifier"],
+        major=record["major"],
+        segment_size=record["segment_size"],
+        timeline=record["timeline"],
+        start=Lsn.parse(record["start"]),
+        stop=Lsn.parse(record["stop"]),
+        started=datetime.fromisoformat(record["started"]),
+        stopped=datetime.fromisoformat(record["stopped"]),
+        size=record["size"],
+        files=record["files"],
+        tablespaces=tuple(Tablespace(oid, location) for oid, location in record["tablespaces"]),
+        part=record.get("part", 0),
+        damaged_pages=page_damage.from_json(record.get("damaged_pages", ())),
+    )

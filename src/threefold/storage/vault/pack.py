@@ -1,0 +1,207 @@
+"""Packs: immutable objects with many chunks, each encrypted separately, and an index at the end.
+
+     0   4  magic ``3FPK``
+     4   1  version, 1
+     5   3  zero
+     8   .  chunks: zstd, then encrypted (kernel/keys.py: magic, key id, AES-256-GCM), with the name as associated data
+     .   .  index: encrypted; for each chunk a record of name (32), offset (4), stored size (4), plain size (4)
+   -16   4  magic ``3FPI``
+   -12   8  the offset of the index
+    -4   4  zero
+Numbers are big-endian.
+
+Nonces: each pack has its own key (HKDF over the master key and the pack's id), and the nonce is the offset of the
+ciphertext in the pack. A pack id contains 96 random bits and is used for one attempt to write one pack. The bytes of
+the pack are complete before the first request is sent. So no nonce is ever used for two plaintexts.
+
+A restore reads chunks by range, with pack, offset and size from the manifest. The index is for readers without a
+manifest: the next snapshot after an interrupted one, and scrub.
+"""
+
+from __future__ import annotations
+
+import struct
+import threading
+from collections.abc import Iterable, Iterator
+from datetime import datetime
+from functools import lru_cache, partial
+from typing import Final, NamedTuple
+
+import zstandard
+
+from threefold.kernel.errors import Damaged
+from threefold.kernel.keys import NONCE_BYTES, SEAL_OVERHEAD_BYTES, Keyring, KeyringSealer
+from threefold.storage.vault.chunker import CHUNK_BYTES, CHUNK_ID_BYTES
+
+# Large enough that the fixed cost of a request is negligible, small enough to keep four packs in memory.
+PACK_BYTES: Final = 16 * 1024 * 1024
+CHUNKS_MAX: Final = 16 * 1024  # keeps the index below INDEX_READ_BYTES
+INDEX_READ_BYTES: Final = 1024 * 1024
+ZSTD_LEVEL: Final = 1  # level 3 compresses PostgreSQL's pages about 3 % better, at half the speed
+
+_HEADER: Final = b"3FPK\x01\0\0\0"
+_TRAILER: Final = struct.Struct(">4sQI")
+_TRAILER_MAGIC: Final = b"3FPI"
+_RECORD: Final = struct.Struct(f">{CHUNK_ID_BYTES}sIII")
+HEADER_BYTES: Final = len(_HEADER)
+TRAILER_BYTES: Final = _TRAILER.size
+RECORD_BYTES: Final = _RECORD.size  # the size of a chunk's record in the index
+FRAME_BYTES: Final = HEADER_BYTES + SEAL_OVERHEAD_BYTES + TRAILER_BYTES  # the size of a pack without chunks and records
+TAG_BYTES: Final = 16
+PREFIX: Final = "packs"
+
+_CACHED_KEYS: Final = 64
+_local = threading.local()  # zstd contexts are not thread-safe
+
+
+class ChunkLocation(NamedTuple):
+    """The location of a chunk: the pack's id, the offset and stored size in it, and the chunk's plain size."""
+
+    pack: str
+    offset: int
+    stored: int
+    size: int
+
+
+def new_pack_id(now: datetime, random_hex: str) -> str:
+    """A new id: the time, so that a listing can start at the newest, and 96 random bits, so that each key is unique."""
+    return f"{now:%Y%m%dT%H%M%SZ}-{random_hex[:24]}"
+
+
+def pack_key(pack: str) -> str:
+    return f"{PREFIX}/{pack}"
+
+
+def begins_as_pack(data: bytes) -> bool:
+    """Whether ``data``, the first `HEADER_BYTES` of an object, is the header of a pack."""
+    return data == _HEADER
+
+
+def ends(places: Iterable[ChunkLocation]) -> dict[str, int]:
+    """For each pack, the end of the last of these chunks: the minimum size of a usable copy."""
+    found: dict[str, int] = {}
+    for place in places:
+        found[place.pack] = max(found.get(place.pack, 0), place.offset + place.stored)
+    return found
+
+
+def ends_as_chunk(data: bytes) -> bool:
+    """Whether ``data`` can be the last `TAG_BYTES` of a chunk: complete, and not a hole in a sparse file."""
+    return len(data) == TAG_BYTES and any(data)
+
+
+def compress(plain: bytes) -> bytes:
+    """Compress a chunk. Thread-safe."""
+    if not hasattr(_local, "compressor"):
+        _local.compressor = zstandard.ZstdCompressor(level=ZSTD_LEVEL, write_checksum=False)
+    compressor: zstandard.ZstdCompressor = _local.compressor
+    return compressor.compress(plain)
+
+
+class PackBuilder:
+    """Builds a pack."""
+
+    def __init__(self, pack: str, keyring: Keyring) -> None:
+        self.pack = pack
+        self._sealer = _sealer(keyring, pack)
+        self._parts: list[bytes] = [_HEADER]
+        self._records: list[bytes] = []
+        self.size = len(_HEADER)
+
+    @property
+    def empty(self) -> bool:
+        return not self._records
+
+    @property
+    def full(self) -> bool:
+        return self.size >= PACK_BYTES or len(self._records) >= CHUNKS_MAX
+
+    def add(self, name: bytes, plain_bytes: int, compressed: bytes) -> ChunkLocation:
+        """Encrypt and add a chunk. Returns its location."""
+        sealed = self._sealer.seal(compressed, nonce=_nonce(self.size), header=name)
+        place = ChunkLocation(self.pack, self.size, len(sealed), plain_bytes)
+        self._records.append(_RECORD.pack(name, place.offset, place.stored, place.size))
+        self._parts.append(sealed)
+        self.size += len(sealed)
+        return place
+
+    def finish(self) -> bytes:
+        """Complete the pack and return its bytes. No chunk can be added afterwards."""
+        index = self._sealer.seal(b"".join(self._records), nonce=_nonce(self.size), header=_TRAILER_MAGIC)
+        self._parts += [index, _TRAILER.pack(_TRAILER_MAGIC, self.size, 0)]
+        return b"".join(self._parts)
+
+
+class PackOpener:
+    """Decrypts chunks and indexes, with a cache of the packs' keys. Thread-safe."""
+
+    def __init__(self, keyring: Keyring) -> None:
+        self._sealer = lru_cache(_CACHED_KEYS)(partial(_sealer, keyring))
+
+    def chunk(self, name: bytes, place: ChunkLocation, sealed: bytes) -> bytes:
+        """Decrypt and decompress a chunk. Raises Damaged."""
+        return _decompress(self.decrypt(name, place, sealed), place.size)
+
+    def decrypt(self, name: bytes, place: ChunkLocation, sealed: bytes) -> bytes:
+        """Authenticate and decrypt a chunk, which stays compressed. Raises Damaged."""
+        return self._sealer(place.pack).open(sealed, nonce=_nonce(place.offset), header=name)
+
+    def index(self, pack: str, tail: bytes, pack_bytes: int) -> Iterator[tuple[bytes, ChunkLocation]]:
+        """The chunks in a pack, with their locations. ``tail``: the end of the pack, including at least the index.
+
+        Raises Damaged.
+        """
+        begin = index_begin(tail)
+        sealed = tail[len(tail) - (pack_bytes - begin) : -TRAILER_BYTES]
+        plain = self._sealer(pack).open(sealed, nonce=_nonce(begin), header=_TRAILER_MAGIC)
+        if len(plain) % _RECORD.size:
+            raise Damaged(f"the index of pack {pack} is incomplete")
+        for name, offset, stored, size in _RECORD.iter_unpack(plain):
+            yield name, ChunkLocation(pack, offset, stored, size)
+
+
+def index_begin(tail: bytes) -> int:
+    """The offset of the index. ``tail``: the last bytes of the pack. Raises Damaged."""
+    if len(tail) < TRAILER_BYTES:
+        raise Damaged("the pack is truncated")
+    magic, begin, zero = _TRAILER.unpack(tail[-TRAILER_BYTES:])
+    if magic != _TRAILER_MAGIC or zero != 0:
+        raise Damaged("the pack has no valid trailer: it is truncated, or not a pack")
+    return int(begin)
+
+
+def _sealer(keyring: Keyring, pack: str) -> KeyringSealer:
+    return keyring.sealer(f"vault pack {pack}")
+
+
+def _nonce(offset: int) -> bytes:
+    return offset.to_bytes(NONCE_BYTES, "big")
+
+
+def _decompressor() -> zstandard.ZstdDecompressor:
+    if not hasattr(_local, "decompressor"):
+        _local.decompressor = zstandard.ZstdDecompressor(max_window_size=8 * CHUNK_BYTES)
+    decompressor: zstandard.ZstdDecompressor = _local.decompressor
+    return decompressor
+
+
+def decompress_into(compressed: bytes, plain: memoryview) -> None:
+    """Decompress a chunk that has the size of ``plain``. Thread-safe. Raises Damaged."""
+    try:
+        size = zstandard.frame_content_size(compressed)
+        if size == len(plain):
+            size = _decompressor().stream_reader(compressed).readinto(plain)
+    except zstandard.ZstdError:
+        raise Damaged("cannot decompress a chunk") from None
+    if size != len(plain):
+        raise Damaged(f"a chunk has {size} bytes, not {len(plain)}")
+
+
+def _decompress(compressed: bytes, size: int) -> bytes:
+    try:
+        plain = _decompressor().decompress(compressed, max_output_size=max(size, 1))
+    except zstandard.ZstdError:
+        raise Damaged("cannot decompress a chunk") from None
+    if len(plain) != size:
+        raise Damaged(f"a chunk has {len(plain)} bytes, not {size}")
+    return plain

@@ -1,0 +1,96 @@
+"""Decides which snapshots to keep. Pure.
+
+These snapshots are kept:
+
+- all within the window for point-in-time recovery
+- the newest one at or before the start of the window, which is needed to recover to the first moments of the window
+- the last snapshot of each of the newest days, weeks and months that have one, as many as the policy says
+- always the newest two
+- in addition to a snapshot with damaged pages that is the newest or begins the window, the last one without them
+
+The newest snapshot is the one with the highest stop LSN. Days and the window use ``stopped``, which is a time of the
+primary's clock, like the target of a recovery. The window ends at the newest snapshot or now, whichever is *earlier*.
+So no snapshot expires because a clock is ahead, or because no new snapshots are taken.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime, timedelta
+from typing import Final
+
+from threefold.storage.vault.manifest import Summary
+
+_MIN_KEPT: Final = 2  # snapshots
+
+
+@dataclass(frozen=True, slots=True)
+class RetentionPolicy:
+    """The [retention] section of the settings."""
+
+    pitr: timedelta
+    daily: int = 0
+    weekly: int = 0
+    monthly: int = 0
+    grace: timedelta = timedelta(hours=24)
+
+
+def window_begin(usable: Sequence[Summary], policy: RetentionPolicy, now: datetime) -> datetime:
+    """The start of the window for point-in-time recovery. ``usable`` must not be empty."""
+    return min(now, max(usable, key=_sort_key).stopped) - policy.pitr
+
+
+def kept(usable: Sequence[Summary], policy: RetentionPolicy, now: datetime) -> dict[str, str]:
+    """The snapshots to keep, each with the reason. ``usable``: all snapshots that can be restored.
+
+    Other snapshots must not be included: otherwise one of them could be kept in place of a usable one.
+    """
+    if not usable:
+        return {}
+    newest_first = sorted(usable, key=_sort_key, reverse=True)
+    begin = window_begin(usable, policy, now)
+    why: dict[str, str] = {}
+    for snapshot in newest_first[:_MIN_KEPT]:
+        why.setdefault(snapshot.id, "one of the newest two")
+    for snapshot in newest_first:
+        if snapshot.stopped > begin:
+            why.setdefault(snapshot.id, "within the window")
+    base = next((each for each in newest_first if each.stopped <= begin), None)
+    if base is not None:
+        why.setdefault(base.id, "the window begins with it")
+    undamaged = [each for each in newest_first if not each.damaged_pages]
+    for snapshot in (*undamaged[:1], *[each for each in undamaged if each.stopped <= begin][:1]):
+        why.setdefault(snapshot.id, "the last one before those with damaged pages")
+    for name, count, period in (
+        ("day", policy.daily, _day),
+        ("week", policy.weekly, _week),
+        ("month", policy.monthly, _month),
+    ):
+        for snapshot in _last_of_each(newest_first, period, count):
+            why.setdefault(snapshot.id, f"the last of its {name}")
+    return why
+
+
+def _last_of_each(newest_first: Sequence[Summary], period: Callable[[datetime], object], count: int) -> list[Summary]:
+    found: dict[object, Summary] = {}
+    for snapshot in sorted(newest_first, key=lambda each: (each.stopped, _sort_key(each)), reverse=True):
+        found.setdefault(period(snapshot.stopped.astimezone(UTC)), snapshot)
+    return list(found.values())[:count]
+
+
+def _sort_key(snapshot: Summary) -> tuple[int, int, datetime, str]:
+    """The sort key, from old to new. LSNs are comparable only within one part of the log, so the part comes first."""
+    return snapshot.part, int(snapshot.stop), snapshot.stopped, snapshot.id
+
+
+def _day(at: datetime) -> object:
+    return at.date()
+
+
+def _week(at: datetime) -> object:
+    return tuple(at.isocalendar())[:2]
+
+
+def _month(at: datetime) -> object:
+    return at.year, at.month

@@ -1,0 +1,188 @@
+"""Uploads immutable objects to three stores, and continues as soon as two have them.
+
+An object counts as stored when it is on two stores. The third copy continues in the background. At most ``in_memory``
+objects are kept in memory: when the next one needs room, an unfinished third copy is cancelled and recorded in
+`missing`, and a repair copies it from the other stores later. So a slow or unavailable store neither delays a snapshot
+nor uses up memory. Before its copy is cancelled, the slowest store gets a quarter more time than the other two needed.
+A store whose copy was cancelled before gets no extra time until it has finished an object again.
+
+If the outcome of a request is unknown, the same bytes are sent again. The answer "exists" is a success if the store has
+the same bytes.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from types import TracebackType
+from typing import Final, Self
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Damaged, Unavailable
+from threefold.kernel.majority import QUORUM
+from threefold.storage.stores.confirm import KeyTaken, Stored, create_confirmed
+from threefold.storage.stores.store import ObjectStore
+
+IN_MEMORY: Final = 3
+UPLOAD_TIMEOUT_S: Final = 120.0
+_GRACE_SECONDS: Final = 3.0
+_EXTRA_TIME_SHARE: Final = 0.25
+_BACKOFF_SECONDS: Final = (0.1, 5.0)
+
+
+class _Upload:
+    """One object that is being uploaded."""
+
+    def __init__(self, key: str, started_at: float) -> None:
+        self.key = key
+        self.started_at = started_at
+        self.tasks: dict[str, asyncio.Task[None]] = {}
+        self.done: set[str] = set()
+        self.failed: dict[str, str] = {}
+        self.stored_at: float | None = None  # when it was on two stores
+
+
+class Uploads:
+    """``async with Uploads(...) as uploads: await uploads.put(...); await uploads.finish()``."""
+
+    def __init__(
+        self,
+        stores: Mapping[str, ObjectStore],
+        clock: Clock,
+        *,
+        in_memory: int = IN_MEMORY,
+        timeout_s: float = UPLOAD_TIMEOUT_S,
+    ) -> None:
+        self._stores = stores
+        self._clock = clock
+        self._in_memory = in_memory
+        self._timeout_s = timeout_s
+        self._open: list[_Upload] = []
+        self._slow_stores: set[str] = set()  # their last copy was cancelled
+        self._changed = asyncio.Event()
+        self.missing: dict[str, list[str]] = {}  # store → the keys that it lacks
+        self.bytes = 0  # the total size of all objects passed to `put`
+
+    async def __aenter__(self) -> Self:
+        return self
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        tasks = [task for upload in self._open for task in upload.tasks.values()]
+        for task in tasks:
+            task.cancel()
+        await asyncio.gather(*tasks, return_exceptions=True)
+
+    async def put(self, key: str, body: bytes) -> None:
+        """Start the upload of an object, as soon as there is room in memory.
+
+        Raises Unavailable if an earlier object cannot be stored on two stores.
+        """
+        await self._wait_until(lambda: len(self._open) < self._in_memory)
+        self.bytes += len(body)
+        upload = _Upload(key, self._clock.monotonic())
+        self._open.append(upload)
+        for name, store in self._stores.items():
+            upload.tasks[name] = asyncio.create_task(self._upload_copy(upload, name, store, body))
+
+    async def settle(self) -> None:
+        """Wait until all objects are on two stores. Raises Unavailable."""
+        await self._wait_until(lambda: all(len(upload.done) >= QUORUM for upload in self._open), drop=False)
+
+    async def finish(self, *, grace_seconds: float = _GRACE_SECONDS) -> None:
+        """Wait as `settle` does, and for ``grace_seconds`` more for the third copies. The others are then `missing`."""
+        await self.settle()
+        rest = [task for upload in self._open for name, task in upload.tasks.items() if name not in self._slow_stores]
+        if rest:
+            await asyncio.wait(rest, timeout=grace_seconds)
+        for upload in list(self._open):
+            self._close(upload)
+
+    async def _wait_until(self, reached: Callable[[], bool], *, drop: bool = True) -> None:
+        while True:
+            self._changed.clear()
+            for upload in list(self._open):
+                self._check_progress(upload)
+            if reached():
+                return
+            wait = self._cancel_third_copy() if drop else None
+            if wait == 0:
+                continue
+            try:
+                async with asyncio.timeout(wait):
+                    await self._changed.wait()
+            except TimeoutError:
+                pass
+
+    def _check_progress(self, upload: _Upload) -> None:
+        if len(upload.done) >= QUORUM and upload.stored_at is None:
+            upload.stored_at = self._clock.monotonic()
+        if len(self._stores) - len(upload.failed) < QUORUM:
+            why = "; ".join(f"{name}: {reason}" for name, reason in sorted(upload.failed.items()))
+            raise Unavailable(
+                f"cannot store {upload.key} on {QUORUM} stores ({why})",
+                hint="check the stores with `threefold check`; the next snapshot reuses the data uploaded so far",
+            )
+        if upload.stored_at is not None and not upload.tasks:
+            self._close(upload)
+
+    def _cancel_third_copy(self) -> float | None:
+        """Make room by cancelling an unfinished third copy.
+
+        Returns 0 if one was cancelled, or the seconds until one may be; None if there is none.
+        """
+        waits = []
+        for upload in self._open:
+            if upload.stored_at is None:
+                continue
+            allowed = 0.0
+            if not upload.tasks.keys() <= self._slow_stores:
+                allowed = (upload.stored_at - upload.started_at) * _EXTRA_TIME_SHARE
+            left = upload.stored_at + allowed - self._clock.monotonic()
+            if left <= 0:
+                self._close(upload)
+                return 0.0
+            waits.append(left)
+        return min(waits, default=None)
+
+    def _close(self, upload: _Upload) -> None:
+        """End the upload of an object. Unfinished copies are cancelled and recorded in `missing`."""
+        self._open.remove(upload)
+        for name, task in upload.tasks.items():
+            task.cancel()
+            self._slow_stores.add(name)
+        for name in self._stores.keys() - upload.done:
+            self.missing.setdefault(name, []).append(upload.key)
+
+    async def _upload_copy(self, upload: _Upload, name: str, store: ObjectStore, body: bytes) -> None:
+        try:
+            await create_with_retry(store, upload.key, body, self._clock, timeout_s=self._timeout_s)
+            upload.done.add(name)
+            self._slow_stores.discard(name)
+        except (Unavailable, Damaged) as error:
+            upload.failed[name] = error.message
+        finally:
+            upload.tasks.pop(name, None)
+            self._changed.set()
+
+
+async def create_with_retry(
+    store: ObjectStore, key: str, body: bytes, clock: Clock, *, timeout_s: float = UPLOAD_TIMEOUT_S
+) -> None:
+    """Create an object with a unique key, and retry until the store confirms it.
+
+    Raises Unavailable after ``timeout_s``, Damaged if the store has other bytes with this key.
+    """
+    give_up_at = clock.monotonic() + timeout_s
+    delay, max_delay = _BACKOFF_SECONDS
+    while True:
+        answer = await create_confirmed(store, key, body)
+        if isinstance(answer, Stored):
+            return
+        if isinstance(answer, KeyTaken):
+            raise Damaged(f"{store.name} has a different object with the key {key}")
+        if clock.monotonic() + delay > give_up_at:
+            raise Unavailable(f"{store.name}: {answer.reason}")
+        await clock.sleep(delay * (0.5 + clock.random()))
+        delay = min(2 * delay, max_delay)
