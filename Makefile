@@ -43,7 +43,7 @@ demo: $(STAMP)  ## protect a sample database, destroy it and recover it, in abou
 	@$(BIN)/threefold demo $(ARGS)
 
 # Several workers that start at once would each compile all tests: the first run compiles them before.
-test: $(STAMP)  ## run the tests, in minutes; PYTEST="tests/unit -k lsn" selects some
+test: $(STAMP)  ## run the tests, in minutes; PYTEST="tests/kernel" selects some
 	@[ -d tests/__pycache__ ] || $(BIN)/python -m pytest --collect-only -qq >/dev/null || true
 	@$(BIN)/python -m pytest -n $(JOBS) $(BY_FILE) --durations 15 -m "not (long or nightly or scenarios)" $(PYTEST)
 
@@ -54,7 +54,7 @@ nightly: $(STAMP)  ## run more variants of the tests above, and all random histo
 	@$(BIN)/python -m pytest -n $(JOBS) --dist worksteal --durations 15 -m nightly $(PYTEST)
 
 scenarios: $(STAMP)  ## test failures of whole sites in network namespaces, as root; PYTEST="-k partition" selects some
-	@$(BIN)/python -m pytest -n $(JOBS) --dist loadgroup -m scenarios --durations 15 tests/scenarios $(PYTEST)
+	@$(BIN)/python -m pytest -n $(JOBS) --dist loadgroup -m scenarios --durations 15 tests/system/scenarios $(PYTEST)
 
 lint: $(STAMP)  ## check format, style, types and import contracts
 	$(BIN)/ruff format --check .
@@ -67,25 +67,25 @@ format: $(STAMP)  ## format the code, and apply the automatic fixes of ruff
 	$(BIN)/ruff check --fix .
 
 soak: $(STAMP)  ## run all random histories, then simulate the log until stopped; ARGS="--seed 7 -v"
-	@$(if $(ARGS),,$(BIN)/python -m pytest -n $(JOBS) --dist worksteal --hypothesis-profile soak --time-limit 0 -m "not scenarios" \
-	  tests/property tests/simulation tests/torture tests/unit)
-	@$(BIN)/python -m tests.simulation.soak $(ARGS)
+	@$(if $(ARGS),,$(BIN)/python -m pytest -n $(JOBS) --dist worksteal --hypothesis-profile soak --time-limit 0 \
+	  -m "not (long or scenarios)")
+	@$(BIN)/python -m tests.system.simulation.soak $(ARGS)
 
 # WORLD=sites: two sites, three stores and the links between them; needs root and /dev/net/tun.
 # WORLD=machine: the processes and disks of one machine; needs no privileges.
 WORLD ?= sites
 chaos: $(STAMP)  ## check that random failures of sites lose no confirmed change; SEED=, ROUNDS=, WORLD=machine
-	@$(BIN)/python -m tests.$(if $(filter machine,$(WORLD)),acceptance,scenarios).chaos $(if $(SEED),--seed $(SEED)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(ARGS)
+	@$(BIN)/python -m tests.system.$(if $(filter machine,$(WORLD)),acceptance,scenarios).chaos $(if $(SEED),--seed $(SEED)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(ARGS)
 
 histories: $(STAMP)  ## check that random histories are recovered exactly; SEED=, COUNT=, MAJOR=, PROGRAM=
-	@$(BIN)/python -m tests.differential $(if $(SEED),--seed $(SEED)) $(if $(COUNT),--count $(COUNT)) \
+	@$(BIN)/python -m tests.system.differential $(if $(SEED),--seed $(SEED)) $(if $(COUNT),--count $(COUNT)) \
 	  $(if $(MAJOR),--major $(MAJOR)) $(if $(PROGRAM),--program $(PROGRAM)) $(ARGS)
 
 weather: $(STAMP)  ## check that HTTP faults of the stores lose no confirmed change; SEED=, ROUNDS=
-	@$(BIN)/python -m tests.acceptance.http_faults $(if $(SEED),--seed $(SEED)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(ARGS)
+	@$(BIN)/python -m tests.system.acceptance.http_faults $(if $(SEED),--seed $(SEED)) $(if $(ROUNDS),--rounds $(ROUNDS)) $(ARGS)
 
 torture: $(STAMP)  ## test the storage server with random operations, kills and power failures; SEED=, OPERATIONS=
-	@$(BIN)/python -m tests.torture.campaign $(if $(SEED),--seed $(SEED)) $(if $(OPERATIONS),--operations $(OPERATIONS)) $(ARGS)
+	@$(BIN)/python -m tests.system.torture.campaign $(if $(SEED),--seed $(SEED)) $(if $(OPERATIONS),--operations $(OPERATIONS)) $(ARGS)
 
 bench: $(STAMP)  ## compare the speed with stock PostgreSQL tools on this machine
 	@$(BIN)/python -m bench $(ARGS)

@@ -27,7 +27,7 @@ from typing import Any, Final
 
 import psycopg
 from psycopg.conninfo import make_conninfo
-from tests.edge_client import Client
+from tests.support.crm.edge_client import Client
 
 from bench import crm_data, crm_load, crm_requests
 from bench.crm_data import Size

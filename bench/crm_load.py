@@ -16,7 +16,7 @@ from multiprocessing.connection import Connection
 from typing import Any, Final
 
 import uvloop
-from tests.edge_client import Client
+from tests.support.crm.edge_client import Client
 
 PROCESSES: Final = 2
 _MAX_SECONDS: Final = 40.0  # a proof is valid for 60 s, which includes the time to prepare the requests

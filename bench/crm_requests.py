@@ -1,7 +1,7 @@
 """Generates the requests to the CRM, and repeats the SQL statements of these requests in a loop on one connection.
 
-The statements are recorded from the CRM's handlers for the same requests (tests/crm_statements.py), with the same
-parameters, before the measurement. For a change, they include its transaction and the stored response of its
+The statements are recorded from the CRM's handlers for the same requests (tests/support/crm/statements.py), with the
+same parameters, before the measurement. For a change, they include its transaction and the stored response of its
 Idempotency-Key. The statements that authenticate a client are not included.
 """
 
@@ -19,8 +19,8 @@ from uuid import UUID, uuid4
 
 import psycopg
 from psycopg.conninfo import make_conninfo
-from tests.crm_statements import Sent, recorded, world
-from tests.edge_client import Client, Key, b64
+from tests.support.crm.edge_client import Client, Key, b64
+from tests.support.crm.statements import Sent, recorded, world
 
 from bench.crm_data import Size, name_of, names
 from bench.crm_load import LoadRequest, RequestFactory

@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
-from tests.scenarios.netns import Namespace, ip, remove_stale
+from tests.system.scenarios.netns import Namespace, ip, remove_stale
 
 from bench.rig import Rig
 

@@ -12,9 +12,9 @@ import psutil
 import pytest
 from hypothesis import HealthCheck, settings
 
-from tests import certificates, key_derivation
+from tests.support import certificates, key_derivation
 
-pytest_plugins = ["tests.ci_rules", "tests.time_limit"]
+pytest_plugins = ["tests.support.ci_rules", "tests.support.time_limit"]
 
 _IN_MEMORY = "/dev/shm"
 _ROOM = 6 * 2**30
@@ -53,3 +53,9 @@ if key_derivation.RUN_FOLDER not in os.environ:
     atexit.register(shutil.rmtree, _run_folder, ignore_errors=True)
     certificates.trust_one_authority(Path(_run_folder))
 key_derivation.install()
+
+
+@pytest.fixture
+def quick_passphrases(monkeypatch: pytest.MonkeyPatch) -> None:
+    """A fast key derivation, for tests in which no other process opens the wrapped keys."""
+    monkeypatch.setattr(key_derivation.CachedScrypt, "quick", True)

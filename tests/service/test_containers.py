@@ -13,14 +13,14 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.docs.grammar import problem
-from tests.docs.pages import ROOT
-from tests.pg import SUPERUSER
-from tests.ports import free_port
-from tests.protect_process import Site, commit_clients, site, until
-from tests.service.command import write_certificate, write_secret
-from tests.service.containers import build
-from tests.service.host import http_get
+from tests.support.docs.grammar import problem
+from tests.support.docs.pages import ROOT
+from tests.support.ports import free_port
+from tests.support.postgres.cluster import SUPERUSER
+from tests.support.service.command import write_certificate, write_secret
+from tests.support.service.containers import build
+from tests.support.service.host import http_get
+from tests.support.sites.protect_process import Site, commit_clients, site, until
 
 COMPOSE = (ROOT / "compose.yaml").read_text()
 

@@ -12,14 +12,14 @@ from pathlib import Path
 
 import pytest
 
-from tests.docs.guide import why_not_run
-from tests.docs.pages import ROOT, commands
-from tests.pg import PASSWORD, SUPERUSER
-from tests.ports import free_port
-from tests.protect_process import Site, site, until
-from tests.service.clean_root import CleanRoot, clean_root, running
-from tests.service.command import write_certificate, write_secret
-from tests.service.host import http_get
+from tests.support.docs.guide import why_not_run
+from tests.support.docs.pages import ROOT, commands
+from tests.support.ports import free_port
+from tests.support.postgres.cluster import PASSWORD, SUPERUSER
+from tests.support.service.clean_root import CleanRoot, clean_root, running
+from tests.support.service.command import write_certificate, write_secret
+from tests.support.service.host import http_get
+from tests.support.sites.protect_process import Site, site, until
 from threefold.assembly.local.processes import accepts_connections
 from threefold.service.units import values_of
 

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from tests.forked import Forked
-from tests.ports import free_port
-from tests.processes import HANG_S, until
-from tests.service.command import python, threefold, write_secret
+from tests.support.forked import Forked
+from tests.support.ports import free_port
+from tests.support.processes import HANG_S, until
+from tests.support.service.command import python, threefold, write_secret
 from threefold.assembly.local.processes import accepts_connections
 from threefold.assembly.telemetry import FORMATS, read_error
 from threefold.cli.log_mode import SERVERS

@@ -9,9 +9,9 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.pg import cluster
-from tests.protect_process import PASSPHRASE, until
-from tests.service.command import threefold
+from tests.support.postgres.cluster import cluster
+from tests.support.service.command import threefold
+from tests.support.sites.protect_process import PASSPHRASE, until
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.shutdown import names_folder
 from threefold.assembly.local.stack import Stack

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.protect_process import until
-from tests.service.command import write_secret
+from tests.support.service.command import write_secret
+from tests.support.sites.protect_process import until
 from threefold.assembly.bootstrap.systems import Supervisor
 from threefold.kernel import keyfile
 from threefold.kernel.clock import SystemClock

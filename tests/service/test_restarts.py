@@ -12,9 +12,9 @@ from contextlib import suppress
 import psutil
 import pytest
 
-from tests.invariant import check_invariant
-from tests.pg import Cluster
-from tests.service.host import JOBS, ROLES, STORES, Host, http_get, service_host
+from tests.support.invariant import check_invariant
+from tests.support.postgres.cluster import Cluster
+from tests.support.service.host import JOBS, ROLES, STORES, Host, http_get, service_host
 
 SERVERS = STORES + ROLES
 

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.monitoring.scraping import HOW_TO
-from tests.pg import folder
-from tests.service.command import Done, threefold, write_secret
+from tests.support.monitoring.scraping import HOW_TO
+from tests.support.postgres.cluster import folder
+from tests.support.service.command import Done, threefold, write_secret
 from threefold.kernel.errors import BadInput
 from threefold.service import account
 from threefold.service.system_settings import read_variables

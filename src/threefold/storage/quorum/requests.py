@@ -6,7 +6,7 @@ The protocol code has two forms. Neither performs I/O, reads a clock or uses ran
   condition for when enough have been answered) or a `Pause`, and receives the answers.
 - The *appender* (appender.py) is a state machine, because the answers for many slots arrive in any order.
 
-driver.py and log_writer.py perform the requests against real stores, tests/simulation against simulated ones.
+driver.py and log_writer.py perform the requests against real stores, tests/system/simulation against simulated ones.
 """
 
 from __future__ import annotations

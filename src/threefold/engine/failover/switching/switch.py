@@ -201,7 +201,7 @@ async def _surplus(deps: SwitchDeps, switch: Switch, end: Lsn, timeline: int, sy
 
     It is empty once a fence is decided, because another process may promote at the end of that fence. It is also empty
     on a timeline that a switch has left, because the log must not extend that timeline beyond the fork
-    (tests/simulation/switching.py shows both cases).
+    (tests/system/simulation/switching.py shows both cases).
     """
     switches = await deps.journal.read()
     now = next(each for each in switches.all if each.number == switch.number)

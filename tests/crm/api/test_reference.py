@@ -1,0 +1,46 @@
+"""docs/reference/crm-api.md: its example programs run, and it covers all record types and paths."""
+
+from __future__ import annotations
+
+import asyncio
+import re
+import time
+from pathlib import Path
+from typing import Any
+
+from tests.support.crm.api_world import api
+from threefold.crm.api import document
+from threefold.crm.exchange import webhook_rules
+from threefold.crm.model.record_types import RECORD_TYPES
+
+PAGE = (Path(__file__).parents[3] / "docs/reference/crm-api.md").read_text()
+CLIENT, USE, WEBHOOK = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
+
+
+async def test_client_example_works(capsys: Any) -> None:
+    async with api() as env:
+        user = {"full_name": "Import", "email": "import@example.org", "role": "employee"}
+        invitation = env._invited(**user)
+        names: dict[str, Any] = {"origin": env.origin, "invitation": invitation}
+        await asyncio.to_thread(exec, CLIENT + USE, names)
+    assert names["changed"]["city"] == "Bonn"
+    assert capsys.readouterr().out == "Acme Bonn\n"
+
+
+def test_webhook_example_verifies_signatures() -> None:
+    names: dict[str, Any] = {}
+    exec(WEBHOOK, names)
+    now, body = int(time.time()), b'{"kind":"queries"}'
+    genuine = names["genuine"]
+    assert genuine("whsec_x", webhook_rules.sign("whsec_x", now, body), body)
+    assert not genuine("whsec_y", webhook_rules.sign("whsec_x", now, body), body)
+    assert not genuine("whsec_x", webhook_rules.sign("whsec_x", now, body), body + b" ")
+    assert not genuine("whsec_x", webhook_rules.sign("whsec_x", now - 400, body), body)
+
+
+def test_reference_covers_all_record_types_and_paths() -> None:
+    for name in RECORD_TYPES:
+        assert f"`{name}`" in PAGE, name
+    for path in document()["paths"]:
+        first = path.removeprefix("/api/v1/").partition("/")[0]
+        assert first in RECORD_TYPES or f"/{first}" in PAGE, path

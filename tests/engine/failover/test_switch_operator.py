@@ -1,0 +1,115 @@
+"""Switches by an operator: dry runs, refusals, confirmation, abandonment, and a site without an agent."""
+
+from __future__ import annotations
+
+import asyncio
+
+import pytest
+
+from tests.support.sites.protect_process import SYNC, CommitClients, Process, until
+from tests.support.sites.two_sites import AWAY, DIES, HOME, steps_of, two_sites
+
+pytestmark = pytest.mark.long
+
+
+async def test_failover_command_refuses_unsafe_requests_without_changes() -> None:
+    async with two_sites() as sites:
+        refused = await sites.here.refused("failover", "--yes")
+        assert refused["exit_code"] == 3
+        assert f"threefold standby --site {AWAY}" in refused["hint"]
+        await sites.agent()
+        plan = await sites.here.done("failover", "--dry-run")
+        assert (plan["from"], plan["to"]) == (HOME, AWAY)
+        assert plan["detector"]["verdict"] == "healthy"
+        assert plan["lost"] == "nothing that was confirmed"
+        assert f"{HOME} looks healthy" in plan["refused"]["error"]
+        refused = await sites.here.refused("failover", "--dry-run", "--to", HOME)
+        assert "active site already" in refused["error"]
+        refused = await sites.here.refused("failover")
+        assert refused["exit_code"] == 3
+        assert f"{HOME} looks healthy" in refused["error"]
+        refused = await sites.here.refused("failover", "--to", HOME)
+        assert "active site already" in refused["error"]
+        refused = await sites.here.refused("failover", "--to", "atlantis")
+        assert refused["exit_code"] == 2
+        refused = await sites.here.refused("standby")
+        assert refused["exit_code"] == 3
+        assert "another agent already manages" in refused["error"]
+        assert await sites.switches() == ()
+        assert sites.cluster(HOME).server.pid is not None
+
+
+async def test_confirm_policy_asks_the_operator_and_shows_the_evidence() -> None:
+    async with two_sites(policy="confirm", more='process_gone = "1s"') as sites:
+        await sites.agent()
+        sites.here.primary.server.kill()
+
+        async def confirmation_requested() -> bool:
+            status = await sites.status()
+            return status is not None and status.action == "ask"
+
+        await until(confirmation_requested, "a request for confirmation", 30, sites.output)
+        seen = (await sites.here.done("status"))["agents"][AWAY]
+        assert seen["give_up"]
+        assert any("refuses" in fact or "refused" in fact for fact in seen["evidence"]), seen["evidence"]
+        text_status = sites.here.run("status")
+        await text_status.ended()
+        status_text = " ".join(text_status.output.split())
+        assert f"{AWAY} asks for a decision:" in status_text
+        assert "confirm with: threefold failover" in status_text
+        assert f"Evidence at {AWAY}:" in status_text
+        assert await sites.switches() == (), "no switch may begin before the confirmation"
+        await sites.here.done("failover", "--until", "serving")
+        await sites.writes()
+
+
+async def test_source_site_serves_again_after_an_abandoned_planned_switch() -> None:
+    """The target's agent is killed after the source has stopped."""
+    async with two_sites() as sites:
+        sites.here.run("standby", "--site", HOME, log="agent-home")
+        dying = Process(
+            ["-c", DIES, "standby", "--site", AWAY, "--config", sites.here.config],
+            sites.here.home / "dying.log",
+            {**sites.here.environment(), "DIE_AT": "before:fenced"},
+        )
+        sites.here.processes.append(dying)
+        await sites.ready(process=dying)
+        await sites.here.primary.sql(CommitClients.TABLE)
+        order = sites.here.run("failover", "--planned", "--json")
+        assert await dying.ended() == -9
+        await sites.step("stopped")
+        assert sites.cluster(HOME).server.pid is None
+        assert (await sites.here.done("failover", "--abandon"))["abandoned"]
+        assert await order.ended() == 3
+        await sites.writes(HOME)
+        (switch,) = await sites.switches()
+        assert steps_of(switch) == ["ordered", "stopped", "abandoned"]
+
+
+@pytest.mark.parametrize("strict", [True, False])
+async def test_strict_setting_decides_whether_the_new_site_accepts_writes_before_it_is_protected(strict: bool) -> None:
+    """No DRaaS server runs when the new site begins to serve."""
+    async with two_sites(strict=strict) as sites:
+        await sites.agent()
+        sites.here.primary.server.kill()
+        sites.here.processes[0].kill()
+        await sites.here.done("failover", "--yes", "--until", "serving")
+        cluster = sites.cluster(AWAY)
+        writing = asyncio.create_task(cluster.sql("CREATE TABLE taken ()"))
+        done, _ = await asyncio.wait({writing}, timeout=4)
+        assert bool(done) is not strict
+        await sites.here.protect("--take-over")
+        await asyncio.wait_for(writing, 30)
+        await sites.step("protected")
+        assert await cluster.sql("SHOW synchronous_standby_names") == [(SYNC,)]
+
+
+async def test_data_folder_of_the_old_primary_needs_the_rebuild_option() -> None:
+    """While another site is active, the agent exits with 3 and changes nothing without --rebuild."""
+    async with two_sites() as sites:
+        await sites.agent()
+        sites.here.primary.server.kill()
+        await sites.here.done("failover", "--yes", "--until", "serving")
+        refused = await sites.here.refused("standby", "--site", HOME)
+        assert refused["exit_code"] == 3
+        assert "not a standby of Threefold" in refused["error"]

@@ -1,0 +1,60 @@
+"""A recovery next to a running server creates an isolated copy. After a disaster it replaces the server."""
+
+from __future__ import annotations
+
+import os
+
+import psycopg
+import pytest
+
+from tests.support.ports import free_port
+from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, folder
+from tests.support.sites.protect_process import site
+from threefold.postgres.binaries import find_binaries
+from threefold.postgres.server.process import Server
+
+ENABLED = "SELECT subenabled FROM pg_subscription"
+
+
+@pytest.mark.long
+async def test_subscriptions_are_disabled_in_a_drill_and_enabled_after_a_disaster() -> None:
+    async with site(settings={"wal_level": "logical"}) as env:
+        await env.protect()
+        publisher = "CONNECTION 'host=/nowhere' PUBLICATION p WITH (connect = false, slot_name = 'production')"
+        await env.primary.sql(f"CREATE SUBSCRIPTION orders {publisher}")
+        await env.primary.sql("ALTER SUBSCRIPTION orders ENABLE")
+        await env.done("snapshot")
+        for isolated in (True, False):
+            if not isolated:
+                for process in env.processes:
+                    process.kill()
+                env.destroy_primary()
+            home, port = folder("tf-drill-"), free_port()
+            server = Server(find_binaries(18), home / "data", port)
+            env.servers.append(server)
+            done = await env.done("recover", "--into", home / "data", "--start", "--port", str(port))
+            assert done["isolated"] is isolated, done
+            assert [each["name"] for each in done["disabled"]] == (["orders"] if isolated else [])
+            address = {"host": "127.0.0.1", "port": port, "user": SUPERUSER, "password": PASSWORD, "dbname": "postgres"}
+            async with await psycopg.AsyncConnection.connect(**address) as connection:
+                assert await (await connection.execute(ENABLED)).fetchall() == [(not isolated,)]
+                workers = await (await connection.execute("SHOW max_logical_replication_workers")).fetchone()
+                assert workers == ("4",)  # as on the old server: the subscription can be enabled without a restart
+
+
+@pytest.mark.long
+async def test_a_drill_does_not_write_into_a_tablespace_that_is_newer_than_the_snapshot() -> None:
+    async with site() as env:
+        await env.protect()
+        await env.done("snapshot")
+        space, owner = env.home / "space", env.primary.server.account
+        space.mkdir()
+        os.chown(space, owner.uid, owner.gid)
+        await env.primary.sql(f"CREATE TABLESPACE space LOCATION '{space}'")
+        await env.primary.sql("CREATE TABLE t TABLESPACE space AS SELECT 7")
+        home = folder("tf-drill-")
+        copy = Cluster(Server(find_binaries(18), home / "data", free_port()), home)
+        env.servers.append(copy.server)
+        await env.done("recover", "--into", home / "data", "--start", "--port", str(copy.server.port))
+        ((value, file),) = await copy.sql("SELECT *, pg_relation_filepath('t') FROM t")
+        assert (value, (home / "data" / file).resolve().is_relative_to(home)) == (7, True)

@@ -1,0 +1,109 @@
+"""A recovery to a moment leaves out what PostgreSQL does before a commit that is later than the moment."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+import signal
+from functools import partial
+
+import pytest
+
+from tests.support.postgres.cluster import BOTH, cluster
+from tests.support.processes import until
+from tests.support.sites.recovery import (
+    fill_table,
+    new_tablespace,
+    read_file_log,
+    recover_server,
+    snapshot,
+    three_stores,
+)
+from threefold.engine.recover.targets import Latest, Position, Time
+from threefold.kernel.lsn import Lsn
+
+INSERT = "INSERT INTO customer (name, note) VALUES ('one', 'x')"
+CUSTOMERS, ORDERS = "SELECT count(*) FROM customer", "SELECT count(*) FROM orders"
+SETTINGS = {"wal_keep_size": "128MB", "wal_compression": "pglz", "max_prepared_transactions": "2", "autovacuum": "off"}
+
+
+async def _now(primary):
+    return (await primary.sql("SELECT clock_timestamp()"))[0][0]
+
+
+async def _shop(primary):
+    await fill_table(primary, 10)
+    await primary.sql("CREATE DATABASE shop CONNECTION LIMIT 7")
+    await primary.sql("CREATE TABLE orders AS SELECT generate_series(1, 100) AS id", dbname="shop")
+
+
+async def _waits_for_checkpoint(primary):
+    return bool(await primary.sql("SELECT 1 FROM pg_stat_activity WHERE wait_event = 'CheckpointStart'"))
+
+
+@pytest.mark.parametrize("major", BOTH)
+async def test_a_database_survives_until_the_commit_of_its_drop(major: int) -> None:
+    stores = three_stores()
+    async with cluster(major, settings=SETTINGS, all_databases=True) as primary:
+        await _shop(primary)
+        await snapshot(primary, stores)
+        before = await _now(primary)
+        ((checkpointer,),) = await primary.sql("SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer'")
+        os.kill(checkpointer, signal.SIGSTOP)
+        try:
+            drop = asyncio.create_task(primary.sql("DROP DATABASE shop"))
+            await until(partial(_waits_for_checkpoint, primary), "the drop's checkpoint")
+            await primary.sql(INSERT)
+            during, interrupted = await _now(primary), await read_file_log(primary)
+        finally:
+            os.kill(checkpointer, signal.SIGCONT)
+        await drop
+        after = await _now(primary)
+        await primary.sql(INSERT)
+        log = await read_file_log(primary)
+        recovered = partial(recover_server, stores, major=major)
+
+        for moment, customers, said in ((before, 10, "the replay ends before"), (during, 11, "it is left out")):
+            async with recovered(log, Time(moment)) as (done, sql):
+                assert (await sql(ORDERS, "shop"), await sql(CUSTOMERS)) == ([(100,)], [(customers,)])
+                assert await sql("SELECT datconnlimit FROM pg_database WHERE datname = 'shop'") == [(7,)]
+                assert [note for note in done.notes if "DROP DATABASE shop" in note and said in note]
+        async with recovered(log, Time(after)) as (done, sql):
+            assert await sql("SELECT 1 FROM pg_database WHERE datname = 'shop'") == []
+            assert not [note for note in done.notes if "DROP" in note]
+        async with recovered(interrupted, Latest()) as (done, sql):
+            assert await sql(CUSTOMERS) == [(11,)]
+            (way,) = re.findall(r"DROP DATABASE shop had begun.*cannot be used.*--to (\S+)", "\n".join(done.notes))
+        async with recovered(interrupted, Position(Lsn.parse(way))) as (_, sql):
+            assert await sql(ORDERS, "shop") == [(100,)]
+
+
+@pytest.mark.long
+async def test_a_move_a_dropped_tablespace_and_a_prepared_transaction_after_the_moment_leave_no_trace() -> None:
+    stores = three_stores()
+    async with cluster(18, settings=SETTINGS, all_databases=True) as primary:
+        await _shop(primary)
+        await new_tablespace(primary, "fast")
+        await primary.sql("DROP TABLE in_fast")
+        await snapshot(primary, stores)
+        before_move = await _now(primary)
+        await primary.sql("ALTER DATABASE shop SET TABLESPACE fast")
+        await primary.sql("ALTER DATABASE shop SET TABLESPACE pg_default")
+        before_drop = await _now(primary)
+        await primary.sql("DROP TABLESPACE fast")
+        before_create = await _now(primary)
+        oid = await new_tablespace(primary, "later")
+        before_prepare = await _now(primary)
+        await primary.sql(f"BEGIN; {INSERT}; PREPARE TRANSACTION 'later'")
+        await primary.sql("COMMIT PREPARED 'later'")
+        log = await read_file_log(primary)
+        for moment in (before_move, before_drop):
+            async with recover_server(stores, log, Time(moment)) as (_, sql):
+                await sql("ALTER DATABASE shop SET TABLESPACE fast")  # fails on a missing folder, or an unused copy
+                assert await sql(ORDERS, "shop") == [(100,)]
+        async with recover_server(stores, log, Time(before_prepare)) as (_, sql):
+            assert await sql("SELECT gid FROM pg_prepared_xacts") == []
+        mapping = {oid: primary.folder / "mapped"}
+        async with recover_server(stores, log, Time(before_create), tablespaces=mapping) as (done, _):
+            assert not list((done.into / "pg_tblspc").iterdir())

@@ -1,0 +1,79 @@
+"""The project's rules: layers, file length, links, terms and decisions."""
+
+from __future__ import annotations
+
+import os
+import re
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+ROOT = Path(__file__).parents[3]
+SOURCES = sorted((ROOT / "src").rglob("*.py"))
+PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
+
+
+def test_imports_follow_the_layers() -> None:
+    linter = Path(sys.executable).with_name("lint-imports")
+    environment = {**os.environ, "PYTHONPATH": "src"}
+    done = subprocess.run(
+        [linter, "--no-cache"], cwd=ROOT, capture_output=True, text=True, env=environment, check=False
+    )
+    assert done.returncode == 0, done.stdout
+
+
+def test_files_have_at_most_500_lines() -> None:
+    files = [*SOURCES, *(ROOT / "tests").rglob("*.py"), *(ROOT / "bench").rglob("*.py")]
+    long = {str(path.relative_to(ROOT)): lines for path in files if (lines := len(path.read_text().splitlines())) > 500}
+    assert long == {}
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_links_in_the_documentation_are_valid(page: Path) -> None:
+    text = re.sub(r"```.*?```", "", page.read_text(), flags=re.DOTALL)
+    for target in re.findall(r"\]\(([^)#\s]+)(?:#[^)]*)?\)", text):
+        if "://" not in target and not target.startswith("mailto:"):
+            assert (page.parent / target).exists(), f"{page.name} links to {target}"
+
+
+@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+def test_modules_and_make_targets_in_the_documentation_exist(page: Path) -> None:
+    text = page.read_text()
+    for module in re.findall(r"`([\w/]+/\w+\.py)`", text):
+        assert (ROOT / module).exists() or (ROOT / "src/threefold" / module).exists(), module
+    targets = re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE)
+    for target in re.findall(r"(?:`|^    )make ([a-z-]+)", text, re.MULTILINE):
+        assert target in targets, target
+
+
+def test_the_glossary_has_the_core_terms() -> None:
+    glossary = (ROOT / "docs/reference/glossary.md").read_text()
+    for word in (
+        "epoch", "slot", "entry", "seal", "settled", "quorum", "segment",
+        "snapshot", "chunk", "pack", "recovery point", "beacon", "site",
+    ):  # fmt: skip
+        assert f"**{word}**" in glossary, word
+
+
+def test_every_decision_names_an_alternative() -> None:
+    for record in (ROOT / "docs/adr").glob("0*.md"):
+        assert re.search(r"rather than|alternative", record.read_text(), re.IGNORECASE), record.name
+
+
+def test_the_sources_have_no_todo_marks() -> None:
+    marks = re.compile(r"\b(TODO|FIXME|XXX)\b")
+    assert [path.name for path in SOURCES if marks.search(path.read_text())] == []
+
+
+def test_every_command_names_itself_for_the_traffic_record() -> None:
+    """Otherwise `threefold cost` does not count its requests."""
+    folder = Path(__file__).parents[3] / "src/threefold/cli"
+    calls = {
+        f"{path.name}: {line.strip()}"
+        for path in folder.glob("*.py")
+        for line in path.read_text().splitlines()
+        if "open_parts(" in line and "verb=" not in line
+    }
+    assert calls == set()

@@ -1,0 +1,135 @@
+"""The how-to pages about a PostgreSQL and stores of one's own."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+
+import pytest
+
+from tests.support.docs.guide import Guide
+from tests.support.docs.pages import blocks
+from tests.support.docs.terminal import Terminal, Typed, terminal
+from tests.support.ports import free_port
+from tests.support.postgres.cluster import PASSWORD
+from tests.support.sites.protect_process import Site, site
+
+STREAMING = '"streaming"'
+
+
+@asynccontextmanager
+async def own() -> AsyncIterator[tuple[Site, Terminal]]:
+    """PostgreSQL and three storage servers, and a terminal whose commands find their settings."""
+    async with (
+        site(settings={"fsync": "on"}) as here,
+        terminal(**here.environment(), THREEFOLD_CONFIG=str(here.config)) as shell,
+    ):
+        yield here, shell
+
+
+@pytest.mark.long
+async def test_protect_an_existing_postgresql() -> None:
+    page = "docs/howto/protect-an-existing-postgresql.md"
+    role, admits, waits = (block.text for block in blocks(page) if block.language in {"sql", "text"})
+    async with own() as (here, shell):
+        server, port = here.primary.server, free_port()
+        await server.stop()
+        del server.settings["synchronous_standby_names"]  # the page sets it
+        await server.start()
+        guide = Guide(page, shell, {"5499": str(port)})
+        for statement in role.replace("'...'", f"'{PASSWORD}'").split(";\n"):
+            await here.primary.sql(statement)
+        hba = server.data_dir / "pg_hba.conf"
+        hba.write_text(admits.replace("hostssl", "host").replace("203.0.113.7/32", "127.0.0.1/32") + hba.read_text())
+        await here.primary.sql("SELECT pg_reload_conf()")
+        here.config.write_text(here.config.read_text().replace("user=admin", "user=threefold"))
+
+        assert "Ready." in await guide.run()
+        protect = await guide.start(STREAMING)
+        await guide.to("threefold verify")
+        for statement in waits.split(";\n"):
+            await here.primary.sql(statement)
+        await here.sync()
+        await here.primary.sql("CREATE TABLE notes AS SELECT 'saved' AS text")
+        await guide.rest()
+        found = await shell.run(
+            f'PGPASSWORD="$PRIMARY_PASSWORD" psql -h 127.0.0.1 -p {port} -U admin postgres -c "TABLE notes"'
+        )
+        assert "saved" in found.output
+        assert await protect.interrupt() == 0
+
+
+@pytest.mark.nightly
+async def test_a_second_server_and_other_stores() -> None:
+    async with own() as (here, shell):
+        lost = here.stores["S2"]
+        lost.kill()
+        here.secrets["S2_SECRET"] = "known-in-this-test-only"
+        shell.variable("S2_SECRET", here.secrets["S2_SECRET"])
+        (shell.home / "s2.keys").touch(mode=0o600)
+        (shell.home / "s2.keys").write_text(f"S2 {here.secrets['S2_SECRET']}\n")
+        serve = f"threefold storage serve --data {lost.data} --listen 127.0.0.1:{lost.port} --credentials s2.keys"
+        first = await shell.start(serve, "serving")
+
+        protect = await shell.start("threefold protect", STREAMING)
+        await here.sync()
+        await here.done("snapshot")
+        guide = Guide("docs/howto/second-draas-server.md", shell, {"/etc/threefold.toml": str(here.config)})
+        second = await guide.start("waiting: a leader may be alive")
+        await guide.rest()
+        assert await protect.interrupt() == 0
+        await second.says(STREAMING)
+
+        await first.interrupt()
+        lost.wipe()
+        places = {"/srv/s2": str(lost.data), "127.0.0.1:9201": f"127.0.0.1:{lost.port}"}
+        await Guide("docs/howto/restore-a-lost-store.md", shell, places).start("serving")
+        await here.whole()
+
+        await _replace(here, shell, second)
+
+
+async def _replace(here: Site, shell: Terminal, protect: Typed) -> None:
+    """S3 by S4, with the section of the page."""
+    page = "docs/howto/replace-a-store.md"
+    added = await here.add_store("S4")
+    shell.variable("S4_KEY", "S4")
+    shell.variable("S4_SECRET", here.secrets["S4_SECRET"])
+    (section,) = (block.text for block in blocks(page) if block.language == "toml")
+    section = section.replace("https://s4.example:9101", f"http://127.0.0.1:{added.port}")
+    here.config.write_text(f"{here.config.read_text()}\n{section}")
+    guide = Guide(page, shell)
+    await guide.run()  # --dry-run
+    await protect.interrupt()
+    await shell.start("threefold protect", STREAMING)
+    await guide.run()
+    await guide.run(code=3)  # there is nothing to abandon any more
+
+
+@pytest.mark.long
+async def test_a_store_on_a_disk_of_ones_own() -> None:
+    async with terminal() as shell:
+        guide = Guide("docs/howto/stores/own.md", shell, {"0.0.0.0:9101": f"127.0.0.1:{free_port()}"})
+        await guide.to("threefold storage serve")
+        made = await shell.run(
+            "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=s1.example "
+            "-keyout s1.key -out s1.pem"
+        )
+        assert made.code == 0, made.output
+        server = await guide.start("serving")
+        assert await server.interrupt() == 0
+
+
+@pytest.mark.nightly
+async def test_many_systems() -> None:
+    async with own() as (here, shell):
+        (shell.home / "crm.toml").symlink_to(here.config)
+        shell.variable("THREEFOLD_SYSTEMS_DIR", str(shell.home))
+        guide = Guide("docs/howto/many-systems.md", shell)
+        await guide.run()
+        protect = await guide.start(STREAMING)
+        await guide.run()
+        await here.whole()
+        assert "1 system: 1 protected" in await guide.run()
+        await guide.rest()
+        assert await protect.interrupt() == 0

@@ -1,0 +1,96 @@
+"""CI repeats only a named time-out, and once; a test that is skipped for a missing program fails the run."""
+
+from __future__ import annotations
+
+import os
+import subprocess
+import sys
+from pathlib import Path
+
+import pytest
+
+from tests.support.ci_rules import only_timed_out
+from tests.support.invariant import InvariantViolation
+from tests.support.processes import Failed, TimedOut, until
+from tests.support.time_limit import TimeLimitExceeded
+
+ROOT = Path(__file__).parents[2]
+MAKEFILE = (
+    f"JOBS ?= 0\ntest:\n\t@{sys.executable} -m pytest -q -p xdist -p tests.support.ci_rules -n $(JOBS) $(PYTEST)\n"
+)
+# `fails` raises its error in the first runs only, so a repetition hides it.
+HEAD = """
+import pathlib, pytest
+from tests.support.processes import TimedOut
+
+def fails(error, name, times=1):
+    with pathlib.Path("runs").open("a+") as runs:
+        runs.write(name)
+        runs.seek(0)
+        if runs.read().count(name) <= times:
+            raise error
+"""
+SLOW = "def test_slow(): fails(TimedOut(), 's')\n"
+
+
+def run_ci(folder: Path, tests: str, *, file: str = "test_it.py", jobs: int = 0) -> tuple[bool, str, str]:
+    """Whether the run passes, the names that `fails` was called with, and the output."""
+    (folder / "Makefile").write_text(MAKEFILE)
+    (folder / "runs").touch()
+    (folder / file).write_text(HEAD + tests)
+    environment = {name: value for name, value in os.environ.items() if not name.startswith(("MAKE", "PYTEST"))}
+    environment |= {"PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1", "JOBS": str(jobs)}
+    done = subprocess.run(
+        [ROOT / ".ci/tests", "test"], cwd=folder, env=environment, capture_output=True, text=True, check=False
+    )
+    return done.returncode == 0, (folder / "runs").read_text(), done.stdout + done.stderr
+
+
+def test_only_the_test_that_timed_out_is_repeated(tmp_path: Path) -> None:
+    others = (
+        "def test_fine(): fails(None, 'f', 0)\n"
+        "def test_kernel(): pytest.skip('needs seccomp')\n"
+        "@pytest.mark.xfail\ndef test_known(): assert False\n"
+    )
+    assert run_ci(tmp_path, SLOW + others, jobs=1)[:2] == (True, "sfs")
+
+
+@pytest.mark.parametrize(
+    ("tests", "file", "runs"),
+    [
+        ("def test_slow(): fails(TimedOut(), 's', 2)", "test_it.py", "ss"),
+        (SLOW + "def test_row(): fails(AssertionError('TimedOut'), 'a')", "test_it.py", "sa"),
+        (SLOW, "test_torture.py", "s"),
+    ],
+    ids=["a second time-out", "another error", "a torture test"],
+)
+def test_other_failures_end_the_run(tmp_path: Path, tests: str, file: str, runs: str) -> None:
+    assert run_ci(tmp_path, tests, file=file)[:2] == (False, runs)
+
+
+def test_a_missing_program_fails_the_run(tmp_path: Path) -> None:
+    tests = (
+        "def test_download(): pytest.skip('azurite could not be installed')\n"
+        "@pytest.mark.skipif(True, reason='needs Prometheus')\ndef test_program(): pass\n"
+    )
+    passed, _, output = run_ci(tmp_path, tests)
+    assert not passed
+    assert "skipped in CI: azurite could not be installed" in output
+    assert "skipped in CI: needs Prometheus" in output
+
+
+def test_a_module_that_lacks_a_package_fails_the_run(tmp_path: Path) -> None:
+    (tmp_path / "test_other.py").write_text("def test_fine(): pass")
+    passed, _, output = run_ci(tmp_path, "pytest.importorskip('not_installed')")
+    assert not passed
+    assert "skipped in CI" in output
+
+
+async def test_a_wait_for_data_is_no_named_time_out() -> None:
+    with pytest.raises(Failed) as missing_row:
+        await until(lambda: False, "row", 0)
+    cleanup = TimedOut()
+    cleanup.__context__ = InvariantViolation("a commit is lost")
+    group = ExceptionGroup("", [TimedOut(), AssertionError()])
+    assert not any(map(only_timed_out, [missing_row.value, cleanup, group, TimeoutError(), TimeLimitExceeded()]))
+    assert only_timed_out(ExceptionGroup("", [TimedOut()]))

@@ -1,0 +1,101 @@
+"""Follows a page: runs its commands in their order, in a terminal.
+
+    guide = Guide("README.md", shell, {"/srv/crm": f"{shell.home}/crm"})
+    await guide.to("threefold protect")         # all commands before that one; each has to end with 0
+    protect = await guide.start("streaming")    # that one, which keeps running
+    await guide.rest()
+
+A command that is new on a page is run without a change here. `NOT_RUN` lists those that cannot run on this machine.
+"""
+
+from __future__ import annotations
+
+import re
+import shutil
+from collections.abc import Mapping
+
+from tests.support.docs.pages import Command, commands, programs
+from tests.support.docs.terminal import FOLDERS, TIMEOUT_S, Terminal, Typed
+from tests.support.ports import free_port
+
+# Each is the beginning of a program's words, and why no test runs it.
+NOT_RUN = {
+    "aws": "needs an account at Amazon",
+    "az": "needs an account at Microsoft",
+    "b2": "needs an account at Backblaze",
+    "chmod 600 keys/s2.json": "the file comes from gcloud",
+    "docker compose": "tests/service/test_containers.py runs the services of compose.yaml",
+    "gcloud": "needs an account at Google",
+    "npx wrangler": "needs an account at Cloudflare",
+    "radosgw-admin": "needs a Ceph cluster",
+    "weed": "tests/system/conformance starts SeaweedFS, with ports of its own",
+}
+
+
+def why_not_run(command: Command) -> str:
+    """The entry of `NOT_RUN` for a command; empty if it is run."""
+    for words in programs(command.text):
+        for beginning in NOT_RUN:
+            if words[: beginning.count(" ") + 1] == beginning.split():
+                return beginning
+    return ""
+
+
+class Guide:
+    def __init__(self, page: str, shell: Terminal, words: Mapping[str, str] | None = None) -> None:
+        """``words``: what stands on the page, and what is typed instead. More can be added to it later."""
+        self.words = {**_this_machine(shell), **(words or {})}
+        self._page = page
+        self._shell = shell
+        self._left = [command for command in commands(page) if not why_not_run(command)]
+
+    async def to(self, beginning: str) -> None:
+        """Run all commands before the next one that begins so."""
+        if not any(command.text.startswith(beginning) for command in self._left):
+            raise AssertionError(f"{self._page} has no command `{beginning}` here any more: adapt the test to the page")
+        while not self._left[0].text.startswith(beginning):
+            await self.run()
+
+    async def run(self, code: int = 0, within: float = TIMEOUT_S) -> str:
+        """Run the next command, which has to end with ``code`` and say what the page shows. Returns its output."""
+        command, text = self._next()
+        typed = await self._shell.run(text, within)
+        assert typed.code == code, f"{command}\n`{text}` ended with {typed.code}, not {code}:\n{typed.output[-3000:]}"
+        for line in command.output:
+            assert re.search(form(line), typed.output), f"{command}\nshows {line}\nbut it says:\n{typed.output[-3000:]}"
+        return typed.output
+
+    async def start(self, says: str, within: float = TIMEOUT_S) -> Typed:
+        """Start the next command, which keeps running after it said that."""
+        command, text = self._next()
+        try:
+            return await self._shell.start(text, says, within)
+        except AssertionError as error:
+            raise AssertionError(f"{command}\n{error}") from None
+
+    async def rest(self) -> None:
+        while self._left:
+            await self.run()
+
+    def skip(self, beginning: str) -> None:
+        """Leave the next command out, which has to begin so: the caller says which other test runs it."""
+        command, _ = self._next()
+        assert command.text.startswith(beginning), command
+
+    def _next(self) -> tuple[Command, str]:
+        command = self._left.pop(0)
+        written = "|".join(re.escape(each) for each in sorted(self.words, key=len, reverse=True))
+        return command, re.sub(written, lambda found: self.words[found[0]], command.text)
+
+
+def _this_machine(shell: Terminal) -> dict[str, str]:
+    """Folders below the terminal's, free ports, and no `jq` if there is none."""
+    folders = {f"/{name}/": f"{shell.home}/{name}/" for name in FOLDERS}
+    ports = {port: str(free_port()) for port in ("5432", "5433", "5450", "5499")}
+    default_port = {"--start": f"--start --port {free_port()}", "--start --port": "--start --port"}
+    return folders | ports | default_port | ({} if shutil.which("jq") else {"| jq": "| true"})
+
+
+def form(line: str) -> str:
+    """A pattern for lines like this one, with other numbers."""
+    return re.sub(r"\d+(\\\.\d+)?", r"[\\d.]+", re.escape(line))

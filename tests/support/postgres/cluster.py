@@ -1,0 +1,189 @@
+"""Real PostgreSQL clusters for tests. They are copied from a template, and killed and removed at the end.
+
+    async with cluster(18) as primary:
+        await primary.sql("CREATE TABLE t (x int)")
+
+A cluster has its own folder in the temporary folder, because the user of PostgreSQL cannot access pytest's tmp_path.
+Copies of a template have the same system identifier. ``fresh=True`` creates a cluster with another one.
+
+Copies have only the database ``postgres``, so that copying, snapshots and recoveries handle a third of the files.
+``all_databases=True`` keeps ``template0`` and ``template1``, which CREATE DATABASE and the isolation of a copy need.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import atexit
+import os
+import shutil
+import subprocess
+import tempfile
+from collections.abc import AsyncIterator, Iterator, Mapping
+from contextlib import asynccontextmanager, contextmanager
+from dataclasses import dataclass
+from functools import cache
+from pathlib import Path
+from typing import Any
+
+import psycopg
+import pytest
+from psycopg.conninfo import make_conninfo
+
+from tests.support.ports import free_port
+from threefold.kernel.errors import NotFound, Unavailable
+from threefold.postgres.binaries import Binaries, find_binaries
+from threefold.postgres.server.process import Server
+
+SUPERUSER = "admin"
+PASSWORD = "s3cret-of-tests"
+
+# The tests never depend on data after a power failure, so PostgreSQL need not sync. A killed process loses nothing.
+QUICK = {
+    "fsync": "off",
+    "shared_buffers": "16MB",
+    "max_wal_size": "256MB",
+    "wal_level": "replica",
+    "max_connections": "50",
+    "logging_collector": "off",
+}
+
+# `make test` uses the newest PostgreSQL only. Tests that take long use the other one at night.
+BOTH = [pytest.param(15, marks=[pytest.mark.postgres15, pytest.mark.long]), 18]
+BOTH_AT_NIGHT = [pytest.param(15, marks=[pytest.mark.postgres15, pytest.mark.nightly]), 18]
+
+_templates: dict[tuple[int, int, bool], Path] = {}
+
+
+def folder(prefix: str = "tf-test-") -> Path:
+    """Creates a folder that other users can access. The caller removes it."""
+    made = Path(tempfile.mkdtemp(prefix=prefix))
+    made.chmod(0o755)
+    return made
+
+
+@cache
+def binaries(major: int) -> Binaries:
+    """Skips the test if this version is not installed."""
+    try:
+        return find_binaries(major)
+    except NotFound as error:
+        pytest.skip(str(error))
+
+
+@dataclass
+class Cluster:
+    server: Server
+    folder: Path
+
+    def dsn(self, *, user: str = SUPERUSER, dbname: str = "postgres", password: str = PASSWORD, **more: str) -> str:
+        where = {"host": "127.0.0.1", "port": str(self.server.port)}
+        return make_conninfo(**where, user=user, dbname=dbname, password=password, **more)
+
+    async def sql(self, query: str, params: Any = None, *, dbname: str = "postgres") -> list[tuple[Any, ...]]:
+        """Runs a query in its own transaction, or without one if PostgreSQL requires that."""
+        async with await psycopg.AsyncConnection.connect(self.dsn(dbname=dbname), autocommit=True) as connection:
+            cursor = await connection.execute(query, params)
+            return await cursor.fetchall() if cursor.description else []
+
+    async def set(self, **settings: str) -> None:
+        """ALTER SYSTEM and reload."""
+        for name, value in settings.items():
+            await self.sql(f"ALTER SYSTEM SET {name} = '{value}'")
+        await self.sql("SELECT pg_reload_conf()")
+        await asyncio.sleep(0.1)
+
+    def run(
+        self, program: str, *args: str | Path, check: bool = True, stdin: str | None = None
+    ) -> subprocess.CompletedProcess[str]:
+        """Runs one of PostgreSQL's programs as the server's user."""
+        return subprocess.run(
+            [self.server.binaries.program(program), *args],
+            input=stdin,
+            capture_output=True,
+            text=True,
+            check=check,
+            cwd="/",
+            **self.server.account.popen(),
+        )
+
+
+@asynccontextmanager
+async def cluster(
+    major: int,
+    *,
+    wal_segment_size: int = 16 * 2**20,
+    settings: Mapping[str, str] | None = None,
+    fresh: bool = False,
+    all_databases: bool = False,
+    start: bool = True,
+) -> AsyncIterator[Cluster]:
+    """A temporary primary with the role `SUPERUSER` and the password `PASSWORD`."""
+    home = folder(f"tf-pg{major}-")
+    server = Server(
+        binaries(major), home / "data", free_port(), socket_dir=home / "socket", settings={**QUICK, **(settings or {})}
+    )
+    try:
+        if fresh:
+            await _initdb(server, wal_segment_size)
+        else:
+            template = await _template(major, wal_segment_size, all_databases)
+            await asyncio.to_thread(shutil.copytree, template, server.data_dir, symlinks=True)
+        if start:
+            await server.start()
+        yield Cluster(server, home)
+    finally:
+        await _stop(server)
+        shutil.rmtree(home, ignore_errors=True)
+
+
+async def _stop(server: Server) -> None:
+    """An immediate shutdown frees the shared memory, which `kill -9` does not."""
+    try:
+        await server.stop("immediate", timeout=10)
+    except Unavailable:
+        server.kill()
+
+
+async def _template(major: int, wal_segment_size: int, all_databases: bool) -> Path:
+    key = (major, wal_segment_size, all_databases)
+    if key not in _templates:
+        home = folder(f"tf-template{major}-")
+        atexit.register(_remove, os.getpid(), home)
+        server = Server(binaries(major), home / "data", 1)
+        await _initdb(server, wal_segment_size)
+        if not all_databases:
+            _shrink(server)
+        _templates[key] = home / "data"
+    return _templates[key]
+
+
+async def _initdb(server: Server, wal_segment_size: int) -> None:
+    await server.initdb(superuser=SUPERUSER, password=PASSWORD, wal_segment_size=wal_segment_size, sync=False)
+
+
+def _shrink(server: Server) -> None:
+    """Drops the template databases, and makes the password quick to check where PostgreSQL has a setting for it."""
+    statements = ["UPDATE pg_database SET datistemplate = false", "DROP DATABASE template0", "DROP DATABASE template1"]
+    if server.binaries.major >= 16:
+        statements += ["SET scram_iterations = 1", f"ALTER ROLE {SUPERUSER} PASSWORD '{PASSWORD}'"]
+    options = ["--single", "-F", "-D", server.data_dir, "-c", "exit_on_error=on", "postgres"]
+    Cluster(server, server.data_dir.parent).run("postgres", *options, stdin="\n".join(statements))
+
+
+def _remove(maker: int, home: Path) -> None:
+    if os.getpid() == maker:
+        shutil.rmtree(home, ignore_errors=True)
+
+
+@contextmanager
+def small_disk(megabytes: int) -> Iterator[Path]:
+    """Mounts a file system of that size."""
+    place = folder("tf-small-")
+    mount = ["mount", "-t", "tmpfs", "-o", f"size={megabytes}m,mode=755", "tmpfs", str(place)]
+    if subprocess.run(mount, capture_output=True, check=False).returncode != 0:
+        pytest.skip("a small file system needs the right to mount")
+    try:
+        yield place
+    finally:
+        subprocess.run(["umount", "-l", str(place)], check=True)
+        place.rmdir()

@@ -1,0 +1,96 @@
+"""Runs the real storage server in a separate process. Executed as a script, this file is that process."""
+
+from __future__ import annotations
+
+import json
+import signal
+import sys
+import tempfile
+import time
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+from tests.support.forked import Forked
+
+KEY, SECRET = "AKIDTESTSERVER", "a-secret-of-the-test-server"
+BUCKET = "crm-dr"
+
+
+class StorageProcess:
+    """A storage server on a free port. `kill` sends SIGKILL; `start` restarts it on its folder, on another port."""
+
+    def __init__(self, data_dir: Path, **options: Any) -> None:
+        self.data_dir = data_dir
+        self.options = options
+        self.process = None
+        self.port = 0
+
+    def start(self, *, bucket: str = BUCKET) -> StorageProcess:
+        options = dict(self.options)
+        script = options.pop("script", __file__)
+        spec = json.dumps({"data_dir": str(self.data_dir), "bucket": bucket} | options)
+        self._output_dir = Path(tempfile.mkdtemp(prefix="tf-storage-"))
+        self.process = Forked(
+            [script, spec],
+            stdout=self._output_dir / "stdout",
+            stderr=self._output_dir / "stderr",
+            environment={"THREEFOLD_STORAGE_ACCESS_KEY_ID": KEY, "THREEFOLD_STORAGE_SECRET_ACCESS_KEY": SECRET},
+        )
+        while not (port := self._read("stdout")).endswith("\n"):
+            if self.process.poll() is not None:
+                raise AssertionError(self.errors)
+            time.sleep(0.01)
+        self.port = int(port)
+        return self
+
+    def _read(self, name: str) -> str:
+        path = self._output_dir / name
+        return path.read_text(errors="replace") if path.exists() else ""
+
+    @property
+    def errors(self) -> str:
+        """The content of its stderr."""
+        return self._read("stderr")
+
+    @property
+    def endpoint(self) -> str:
+        return f"{'https' if 'tls_cert' in self.options else 'http'}://127.0.0.1:{self.port}"
+
+    def kill(self) -> None:
+        self.process.kill()
+        self.process.wait(20)
+
+    def stop(self) -> tuple[int, str]:
+        """Send SIGTERM; return the exit code and the content of stderr."""
+        self.process.send_signal(signal.SIGTERM)
+        return self.process.wait(20), self.errors
+
+
+Launch = Callable[..., StorageProcess]
+
+
+def main() -> None:
+    from threefold.kernel.errors import ThreefoldError
+    from threefold.storage.server.app import AppOptions
+    from threefold.storage.server.engine import EngineOptions
+    from threefold.storage.server.serve import ServeConfig, create_bucket, serve
+
+    spec = json.loads(sys.argv[1])
+    data_dir = Path(spec.pop("data_dir"))
+    bucket = spec.pop("bucket")
+    tls = {name: Path(spec.pop(name)) for name in ("tls_cert", "tls_key") if name in spec}
+    app = AppOptions(**{name: spec.pop(name) for name in ("object_bytes_max", "memory_bytes_max") if name in spec})
+    engine = EngineOptions(**({"journal_file_bytes": 1 << 20, "inline_bytes_max": 64 << 10} | spec))
+    try:
+        if bucket:
+            create_bucket(data_dir, bucket, options=engine)
+        config = ServeConfig(data_dir, port=0, engine=engine, app=app, **tls)
+        serve(config, on_ready=lambda _host, port: print(port, flush=True))
+    except ThreefoldError as error:
+        print(f"{type(error).__name__}: {error}", file=sys.stderr)
+        sys.exit(error.exit_code)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,83 @@
+"""The import page: a known export in a few clicks, questions, bad rows, and undo from the history."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from pathlib import Path
+
+import pytest
+import pytest_asyncio
+from playwright.async_api import Browser, expect
+
+from tests.support.browser.world import CrmServer, Person
+from tests.support.crm.import_files import workbook
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+
+@pytest_asyncio.fixture(scope="module", loop_scope="module")
+async def emil(crm: CrmServer, browser: Browser) -> AsyncIterator[Person]:
+    async with crm.person(browser, await crm.invite_employee()) as person:
+        await person.join()
+        yield person
+        assert person.console_errors() == []
+
+
+async def choose(person: Person, file: Path) -> None:
+    await person.page.get_by_role("link", name="Import", exact=True).first.click()
+    await person.sees_heading("Import")
+    async with person.page.expect_file_chooser() as chooser:
+        await person.page.get_by_label("File", exact=True).click()
+    await (await chooser.value).set_files(file)
+
+
+async def test_a_known_export_takes_three_clicks_and_is_undone(crm: CrmServer, emil: Person, tmp_path: Path) -> None:
+    page, file = emil.page, tmp_path / "hubspot.xlsx"
+    header = ["Record ID", "Deal Name", "Deal Stage", "Amount", "Associated Company"]
+    file.write_bytes(workbook([header, [1, "Pumps", "Closed Won", 12.5, "Nordwind"], [2, "Pipes", "Lead", "?", "Süd"]]))
+    deals = "SELECT name, value_cents FROM crm.deals WHERE deleted_at IS NULL"
+    emil.clicks = 0
+    await choose(emil, file)
+    await emil.sees_heading("Ready to import")
+    await expect(page.get_by_text("Deals from HubSpot")).to_be_visible()
+    await expect(page.get_by_role("region", name="Errors")).to_contain_text("Must be an amount")
+    await emil.check_accessibility()
+    await emil.check_layout("employee-import")
+    await emil.press("Import 1 row")
+    await emil.sees_heading("Import complete")
+    assert (emil.clicks, await crm.cluster.sql(deals)) == (3, [("Pumps", 1250)])
+    async with page.expect_download() as download:
+        await page.get_by_role("link", name="Download the bad rows").click()
+    assert "Pipes" in (await (await download.value).path()).read_text()
+    await page.goto("/import")
+    await emil.check_layout("employee-import-start")
+    await page.get_by_role("link", name="hubspot.xlsx").click()
+    page.once("dialog", lambda dialog: dialog.accept())
+    await emil.press("Undo import")
+    await emil.sees_heading("Import undone")
+    assert await crm.cluster.sql(deals) == []
+
+
+async def test_the_page_asks_and_maps_columns_by_position(crm: CrmServer, emil: Person, tmp_path: Path) -> None:
+    page, file = emil.page, tmp_path / "people.csv"
+    file.write_text("Name,Email,Email,,\nÅsa Berg,old@import.example,asa@import.example,Buyer,1234567\n")
+    await choose(emil, file)
+    await emil.sees_heading("Please choose the columns")
+    await expect(page.get_by_text("Is this the Email?")).to_have_count(2)
+    await emil.check_layout("employee-import-question")
+    await page.get_by_label("Column “Email (column 3)” is").select_option("email")
+    await page.get_by_label("Column “column 5” is").select_option("phone")
+    await emil.press("Check file")
+    await emil.sees_heading("Ready to import")
+    await page.get_by_label("Column “column 4” is").select_option("role")  # counts without another check
+    await emil.press("Import 1 row")
+    await emil.sees_heading("Import complete")
+    found = await crm.cluster.sql("SELECT email, phone, role FROM crm.contacts WHERE full_name = 'Åsa Berg'")
+    assert found == [("asa@import.example", "1234567", "Buyer")]
+
+
+async def test_another_kind_of_file_is_named(emil: Person, tmp_path: Path) -> None:
+    file = tmp_path / "people.pdf"
+    file.write_bytes(b"%PDF-1.7\n")
+    await choose(emil, file)
+    await expect(emil.page.get_by_text("This file is a PDF document")).to_be_visible()

@@ -1,0 +1,51 @@
+"""The pages of `threefold plan serve` in a browser, while the database is gone."""
+
+from __future__ import annotations
+
+import pytest
+from playwright.async_api import Browser, expect
+
+from tests.support.browser.world import browser_user
+from tests.support.monitoring.receivers import webhook
+from tests.support.sites.offsite_plan import calls_section, plan_site, serve
+
+pytestmark = pytest.mark.asyncio(loop_scope="module")
+
+
+async def test_the_board_leads_an_incident_without_the_database(browser: Browser) -> None:
+    with webhook() as hook:
+        async with plan_site(calls_section(hook.url)) as here:
+            pages = await serve(here)
+            await pages.status(lambda status: status["plan"])
+            here.primary.server.kill()
+            async with browser_user(browser, pages.link) as member:
+                page = member.page
+
+                async def check(name: str) -> None:
+                    await member.check_layout(f"plan-site-{name}")
+                    await member.check_accessibility()
+
+                await page.goto(pages.link)
+                await expect(page.get_by_role("link", name="2312-5101")).to_have_attribute("href", "tel:+493023125101")
+                await check("plan")
+                await page.get_by_role("link", name="Incidents").click()
+                await page.get_by_label("Title").fill("Flood in the <cellar>")
+                await page.get_by_label("Your name").fill("Zoë")
+                await check("incidents")
+                await member.press("Open the incident")
+                await member.sees_heading("Flood in the <cellar>")
+
+                await page.get_by_label("Text", exact=True).fill("We work from the second site.")
+                await member.press("Save decision")  # the name is remembered
+                await expect(page.locator("#timeline")).to_contain_text("Decision: We work from the second site.")
+                await page.locator("#caller").press("Enter")
+                await member.press("Switch to the second centre")
+                await expect(page.locator("#timeline")).to_contain_text("calls go to the second centre.")
+                assert [(each["to"], each["by"]) for each in hook.accepted] == [("second", "Zoë (plan pages)")]
+                await check("incident")
+
+                await here.primary.server.start()
+                await pages.status(lambda status: status["incidents"][0]["document"])
+                await page.reload()
+                await check("incident-filed")
+                assert member.console_errors() == []

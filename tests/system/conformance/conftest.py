@@ -1,0 +1,69 @@
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import AbstractContextManager
+
+import pytest
+
+from tests.support.storage import products
+from tests.support.storage import seaweedfs as weed
+from tests.support.storage import store_servers as servers
+from tests.support.storage.products import Missing
+from tests.support.storage.store_servers import Server
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """Tests with a server that must be downloaded are long tests."""
+    for item in items:
+        if _names(item) & products.ALL.keys():
+            item.add_marker(pytest.mark.long)
+
+
+def pytest_collection_finish(session: pytest.Session) -> None:
+    """Download the servers that the selected tests need in the background."""
+    if not session.config.option.collectonly:
+        products.prefetch(set().union(*map(_names, session.items)))
+
+
+def _names(item: pytest.Item) -> set[object]:
+    parameters = item.callspec.params.values() if hasattr(item, "callspec") else ()
+    return {*getattr(item, "fixturenames", ()), *(each for each in parameters if isinstance(each, str))}
+
+
+def pytest_unconfigure() -> None:
+    products.cancel_downloads()
+
+
+def _session(start: Callable[[], AbstractContextManager[Server]]) -> Iterator[Server]:
+    try:
+        with start() as server:
+            yield server
+    except Missing as why:
+        pytest.skip(str(why))
+
+
+@pytest.fixture(scope="session")
+def azurite() -> Iterator[Server]:
+    yield from _session(servers.azurite)
+
+
+@pytest.fixture(scope="session")
+def rclone() -> Iterator[Server]:
+    yield from _session(servers.rclone)
+
+
+@pytest.fixture(scope="session")
+def own() -> Iterator[Server]:
+    yield from _session(servers.own)
+
+
+@pytest.fixture(scope="session")
+def seaweedfs() -> Iterator[Server]:
+    yield from _session(weed.seaweedfs)
+
+
+@pytest.fixture(scope="session")
+def real() -> Iterator[Server]:
+    """The store that the environment variables name. Tests use it only if they are set."""
+    yield from _session(servers.real)
