@@ -1,13 +1,13 @@
-"""The table of states covers every path of a switch, refuses all other events, and matches its diagram."""
+"""The table of states covers every path of a switch, refuses all other events, and matches the manual."""
 
 from __future__ import annotations
 
+import re
 from itertools import product
 from pathlib import Path
 
 import pytest
 
-from tests.support.failover.state_diagram import DOCUMENT, drawn
 from threefold.engine.failover.states import (
     TABLE,
     SystemEvent,
@@ -109,6 +109,8 @@ def test_every_state_can_lead_back_to_protected() -> None:
         assert SystemState.PROTECTED in reached, state
 
 
-def test_the_diagram_in_the_documentation_is_current() -> None:
-    text = Path(DOCUMENT).read_text()
-    assert drawn(text) == text, "the table of states has changed: python -m tests.support.failover.state_diagram"
+def test_the_manual_has_the_same_table() -> None:
+    page = (Path(__file__).parents[3] / "docs/explanation/failover.md").read_text()
+    rows = re.findall(r"^\| (.+) \| (.+) \| (.+) \|$", page.split("\n## States\n")[1].split("\n## ")[0], re.MULTILINE)
+    shown = [((state, event), then) for event, states, then in rows[1:] for state in states.split(", ")]
+    assert sorted(shown) == sorted(TABLE.items())

@@ -1,6 +1,6 @@
 """The state of the system, as a transition table: (state, event) -> state. Pure.
 
-The diagram and the table in docs/explanation/failover.md are generated from here. The state is for display and for the
+docs/explanation/failover.md has the same table, which a test compares. The state is for display and for the
 policy; safety depends only on the journal of switches. Every agent derives the same state from the journal's steps
 (`events_of`). A pair that is not in the table is a step that the procedure does not allow, and raises an error.
 
@@ -132,21 +132,3 @@ def state_after(switches: Iterable[Switch]) -> SystemState:
     if state is SystemState.ABANDONED and won is not None and won.last.kind is StepKind.SERVING:
         state = next_state(state, SystemEvent.SERVING)  # the active site was not protected yet and still is not
     return state
-
-
-def mermaid() -> str:
-    """The table as a Mermaid diagram, for docs/explanation/failover.md."""
-    names = {state: state.value.replace("-", "_") for state in SystemState}
-    lines = ["stateDiagram-v2", f"    [*] --> {names[SystemState.PROTECTED]}"]
-    lines += [f"    {names[state]}: {state.value}" for state in SystemState if names[state] != state.value]
-    for (state, event), then in TABLE.items():
-        if state is not then:
-            lines.append(f"    {names[state]} --> {names[then]}: {event.value}")
-    return "\n".join(lines)
-
-
-def table() -> str:
-    """The table as Markdown, with every pair."""
-    lines = ["| state | what happens | then |", "|---|---|---|"]
-    lines += [f"| {state.value} | {event.value} | {then.value} |" for (state, event), then in TABLE.items()]
-    return "\n".join(lines)
