@@ -12,6 +12,7 @@ from pydantic_core import PydanticUndefined
 from threefold.assembly.settings.crm_mail import CrmMail
 from threefold.assembly.settings.drill import DrillPlan
 from threefold.assembly.settings.sections import Settings, section_of
+from threefold.assembly.settings.values import duration
 
 PAGE = (Path(__file__).parents[3] / "docs/reference/configuration.md").read_text()
 SETTINGS = [
@@ -31,8 +32,12 @@ def test_each_setting_is_described(section: str, name: str, field: object) -> No
     chapter = re.split(rf"\n## \[+{section}\]+\n", PAGE)[1].split("\n## ")[0]
     line = next((line for line in chapter.splitlines() if line.startswith(f"| `{name}` |")), None)
     assert line is not None, f"{section}.{name} is not in the table"
-    default = None if field.default == {} else field.default  # type: ignore[attr-defined]
-    shown = {PydanticUndefined: "required", None: "", "": "", (): "", False: "false", True: "true"}
-    value = f"{default.total_seconds():.10g}s" if isinstance(default, timedelta) else shown.get(default, default)
-    value = default if type(default) is int else value  # 1 equals True
-    assert f"| {value} |".replace("|  |", "| |") in line, line
+    default, cell = field.default, line.split("|")[2].strip()  # type: ignore[attr-defined]
+    if isinstance(default, timedelta):
+        assert duration(cell) == default, line
+    elif default in (None, "", (), {}):
+        assert re.fullmatch(r"(\*.+\*)?", cell), line  # italics say what applies without the key
+    elif isinstance(default, bool):
+        assert cell == str(default).lower(), line
+    else:
+        assert cell == ("required" if default is PydanticUndefined else str(default)), line
