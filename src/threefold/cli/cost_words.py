@@ -11,10 +11,10 @@ from rich.text import Text
 
 from threefold.cli.cost_report import CONFIGURED, CostReport
 from threefold.cli.words import size, span, table
+from threefold.kernel.words import duration as short
 from threefold.operations.cost.measurements import YEAR_S, Flow
 from threefold.operations.cost.model import lost_changes, requests_cost, total
 from threefold.operations.cost.objectives import PricedPlan, cheapest
-from threefold.operations.cost.objectives import span as short
 
 NOTHING: Final = (
     "Nothing was measured yet. `threefold protect` (or `threefold up`) counts requests\n"

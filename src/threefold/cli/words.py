@@ -8,30 +8,14 @@ from rich import box
 from rich.table import Table
 
 from threefold.cli.fitting_table import FittingTable
-from threefold.kernel import size_text
+from threefold.kernel import words
 
-size = size_text.size
-
-
-def span(seconds: float) -> str:
-    """``0.4 s``, ``12 s``, ``3 min 20 s``, ``5 h 10 min``, ``3 d 4 h``."""
-    if seconds < 10:
-        return f"{seconds:.1f} s"
-    whole = round(seconds)
-    for unit, name, below, rest in ((86400, "d", 3600, "h"), (3600, "h", 60, "min"), (60, "min", 1, "s")):
-        if whole >= unit:
-            return f"{whole // unit} {name} {whole % unit // below} {rest}"
-    return f"{whole} s"
+size, span, count = words.size, words.duration, words.plural
 
 
 def moment(at: datetime) -> str:
     """In UTC, rounded up to the second, so that ``recover --to`` with a snapshot's time includes the snapshot."""
     return (at.astimezone(UTC) + timedelta(microseconds=999_999)).strftime("%Y-%m-%d %H:%M:%S UTC")
-
-
-def count(number: int, what: str) -> str:
-    """``1 change``, ``12 345 changes``."""
-    return f"{number:,}".replace(",", " ") + f" {what}{'' if number == 1 else 's'}"
 
 
 def table(*headers: str, title: str = "", spare: tuple[str, ...] = ()) -> Table:

@@ -6,12 +6,13 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from threefold.crm.pages.durations import MAX_MINUTES, minutes_of, span
+from threefold.crm.pages.durations import MAX_MINUTES, minutes_of
+from threefold.kernel.words import exact_duration
 
 
 @given(st.integers(1, MAX_MINUTES))
 def test_formatted_durations_are_parsed_back(minutes: int) -> None:
-    assert minutes_of(span(minutes)) == minutes
+    assert minutes_of(exact_duration(60 * minutes)) == minutes
 
 
 @pytest.mark.parametrize(

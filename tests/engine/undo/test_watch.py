@@ -127,7 +127,7 @@ async def test_mass_changes_reach_log_status_and_webhook(major, receiver) -> Non
         status = await env.done("status")
         assert (status["watcher"]["state"], status["alerts"][-1]["command"]) == ("watching", command)
         listed = await _text(env, "records", "changes", "--table", "large", "--since", "2020-01-01 14:05")
-        assert f"  public.large: 2 900 updated\n  {command}\n" in listed
+        assert f"  public.large: 2,900 updated\n  {command}\n" in listed
         assert max(len(line) for line in listed.splitlines() if "--config" not in line) <= 80
         watcher.signal(signal.SIGTERM)
         assert await watcher.ended() == 0

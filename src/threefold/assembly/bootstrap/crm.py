@@ -45,6 +45,7 @@ from threefold.crm.sql.migrate import Migration, crm_set, migrate
 from threefold.crm.sql.server_monitor import split_conninfo
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.words import first_line
 
 _POLL_INTERVAL_S = 1.0
 _STANDBY_CHECK_AFTER_S = 3.0
@@ -85,7 +86,7 @@ async def wait_for_database(
                 return False
             if waited > timeout_s:
                 raise Unavailable(
-                    f"cannot connect to the CRM's database: {_first_line(error)}",
+                    f"cannot connect to the CRM's database: {first_line(error).lower()}",
                     hint="check [crm] dsn and password in threefold.toml; the role has to own that database",
                 ) from None
         if not reported:
@@ -229,7 +230,3 @@ async def read_only(settings: CrmSettings) -> ReadOnlyState:
 async def set_read_only(settings: CrmSettings, wanted: ReadOnlyState) -> None:
     async with database_of(settings, SystemClock()) as database, database.write(SYSTEM) as tx:
         await read_only_state.keep(tx, wanted)
-
-
-def _first_line(error: psycopg.Error) -> str:
-    return str(error).strip().partition("\n")[0].lower()

@@ -22,6 +22,7 @@ from threefold.crm.exchange.csv_reading import Sheet
 from threefold.crm.exchange.import_rules import RowError
 from threefold.crm.exchange.import_values import Reading, RowReader
 from threefold.crm.request_context import Row, Tx
+from threefold.kernel.words import plural
 
 LISTED: Final = 1_000  # errors and passed rows that an import stores
 Progress = Callable[[str, int], None]  # the phase, and the rows so far
@@ -264,7 +265,7 @@ class ImportPlan:
         counted = dict(self._reader.notes)
         for text, condition in conditions.items():
             counted[text] = (await self.run(f"SELECT count(*) n FROM planned WHERE {condition}"))[0]["n"]
-        notes = [f"In {many:,} row{'s' * (many != 1)}, {text}." for text, many in counted.items() if many]
+        notes = [f"In {plural(many, 'row')}, {text}." for text, many in counted.items() if many]
         if lost := self._reader.lost_columns():
             more = f" and {len(lost) - _NAMED_COLUMNS} more" if len(lost) > _NAMED_COLUMNS else ""
             notes.append(f"These columns have values, but are not imported: {', '.join(lost[:_NAMED_COLUMNS])}{more}.")

@@ -1,4 +1,4 @@
-"""Formats and parses durations such as ``4 h``, ``1 d 12 h`` and ``90 min``. They are stored in minutes.
+"""Parses durations such as ``4 h``, ``1 d 12 h`` and ``90 min``. They are stored in minutes.
 
 A day always has 24 hours, even if a clock counts office hours only: a working day is then ``8 h``. This module does no
 input or output.
@@ -10,7 +10,6 @@ import re
 from fractions import Fraction
 from typing import Final
 
-_MINUTES: Final = {"d": 1440, "h": 60, "min": 1}
 _UNITS: Final = {
     name: minutes
     for minutes, names in {1: "m min minute", 60: "h hr hour", 1440: "d day", 10_080: "w week"}.items()
@@ -18,16 +17,6 @@ _UNITS: Final = {
 }
 _PART: Final = re.compile(r"(\d{1,6}(?:[.,]\d{1,2})?) ?([a-z]+|$)[ ,]*")
 MAX_MINUTES: Final = 525_600  # a year: crm/model/record_types.py
-
-
-def span(minutes: int) -> str:
-    """Format as ``1 d 4 h 30 min``. Parts that are zero are left out."""
-    parts = []
-    for name, size in _MINUTES.items():
-        number, minutes = divmod(minutes, size)
-        if number:
-            parts.append(f"{number} {name}")
-    return " ".join(parts) or "0 min"
 
 
 def minutes_of(text: str) -> int | None:

@@ -12,7 +12,7 @@ from typing import Any, Final
 from threefold.crm.model.money import money
 from threefold.crm.model.phone_numbers import dialled
 from threefold.crm.model.record_types import PRIORITIES
-from threefold.ui.web.text import plural, sentence
+from threefold.kernel.words import plural, sentence, size
 
 _TONES: Final = {
     "new": "blue",
@@ -81,16 +81,6 @@ def colour_of(name: str | None) -> str:
     return _COLOURS[zlib.crc32(str(name or "").encode()) % len(_COLOURS)]
 
 
-def bytes_size(size: int) -> str:
-    """``2.4 MB``."""
-    if size < 1000:
-        return f"{size} B"
-    for unit, scale in (("kB", 10**3), ("MB", 10**6), ("GB", 10**9)):
-        if size < scale * 1000:
-            return f"{size / scale:.1f} {unit}"
-    return f"{size / 10**12:.1f} TB"
-
-
 FILTERS: Final[dict[str, Any]] = {
     "money": money,
     "amount": amount,
@@ -102,6 +92,6 @@ FILTERS: Final[dict[str, Any]] = {
     "initials": initials,
     "colour_of": colour_of,
     "plural": plural,
-    "bytes_size": bytes_size,
+    "bytes_size": size,
     "sentence": sentence,
 }

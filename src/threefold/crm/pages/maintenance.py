@@ -30,7 +30,7 @@ from threefold.crm.pages.staff import (
 from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx
 from threefold.kernel.errors import BadInput
 from threefold.kernel.time_text import read_moment
-from threefold.ui.web.text import sentence
+from threefold.kernel.words import sentence
 
 router = APIRouter(include_in_schema=False)
 _TECHNICAL_FIELDS = {"id", "about", "typed_zone", "choices"}  # form fields that the sender did not write

@@ -12,6 +12,8 @@ from collections.abc import Mapping
 from dataclasses import asdict, dataclass
 from typing import Any, Final
 
+from threefold.kernel.words import duration
+
 # The server monitor sends this query with each check. Real incidents come before exercises.
 OPEN_INCIDENTS: Final = b"""
     SELECT json_agg(i) FROM (
@@ -88,7 +90,7 @@ class ServingSite:
             return "read-only"
         if self.state == "live":
             return "live"
-        return f"as of {span(self.age_seconds)} ago" if self.age_seconds else "reading only"
+        return f"as of {duration(self.age_seconds)} ago" if self.age_seconds else "reading only"
 
     @property
     def line(self) -> str:
@@ -107,7 +109,7 @@ class ServingSite:
             return "The system is not reachable. What you write is saved on your device and sent when it is back."
         if self.state == "read-only":
             return f"Read-only: {self.read_only}. You can read; what you write is saved on your device and sent later."
-        age = f"You see data from {span(self.age_seconds)} ago" if self.age_seconds else "You can read data"
+        age = f"You see data from {duration(self.age_seconds)} ago" if self.age_seconds else "You can read data"
         if self.writable:
             return f"{age}{served_by}."
         deferred = (
@@ -121,14 +123,3 @@ class ServingSite:
             return {"state": self.state, "words": "", "line": self.customer_line, "writes": self.writes}
         data = {"state": self.state, "words": self.words, "line": self.line, "writes": self.writes}
         return {**data, "lacking": self.lacking, "incidents": [asdict(each) for each in self.incidents]}
-
-
-def span(seconds: int) -> str:
-    """``40 s``, ``3 min``, ``2 h``, ``5 days``."""
-    if seconds < 90:
-        return f"{seconds} s"
-    if seconds < 90 * 60:
-        return f"{round(seconds / 60)} min"
-    if seconds < 36 * 3600:
-        return f"{round(seconds / 3600)} h"
-    return f"{round(seconds / 86400)} days"

@@ -21,7 +21,7 @@ from threefold.crm.pages.query_parameters import id_or_none
 from threefold.crm.records import related
 from threefold.crm.request_context import Connection
 from threefold.kernel.errors import NotFound
-from threefold.ui.web.text import sentence
+from threefold.kernel.words import sentence
 
 _SHORT_LISTS: Final = ("teams", "tags")  # few enough for a plain select field
 

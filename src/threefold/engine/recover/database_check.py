@@ -23,6 +23,7 @@ from psycopg import sql
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Unavailable
+from threefold.kernel.words import first_line
 from threefold.postgres.binaries import Binaries
 
 _CHECK_LINES_KEPT: Final = 20
@@ -72,7 +73,7 @@ async def _databases(dsn: str) -> list[str]:
                 )
             return [str(name) for (name,) in await (await connection.execute(_DATABASES)).fetchall()]
     except psycopg.Error as error:
-        raise Unavailable(f"cannot query the recovered server: {_first_line(error)}") from None
+        raise Unavailable(f"cannot query the recovered server: {first_line(error)}") from None
 
 
 async def _count(dsn: str, database: str) -> dict[str, int]:
@@ -88,7 +89,7 @@ async def _count(dsn: str, database: str) -> dict[str, int]:
                 rows[table] = int(found[0]) if found else 0
     except psycopg.Error as error:
         raise Damaged(
-            f"cannot read {table} in database {database}: {_first_line(error)}",
+            f"cannot read {table} in database {database}: {first_line(error)}",
             hint="recover from an earlier snapshot, and compare",
         ) from None
     return rows
@@ -120,7 +121,3 @@ def _amcheck(program: Path, dsn: str, *, install: bool) -> str:
         f"pg_amcheck found damage: {'; '.join(output[:_CHECK_LINES_KEPT])}",
         hint="recover from an earlier snapshot, and compare",
     )
-
-
-def _first_line(error: psycopg.Error) -> str:
-    return str(error).strip().split("\n", 1)[0]

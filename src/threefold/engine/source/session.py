@@ -17,6 +17,7 @@ from threefold.kernel.deadline import shut_down
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.postgres_versions import MAJORS, require_known
 from threefold.kernel.sql_text import literal
+from threefold.kernel.words import first_line
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.pooler import is_pooled
 
@@ -176,5 +177,4 @@ def is_transient(error: psycopg.Error) -> bool:
 
 
 def message_of(error: BaseException) -> str:
-    """The first line of an error. The following ones may quote rows."""
-    return " ".join(str(error).partition("\n")[0].split()) or "no answer in time"
+    return first_line(error) if str(error) else "no answer in time"

@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from itertools import combinations
 from typing import Final
 
+from threefold.kernel.words import exact_duration
 from threefold.operations.cost.measurements import Measurements
 from threefold.operations.cost.model import Assumptions, Costs, ProtectionPlan, costs, recovery_bytes
 from threefold.operations.cost.prices import Prices, Provider
@@ -128,15 +129,8 @@ def triples(providers: Iterable[Provider]) -> Iterable[tuple[Provider, ...]]:
 def _misses(durability: str, standby: str, lag_s: float, rto: Rto, wanted: Objectives) -> Iterable[str]:
     rpo_s = 0.0 if durability == "sync" else lag_s
     if wanted.rpo_s is not None and rpo_s > wanted.rpo_s:
-        yield f"async may lose the last {span(rpo_s)}, more than {span(wanted.rpo_s)}"
+        yield f"async may lose the last {exact_duration(rpo_s)}, more than {exact_duration(wanted.rpo_s)}"
     if rto.seconds is None:  # also without a required RTO, because the costs do not include downtime
         yield f"the RTO is unknown ({standby}), so the cost of downtime is not included"
     elif wanted.rto_s is not None and rto.seconds > wanted.rto_s:
-        yield f"{standby} has an RTO of {span(rto.seconds)}, more than {span(wanted.rto_s)}"
-
-
-def span(seconds: float) -> str:
-    """Format a duration: ``0 s``, ``12 s``, ``3 min``, ``2.5 h``."""
-    if seconds < 120:
-        return f"{seconds:g} s" if seconds == int(seconds) else f"{seconds:.1f} s"
-    return f"{seconds / 60:.0f} min" if seconds < 7200 else f"{seconds / 3600:.1f} h"
+        yield f"{standby} has an RTO of {exact_duration(rto.seconds)}, more than {exact_duration(wanted.rto_s)}"

@@ -17,8 +17,9 @@ from urllib.parse import quote, urlsplit
 import psycopg
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.words import first_line
 from threefold.operations.drill.commands import running
-from threefold.operations.drill.copy import Connection, Copy, Login, first_line, rows_of
+from threefold.operations.drill.copy import Connection, Copy, Login, rows_of
 from threefold.operations.drill.relay import HOST, Relay
 from threefold.operations.drill.result import Check, Isolation, TableResult
 from threefold.operations.drill.sandbox import Sandbox

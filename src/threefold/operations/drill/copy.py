@@ -181,7 +181,3 @@ class Copy:
 async def rows_of(connection: Connection, query: str, *parameters: object) -> list[tuple[Any, ...]]:
     cursor = await connection.execute(query, parameters or None)
     return await cursor.fetchall() if cursor.description else []
-
-
-def first_line(error: psycopg.Error) -> str:
-    return error.diag.message_primary or str(error).strip().partition("\n")[0]

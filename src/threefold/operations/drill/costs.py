@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 from typing import Final
 
-from threefold.kernel.size_text import size
+from threefold.kernel.words import size
 from threefold.operations.cost.prices import Prices, Provider
 from threefold.operations.cost.traffic import Recovered
 from threefold.operations.drill.result import Cost, Estimate, StoreUse

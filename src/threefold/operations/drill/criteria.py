@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from datetime import datetime, timedelta
 from typing import Any, Final
 
+from threefold.kernel.words import exact_duration
 from threefold.operations.drill.result import Criteria, Deviation, DrillResult, Objective, Participant
 
 CRITERIA: Final = {  # and the step that checks each
@@ -89,17 +90,17 @@ def objectives_of(result: DrillResult) -> tuple[Objective, Objective]:
     rto, rpo, took = result.criteria.rto_seconds, result.criteria.rpo_seconds or 0.0, result.recovery_seconds
     time = Objective(
         RTO,
-        "not set" if rto is None else f"at most {_seconds(rto)}",
-        "not reached" if took is None else _seconds(took),
+        "not set" if rto is None else f"at most {exact_duration(rto)}",
+        "not reached" if took is None else exact_duration(took),
         None if rto is None or took is None else took <= rto,
     )
-    point, target = result.recovery_point, f"at most {_seconds(rpo)}" if rpo else "no loss"
+    point, target = result.recovery_point, f"at most {exact_duration(rpo)}" if rpo else "no loss"
     if point is None or point.lost_seconds is None:
         found = "not reached" if point is None else "unknown"
         return time, Objective(RPO, target, found, False if point and point.lost and not rpo else None)
     if not point.lost_count:
         return time, Objective(RPO, target, "none", met=True)
-    lost = f"{_seconds(point.lost_seconds)} (commits: {point.lost_count})"
+    lost = f"{exact_duration(point.lost_seconds)} (commits: {point.lost_count})"
     return time, Objective(RPO, target, lost, bool(rpo) and point.lost_seconds <= rpo)
 
 
@@ -126,11 +127,3 @@ def concluded(result: DrillResult, terms: Terms, now: datetime) -> DrillResult:
     return replace(
         result, objectives=objectives_of(result), deviations=tuple(Deviation(each, owner, due) for each in texts)
     )
-
-
-def _seconds(seconds: float) -> str:
-    minutes, rest = divmod(round(seconds), 60)
-    if seconds < 60:
-        return f"{round(seconds, 3 if seconds < 1 else 1):g} s"
-    parts = ((minutes // 60, "h"), (minutes % 60, "min"), (rest, "s"))
-    return " ".join(f"{number} {unit}" for number, unit in parts if number)

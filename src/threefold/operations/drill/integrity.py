@@ -15,7 +15,8 @@ import psycopg
 from threefold.engine.recover.database_check import run_amcheck
 from threefold.kernel.errors import Damaged
 from threefold.kernel.progress import Progress
-from threefold.operations.drill.copy import Connection, Copy, first_line, rows_of
+from threefold.kernel.words import first_line
+from threefold.operations.drill.copy import Connection, Copy, rows_of
 from threefold.operations.drill.result import Check, ForeignKeyResult, Integrity, TableResult
 
 _NAMED: Final = 5  # problems in a summary

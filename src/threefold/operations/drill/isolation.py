@@ -21,7 +21,8 @@ from psycopg.conninfo import make_conninfo
 from threefold.engine.recover.isolation import OutboundConnection
 from threefold.kernel.errors import NotFound
 from threefold.kernel.sql_text import literal
-from threefold.operations.drill.copy import PORT, Connection, Copy, first_line, rows_of
+from threefold.kernel.words import first_line
+from threefold.operations.drill.copy import PORT, Connection, Copy, rows_of
 from threefold.operations.drill.result import Check, Isolation
 from threefold.operations.drill.sandbox import Sandbox
 
@@ -137,7 +138,7 @@ async def _attempt(connection: Connection, name: str, listener: socket.socket, s
     try:
         await rows_of(connection, statement)
     except psycopg.Error as error:
-        answer = first_line(error).partition("\n")[0]
+        answer = first_line(error)
         denied = isinstance(error, psycopg.errors.ConnectionFailure) or _NO_RESPONSE in str(error)
     finally:
         loop.remove_reader(listener)

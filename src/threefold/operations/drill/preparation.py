@@ -19,7 +19,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused
 from threefold.kernel.keys import Keyring
 from threefold.kernel.progress import NoProgress
-from threefold.kernel.size_text import size
+from threefold.kernel.words import size
 from threefold.operations.cost.measurements import bandwidth, last_recovery
 from threefold.operations.cost.traffic_recorder import read_record
 from threefold.operations.drill.costs import Tariff, Workload, estimate

@@ -12,7 +12,7 @@ import psycopg
 
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.progress import Progress
-from threefold.operations.drill.copy import first_line
+from threefold.kernel.words import first_line
 from threefold.operations.drill.costs import cost_of
 from threefold.operations.drill.criteria import concluded
 from threefold.operations.drill.preparation import ROOM_HINT, NoRoom, until_disk_is_low

@@ -12,6 +12,7 @@ from typing import Final
 
 from threefold.engine.health.protection import Protection
 from threefold.engine.snapshot.damaged_pages import KnownDamage
+from threefold.kernel.words import duration
 from threefold.operations.monitoring.condition import Condition
 from threefold.operations.monitoring.stored_facts import Drills
 
@@ -70,9 +71,9 @@ def of_tasks(ages_s: Mapping[str, float | None], max_ages_s: Mapping[str, float]
         elif isinf(age):
             yield Finding(task, True, f"no {task} is recorded", hint, min_delay_s=min(limit, _FIRST_TASK_GRACE_S))
         elif age > limit:
-            yield Finding(task, True, f"a {task} is overdue: the newest is {_duration(age)} old", hint)
+            yield Finding(task, True, f"a {task} is overdue: the newest is {duration(age)} old", hint)
         else:
-            yield Finding(task, False, f"the newest {task} is {_duration(age)} old")
+            yield Finding(task, False, f"the newest {task} is {duration(age)} old")
 
 
 def of_failed_drill(drills: Drills | None) -> Iterator[Finding]:
@@ -101,17 +102,10 @@ def of_upgrade(age_s: float | None, limit_s: float) -> Iterator[Finding]:
     if age_s is None:
         return
     if 0 < limit_s < age_s:
-        text = f"automatic fail-over is paused: an upgrade of PostgreSQL began {_duration(age_s)} ago"
+        text = f"automatic fail-over is paused: an upgrade of PostgreSQL began {duration(age_s)} ago"
         yield Finding("upgrade", True, text, "threefold upgrade check")
     else:
         yield Finding("upgrade", False, f"the upgrade of PostgreSQL is {'no longer overdue' if age_s else 'finished'}")
-
-
-def _duration(seconds: float) -> str:
-    for unit, size in (("days", 86400), ("hours", 3600), ("minutes", 60)):
-        if seconds >= 2 * size:
-            return f"{seconds // size:.0f} {unit}"
-    return f"{seconds:.0f} s"
 
 
 class Debouncer:

@@ -12,10 +12,10 @@ from datetime import datetime, timedelta
 from typing import Final
 
 from threefold.engine.failover.switching.steps import StepKind
+from threefold.kernel.words import sentence
 from threefold.operations.calls.switch_record import CallRecord, Centre
 from threefold.operations.offsite_plan.failures import SiteFacts, time_of
 from threefold.operations.offsite_plan.timeline import AUTOMATIC, Entry, Ids, Incident
-from threefold.ui.web.text import sentence
 
 CENTRES: Final = {"main": "the main centre", "second": "the second centre"}
 BY_AUTOMATIC: Final = "threefold"  # also the author of `CallSwitch.reapply`

@@ -9,10 +9,10 @@ from typing import Any
 
 from threefold.kernel.errors import NotFound
 from threefold.kernel.majority import QUORUM
+from threefold.kernel.words import duration, sentence
 from threefold.operations.calls.switch_record import CallRecord, Centre, wanted_centre
 from threefold.operations.offsite_plan.copies import Json, PlanCopy
 from threefold.operations.offsite_plan.timeline import Incident
-from threefold.ui.web.text import plural, sentence
 
 NEEDS_CRM = "add the section [crm] with dsn and password to the settings: the plan is written in the CRM, under Plan"
 _INCIDENTS_IN_HINT = 5
@@ -118,10 +118,7 @@ def moment(at: datetime) -> str:
 
 def ago(at: datetime, now: datetime) -> str:
     seconds = max(0, int((now - at).total_seconds()))
-    for unit, length in (("day", 86400), ("hour", 3600), ("minute", 60)):
-        if seconds >= 2 * length:
-            return f"{plural(seconds // length, unit)} ago"
-    return f"{plural(seconds, 'second')} ago" if seconds else "just now"
+    return f"{duration(seconds)} ago" if seconds else "just now"
 
 
 def _incident_record(incident: Incident) -> dict[str, Any]:

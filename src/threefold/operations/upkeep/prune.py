@@ -24,7 +24,7 @@ from dataclasses import dataclass, field, replace
 from datetime import datetime, timedelta
 from typing import Final
 
-from threefold.kernel import size_text
+from threefold.kernel import words
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
 from threefold.kernel.keys import Keyring
@@ -408,7 +408,7 @@ class Prune:
             report.notes.append(f"packs and segments are kept: {seen.verdict.blocked}")
         if seen.verdict.held_by_epoch:
             report.notes.append(
-                f"{size_text.size(seen.verdict.held_by_epoch)} of log are kept because the DRaaS server's epoch began "
+                f"{words.size(seen.verdict.held_by_epoch)} of log are kept because the DRaaS server's epoch began "
                 "before them: a prune can delete them after the next epoch has begun"
             )
         report.notes += [

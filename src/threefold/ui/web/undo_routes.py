@@ -15,8 +15,8 @@ from fastapi import APIRouter, Request, Response
 from fastapi.responses import JSONResponse, RedirectResponse
 
 from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError
+from threefold.kernel.words import sentence
 from threefold.ui.web import undo_view as records_view
-from threefold.ui.web.text import sentence
 from threefold.ui.web.undo_backend import Json, RecordsBackend, Texts
 
 _MAX_FIELDS: Final = 20

@@ -67,7 +67,7 @@ async def test_overdue_and_failed_drills_raise_alerts_until_one_passes(tmp_path)
             await _check_says(here, 0, "OK")
             await until(lambda: len(mailbox.mails) >= 4, "e-mails", WAIT_S)
     text = " ".join(" ".join(mail.get_content() for mail in mailbox.mails).split())
-    assert "the newest is 190 days old" in text
+    assert "the newest is 190 d" in text
     assert "application: the login was refused" in text
     assert "Hint: threefold drill run" in text
 

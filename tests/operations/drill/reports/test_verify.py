@@ -70,7 +70,7 @@ def test_html_and_pdf_have_the_ten_contents(auditor: Auditor) -> None:
     pdf = " ".join(" ".join(page.extract_text() for page in PdfReader(BytesIO(files["report.pdf"])).pages).split())
     contents = {
         "1. Scope": ["Łucja Żak", record["drill"]["id"], record["drill"]["scope"]["next_due"]],
-        "2. Scenario": ["The main site is flooded.", "15 min 0 s"],
+        "2. Scenario": ["The main site is flooded.", "15 min"],
         "3. Participants": ["Lead of the board", "Ada Admin"],
         "4. Log": ["Recover the newest state", record["drill"]["steps"][0]["sha256"][:16]],
         "5. Recovery": ["Restore the snapshot", "0/50000F0", "Lost writes"],

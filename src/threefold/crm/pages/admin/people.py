@@ -24,7 +24,7 @@ from threefold.crm.pages.staff import (
 from threefold.crm.records import related
 from threefold.crm.records import service as records
 from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx
-from threefold.ui.web.text import sentence
+from threefold.kernel.words import sentence
 
 router = APIRouter(include_in_schema=False)
 _USERS = RECORD_TYPES["users"]

@@ -16,7 +16,7 @@ from threefold.crm.clocks.sla import Office
 from threefold.crm.model.errors import Conflict, Invalid, Stale
 from threefold.crm.model.list_query import ListQuery
 from threefold.crm.model.record_types import CASES, PRIORITIES, RECORD_TYPES
-from threefold.crm.pages.durations import minutes_of, span
+from threefold.crm.pages.durations import minutes_of
 from threefold.crm.pages.rendering import render, to_response
 from threefold.crm.pages.staff import (
     error_alert,
@@ -32,7 +32,7 @@ from threefold.crm.records import service as records
 from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.time_text import read_clock
-from threefold.ui.web.text import sentence
+from threefold.kernel.words import exact_duration, sentence
 
 router = APIRouter(include_in_schema=False)
 _POLICIES: Final = RECORD_TYPES["policies"]
@@ -91,7 +91,7 @@ def _line(kind: str, number: int, made: Mapping[tuple[str, int], Row]) -> dict[s
         "kind": kind,
         "number": number,
         "policy": policy,
-        "texts": dict(zip(_TIMES, map(span, times), strict=True)),
+        "texts": {name: exact_duration(60 * minutes) for name, minutes in zip(_TIMES, times, strict=True)},
         "office": bool(policy and policy["office_hours"]),
         "team": policy["escalate_to_id"] if policy else None,
     }

@@ -13,7 +13,7 @@ from threefold.crm.pages.rendering import render, to_response
 from threefold.crm.pages.staff import error_alert, form_of, require_administrator, text_fields, version_of, with_message
 from threefold.crm.records import settings
 from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx
-from threefold.ui.web.text import sentence
+from threefold.kernel.words import sentence
 
 router = APIRouter(include_in_schema=False)
 _NUMBERS: Final = ("files_per_customer", "mib_per_customer")

@@ -20,7 +20,7 @@ from threefold.crm.pages.rendering import redirect_reply, render, to_response
 from threefold.crm.pages.staff import error_alert, form_of, id_of, require_administrator, text_fields, with_message
 from threefold.crm.records import related
 from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx
-from threefold.ui.web.text import plural, sentence
+from threefold.kernel.words import plural, sentence
 
 router = APIRouter(include_in_schema=False)
 _KIND_NAMES: Final = tuple(name for name in RECORD_TYPES if name != "taggings")

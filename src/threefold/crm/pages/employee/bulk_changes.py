@@ -16,7 +16,7 @@ from threefold.crm.pages.staff import id_of, require_staff
 from threefold.crm.pages.visibility import Titles, readable
 from threefold.crm.records import related
 from threefold.crm.request_context import Connection, CurrentContext, Row
-from threefold.ui.web.text import plural
+from threefold.kernel.words import plural
 
 router = APIRouter(include_in_schema=False)
 _PAGE: Final = 50

@@ -32,7 +32,7 @@ from threefold.crm.pages.staff import (
 from threefold.crm.records import related
 from threefold.crm.records import service as records
 from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
-from threefold.ui.web.text import sentence
+from threefold.kernel.words import sentence
 
 router = APIRouter(include_in_schema=False)
 router.include_router(readings.router)

@@ -13,7 +13,7 @@ from threefold.crm.pages.rendering import redirect_reply, to_response
 from threefold.crm.pages.staff import form_of, id_of, kind_of, require_staff, text_fields
 from threefold.crm.records import attachments
 from threefold.crm.request_context import CurrentContext, Reply, Row, Tx
-from threefold.ui.web.text import sentence
+from threefold.kernel.words import sentence
 
 router = APIRouter(include_in_schema=False)
 

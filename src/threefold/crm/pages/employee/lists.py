@@ -31,7 +31,7 @@ from threefold.crm.records import batches, related, views
 from threefold.crm.records import service as records
 from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
 from threefold.kernel.errors import BadInput
-from threefold.ui.web.text import plural, sentence
+from threefold.kernel.words import plural, sentence
 
 router = APIRouter(include_in_schema=False)
 _MAX_REASONS: Final = 10

@@ -19,17 +19,17 @@ from threefold.crm.clocks import policies
 from threefold.crm.exchange import import_cells
 from threefold.crm.exchange.exports import BOM
 from threefold.crm.model import permissions
-from threefold.crm.pages import durations, listing
+from threefold.crm.pages import listing
 from threefold.crm.pages.clocks import database_now
 from threefold.crm.pages.query_parameters import OptionalDay, one_of
 from threefold.crm.pages.rendering import render
 from threefold.crm.pages.staff import require_staff
 from threefold.crm.records import related
 from threefold.crm.request_context import Connection, CurrentContext
+from threefold.kernel.words import duration
 
 router = APIRouter(include_in_schema=False)
 _WEEKS: Final = 12  # on one page and in one file
-_DAY_MINUTES: Final = 24 * 60
 _CSV_COLUMNS: Final = (
     "New",
     "Solved",
@@ -136,11 +136,10 @@ def _cells(figures: Figures) -> tuple[int | None, ...]:
 
 
 def _duration(seconds: float | None) -> str:
-    """``45 min``, ``2 h 30 min``, ``3 d 4 h``."""
+    """In whole minutes."""
     if seconds is None:
         return "\N{EN DASH}"
-    minutes = round(seconds / 60)
-    return durations.span(round(minutes / 60) * 60 if minutes >= _DAY_MINUTES else minutes)
+    return duration(60 * round(seconds / 60)) if seconds > 30 else "0 min"
 
 
 def _days_of(monday: date) -> str:

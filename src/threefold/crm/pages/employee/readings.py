@@ -16,7 +16,7 @@ from threefold.crm.pages.staff import require_staff
 from threefold.crm.pages.typing_context import writing_of
 from threefold.crm.request_context import CurrentContext
 from threefold.kernel.errors import NotFound
-from threefold.ui.web.text import sentence
+from threefold.kernel.words import sentence
 
 router = APIRouter(include_in_schema=False)
 _TYPES: Final = (FieldType.TIME, FieldType.DATE, FieldType.CENTS, FieldType.INTEGER)

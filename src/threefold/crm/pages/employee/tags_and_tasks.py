@@ -16,7 +16,7 @@ from threefold.crm.pages.staff import form_of, id_of, kind_of, require_staff, te
 from threefold.crm.records import related
 from threefold.crm.records import service as records
 from threefold.crm.request_context import CurrentContext, Row, Tx
-from threefold.ui.web.text import sentence
+from threefold.kernel.words import sentence
 
 router = APIRouter(include_in_schema=False)
 

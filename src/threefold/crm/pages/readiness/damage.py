@@ -19,7 +19,7 @@ from threefold.crm.readiness.incidents import timeline
 from threefold.crm.readiness.outreach import scope
 from threefold.crm.request_context import Connection, CurrentContext, Reply, Tx
 from threefold.kernel.errors import NotFound
-from threefold.ui.web.text import sentence
+from threefold.kernel.words import sentence
 
 router = APIRouter(include_in_schema=False)
 router.include_router(damage_forms.router)

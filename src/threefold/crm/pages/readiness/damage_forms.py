@@ -25,7 +25,7 @@ from threefold.crm.readiness.damage.situation import Situation
 from threefold.crm.readiness.incidents import incidents
 from threefold.crm.records import related
 from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Tx
-from threefold.ui.web.text import sentence
+from threefold.kernel.words import sentence
 
 router = APIRouter(include_in_schema=False)
 PLAN: Final = "/plan/damage"

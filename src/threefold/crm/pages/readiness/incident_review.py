@@ -15,6 +15,7 @@ from threefold.crm.pages.staff import id_of, require_staff
 from threefold.crm.readiness.damage import summary as damage
 from threefold.crm.readiness.incidents import closing, incidents, printed, review, steps
 from threefold.crm.readiness.plan.export import board
+from threefold.crm.readiness.plan.objectives import span
 from threefold.crm.records import related
 from threefold.crm.request_context import Connection, CurrentContext, Tx
 from threefold.ui.printing.document import Document
@@ -62,7 +63,7 @@ async def review_page(request: Request, ctx: CurrentContext, incident: str) -> R
         context: dict[str, Any] = {"incident": row, "tab": "review", "review": read, "owners": names}
         if request.headers.get("hx-target") != "review-actions":
             context["damage"] = await damage.figures(connection, row["id"])
-    context |= {"objectives": printed.objective_rows(read.measures), "duration": printed.duration}
+    context |= {"objectives": printed.objective_rows(read.measures), "duration": span}
     return render(
         request, "readiness/incident_review.html", context | incident_forms.form_of(incident_forms.FINDINGS, row)
     )

@@ -19,9 +19,10 @@ from threefold.crm.pages.query_parameters import OptionalNumber, id_or_none
 from threefold.crm.pages.readiness import incident_changes, incident_forms, incident_review
 from threefold.crm.pages.rendering import render
 from threefold.crm.pages.staff import id_of, require_staff
-from threefold.crm.readiness.incidents import incidents, measures, printed, scripts, steps, timeline
+from threefold.crm.readiness.incidents import incidents, measures, scripts, steps, timeline
 from threefold.crm.readiness.outreach import summary as outreach
 from threefold.crm.readiness.plan import tables as plan_tables
+from threefold.crm.readiness.plan.objectives import span
 from threefold.crm.readiness.plan.parts import BOARD
 from threefold.crm.readiness.plan.scenarios import SCENARIOS
 from threefold.crm.request_context import Connection, CurrentContext, Row
@@ -38,7 +39,7 @@ async def listing(request: Request, ctx: CurrentContext, page: OptionalNumber = 
     number = min(max(page or 1, 1), _MAX_PAGE)
     async with ctx.read() as connection:
         rows = await incidents.listed(connection, _PAGE_SIZE + 1, (number - 1) * _PAGE_SIZE)
-    shown = [row | {"outage": printed.duration(measures.since(row, row["restored_at"]))} for row in rows[:_PAGE_SIZE]]
+    shown = [row | {"outage": span(measures.since(row, row["restored_at"]))} for row in rows[:_PAGE_SIZE]]
     context = {"rows": shown, "page": number, "more": len(rows) > _PAGE_SIZE, "scenarios": SCENARIOS}
     return render(request, "readiness/incidents.html", context)
 
@@ -126,9 +127,7 @@ async def _steps(connection: Connection, incident: Row) -> dict[str, Any]:
 
 async def _timeline(connection: Connection, incident: Row) -> dict[str, Any]:
     entries = await timeline.entries_of(connection, incident["id"])
-    return {
-        "entries": [row | {"after": printed.duration(measures.since(incident, row["at"]))} for row in entries[::-1]]
-    }
+    return {"entries": [row | {"after": span(measures.since(incident, row["at"]))} for row in entries[::-1]]}
 
 
 async def _calls(connection: Connection, _: Row) -> dict[str, Any]:

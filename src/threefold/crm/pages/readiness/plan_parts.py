@@ -17,7 +17,7 @@ from threefold.crm.readiness.plan import entries, parts, reading, starter, table
 from threefold.crm.readiness.plan.parts import BOARD, PARTS, SCRIPTS, STEPS, Part
 from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Row, Tx
 from threefold.kernel.errors import NotFound
-from threefold.ui.web.text import sentence
+from threefold.kernel.words import sentence
 
 _of_part = APIRouter()
 _PRESET: Final = ("scenario", "channel")  # a link to the form of a new entry can choose these

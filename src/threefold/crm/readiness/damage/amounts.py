@@ -7,6 +7,7 @@ from decimal import Decimal
 from typing import Final
 
 from threefold.crm.model.money import money
+from threefold.kernel.words import exact_duration
 
 WHOLE: Final = 10_000  # 100% in hundredths of a percent
 HOUR_S: Final = 3_600
@@ -55,13 +56,7 @@ def percent(hundredths: int) -> str:
 
 def duration(seconds: int) -> str:
     """``26 h 5 min``. There are no days, so that a formula can be checked in hours."""
-    hours, rest = divmod(seconds, HOUR_S)
-    parts = ((hours, "h"), (rest // 60, "min"), (rest % 60, "s"))
-    return " ".join(f"{number:,} {unit}" for number, unit in parts if number) or "0 min"
-
-
-def counted(number: int, one: str, many: str = "") -> str:
-    return f"{number:,} {one if number == 1 else many or one + 's'}"
+    return exact_duration(seconds, days=False) if seconds else "0 min"
 
 
 def _whole(cents: int, currency: str) -> str:

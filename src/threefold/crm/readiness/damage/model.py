@@ -11,8 +11,9 @@ from dataclasses import dataclass, field
 from typing import Any, Final
 
 from threefold.crm.model.money import money
-from threefold.crm.readiness.damage.amounts import DAY_S, HOUR_S, WHOLE, allocate, counted, divide, duration, percent
+from threefold.crm.readiness.damage.amounts import DAY_S, HOUR_S, WHOLE, allocate, divide, duration, percent
 from threefold.crm.readiness.damage.assumptions import Assumed, Value
+from threefold.kernel.words import plural
 
 DELAYED: Final = "delayed_orders"  # not a loss
 LOSSES: Final = {
@@ -184,10 +185,10 @@ def working_seconds(seconds: int, working_day: int) -> int:
 
 def _orders(basis: Basis, values: _Values) -> Iterator[_Part]:
     share, other, outage = values["lost_share"].number, values["other_orders"], duration(basis.selling_seconds)
-    days = counted(values["history_days"].number, "day")
+    days = plural(values["history_days"].number, "day")
     sources = []
     for currency, pool in sorted(basis.won.items()) if basis.history_seconds else ():
-        won = f"{money(pool.cents, currency)} ({counted(pool.count, 'deal')} won in {days})"
+        won = f"{money(pool.cents, currency)} ({plural(pool.count, 'deal')} won in {days})"
         rate = f"{won} \N{DIVISION SIGN} {duration(basis.history_seconds)}"
         sources.append(("", currency, pool, basis.history_seconds, rate))
     if other.number:
@@ -205,12 +206,12 @@ def _orders(basis: Basis, values: _Values) -> Iterator[_Part]:
 def _credits(basis: Basis, values: _Values) -> Iterator[_Part]:
     share, flat, label = values["credit_share"].number, values["credit_flat"], LOSSES["credits"]
     for currency, pool in sorted(basis.priced.items()):
-        prices = f"{money(pool.cents, currency)} (product prices of {counted(pool.count, 'late issue')})"
+        prices = f"{money(pool.cents, currency)} (product prices of {plural(pool.count, 'late issue')})"
         cents = divide(pool.cents * share, WHOLE)
         yield Line("credits", label, currency, cents, prices + _TIMES + percent(share)), pool
     count = basis.unpriced.count
     if count or not basis.priced:
-        formula = counted(count, "late issue") + _TIMES + money(flat.number, flat.currency)
+        formula = plural(count, "late issue") + _TIMES + money(flat.number, flat.currency)
         label += " without a price" if count else ""
         yield Line("credits", label, flat.currency, count * flat.number, formula), basis.unpriced
 
@@ -223,12 +224,12 @@ def _staff(basis: Basis, values: _Values) -> Iterator[_Part]:
         ("Work on the incident", values["responders"].number, basis.response_seconds, WHOLE),
     ):
         worked = working_seconds(seconds, day)
-        factors = [counted(people, "person", "people"), duration(worked), per_hour]
+        factors = [plural(people, "person", "people"), duration(worked), per_hour]
         factors += [percent(share)] if share != WHOLE else []
         cents = divide(people * worked * rate.number * share, HOUR_S * WHOLE)
         yield Line("staff", label, rate.currency, cents, _TIMES.join(factors)), _UNATTRIBUTED
     seats, price, days = values["seats"].number, values["seat_cost"], -(-basis.response_seconds // DAY_S)
-    formula = _TIMES.join((counted(seats, "seat"), counted(days, "started day"), money(price.number, price.currency)))
+    formula = _TIMES.join((plural(seats, "seat"), plural(days, "started day"), money(price.number, price.currency)))
     yield Line("seats", LOSSES["seats"], price.currency, seats * days * price.number, formula), _UNATTRIBUTED
 
 
@@ -241,7 +242,7 @@ def _other(costs: Sequence[Cost]) -> Iterator[_Part]:
             customers[cost.customer] = customers.get(cost.customer, 0) + cost.cents
             products[cost.product] = products.get(cost.product, 0) + cost.cents
         pool = Pool(len(own), sum(cost.cents for cost in own), customers, products)
-        formula = f"the sum of {counted(pool.count, 'cost')} entered by hand"
+        formula = f"the sum of {plural(pool.count, 'cost')} entered by hand"
         yield Line("other", LOSSES["other"], currency, pool.cents, formula), pool
 
 

@@ -16,13 +16,6 @@ def time_text(at: datetime | None) -> str:
     return f"{at.astimezone(UTC):%-d %b %Y, %H:%M:%S} UTC" if at else "not recorded"
 
 
-def duration(seconds: float | None) -> str:
-    """``4.2 s``, ``1 h 30 min``; empty for None."""
-    if seconds is None:
-        return ""
-    return f"{seconds:g} s" if seconds < 60 else span(round(seconds))
-
-
 def document(incident: Row, sections: Sequence[Section]) -> Document:
     what = "Exercise" if incident["exercise"] else "Incident"
     subtitle = f"{what} of {incident['began_at'].astimezone(UTC):%-d %b %Y}, {incident['state']}"
@@ -69,7 +62,7 @@ def _progress(step: Row) -> str:
 
 def objective_rows(measures: Measures) -> tuple[tuple[str, str, str, str], ...]:
     """The name of each objective, its limit, the result, and whether it is met."""
-    restored = duration(measures.times["restored"].seconds) or "Not recorded"
+    restored = span(measures.times["restored"].seconds) or "Not recorded"
     return (
         ("Time until service is restored (RTO)", *_judged(measures.rto_seconds, restored, measures.rto_met)),
         ("Confirmed changes lost (RPO)", *_judged(measures.rpo_seconds, measures.loss.text, measures.rpo_met)),
@@ -83,7 +76,7 @@ def _judged(limit: int | None, result: str, met: bool | None) -> tuple[str, str,
 
 
 def review(incident: Row, measures: Measures, actions: Sequence[Row]) -> Section:
-    times = tuple((each.label, time_text(each.at), duration(each.seconds)) for each in measures.times.values())
+    times = tuple((each.label, time_text(each.at), span(each.seconds)) for each in measures.times.values())
     planned = tuple((each["text"], each["owner"], _progress(each)) for each in actions)
     blocks = (
         Table(("Objective", "Plan", "Result", "Verdict"), objective_rows(measures)),

@@ -8,9 +8,9 @@ from typing import Final
 
 from threefold.crm.model.errors import InvalidValue
 from threefold.kernel.time_text import clean
+from threefold.kernel.words import exact_duration
 
 MAX_SECONDS: Final = 365 * 86_400
-_SHOWN: Final = {"d": 86_400, "h": 3600, "min": 60, "s": 1}
 _NAMES: Final = {
     1: "s sec secs second seconds",
     60: "m min mins minute minutes",
@@ -41,13 +41,5 @@ def read_seconds(text: str) -> int:
     return seconds
 
 
-def span(seconds: int | None) -> str:
-    """Format as ``1 h 30 min``; empty for None."""
-    if seconds is None:
-        return ""
-    parts = []
-    for name, size in _SHOWN.items():
-        number, seconds = divmod(seconds, size)
-        if number:
-            parts.append(f"{number} {name}")
-    return " ".join(parts) or "0 s"
+def span(seconds: float | None) -> str:
+    return "" if seconds is None else exact_duration(seconds)

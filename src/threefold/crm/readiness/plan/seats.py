@@ -20,7 +20,7 @@ from threefold.crm.readiness.incidents import tables as incidents
 from threefold.crm.readiness.plan import logins, tables
 from threefold.crm.records import service as records
 from threefold.crm.request_context import Change, Row, Tx
-from threefold.ui.web.text import plural
+from threefold.kernel.words import plural
 
 _SEATS: Final = """
     SELECT s.*, a.partner FROM crm.plan_seats s JOIN crm.plan_agreements a ON a.id = s.agreement_id

@@ -26,6 +26,7 @@ import psycopg
 from threefold.engine.failover.detection.monitor_report import ServerCondition
 from threefold.engine.failover.detection.postgres_probe import FULL, STARTING, PostgresProbe
 from threefold.kernel.deadline import shut_down
+from threefold.kernel.words import first_line
 from threefold.postgres.conninfo import checked_conninfo
 
 APPLICATION_NAME: Final = "threefold sentinel"
@@ -97,7 +98,7 @@ class MonitoringSession:
         try:
             rows = await self._rows(_STATE)
         except (psycopg.Error, OSError) as error:
-            raise SessionFailed(ServerCondition.UNKNOWN, _first_line(error)) from None
+            raise SessionFailed(ServerCondition.UNKNOWN, first_line(error)) from None
         return ServerState(bool(rows[0][0]), int(rows[0][1]))
 
     async def write(self) -> None:
@@ -112,7 +113,7 @@ class MonitoringSession:
         try:
             rows = await self._rows(_WAIT_OF, pid)
         except (psycopg.Error, OSError) as error:
-            raise SessionFailed(ServerCondition.UNKNOWN, _first_line(error)) from None
+            raise SessionFailed(ServerCondition.UNKNOWN, first_line(error)) from None
         return (rows[0][0] or "", rows[0][1] or "") if rows else ("", "")
 
     def acknowledged_s(self) -> float | None:
@@ -158,7 +159,3 @@ async def _no_session(error: Exception, probe: PostgresProbe) -> SessionFailed:
     return SessionFailed(
         ServerCondition.SHUT_TO_US, server_message[1].strip() if server_message else "password or encryption rejected"
     )
-
-
-def _first_line(error: Exception) -> str:
-    return (str(error).strip().splitlines() or [type(error).__name__])[0]

@@ -17,7 +17,7 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, PlainTextResponse, Response
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
-from threefold.ui.web.text import sentence
+from threefold.kernel.words import sentence
 
 API_PREFIX: Final = "/api/v1"
 _MAX_BODY_BYTES: Final = 1 << 20

@@ -16,8 +16,8 @@ from threefold.engine.undo.web.access import API_PREFIX, AccessMiddleware, Acces
 from threefold.engine.undo.web.api import api_router
 from threefold.engine.undo.web.job import error_json
 from threefold.kernel.errors import BadInput, NotFound, ThreefoldError
+from threefold.kernel.words import plural, sentence
 from threefold.ui.web import assets
-from threefold.ui.web.text import plural, sentence
 from threefold.ui.web.undo_backend import Json, RecordsBackend
 from threefold.ui.web.undo_routes import PageHost, records_router, status_of
 

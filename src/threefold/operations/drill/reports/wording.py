@@ -6,19 +6,14 @@ from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Final
 
+from threefold.kernel.words import exact_duration, plural
 from threefold.operations.drill.reports.summary import Summary
 
 UNKNOWN: Final = "not measured"
 
 
 def seconds(value: float | None) -> str:
-    """``0 s``, ``0.42 s``, ``12.3 s``, ``3 min 20 s``, ``5 h 10 min``."""
-    if value is None:
-        return UNKNOWN
-    if value < 60:
-        return f"{value:.{0 if value == 0 else 2 if value < 1 else 1}f} s"
-    minutes, rest = divmod(round(value), 60)
-    return f"{minutes} min {rest} s" if minutes < 60 else f"{minutes // 60} h {minutes % 60} min"
+    return UNKNOWN if value is None else exact_duration(value)
 
 
 def moment(text: str, form: str = "%Y-%m-%d %H:%M:%S UTC") -> str:
@@ -41,7 +36,7 @@ def money(amount: float, currency: str) -> str:
 def reservation(summary: Summary) -> str:
     """Follows "passed": the deviations include all that could not be checked."""
     count = summary.deviations if summary.outcome == "passed" else 0
-    return f", with {count} deviation{'s' * (count > 1)}" if count else ""
+    return f", with {plural(count, 'deviation')}" if count else ""
 
 
 def trend(recovery_seconds: float | None, earlier: Sequence[Summary]) -> str:

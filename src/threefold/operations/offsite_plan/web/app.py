@@ -19,6 +19,7 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp
 
 from threefold.kernel.errors import BadInput, NotFound, ThreefoldError, Unavailable
+from threefold.kernel.words import plural, sentence
 from threefold.operations.calls.status import CallStatus
 from threefold.operations.offsite_plan import call_rules, documents
 from threefold.operations.offsite_plan.copies import PlanCopy
@@ -30,7 +31,6 @@ from threefold.operations.offsite_plan.web.access import Exposure, LinkMiddlewar
 from threefold.operations.offsite_plan.web.phone_links import with_phone_links
 from threefold.ui.printing.document import Document
 from threefold.ui.web import assets
-from threefold.ui.web.text import plural, sentence
 
 _HERE: Final = Path(__file__).parent
 _AUTHOR_COOKIE: Final = "threefold_plan_author"

@@ -1,0 +1,54 @@
+"""Formats durations, sizes, counts and errors for people: in messages, on pages and in reports. Pure."""
+
+from __future__ import annotations
+
+from typing import Final
+
+_UNITS: Final = (("d", 86_400), ("h", 3600), ("min", 60), ("s", 1))
+
+
+def duration(seconds: float) -> str:
+    """A measured time, in at most two units: ``0.42 s``, ``4.6 s``, ``12 s``, ``1 h 30 min``, ``3 d 4 h``."""
+    if 0 < seconds < 0.01:
+        return "0.01 s"  # "0 s" would claim that no time has passed, or that nothing was lost
+    if seconds < 10:
+        return f"{round(seconds, 2 if seconds < 1 else 1):g} s"
+    whole = round(seconds)
+    step = 3600 if whole >= 86_400 else 60 if whole >= 3600 else 1
+    return exact_duration(whole - whole % step)
+
+
+def exact_duration(seconds: float, *, days: bool = True) -> str:
+    """A limit, a value that is compared with one, or a value for a form, with all its units: ``1 d 4 h 30 s``."""
+    if seconds < 60:
+        return f"{round(seconds, 3 if seconds < 1 else 1):g} s"
+    rest, parts = round(seconds), []
+    for unit, length in _UNITS if days else _UNITS[1:]:
+        number, rest = divmod(rest, length)
+        if number:
+            parts.append(f"{number:,} {unit}")
+    return " ".join(parts)
+
+
+def size(count: float) -> str:
+    """``1.4 MB``: powers of 1000, as disks and providers count."""
+    for unit in ("B", "kB", "MB", "GB", "TB"):
+        if count < 999.5 or unit == "TB":
+            return f"{count:.0f} {unit}" if unit == "B" or count >= 99.95 else f"{count:.1f} {unit}"
+        count /= 1000
+    raise AssertionError
+
+
+def plural(number: int, one: str, many: str = "") -> str:
+    """``1 issue``, ``12,345 issues``."""
+    return f"{number:,} {one if number == 1 else many or one + 's'}"
+
+
+def sentence(text: str) -> str:
+    """Turn an error message into a sentence: messages are lower case and have no full stop."""
+    return text[:1].upper() + text[1:] + ("" if not text or text.endswith((".", "?", "!")) else ".")
+
+
+def first_line(error: BaseException) -> str:
+    """The first line of an error's message, or else its class. The following lines of PostgreSQL may quote rows."""
+    return " ".join(str(error).strip().partition("\n")[0].split()) or type(error).__name__
