@@ -67,7 +67,7 @@ def system(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> System:
     write_secret(tmp_path / "key", keyfile.encode(Keyring(bytes(32))))
     made = System(tmp_path)
     monkeypatch.setenv("THREEFOLD_PASSPHRASE", "replaces the key file")
-    monkeypatch.setattr("threefold.assembly.bootstrap.systems.report", lambda event, **_: made.events.append(event))
+    monkeypatch.setattr("threefold.assembly.bootstrap.systems.log_event", lambda event, **_: made.events.append(event))
     return made
 
 

@@ -14,21 +14,15 @@ import os
 import re
 import sys
 from contextlib import suppress
-from typing import Any, Final, TextIO
+from typing import Final, TextIO
 
 import structlog
 
-from threefold.kernel.report import Level
+from threefold.kernel.report import log_event
 
+report = log_event
 FORMATS: Final = ("json", "text", "pretty")
 
-_SHARED: tuple[structlog.typing.Processor, ...] = (
-    structlog.contextvars.merge_contextvars,
-    structlog.stdlib.add_log_level,
-    structlog.stdlib.PositionalArgumentsFormatter(),
-    structlog.processors.StackInfoRenderer(),
-    structlog.processors.format_exc_info,
-)
 _SYSLOG_PRIORITY: Final = {logging.DEBUG: 7, logging.INFO: 6, logging.WARNING: 4, logging.ERROR: 3, logging.CRITICAL: 2}
 _CONTROL_CHARACTER: Final = re.compile(r"[\x00-\x1f\x7f-\x9f\u2028\u2029]")
 _READABLE_ERROR: Final = re.compile(r"\S+ \[error\] (.*) hint=(.*) kind=\S+ exit_code=\d+")
@@ -39,17 +33,6 @@ def configure(*, quiet: bool = False) -> None:
     root = logging.getLogger()
     root.handlers = [LineHandler(sys.stderr)]
     root.setLevel(logging.WARNING if quiet else logging.INFO)
-    structlog.configure(
-        processors=[*_SHARED, structlog.stdlib.ProcessorFormatter.wrap_for_formatter],
-        wrapper_class=structlog.stdlib.BoundLogger,
-        logger_factory=structlog.stdlib.LoggerFactory(),
-        cache_logger_on_first_use=True,
-    )
-
-
-def report(event: str, *, level: Level = "info", **facts: Any) -> None:
-    """Write a log line. Implements `Report` (kernel/report.py)."""
-    structlog.get_logger("threefold").log(logging.getLevelName(level.upper()), event, **facts)
 
 
 def is_journal(stream: TextIO) -> bool:
@@ -113,6 +96,17 @@ def _formatter(*, terminal: bool) -> logging.Formatter:
         )
     )
     return structlog.stdlib.ProcessorFormatter(
-        foreign_pre_chain=_SHARED,
+        foreign_pre_chain=[
+            structlog.contextvars.merge_contextvars,
+            _add_facts,
+            structlog.stdlib.add_log_level,
+            structlog.processors.StackInfoRenderer(),
+            structlog.processors.format_exc_info,
+        ],
         processors=[structlog.stdlib.ProcessorFormatter.remove_processors_meta, stamp, renderer],
     )
+
+
+def _add_facts(_logger: object, _level: str, line: structlog.typing.EventDict) -> structlog.typing.EventDict:
+    """The facts of `log_event` (kernel/report.py). A record of a library has none."""
+    return {**line, **getattr(line["_record"], "facts", {})}

@@ -12,7 +12,6 @@ from collections.abc import Callable, Mapping
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from typing import Final
 
-import structlog
 from psycopg.conninfo import conninfo_to_dict
 
 from threefold.assembly.settings.sections import Settings
@@ -22,6 +21,7 @@ from threefold.engine.health.beacon import read_leader
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.kernel.keys import Keyring
+from threefold.kernel.report import log_event
 from threefold.storage.quorum.intake import StoreIntake
 from threefold.storage.quorum.membership import StoreReplacedError
 from threefold.storage.stores.store import ObjectStore
@@ -29,8 +29,6 @@ from threefold.storage.stores.store import ObjectStore
 _POLL_INTERVAL_S: Final = 2.0
 # The stores that are members, the key, and the generation of the membership by which they were chosen.
 Opened = AbstractAsyncContextManager[tuple[Mapping[str, ObjectStore], Keyring, int]]
-
-log = structlog.get_logger(__name__)
 
 
 class DeferralStores:
@@ -52,7 +50,7 @@ class DeferralStores:
         try:
             self._stores = await self._stack.enter_async_context(self._open_stores())
         except ThreefoldError as error:
-            log.warning("cannot defer writes", reason=error.message, hint=error.hint)
+            log_event("cannot defer writes", level="warning", reason=error.message, hint=error.hint)
             return
         stores, keyring, generation = self._stores
         self._intake = StoreIntake(stores, keyring, self._clock, generation=generation)
@@ -82,7 +80,7 @@ class DeferralStores:
 
         Requests on the old stores fail; the clients repeat them.
         """
-        log.warning("a store was replaced: reopening the stores", reason=replaced.message)
+        log_event("a store was replaced: reopening the stores", level="warning", reason=replaced.message)
         self._intake, self._stores = None, None
         await self._stack.aclose()
         self._stack = AsyncExitStack()

@@ -10,12 +10,12 @@ from threefold.assembly.bootstrap.alerts import channels_of, check_secrets
 from threefold.assembly.bootstrap.components import Components, primary_of, warm_site
 from threefold.assembly.bootstrap.reports import schedule_of
 from threefold.assembly.settings.sections import Settings
-from threefold.assembly.telemetry import report
 from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.engine.health.protection import Reason
 from threefold.engine.protect.background import background_tasks
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.report import log_event
 from threefold.operations.monitoring.condition import WorkFailure
 from threefold.operations.monitoring.endpoint import Endpoint, serve_metrics
 from threefold.operations.monitoring.notifier import Notifier
@@ -39,12 +39,14 @@ class Monitors:
     async def system(self, name: str) -> AsyncIterator[Callable[[Exception], None]]:
         """Report this system until the block ends, whether or not its work runs. Yields a callback for its errors."""
         clock = SystemClock()
-        notifier = Notifier(name, f"threefold {self._process} on {socket.gethostname()}", clock, report)
-        monitor = self._systems[name] = SystemMonitor(notifier, clock, report)
+        notifier = Notifier(name, f"threefold {self._process} on {socket.gethostname()}", clock, log_event)
+        monitor = self._systems[name] = SystemMonitor(notifier, clock, log_event)
         not_ready = monitor.not_protecting if self._process == "protect" else monitor.not_observing
         try:
             with self.endpoint.publishing(monitor.samples, not_ready, system=name):
-                async with background_tasks({"the monitoring": monitor.run, "the alerts": notifier.run}, clock, report):
+                async with background_tasks(
+                    {"the monitoring": monitor.run, "the alerts": notifier.run}, clock, log_event
+                ):
                     yield lambda error: monitor.work_failed(_failure(self._process, error))
         finally:
             del self._systems[name]
@@ -87,7 +89,7 @@ class Monitors:
 @asynccontextmanager
 async def monitoring(process: str, system: str | None, listen: str | None) -> AsyncIterator[Monitors]:
     """Serve the metrics of a process. Without ``system``, the caller adds systems with `Monitors.system`."""
-    async with serve_metrics(process, system or "all", listen, report) as endpoint:
+    async with serve_metrics(process, system or "all", listen, log_event) as endpoint:
         monitors = Monitors(process, endpoint)
         async with monitors.system(system) if system else nullcontext():
             yield monitors
@@ -142,4 +144,4 @@ def _configure(monitor: SystemMonitor, settings: Settings) -> None:
         if alerts.faults:
             check_secrets(settings)
     except ThreefoldError as error:
-        report("cannot send alerts", level="error", reason=error.message, hint=error.hint)
+        log_event("cannot send alerts", level="error", reason=error.message, hint=error.hint)

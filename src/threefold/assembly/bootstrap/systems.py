@@ -20,9 +20,9 @@ from structlog.contextvars import bound_contextvars
 from threefold.assembly.bootstrap.components import conninfo_of, store_configs
 from threefold.assembly.bootstrap.keys import keyring_from, opener_of_environment, wrapped_key_of
 from threefold.assembly.settings.sections import Settings, load, load_crm, read_tables
-from threefold.assembly.telemetry import report
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.report import log_event
 from threefold.storage.stores.clients import shared_clients
 from threefold.storage.stores.opening import open_store
 
@@ -115,7 +115,7 @@ class Supervisor:
             try:
                 await self._apply(self._files())
             except ThreefoldError as error:
-                report("cannot reload: the systems stay as they are", level="error", **_explained(error))
+                log_event("cannot reload: the systems stay as they are", level="error", **_explained(error))
             await reload.wait()
 
     async def _apply(self, files: Mapping[str, Path]) -> None:
@@ -125,8 +125,8 @@ class Supervisor:
                 await self._start_if_needed(name, file)
         for system in [each for name, each in self._systems.items() if name not in files]:
             await self._remove(system)
-            report("system stopped: its settings file is gone", level="warning", system=system.name)
-        report("settings files read", systems=len(files))
+            log_event("system stopped: its settings file is gone", level="warning", system=system.name)
+        log_event("settings files read", systems=len(files))
 
     async def _start_if_needed(self, name: str, file: Path) -> None:
         system = self._systems.get(name)
@@ -170,7 +170,7 @@ class Supervisor:
             except Exception as error:  # noqa: BLE001 - no error of one system may end the others
                 ran_long = self._clock.monotonic() - began > 2 * _MAX_PAUSE_S
                 pause = _MIN_PAUSE_S if ran_long else min(max(pause * 2, _MIN_PAUSE_S), _MAX_PAUSE_S)
-                report("system failed", level="error", **_explained(error), again_in_s=pause)
+                log_event("system failed", level="error", **_explained(error), again_in_s=pause)
                 system.on_failure(error)
             with suppress(TimeoutError):
                 await asyncio.wait_for(system.stop.wait(), max(pause, _MIN_PAUSE_S))
@@ -178,7 +178,7 @@ class Supervisor:
     async def _run_once(self, system: _System) -> None:
         settings, system.secrets = await _current_settings(system)
         for warning in settings.warnings() if settings != system.settings else ():
-            report(warning, level="warning")
+            log_event(warning, level="warning")
         system.settings, system.running = settings, True
         try:
             await self._work(settings, system.file, system.stop)
@@ -206,7 +206,7 @@ async def _current_settings(system: _System) -> tuple[Settings, _Secrets | None]
             return settings, None  # the work fails, and sends a message to the receivers in these settings
         if system.settings is None:
             raise
-        report("cannot use the changed settings: the previous ones stay in use", level="error", **_explained(error))
+        log_event("cannot use the changed settings: the previous ones stay in use", level="error", **_explained(error))
         return system.settings, system.secrets
     return settings, secrets
 

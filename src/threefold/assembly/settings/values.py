@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import ipaddress
-import logging
 import re
 from contextlib import suppress
 from datetime import timedelta
@@ -13,9 +12,9 @@ from urllib.parse import urlsplit
 
 from pydantic import AfterValidator, BaseModel, BeforeValidator, ConfigDict, Field, ValidationInfo, field_validator
 
+from threefold.kernel.report import log_event
 from threefold.kernel.text_file import plain_blanks, stripped
 
-_log = logging.getLogger(__name__)
 # A comma before three digits is refused: 1,000 may be one or a thousand.
 _DURATION_PART = re.compile(r"(\d+(?:\.\d+|,\d{1,2})?)\s*([A-Za-z]+)\s*")
 _UNIT_NAMES: Final = {
@@ -72,7 +71,7 @@ def secret_warning(secret: str) -> str:
 @cache
 def warn_of_secret(reference: str, warning: str) -> None:
     """Log the warning, once per process."""
-    _log.warning("the secret %s %s", reference, warning)
+    log_event(f"the secret {reference} {warning}", level="warning")
 
 
 def clean(text: object) -> object:

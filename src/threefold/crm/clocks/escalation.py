@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import logging
 from typing import Final
 
 from psycopg import sql
@@ -17,10 +16,10 @@ from threefold.crm.sql import repository
 from threefold.crm.sql.database import Database
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.report import log_event
 
 _BATCH_SIZE: Final = 100
 EVERY_S: Final = 30.0
-_log = logging.getLogger(__name__)
 
 
 async def escalate_due(tx: Tx, limit: int = _BATCH_SIZE) -> list[Row]:
@@ -63,9 +62,9 @@ async def escalation(database: Database, clock: Clock, every: float = EVERY_S) -
                 found = await escalate_due(tx)
                 await inbox.expire(tx)
             if found:
-                _log.info("%d cases were escalated", len(found))
+                log_event("cases were escalated", cases=len(found))
         except Unavailable as error:
-            _log.info("case escalation is waiting for the database: %s", error)
+            log_event("case escalation is waiting for the database", reason=str(error))
             found = []
         if len(found) < _BATCH_SIZE:
             await clock.sleep(every)

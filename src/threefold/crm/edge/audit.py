@@ -14,7 +14,6 @@ from typing import Any, Final
 from uuid import UUID
 
 import psycopg
-import structlog
 from psycopg.types.json import Jsonb
 
 from threefold.crm.model.actor import SYSTEM, Actor
@@ -22,6 +21,7 @@ from threefold.crm.request_context import Connection, Row
 from threefold.crm.sql.database import Database
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.report import log_event
 
 _FLUSH_INTERVAL_SECONDS: Final = 1.0
 _MAX_BUFFERED: Final = 20_000  # after a long outage of the database the oldest are dropped
@@ -38,8 +38,6 @@ _TRIM: Final = """
     DELETE FROM edge.audit WHERE id IN (
         SELECT a.id FROM edge.audit a, crm.settings WHERE a.at < now() - make_interval(days => audit_days)
         ORDER BY a.at LIMIT %s FOR UPDATE OF a SKIP LOCKED)"""
-
-log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,7 +72,7 @@ class AuditBuffer:
     def note(self, note: AuditEntry) -> None:
         """Buffer an entry. It never fails and never waits."""
         if len(self._buffer) >= _MAX_BUFFERED:
-            log.error("audit notes were lost", count=len(self._buffer) // 2)
+            log_event("audit notes were lost", level="error", count=len(self._buffer) // 2)
             del self._buffer[: len(self._buffer) // 2]
         self._buffer.append(note)
 
@@ -87,7 +85,12 @@ class AuditBuffer:
                     await self.trim()
                     self._trimmed = self._clock.monotonic()
             except (psycopg.Error, ThreefoldError, OSError) as error:
-                log.warning("audit notes wait for the database", held=len(self._buffer), error=type(error).__name__)
+                log_event(
+                    "audit notes wait for the database",
+                    level="warning",
+                    held=len(self._buffer),
+                    error=type(error).__name__,
+                )
 
     async def flush(self) -> None:
         """Write the buffered entries. If that fails, they stay buffered."""

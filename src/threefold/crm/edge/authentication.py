@@ -28,7 +28,6 @@ from typing import Any, Final
 from uuid import UUID
 
 import psycopg
-import structlog
 
 from threefold.crm.edge.dpop import Proof
 from threefold.crm.edge.errors import BadProof, Unauthenticated
@@ -37,6 +36,7 @@ from threefold.crm.model.actor import Actor, Role
 from threefold.crm.request_context import Connection, Row
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.report import log_event
 
 _MAX_BATCH: Final = 256  # requests in one statement
 _TIMEOUT_SECONDS: Final = 8.0
@@ -60,8 +60,6 @@ _MARK_SEEN: Final = """
         SELECT id FROM edge.devices WHERE id IN (SELECT device_id FROM seen) FOR NO KEY UPDATE SKIP LOCKED
     )
     UPDATE edge.devices SET seen_at = now() WHERE id IN (SELECT id FROM theirs)"""
-
-log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,9 +153,9 @@ class Authenticator:
         except asyncio.CancelledError:
             _fail_all(batch, Unavailable("the server is stopping", hint="ask again in a moment"))
             raise
-        except Exception as error:  # any error fails this batch only
+        except Exception as error:  # noqa: BLE001 - any error fails this batch only
             if not isinstance(error, psycopg.OperationalError | OSError | TimeoutError | Unavailable):
-                log.exception("sessions could not be looked up")
+                log_event("sessions could not be looked up", level="error", exc_info=True)
             await self._failed(batch, error)
             return
         self._ledger.remember(each.query.proof for each in batch if each.query.proof.spent_id in found.new)
@@ -237,7 +235,7 @@ class Authenticator:
         now = self._clock.monotonic()
         if self._outage_since is None or now - self._last_failure > _NEW_OUTAGE_AFTER_SECONDS:
             self._outage_since = now
-            log.warning("the database does not answer", reason=type(error).__name__, detail=str(error))
+            log_event("the database does not answer", level="warning", reason=type(error).__name__, detail=str(error))
         self._last_failure = now
         return now - self._outage_since
 

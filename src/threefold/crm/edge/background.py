@@ -7,16 +7,13 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from typing import Final
 
-import structlog
-
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.report import log_event
 
 BackgroundTask = Callable[[], Awaitable[None]]
 
 _RESTART_SECONDS: Final = 1.0
-
-log = structlog.get_logger(__name__)
 
 
 @asynccontextmanager
@@ -36,9 +33,9 @@ async def _restart_forever(loop: BackgroundTask, clock: Clock) -> None:
         try:
             await loop()
         except Unavailable as error:  # expected while the database does not answer
-            log.info("background work waits", work=_name(loop), reason=error.message)
-        except Exception:  # any error only restarts the task
-            log.exception("background work failed and is restarted", work=_name(loop))
+            log_event("background work waits", work=_name(loop), reason=error.message)
+        except Exception:  # noqa: BLE001 - any error only restarts the task
+            log_event("background work failed and is restarted", level="error", exc_info=True, work=_name(loop))
         await clock.sleep(_RESTART_SECONDS)
 
 

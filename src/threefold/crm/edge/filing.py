@@ -27,7 +27,6 @@ from typing import Any, Final
 from uuid import UUID
 
 import psycopg
-import structlog
 from starlette.types import ASGIApp, Message
 
 from threefold.crm.edge import deferrable, idempotency, intake_pieces, rejected_intakes
@@ -41,6 +40,7 @@ from threefold.crm.request_context import Connection, Reply, Tx, Work
 from threefold.crm.sql.database import Database
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
+from threefold.kernel.report import log_event
 
 _MAX_CONCURRENT_AUTHORS: Final = 3  # the other database connections are for current requests
 _IDLE_INTERVAL_S: Final = 20.0  # also while no request is known to wait: another edge process may have died
@@ -48,8 +48,6 @@ _INTERVAL_S: Final = 0.5
 _MAX_TRIES: Final = 5
 _DONE: Final = b"SELECT FROM edge.intake WHERE id = %s"
 _CONFIRM: Final = b"UPDATE edge.intake SET state = state WHERE id = %s"
-
-log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,7 +109,7 @@ class DeferredRequestFiler:
             if self._database.watch.writable and self.allowed():
                 await self.drain()
         except (ThreefoldError, psycopg.Error, OSError) as error:
-            log.info("deferred requests still wait", waiting=len(self._deferral.waiting), reason=type(error).__name__)
+            log_event("deferred requests still wait", waiting=len(self._deferral.waiting), reason=type(error).__name__)
 
     async def drain(self) -> None:
         """File all waiting requests, several authors concurrently. Raises Unavailable."""
@@ -191,7 +189,7 @@ class DeferredRequestFiler:
             raise Unavailable("an intake could not be filed yet")
         if outcome.status >= 400:
             await self._reject(envelope, outcome, keep_words=why != _GONE)
-        log.info("an intake was decided", intake=str(envelope.id), status=outcome.status)
+        log_event("an intake was decided", intake=str(envelope.id), status=outcome.status)
 
     async def _confirmed(self, id_: UUID) -> bool:
         """Whether the request was filed or rejected, and durably.
@@ -248,15 +246,15 @@ class DeferredRequestFiler:
 
         try:
             await self.app(scope, receive, send)
-        except Exception:
-            log.exception("an intake could not be filed", intake=str(envelope.id))
+        except Exception:  # noqa: BLE001 - logged
+            log_event("an intake could not be filed", level="error", exc_info=True, intake=str(envelope.id))
             return FilingOutcome(500)
         return FilingOutcome(response["status"], response["body"])
 
     async def _reject(self, envelope: Envelope, outcome: FilingOutcome, *, keep_words: bool) -> None:
         async with self._database.write(SYSTEM) as tx:
             await rejected_intakes.keep(tx, envelope, outcome.problem(), with_content=keep_words)
-        log.warning("an intake was rejected", intake=str(envelope.id), status=outcome.status)
+        log_event("an intake was rejected", level="warning", intake=str(envelope.id), status=outcome.status)
 
 
 class FilingRequestContext:

@@ -15,7 +15,6 @@ from typing import Any, Final
 
 import psycopg
 import psycopg_pool
-import structlog
 from fastapi.exceptions import RequestValidationError
 from psycopg import errors as pg
 from starlette.exceptions import HTTPException
@@ -26,11 +25,10 @@ from threefold.crm.model import errors
 from threefold.kernel import errors as kernel
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.report import log_event
 
 MEDIA_TYPE: Final = "application/problem+json"
 _CHALLENGE: Final = 'DPoP algs="ES256"'
-
-log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -106,7 +104,7 @@ def problem_of(error: Exception, clock: Clock) -> Problem:
         if found is not None:
             return found
     incident = clock.new_id()[:12]
-    log.error("a request failed", incident=incident, exc_info=error)
+    log_event("a request failed", level="error", incident=incident, exc_info=error)
     return Problem(
         500,
         "internal",

@@ -10,7 +10,6 @@ import asyncio
 import csv
 import io
 import json
-import logging
 import tempfile
 import zlib
 from collections.abc import AsyncIterator, Iterator
@@ -28,6 +27,7 @@ from threefold.crm.request_context import Connection, Tx
 from threefold.crm.sql.database import Database
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.report import log_event
 
 CHUNK_BYTES: Final = 2**20
 KEPT_DAYS: Final = 30
@@ -35,7 +35,6 @@ KEPT: Final = timedelta(days=KEPT_DAYS)
 UPLOAD: Final = "upload"
 ROW_FILES: Final = {"bad": "bad-rows", "skip": "skipped-rows"}  # by verdict
 _EXPIRY_INTERVAL_S: Final = 600
-_log = logging.getLogger(__name__)
 
 # Unfinished imports include those with the status 'running', which may have been interrupted. An import that is really
 # running has read its file already and sets its own status.
@@ -144,4 +143,4 @@ async def expire_regularly(database: Database, clock: Clock) -> None:
             async with database.write(SYSTEM) as tx:
                 await expire(tx)
         except ThreefoldError as error:
-            _log.info("old import files were not deleted: %s", error.message)
+            log_event("old import files were not deleted", reason=error.message)

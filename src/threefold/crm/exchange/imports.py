@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import asyncio
 import io
-import logging
 import tempfile
 from collections.abc import Callable, Coroutine, Mapping, Sequence
 from dataclasses import asdict, dataclass, field
@@ -35,8 +34,8 @@ from threefold.crm.request_context import Change, Connection, Row, Tx
 from threefold.crm.sql.database import Database
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import NotFound, ThreefoldError
+from threefold.kernel.report import log_event
 
-_log = logging.getLogger(__name__)
 _running: set[asyncio.Task[Row]] = set()  # the event loop holds only weak references to tasks
 _LISTED_COLUMNS: Final = (
     "id, kind, filename, status, encoding, delimiter, header, mapping, duplicates, rows, done, created, updated,"
@@ -321,7 +320,7 @@ async def run_in_own_transaction(
             try:
                 await note_progress(database, actor, import_id, *state)
             except ThreefoldError as error:
-                _log.info("the progress of an import was not stored: %s", error.message)
+                log_event("the progress of an import was not stored", reason=error.message)
 
     try:
         async with database.write(actor) as tx:
@@ -355,9 +354,9 @@ def _ended(task: asyncio.Task[Row]) -> None:
         return
     error = task.exception()
     if isinstance(error, ThreefoldError):  # the import's status holds the error
-        _log.info("an import failed: %s", error.message)
+        log_event("an import failed", reason=error.message)
     elif error is not None:
-        _log.error("an import stopped with an unexpected error", exc_info=error)
+        log_event("an import stopped with an unexpected error", level="error", exc_info=error)
 
 
 async def fail_interrupted(tx: Tx) -> int:

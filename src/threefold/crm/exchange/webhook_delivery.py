@@ -10,7 +10,6 @@ from __future__ import annotations
 
 import asyncio
 import json
-import logging
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
 from typing import Any, Final
@@ -24,13 +23,13 @@ from threefold.crm.request_context import Connection, Row, Tx
 from threefold.crm.sql.database import Database
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.report import log_event
 
 _MAX_CHANGES: Final = 500  # changes in one transaction
 _MAX_CLAIMED: Final = 20  # deliveries of one webhook, which are sent one after the other
 _DELIVERED_RETENTION: Final = timedelta(days=30)  # for delivered ones; dead letters are kept
 _CLEANUP_INTERVAL_S: Final = 3600.0
 EVERY_S: Final = 1.0
-_log = logging.getLogger(__name__)
 
 
 async def create_deliveries(tx: Tx) -> int:
@@ -93,7 +92,7 @@ class DeliveryWorker:
                 try:
                     more = await self.step()
                 except Unavailable as error:
-                    _log.info("webhook delivery is waiting for the database: %s", error)
+                    log_event("webhook delivery is waiting for the database", reason=str(error))
                     more = False
                 if not more:
                     await self._clock.sleep(every)
@@ -137,9 +136,9 @@ class DeliveryWorker:
                     answer = await self._send(delivery)
                     await self._record_result(delivery, answer)
         except Unavailable as error:
-            _log.info("a webhook is waiting for the database: %s", error)  # leased deliveries become due again
+            log_event("a webhook is waiting for the database", reason=str(error))  # leased deliveries become due again
         except Exception:  # noqa: BLE001 - an error with one webhook must not stop the others
-            _log.exception("webhook delivery failed")
+            log_event("webhook delivery failed", level="error", exc_info=True)
         finally:
             del self._tasks[webhook]
 
@@ -178,7 +177,12 @@ class DeliveryWorker:
                 },
             )
         if dead:
-            _log.warning("gave up a delivery to the webhook %s: %s", delivery["webhook_id"], answer.error)
+            log_event(
+                "gave up a delivery to a webhook",
+                level="warning",
+                webhook=str(delivery["webhook_id"]),
+                reason=answer.error,
+            )
 
 
 async def _has_new_changes(connection: Connection) -> bool:

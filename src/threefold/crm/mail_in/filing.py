@@ -18,7 +18,6 @@ from typing import Final
 from uuid import UUID
 
 import psycopg
-import structlog
 
 from threefold.crm.clocks import case_clocks, case_states
 from threefold.crm.mail_in import outreach_replies, screening, senders
@@ -32,6 +31,7 @@ from threefold.crm.records import attachments
 from threefold.crm.records import service as records
 from threefold.crm.request_context import Change, Row, Tx
 from threefold.kernel.errors import NotFound, Unavailable
+from threefold.kernel.report import log_event
 
 LIVE_KIND: Final = "incoming_mail"  # the kind of the live events about incoming mail
 REASON: Final = "received by e-mail"  # for the data log
@@ -44,8 +44,6 @@ _BULKY_SIZE: Final = 2**20
 _LOCK_KEY: Final = 0x7EF036  # arbitrary; unique among the advisory locks of this database
 _NO_SUBJECT: Final = "(no subject)"
 _NO_TEXT: Final = "(no text)"
-
-log = structlog.get_logger(__name__)
 
 
 class Outcome(StrEnum):
@@ -99,7 +97,7 @@ async def file(
     except Exception as error:
         if _is_temporary(error):
             raise
-        log.warning("a message cannot be filed and is set aside", error=type(error).__name__)
+        log_event("a message cannot be filed and is set aside", level="warning", error=type(error).__name__)
         reason = "The message could not be filed because of an error in the CRM."
         filed = Filed(Outcome.SET_ASIDE, category=Category.UNREADABLE, reason=reason)
         await store(tx, mail, filed, arrived_at)

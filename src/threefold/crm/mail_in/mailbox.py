@@ -18,8 +18,6 @@ from dataclasses import dataclass, replace
 from datetime import date, timedelta
 from typing import Final
 
-import structlog
-
 from threefold.crm.mail_in import filing, parser
 from threefold.crm.mail_in.imap import Fetched, Folder, Mailbox
 from threefold.crm.mail_in.parser import Mail
@@ -29,6 +27,7 @@ from threefold.crm.request_context import Change
 from threefold.crm.sql.database import Database
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.report import log_event
 
 __all__ = ["FIRST_DAYS", "REPORT_INTERVAL_S", "Mailbox", "MailboxReader"]
 
@@ -36,8 +35,6 @@ FIRST_DAYS: Final = 3
 REPORT_INTERVAL_S: Final = 60.0  # an unchanged state is written this often, because each commit costs store requests
 _MAX_FETCH_ATTEMPTS: Final = 5
 _WAIT_INTERVAL_S: Final = 1.0
-
-log = structlog.get_logger(__name__)
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,13 +83,13 @@ class MailboxReader:
             await self._read_folder()
         except ThreefoldError as error:
             failure = error
-        except Exception as error:
-            log.exception("unexpected error while reading the mailbox")
+        except Exception as error:  # noqa: BLE001 - logged
+            log_event("unexpected error while reading the mailbox", level="error", exc_info=True)
             failure = ThreefoldError(f"unexpected error: {type(error).__name__}", hint="see the CRM's log")
         try:
             await self._report(failure)
         except Exception as error:  # noqa: BLE001 - the next check writes it
-            log.info("cannot record the state of the mailbox", reason=type(error).__name__)
+            log_event("cannot record the state of the mailbox", reason=type(error).__name__)
 
     def _may_write(self) -> bool:
         return self._database.watch.writable and self.allowed()
@@ -178,7 +175,7 @@ class MailboxReader:
         if not self._may_write() or (error == last_error and now - last_time < REPORT_INTERVAL_S):
             return
         if failure is not None and error != last_error:
-            log.warning("cannot read the mailbox", error=error, hint=failure.hint)
+            log_event("cannot read the mailbox", level="warning", error=error, hint=failure.hint)
         async with self._database.write(SYSTEM) as tx:
             hint = failure.hint if failure else ""
             await tx.connection.execute(_REPORT, {**self._identity(), "error": error, "hint": hint})

@@ -6,12 +6,11 @@ survives the end of the process. The next sender on this machine records the not
 
 from __future__ import annotations
 
-import logging
 from contextlib import suppress
 from pathlib import Path
 from uuid import UUID
 
-_log = logging.getLogger(__name__)
+from threefold.kernel.report import log_event
 
 Accepted = tuple[UUID, int]  # the id of the message, and its number of resends
 
@@ -25,14 +24,21 @@ class SentJournal:
         try:
             self._folder.mkdir(parents=True, exist_ok=True)
         except OSError as error:
-            _log.warning("cannot create %s: %s; check [crm.mail] journal", self._folder, error.strerror)
+            log_event(
+                f"cannot create {self._folder}", level="warning", reason=error.strerror, hint="check [crm.mail] journal"
+            )
 
     def add(self, accepted: Accepted) -> None:
         self._in_memory.add(accepted)
         try:
             self._path(accepted).open("wb").close()
         except OSError as error:
-            _log.warning("cannot write to %s: %s; check [crm.mail] journal", self._folder, error.strerror)
+            log_event(
+                f"cannot write to {self._folder}",
+                level="warning",
+                reason=error.strerror,
+                hint="check [crm.mail] journal",
+            )
 
     def entries(self) -> set[Accepted]:
         found = set(self._in_memory)

@@ -19,7 +19,6 @@ Outreach has a sender and a connection of its own, so that an answer to a custom
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -38,12 +37,12 @@ from threefold.crm.request_context import Row, Tx
 from threefold.crm.sql.database import Database
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Unavailable
+from threefold.kernel.report import log_event
 
 _MAX_PER_CONNECTION: Final = 20
 _MAX_RECONNECT_PAUSE_S: Final = 300.0
 _SHUTDOWN_TIMEOUT_S: Final = 10.0  # for the server's answer
 _UPKEEP_INTERVAL_S: Final = 60.0  # without a mail server
-_log = logging.getLogger(__name__)
 
 _T = TypeVar("_T")
 
@@ -116,7 +115,7 @@ class MailSender:
                 more = await self.step()
             except Unavailable as error:
                 self._first_seen.clear()
-                _log.debug("outgoing mail is waiting for the database: %s", error)
+                log_event("outgoing mail is waiting for the database", level="debug", reason=str(error))
             _raise_if_cancelled()
             if not more:
                 await self._clock.sleep(self._timing.poll_s)
@@ -169,7 +168,7 @@ class MailSender:
             pause = self._timing.reconnect_s * 2 ** min(self._server_failures, 10)
             self._connect_at = self._clock.monotonic() + min(pause, _MAX_RECONNECT_PAUSE_S)
             self._server_failures += 1
-            _log.warning("%s", error)
+            log_event("cannot send mail", level="warning", reason=error)
         finally:
             session.abort()
         if error != known_error:

@@ -10,7 +10,6 @@ from __future__ import annotations
 import errno
 import hashlib
 import json
-import logging
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -20,6 +19,7 @@ from urllib.parse import quote
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, ThreefoldError
+from threefold.kernel.report import log_event
 from threefold.storage.server import checksums, s3
 from threefold.storage.server.disk import Vanished
 from threefold.storage.server.engine import Engine
@@ -32,7 +32,6 @@ from threefold.storage.server.sigv4 import SIGNED_CHUNKS, Credentials, Signature
 from threefold.storage.server.throttle import HELD_MAX, Throttle
 from threefold.storage.server.transfer import receive, wire_bytes_max
 
-_log = logging.getLogger(__name__)
 _XML = ("content-type", "application/xml")
 _KEPT_HEADERS = frozenset(
     ("content-type", "content-encoding", "content-disposition", "content-language", "cache-control")
@@ -86,7 +85,7 @@ class App:
         except S3Error as error:
             reply = _error(request, error)
         except Damaged as error:
-            _log.error("%s %s: %s", request.method, request.path, error)
+            log_event("a request failed", level="error", method=request.method, path=request.path, reason=str(error))
             reply = _error(request, S3Error(500, "ObjectDamaged", error.message))
         except ThreefoldError as error:
             reply = _error(request, _unavailable(error))

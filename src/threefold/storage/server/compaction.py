@@ -16,15 +16,14 @@ FIRST record that declares it unneeded is durable.
 from __future__ import annotations
 
 import asyncio
-import logging
 
+from threefold.kernel.report import log_event
 from threefold.storage.server.catalog import Catalog
 from threefold.storage.server.entries import INLINE, CatalogEntry, JournalPosition, decode_put, encode_put
 from threefold.storage.server.journal import Journal
 from threefold.storage.server.journal_file import JournalFile
 from threefold.storage.server.journal_format import RecordKind, scan
 
-_log = logging.getLogger(__name__)
 _STEP_BYTES = 256 << 10  # rewritten before waiting for the disk, to keep the batches of clients small
 _FILES_KEPT = 4
 
@@ -40,7 +39,7 @@ async def compact_oldest(journal: Journal, catalog: Catalog) -> None:
     file = journal.files[number]
     names = await asyncio.to_thread(_names, file)
     if names is None:
-        _log.error("journal file %s was damaged while the server ran: its live objects are written again", file.path)
+        log_event("a journal file was damaged: its live objects are written again", level="error", file=str(file.path))
         names = _names_from_catalog(catalog, number)
     written = 0
     for bucket, key in names:
@@ -96,6 +95,6 @@ def _body(file: JournalFile, entry: CatalogEntry, bucket: str, key: str) -> tupl
     if body is not None and not entry.damaged:
         return RecordKind.PUT, body
     # Copying would compute a new checksum and hide the damage, so the new record marks the object as damaged.
-    _log.error("the object %s/%s is damaged", bucket, key)
+    log_event("an object is damaged", level="error", bucket=bucket, key=key)
     entry.damaged = True
     return RecordKind.PUT_DAMAGED, b""

@@ -14,7 +14,6 @@ durable, and a new object can be read only when it is durable.
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections.abc import AsyncIterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
@@ -22,6 +21,7 @@ from pathlib import Path
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, ThreefoldError
+from threefold.kernel.report import log_event
 from threefold.storage.server.blobs import Blobs, BlobWriter
 from threefold.storage.server.catalog import Bucket, Catalog, Listing
 from threefold.storage.server.compaction import compact_oldest, is_due
@@ -48,7 +48,6 @@ from threefold.storage.server.s3 import (
     precondition_failed,
 )
 
-_log = logging.getLogger(__name__)
 _NOWHERE = JournalPosition(0, 0, 0, 0, 0, 0, 0)
 _TICK_S = 1.0
 
@@ -79,10 +78,11 @@ class Engine:
             make_folder(folder)
             replayed = open_journal(folder, file_bytes=options.journal_file_bytes)
             for bucket, key in replayed.damaged:
-                _log.error(
-                    "the object %s/%s is damaged: upload it again, or let repair copy it from another store",
-                    bucket,
-                    key,
+                log_event(
+                    "an object is damaged: upload it again, or let repair copy it from another store",
+                    level="error",
+                    bucket=bucket,
+                    key=key,
                 )
             self._catalog: Catalog = replayed.catalog
             self.blobs = Blobs.open(data_dir)
@@ -292,7 +292,7 @@ class Engine:
         try:
             await self.blobs.remove(before.file_id)
         except OSError as error:
-            _log.warning("a large object's file could not be removed: %s", error)
+            log_event("a large object's file could not be removed", level="warning", reason=str(error))
 
     def _entry(
         self, size: int, sha256: bytes, file_id: bytes, checksums: bytes, attributes: bytes, lock: tuple[str, int]
@@ -340,6 +340,6 @@ class Engine:
                 while is_due(self.journal, self._catalog, file_bytes=self.options.journal_file_bytes):
                     await compact_oldest(self.journal, self._catalog)
             except (NoNextFile, OSError) as error:
-                _log.warning("the journal could not be compacted: %s", error)
+                log_event("the journal could not be compacted", level="warning", reason=str(error))
             except ThreefoldError as error:
-                _log.error("the journal has stopped: %s", error)
+                log_event("the journal has stopped", level="error", reason=str(error))

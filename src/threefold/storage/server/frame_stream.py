@@ -8,7 +8,6 @@ closes the connection: the client must treat the unanswered frames as unknown.
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 from collections.abc import Mapping
 from functools import partial
@@ -19,12 +18,12 @@ from typing import Final
 from threefold.kernel import frames
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.report import log_event
 from threefold.storage.server import s3
 from threefold.storage.server.engine import Engine
 from threefold.storage.server.messages import Request
 from threefold.storage.server.sigv4 import Credentials, SignatureError, Verifier
 
-_log = logging.getLogger(__name__)
 _HEAD_BYTES: Final = frames.HEAD.size
 _NONCE_BYTES: Final = 16
 # Limits for one connection. Beyond them, frames are declined, and a client that reads no answers is disconnected.
@@ -94,7 +93,7 @@ class FrameStream:
             elif answers:
                 self._answer(answers, 0, None)
         except ValueError as error:
-            _log.warning("a frame stream was closed: %s", error)
+            log_event("a frame stream was closed", level="warning", reason=str(error))
             self._transport.abort()
         finally:
             journal.uncork()

@@ -14,7 +14,6 @@ earlier would reset the connection, and the client could lose the response.
 from __future__ import annotations
 
 import asyncio
-import logging
 from collections import deque
 from functools import partial
 from http import HTTPStatus
@@ -23,6 +22,7 @@ from typing import Any
 import httptools
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.report import log_event
 from threefold.storage.server.messages import (
     Disconnected,
     Handler,
@@ -36,7 +36,6 @@ from threefold.storage.server.messages import (
     header_name,
 )
 
-_log = logging.getLogger(__name__)
 HEAD_BYTES_MAX = 32 << 10
 BUFFERED_BYTES_MAX = 256 << 10
 HEAD_TIMEOUT_S = 20.0
@@ -306,7 +305,7 @@ class Connection(asyncio.Protocol):
             self._transport.write(encode_head(reply, self._server.common_lines(), last=last) + reply.body)
             self._finished(request, close=last)
         except Exception:  # noqa: BLE001 - as in `_answer`: an error affects only this connection
-            _log.exception("an answer broke off")
+            log_event("an answer broke off", level="error", exc_info=True)
             self.abort()
 
     async def _answer(self, request: Request) -> None:
@@ -316,14 +315,14 @@ class Connection(asyncio.Protocol):
             except Disconnected:
                 raise
             except Exception:  # noqa: BLE001 - an error in one request must not affect others; it is logged with its traceback
-                _log.exception("a request failed")
+                log_event("a request failed", level="error", exc_info=True)
                 reply = HttpResponse(500)
             await self._write(request, reply)
         except Disconnected:
             self.abort()
         except Exception:  # noqa: BLE001 - as above
             # The status was already sent. Only closing before the announced length shows the client that this failed.
-            _log.exception("an answer broke off")
+            log_event("an answer broke off", level="error", exc_info=True)
             self.abort()
 
     async def _write(self, request: Request, reply: HttpResponse) -> None:

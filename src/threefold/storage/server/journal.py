@@ -20,7 +20,6 @@ from __future__ import annotations
 
 import asyncio
 import errno
-import logging
 import os
 from collections.abc import Callable
 from concurrent.futures import Future as ThreadFuture
@@ -34,12 +33,12 @@ from threading import Thread
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.report import log_event
 from threefold.storage.server.disk import DiskFull, NoNextFile, sync_folder, write_all
 from threefold.storage.server.entries import JournalPosition
 from threefold.storage.server.journal_file import JournalFile
 from threefold.storage.server.journal_format import PAGE, SALT_BYTES, FileHeader, RecordKind, encode, record_bytes
 
-_log = logging.getLogger(__name__)
 # Called once: with None when the batch is durable, or with the error that stopped the journal.
 DurableCallback = Callable[[ThreefoldError | None], None]
 _QUICK_S = 0.002
@@ -303,7 +302,7 @@ def _notify(batch: _Batch, failure: ThreefoldError | None) -> None:
         try:
             callback(failure)
         except Exception:  # noqa: BLE001 - an error in one callback must not affect the others
-            _log.exception("a durability callback failed")
+            log_event("a durability callback failed", level="error", exc_info=True)
 
 
 def _settle(answer: asyncio.Future[None], failure: ThreefoldError | None) -> None:

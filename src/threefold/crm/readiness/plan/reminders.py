@@ -7,7 +7,6 @@ is sent.
 
 from __future__ import annotations
 
-import logging
 from typing import Final
 
 from threefold.crm.model.actor import SYSTEM
@@ -19,6 +18,7 @@ from threefold.crm.request_context import Connection, Row, Tx
 from threefold.crm.sql.database import Database
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.report import log_event
 
 EVERY_S: Final = 300.0
 _RETRY_S: Final = 5.0
@@ -33,7 +33,6 @@ _DUE: Final = """
 """
 _RECORD: Final = "INSERT INTO crm.plan_reminders VALUES (%(id)s, %(ends_on)s, %(days)s) ON CONFLICT DO NOTHING"
 _ADMINISTRATORS: Final = "SELECT id FROM crm.users WHERE role = 'administrator' AND active AND deleted_at IS NULL"
-_log = logging.getLogger(__name__)
 
 
 async def reminding(database: Database, clock: Clock, every: float = EVERY_S) -> None:
@@ -46,7 +45,7 @@ async def reminding(database: Database, clock: Clock, every: float = EVERY_S) ->
                 async with database.write(SYSTEM, "reminder") as tx:
                     await send_due(tx)
         except Unavailable as error:
-            _log.debug("the reminders of agreements are waiting for the database: %s", error)
+            log_event("the reminders of agreements are waiting for the database", level="debug", reason=str(error))
             await clock.sleep(min(every, _RETRY_S))
         else:
             await clock.sleep(every)
