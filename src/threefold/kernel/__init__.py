@@ -1,0 +1,1 @@
+"""What every group may use: errors, the clock, keys, LSNs, the log of a process, and text."""

@@ -1,4 +1,4 @@
-"""The error classes. Each class stands for a different reaction of the caller.
+"""The error classes. Each class stands for a different reaction of the caller. Pure.
 
 A message is a lower-case sentence without a full stop. The hint says what to do. Neither may contain a secret.
 Exit codes (docs/reference/cli.md): 0 done, 1 failed, 2 usage, 3 refused for safety, 4 fenced.

@@ -1,4 +1,4 @@
-"""The key file: one master key a line, in base64, oldest first.
+"""The key file: one master key a line, in base64, oldest first. Pure.
 
 If the last line starts with ``next:``, its key is prepared: it is used for decryption, and is not in force yet. Lines
 that start with ``#`` are comments. The first version of the format is a file with a single line.

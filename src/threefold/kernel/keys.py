@@ -1,4 +1,4 @@
-"""Master keys, the subkeys derived from them, and authenticated encryption.
+"""Master keys, the subkeys derived from them, and authenticated encryption. Pure.
 
 One 32-byte master key is in force at a time. A *keyring* contains it and all earlier ones, oldest first, so that older
 objects stay readable without being encrypted again (docs/adr/0011-keys.md). HKDF-SHA256 (RFC 5869) derives a subkey for

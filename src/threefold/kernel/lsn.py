@@ -1,4 +1,4 @@
-"""PostgreSQL's log sequence number: a byte position in the write-ahead log.
+"""PostgreSQL's log sequence number: a byte position in the write-ahead log. Pure.
 
 Written as two hexadecimal halves, ``16/B374D848`` (PostgreSQL documentation, "pg_lsn type").
 """

@@ -1,4 +1,4 @@
-"""The number of stores, and how many of them are a quorum: two of three.
+"""The number of stores, and how many of them are a quorum: two of three. Pure.
 
 Any two of the three stores have at least one store in common with any other two. So a process that queries two stores
 finds everything that is on two stores, and a slot with two seals cannot have two copies of an entry. Every safety

@@ -1,4 +1,7 @@
-"""The interface for reporting progress. The command line shows it as a progress bar, as JSON lines, or not at all."""
+"""The interface for reporting progress. The command line shows it as a progress bar, as JSON lines, or not at all.
+
+Pure.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Splits a secret into three shares, any two of which restore it (SLIP-39).
+"""Splits a secret into three shares, any two of which restore it (SLIP-39). Pure.
 
 The implementation is the library of SLIP-39's authors (shamir-mnemonic). A single share reveals nothing about the
 secret. A share has 33 words, from a list of 1024 words that differ in their first four letters. The last three words

@@ -12,7 +12,7 @@ sufficient to read everything, even after key rotations. The format is JSON, ver
     vouched     HMAC-SHA256 of all other fields with the newest master key: proves that ``replaces`` is genuine
     digest      SHA-256 of all other fields: distinguishes accidental damage from a wrong passphrase
 
-Version 1 contains a single master key, encrypted with a passphrase (n = 2^15), and has no digest.
+Version 1 contains a single master key, encrypted with a passphrase (n = 2^15), and has no digest. Pure.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Resolves the zone after a time: an offset, a name such as Europe/Berlin, or an abbreviation such as CET.
+"""Resolves the zone after a time: an offset, a name such as Europe/Berlin, or an abbreviation such as CET. Pure.
 
 An abbreviation is accepted only if it has a single offset at that time in the time zone database. For example, CST is
 used in Chicago, Havana and Shanghai, and EST in July may mean the local time in New York.

@@ -9,8 +9,8 @@ import pytest
 from psycopg.conninfo import conninfo_to_dict
 
 from threefold.engine.recover.overrides import with_standby, without_standby
+from threefold.engine.recover.server_files import NOT_IN_FILES
 from threefold.engine.standby.settings import (
-    NOT_IN_FILES,
     SYNCHRONOUS_STANDBY_NAMES,
     FolderAction,
     FolderState,

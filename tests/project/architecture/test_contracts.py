@@ -8,11 +8,27 @@ import subprocess
 import sys
 from pathlib import Path
 
+import grimp
 import pytest
 
 ROOT = Path(__file__).parents[3]
 SOURCES = sorted((ROOT / "src").rglob("*.py"))
 PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
+IMPURE = ("asyncio", "obstore", "psycopg", "random", "time", "threefold.kernel.clock")
+# Modules with I/O whose data classes and protocols pure modules import. The chain of imports ends there.
+WITH_TYPES = """
+    assembly.demo.questions crm.request_context engine.failover.agent_beacon engine.health.beacon engine.recover.log
+    engine.standby.position engine.undo.alerts.beacon operations.drill.application storage.quorum.upgrade_notice
+"""
+
+
+def module_name(path: Path) -> str:
+    return ".".join(path.relative_to(ROOT / "src").with_suffix("").parts)
+
+
+def docstring(path: Path) -> str:
+    found = re.match(r'r?"""(.*?)"""', path.read_text(), re.DOTALL)
+    return found[1] if found else ""
 
 
 def test_imports_follow_the_layers() -> None:
@@ -22,6 +38,36 @@ def test_imports_follow_the_layers() -> None:
         [linter, "--no-cache"], cwd=ROOT, capture_output=True, text=True, env=environment, check=False
     )
     assert done.returncode == 0, done.stdout
+
+
+def test_pure_modules_use_no_clock_random_numbers_network_or_database() -> None:
+    """A module is pure if its docstring says so. The rule includes what it imports through other modules."""
+    graph = grimp.build_graph("threefold", include_external_packages=True, cache_dir=None)
+    for module in WITH_TYPES.split():
+        graph.remove_module(f"threefold.{module}")
+    impure = set().union(*map(graph.find_downstream_modules, IMPURE))
+    pure = {module_name(path) for path in SOURCES if re.search(r"\bPure\b", docstring(path))}
+    assert len(pure) > 200
+    chains = [graph.find_shortest_chain(module, each) for module in sorted(pure & impure) for each in IMPURE]
+    assert [" -> ".join(chain) for chain in chains if chain] == []
+
+
+def test_every_package_says_what_belongs_there() -> None:
+    assert [module_name(path) for path in SOURCES if path.name == "__init__.py" and not docstring(path)] == []
+
+
+def test_tests_mirror_the_source() -> None:
+    folders = {path.parent.relative_to(ROOT / "tests") for path in (ROOT / "tests").rglob("test_*.py")}
+    mirrored = [folder for folder in folders if folder.parts[:1] not in {("system",), ("project",)}]
+    assert [folder for folder in mirrored if not (ROOT / "src/threefold" / folder / "__init__.py").exists()] == []
+
+
+def test_modules_that_the_source_names_exist() -> None:
+    paths = [str(path) for path in (*SOURCES, *ROOT.glob("*.py"), *(ROOT / "tests").rglob("*.py"))]
+    named = {
+        (name, path.name) for path in SOURCES for name in re.findall(r"(?<![\w/.*])[\w/]+\.py\b", path.read_text())
+    }
+    assert [(name, by) for name, by in named if not any(path.endswith(f"/{name}") for path in paths)] == []
 
 
 def test_files_have_at_most_500_lines() -> None:

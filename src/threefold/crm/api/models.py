@@ -1,4 +1,4 @@
-"""The pydantic models of records in the API, for new records, changes and responses.
+"""The pydantic models of records in the API, for new records, changes and responses. Pure.
 
 They are generated from model/record_types.py.
 

@@ -6,8 +6,7 @@
 The clocks are paused while a case waits for the customer and after it has ended. They run in all other states. When
 the case continues, its deadlines move by the length of the pause, so that a reopened case has as much time left as when
 it ended.
-
-This module does no input or output.
+ Pure.
 """
 
 from __future__ import annotations

@@ -4,8 +4,7 @@ A clock counts either all seconds or only those within office hours. `add` and `
 others use them: a deadline is the start plus a number of counted seconds, a pause moves the deadline by the counted
 seconds of the pause, and the remaining time is the number of counted seconds until the deadline. Office hours are
 converted from local time to UTC for each day, so that days with a daylight saving change have their correct length.
-
-This module does no input or output.
+ Pure.
 """
 
 from __future__ import annotations

@@ -3,8 +3,7 @@
 Each log entry has the old and the new values of a change. Starting with the current state, the entries are undone one
 by one, back to the state in which the record was created. At each step the new values must match the state. If they do
 not, the record or the log was changed outside the CRM.
-
-This module does no input or output.
+ Pure.
 """
 
 from __future__ import annotations

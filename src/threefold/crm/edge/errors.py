@@ -1,4 +1,4 @@
-"""The errors of the edge, in addition to those of the kernel and the CRM. Each has its own HTTP status.
+"""The errors of the edge, in addition to those of the kernel and the CRM. Each has its own HTTP status. Pure.
 
 Their messages reveal nothing confidential: a wrong password, an unknown user and another user's device have the same.
 """

@@ -1,7 +1,7 @@
 """Proposes the record type of a file and the field of each column, from the column names and the values together.
 
 Each proposal has a reason. If two columns fit a field equally well, both get a question instead of the field.
-Reasons and questions never quote a cell, because they are stored. This module does no input or output.
+Reasons and questions never quote a cell, because they are stored. Pure.
 """
 
 from __future__ import annotations

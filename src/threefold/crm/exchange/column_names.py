@@ -2,8 +2,7 @@
 
 Names are compared without case, accents, spaces and punctuation. Each field has groups of names, separated by ``|``.
 An earlier group is the better match. The names after ``?`` are vague: they count only if the values fit.
-
-This module does no input or output.
+ Pure.
 """
 
 from __future__ import annotations

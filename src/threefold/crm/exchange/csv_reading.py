@@ -1,7 +1,7 @@
 """Reads a CSV file row by row, in memory that does not depend on its size: the delimiter, the header and the rows.
 
 Rows are numbered as in a spreadsheet: a row with line breaks in a cell is one row. This module reads only the file
-that it is given.
+that it is given. Pure.
 """
 
 from __future__ import annotations

@@ -2,8 +2,7 @@
 
 An export puts an apostrophe before a text that a spreadsheet would run as a formula, would turn into another number or
 a date, or that an import would clean. The import takes the text after such an apostrophe exactly as it is.
-
-This module does no input or output.
+ Pure.
 """
 
 from __future__ import annotations

@@ -1,7 +1,6 @@
 """The fields that a column can be mapped to, the options of an import, and the check of a mapping.
 
-A mapping has one target for each column, by position; an empty target leaves the column out.
-This module does no input or output.
+A mapping has one target for each column, by position; an empty target leaves the column out. Pure.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Converts the cells of a row to the values of a record, by the same rules as the forms (validation.py).
 
-An empty cell gives None, which means that the file says nothing about the field. This module does no input or output.
+An empty cell gives None, which means that the file says nothing about the field. Pure.
 """
 
 from __future__ import annotations

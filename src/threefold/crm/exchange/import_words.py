@@ -1,6 +1,6 @@
 """Reads the words that other programs use for permissions, deal stages, languages and currencies.
 
-This module does no input or output.
+Pure.
 """
 
 from __future__ import annotations

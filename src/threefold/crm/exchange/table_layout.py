@@ -1,6 +1,6 @@
 """Separates the records of a table from its other rows: titles, the header, blank rows, totals and footers.
 
-Rows are numbered as in a spreadsheet. This module does no input or output.
+Rows are numbered as in a spreadsheet. Pure.
 """
 
 from __future__ import annotations

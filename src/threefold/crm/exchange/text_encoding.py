@@ -1,4 +1,4 @@
-"""Finds the encoding of a text file.
+"""Finds the encoding of a text file. Pure.
 
 The order of evidence: a byte order mark, the zero bytes of UTF-16, the caller's choice, valid UTF-8, and last the code
 page in which the words use the letters of one language. A file that fits none is refused.

@@ -1,6 +1,6 @@
 """Converts a vCard file (versions 2.1, 3 and 4) to the rows of a table, one card after another.
 
-This module does no input or output.
+Pure.
 """
 
 from __future__ import annotations

@@ -8,8 +8,7 @@ of a delivery, so that the receiver can detect duplicates.
 A webhook with ``signing`` "standard" follows the Standard Webhooks specification (standardwebhooks.com) instead.
 ``Webhook-Signature: v1,<base64>`` is the HMAC-SHA256 of ``<Webhook-Id>.<Webhook-Timestamp>.<body>``. The key is the
 part of the secret after ``whsec_``, decoded from base64.
-
-This module does no input or output.
+ Pure.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The actor of a request: it limits the rows that a read returns, and each entry of the data log names it."""
+"""The actor of a request: it limits the rows that a read returns, and each entry of the data log names it. Pure."""
 
 from __future__ import annotations
 

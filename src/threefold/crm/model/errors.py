@@ -1,4 +1,4 @@
-"""Error classes of the CRM, in addition to those of the kernel.
+"""Error classes of the CRM, in addition to those of the kernel. Pure.
 
 Each class has its own HTTP status, because the client reacts differently to each: correct the fields, give up,
 resolve the conflict, read the record again, or retry.

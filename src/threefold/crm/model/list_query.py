@@ -2,7 +2,7 @@
 
 ``?status=open&priority.le=2&account_id.in=a,b&email.empty=true&sort=-updated_at&limit=50&after=...&q=words``
 
-``after`` and ``before`` are cursors (paging.py). This module does no input or output.
+``after`` and ``before`` are cursors (paging.py). Pure.
 """
 
 from __future__ import annotations

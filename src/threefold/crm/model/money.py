@@ -1,4 +1,4 @@
-"""Formats amounts of money. This module does no input or output."""
+"""Formats amounts of money. Pure."""
 
 from __future__ import annotations
 

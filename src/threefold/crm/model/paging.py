@@ -1,4 +1,4 @@
-"""Keyset pagination, forwards and backwards.
+"""Keyset pagination, forwards and backwards. Pure.
 
 A cursor holds the sort value and the id of a record at the edge of a page. The next page starts after that record; the
 previous page ends before it. Inserts and deletes between two requests neither skip nor repeat a record, and page 1000

@@ -1,4 +1,4 @@
-"""The permissions of each role, in one table for the API and the pages.
+"""The permissions of each role, in one table for the API and the pages. Pure.
 
 Invariant: the response to a customer does not reveal whether something exists that customers may not see. Every
 operation that is not listed for customers answers "not found" (NotFound, 404), so guessing ids reveals nothing.

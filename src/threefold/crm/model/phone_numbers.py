@@ -1,7 +1,7 @@
 """What the search makes of a typed telephone number, so that it finds the number in any spelling.
 
 Numbers are stored as typed. They are compared as national numbers: digits only, without the country code and leading
-zeros (`crm.national_number` in 032-callers.sql). This module does no input or output.
+zeros (`crm.national_number` in 032-callers.sql). Pure.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""All record types of the CRM and their fields, in one table.
+"""All record types of the CRM and their fields, in one table. Pure.
 
 The API models, the filters, the sort orders, the lists and forms of the pages, the CSV import and the search are
 generated from this table. The database tables are plain SQL in sql/schema/; a test compares both. Each record also has

@@ -1,4 +1,4 @@
-"""UUID version 7 (RFC 9562, section 5.7): 48 bits of milliseconds, then random bits.
+"""UUID version 7 (RFC 9562, section 5.7): 48 bits of milliseconds, then random bits. Pure.
 
 Keys that increase with time keep new rows together on the last pages of an index. The caller supplies the time and the
 random bits.

@@ -1,4 +1,4 @@
-"""Validates and normalises field values by the table of record types, from JSON and from plain text.
+"""Validates and normalises field values by the table of record types, from JSON and from plain text. Pure.
 
 All fields are checked before an error is raised, so that one response names every invalid field. The result is what is
 stored: text without surrounding white space, email addresses in lower case, UUIDs and times as Python objects.

@@ -2,8 +2,7 @@
 
 A text is read only if it has one meaning. Every function raises `InvalidValue` with the cause otherwise. Words are
 English or German. A date with dots has the day first. ``order`` ("dmy" or "mdy") decides dates such as 03/04, if the
-caller knows it. A date without a year, and a weekday, mean the next such day; with ``past``, the latest one.
-This module does no input or output.
+caller knows it. A date without a year, and a weekday, mean the next such day; with ``past``, the latest one. Pure.
 """
 
 from __future__ import annotations

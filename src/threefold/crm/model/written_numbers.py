@@ -2,7 +2,7 @@
 
 A text is read only if it has one meaning. Every function raises `InvalidValue` with the cause otherwise. ``decimal`` is
 the decimal mark ("." or ","), if the caller knows it. It decides only texts such as ``1,234`` that have two meanings.
-This module does no input or output.
+Pure.
 """
 
 from __future__ import annotations

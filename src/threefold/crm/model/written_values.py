@@ -1,6 +1,6 @@
 """Parses yes and no, countries, telephone numbers and email addresses as people and spreadsheets write them.
 
-Every function raises `InvalidValue` with the cause if it cannot read the text. This module does no input or output.
+Every function raises `InvalidValue` with the cause if it cannot read the text. Pure.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
 """Template filters that format values: money, times, names and states.
 
-Times are formatted in UTC; times.js converts them to the reader's time zone. This module does no input or output.
+Times are formatted in UTC; times.js converts them to the reader's time zone. Pure.
 """
 
 from __future__ import annotations

@@ -2,8 +2,7 @@
 
 The filter form sends empty fields, one value for each ticked box, and "none" for "no person". `pairs_of` converts that
 to the parameters that list_query.py parses. All links of a list page are built from these pairs.
-
-This module does no input or output.
+ Pure.
 """
 
 from __future__ import annotations

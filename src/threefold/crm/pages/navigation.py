@@ -1,4 +1,4 @@
-"""The navigation menu of each role. This module does no input or output."""
+"""The navigation menu of each role. Pure."""
 
 from __future__ import annotations
 

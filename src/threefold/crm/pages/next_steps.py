@@ -1,4 +1,4 @@
-"""The next step of a case, as one sentence for the customer.
+"""The next step of a case, as one sentence for the customer. Pure.
 
 Times are returned as values, because the template shows them in the reader's time zone. This module does no input or
 output.

@@ -2,8 +2,7 @@
 
 An edit form carries the original texts of its fields (`was`). Only the fields that the user changed are updated. If
 another user has changed the record in the meantime, the page shows both versions of each conflicting field.
-
-This module does no input or output.
+ Pure.
 """
 
 from __future__ import annotations

@@ -2,8 +2,7 @@
 
 The server sets a function on ``app.state.site`` that returns the current `ServingSite`. Without one, the default is a
 live site named "this machine".
-
-This module does no input or output.
+ Pure.
 """
 
 from __future__ import annotations

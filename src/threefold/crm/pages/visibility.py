@@ -1,6 +1,6 @@
 """The fields that a record's page shows, and the text of a value for history and comparisons.
 
-This module does no input or output.
+Pure.
 """
 
 from __future__ import annotations

@@ -1,0 +1,1 @@
+"""`threefold eject`: exports one store as plain base backups and WAL files, which need no Threefold."""

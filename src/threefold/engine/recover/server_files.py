@@ -28,7 +28,6 @@ from threefold.engine.recover.machine import (
     usable_for_sockets,
 )
 from threefold.engine.recover.settings_files import effective, trusts_local_users
-from threefold.engine.standby.settings import NOT_IN_FILES
 from threefold.kernel.errors import BadInput, Damaged
 from threefold.kernel.progress import Progress
 from threefold.kernel.sql_text import setting_list
@@ -38,6 +37,18 @@ from threefold.postgres.server.process import Server
 from threefold.storage.vault.server_record import CONF, ServerRecord
 
 _SOCKETS: Final = "unix_socket_directories"
+# A standby needs the defaults of these settings. An override would need a restart to be removed after the promotion.
+NOT_IN_FILES: Final = (
+    "hot_standby",
+    "recovery_target",
+    "recovery_target_action",
+    "recovery_target_inclusive",
+    "recovery_target_lsn",
+    "recovery_target_name",
+    "recovery_target_time",
+    "recovery_target_timeline",
+    "recovery_target_xid",
+)
 
 
 @dataclass

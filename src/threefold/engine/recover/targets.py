@@ -1,4 +1,4 @@
-"""The recovery targets that ``--to`` accepts.
+"""The recovery targets that ``--to`` accepts. Pure.
 
 ``recovery_target_lsn`` is not used, because PostgreSQL aborts if the WAL ends before a configured target. Instead, it
 gets only the WAL up to the target, and replays up to the last complete record there. The position of a time or a

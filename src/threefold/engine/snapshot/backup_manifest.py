@@ -1,4 +1,4 @@
-"""Checks a received base backup against PostgreSQL's own manifest.
+"""Checks a received base backup against PostgreSQL's own manifest. Pure.
 
 The manifest is JSON (PostgreSQL documentation, "Backup Manifest Format"). It names each file with its size and CRC-32C,
 and the WAL ranges that a restore needs. Its last line is a SHA-256 of all text before that line. A CRC-32C is written

@@ -1,4 +1,4 @@
-"""Reads the tar archives of a base backup as a stream, in pieces of any size.
+"""Reads the tar archives of a base backup as a stream, in pieces of any size. Pure.
 
 PostgreSQL sends POSIX ustar (src/port/tar.c): 512-byte headers; regular files, directories and symbolic links; names up
 to 99 bytes; sizes of 8 GB and more in base 256 (high bit of the field set, big-endian). Contents are padded to 512

@@ -1,0 +1,1 @@
+"""The warm standby: a PostgreSQL that is restored from the stores and keeps replaying. failover/ decides about it."""

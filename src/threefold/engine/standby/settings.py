@@ -30,18 +30,6 @@ _MIN_WAL_KEEP_MB: Final = 256
 _MIN_AHEAD_BYTES: Final = 256 * MB
 _MEGABYTES: Final = {"B": 2**-20, "kB": 2**-10, "": 1, "MB": 1, "GB": 2**10, "TB": 2**20}
 LATEST: Final = "latest"
-# A standby needs the defaults of these settings. An override would need a restart to be removed after the promotion.
-NOT_IN_FILES: Final = (
-    "hot_standby",
-    "recovery_target",
-    "recovery_target_action",
-    "recovery_target_inclusive",
-    "recovery_target_lsn",
-    "recovery_target_name",
-    "recovery_target_time",
-    "recovery_target_timeline",
-    "recovery_target_xid",
-)
 # Overrides that only a standby needs.
 _STANDBY_ONLY: Final = (
     "restore_command",

@@ -1,0 +1,1 @@
+"""The replication protocol: slots, the WAL stream and base backups."""

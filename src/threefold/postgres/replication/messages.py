@@ -8,7 +8,7 @@
     d  bytes                                                       of the archive or manifest that began last
     p  bytes done u64                                              progress
 
-Integers are big-endian; times are microseconds since 2000-01-01 UTC.
+Integers are big-endian; times are microseconds since 2000-01-01 UTC. Pure.
 """
 
 from __future__ import annotations

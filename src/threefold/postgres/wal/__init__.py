@@ -1,0 +1,1 @@
+"""Reads and rewrites the bytes of the write-ahead log: pages, records, rows and timelines."""

@@ -1,4 +1,4 @@
-"""Parses PostgreSQL's write-ahead log: segment names and sizes, and where complete records begin and end.
+"""Parses PostgreSQL's write-ahead log: segment names and sizes, and where complete records begin and end. Pure.
 
 A recovered primary forks at F, the end of the last *complete* record that it replayed, while the log in the stores ends
 at L, the last *byte* that was settled. The primary may continue the log only if no complete record begins in [F, L)

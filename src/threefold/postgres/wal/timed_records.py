@@ -1,4 +1,4 @@
-"""Finds the WAL records that have a timestamp: ends of transactions, PREPARE, restore points and checkpoints.
+"""Finds the WAL records that have a timestamp: ends of transactions, PREPARE, restore points and checkpoints. Pure.
 
 Layouts, the same in PostgreSQL 15 to 18 (access/xact.h, access/xlog_internal.h, catalog/pg_control.h). A record's main
 data follows its header after an optional origin (3 bytes), an optional top-level transaction id (5 bytes) and the

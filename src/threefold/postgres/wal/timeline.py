@@ -1,4 +1,4 @@
-"""Timeline histories: which timeline wrote which part of the WAL (PostgreSQL documentation, "Timelines").
+"""Timeline histories: which timeline wrote which part of the WAL (PostgreSQL documentation, "Timelines"). Pure.
 
 A promotion begins a new timeline and writes a ``.history`` file with its ancestors, oldest first. Each line has a
 timeline, the LSN where the next one forked off, and the reason. A timeline number does not identify a history: two

@@ -20,6 +20,8 @@ the other stores when the store is back. Under load, the third store gets its co
 
 Segments are written in order: the next one starts when the current one is on two stores. Bundles of small entries
 (bundles.py) use the same queues, and nothing waits for them.
+
+Pure.
 """
 
 from __future__ import annotations

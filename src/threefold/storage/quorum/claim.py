@@ -1,4 +1,4 @@
-"""Claims an epoch: the writer that creates the claim object on two of three stores owns the epoch.
+"""Claims an epoch: the writer that creates the claim object on two of three stores owns the epoch. Pure.
 
 - Epoch numbers are never skipped. A slow writer could later claim a skipped number, below an epoch that is in use.
   Also, a take-over seals every lower epoch, so there should be few.

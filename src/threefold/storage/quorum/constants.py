@@ -1,4 +1,4 @@
-"""The constants that the log's safety rests on: the quorum (kernel/majority.py), and the window of a writer."""
+"""The constants that the log's safety rests on: the quorum (kernel/majority.py), and the window of a writer. Pure."""
 
 from __future__ import annotations
 

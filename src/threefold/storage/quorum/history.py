@@ -1,4 +1,4 @@
-"""The history: the epochs that make up the log, with the slots, bytes and timeline of each.
+"""The history: the epochs that make up the log, with the slots, bytes and timeline of each. Pure.
 
 A *span* is the contribution of one epoch: slots 0 to ``last_slot``, WAL [start, end) of one timeline. Slot 0 of every
 epoch contains the spans of all earlier epochs, so a reader needs only that one object to know the structure of the log.

@@ -1,4 +1,4 @@
-"""Becomes the leader, and continues the segments of the previous leader.
+"""Becomes the leader, and continues the segments of the previous leader. Pure.
 
 The order of the steps makes this safe (docs/explanation/quorum-log.md):
 

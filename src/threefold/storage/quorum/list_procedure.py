@@ -1,4 +1,4 @@
-"""Lists a prefix on several stores at once. A listing is only a hint (invariant 2)."""
+"""Lists a prefix on several stores at once. A listing is only a hint (invariant 2). Pure."""
 
 from __future__ import annotations
 

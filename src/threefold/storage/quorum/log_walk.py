@@ -1,4 +1,4 @@
-"""Reads the log from the newest segment to its end, slot by slot. All readers and take-overs use this procedure.
+"""Reads the log from the newest segment to its end, slot by slot. All readers and take-overs use this procedure. Pure.
 
 - Small entries are read from bundles where these exist (bundles.py). Bundled entries are settled.
 - Settled entries that an earlier walk has read come from `Scope.settled` (entry_cache.py).

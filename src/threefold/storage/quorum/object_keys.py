@@ -1,4 +1,4 @@
-"""The object keys of each store. Numbers are fixed-width hexadecimal, so that listings are in numeric order.
+"""The object keys of each store. Numbers are fixed-width hexadecimal, so that listings are in numeric order. Pure.
 
 format                        identifies the log and this store's incarnation
 keys/{key id}[-{suffix}]      the wrapped master keys: one object for each way to unwrap them

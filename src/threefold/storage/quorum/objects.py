@@ -1,4 +1,4 @@
-"""The binary format of entries, seals, segments and bundles.
+"""The binary format of entries, seals, segments and bundles. Pure.
 
     offset  size
          0     4  magic ``3FLG``

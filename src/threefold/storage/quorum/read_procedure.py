@@ -1,4 +1,4 @@
-"""Reads the log without taking over: for recovery, drills and verification, possibly while a leader is writing.
+"""Reads the log without taking over: for recovery, drills and verification, possibly while a leader is writing. Pure.
 
 The result contains everything that was acknowledged before the read started: it is on two stores, and at least two are
 read. The result may also contain an unsettled tail. A caller that needs a definite end has to take over. This module

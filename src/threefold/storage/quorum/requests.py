@@ -1,4 +1,4 @@
-"""The interface between the pure protocol code of the quorum log and the code that performs its requests.
+"""The interface between the pure protocol code of the quorum log and the code that performs its requests. Pure.
 
 The protocol code has two forms. Neither performs I/O, reads a clock or uses random numbers:
 

@@ -1,4 +1,4 @@
-"""Finds the newest segment. After it, a reader continues with the slots.
+"""Finds the newest segment. After it, a reader continues with the slots. Pure.
 
 The segments of a timeline are written in order, and the next one starts only when the current one is on two stores. So
 the newest one is found by key: start from an existing segment, and go forward until enough stores say that the next one

@@ -5,7 +5,7 @@ as "no entry".
 
 A copy that is encrypted with an unknown master key counts as damaged if only one store has it, because that store may
 be faulty. If a quorum of stores has it, the log continues with a master key that is not in the keyring, and an error is
-raised.
+raised. Pure.
 """
 
 from __future__ import annotations

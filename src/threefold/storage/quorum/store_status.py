@@ -1,4 +1,4 @@
-"""Determines which stores vote: those that have the log's ``format`` object.
+"""Determines which stores vote: those that have the log's ``format`` object. Pure.
 
 A store that answers and has no ``format`` object is new or has lost its data. It would answer "absent" to every read
 and accept every create. If it counted, a quorum could miss settled entries. So such a store is not a member: it is

@@ -1,4 +1,4 @@
-"""Takes over: ends (fences) all lower epochs, and returns the final log.
+"""Takes over: ends (fences) all lower epochs, and returns the final log. Pure.
 
 The old leader may still be running, appending, writing segments and trimming. Why this is safe:
 

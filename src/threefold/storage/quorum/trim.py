@@ -1,4 +1,4 @@
-"""Deletes entries whose WAL is in segments. It can run on the stores in any order, and be repeated.
+"""Deletes entries whose WAL is in segments. It can run on the stores in any order, and be repeated. Pure.
 
 Never deleted:
 

@@ -1,4 +1,4 @@
-"""The format of a journal file, and the rule that distinguishes a torn tail from damage.
+"""The format of a journal file, and the rule that distinguishes a torn tail from damage. Pure.
 
 A journal file has a fixed size and is zero-filled before its first use, so that an append changes no metadata and
 one fdatasync is one disk write. All integers are little-endian.

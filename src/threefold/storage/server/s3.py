@@ -1,4 +1,4 @@
-"""Parses and formats S3's errors, names, ranges, locks and XML (Amazon S3 API Reference).
+"""Parses and formats S3's errors, names, ranges, locks and XML (Amazon S3 API Reference). Pure.
 
 Keys are never used as file paths: a small object is stored in the journal, a large one in a file with a random name.
 So ``..``, ``//`` and a leading ``/`` have no special meaning, and no key can address a file outside the data folder.

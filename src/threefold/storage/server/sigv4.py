@@ -1,4 +1,4 @@
-"""Verifies AWS Signature Version 4 in the Authorization header (AWS General Reference, "Signature Version 4").
+"""Verifies AWS Signature Version 4 in the Authorization header (AWS General Reference, "Signature Version 4"). Pure.
 
 S3 differs from the other AWS services: the path is encoded once and never normalised, because ``a/../b`` is a valid
 key. A query parameter without a value gets ``=``.

@@ -1,4 +1,4 @@
-"""The interface of an object store, and the types of its answers.
+"""The interface of an object store, and the types of its answers. Pure.
 
 "Unknown" is an answer (invariant 7): after a timeout or an error, an object is neither present nor absent, and a create
 may still take effect later. Callers decide by the type of the answer. A store does not raise exceptions for network or

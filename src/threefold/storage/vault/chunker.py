@@ -1,4 +1,4 @@
-"""Splits files into chunks, and names each chunk by its content.
+"""Splits files into chunks, and names each chunk by its content. Pure.
 
 A chunk has `CHUNK_BYTES` of one file; the last one is shorter. PostgreSQL writes its files in place, in pages of 8 kB,
 so data never shifts within a file. Fixed-size chunks therefore find the unchanged parts of the previous snapshot as

@@ -17,7 +17,7 @@ has the files, each with the indexes of its chunks, and the chunk table: base64 
 offset (4), stored size (4), plain size (4). The pack is an index into the list of pack ids.
 
 The manifest is written last, when all its packs are on two stores and the WAL up to its stop LSN is settled. So a
-manifest is valid even if only one store has it.
+manifest is valid even if only one store has it. Pure.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Packs: immutable objects with many chunks, each encrypted separately, and an index at the end.
+"""Packs: immutable objects with many chunks, each encrypted separately, and an index at the end. Pure.
 
      0   4  magic ``3FPK``
      4   1  version, 1

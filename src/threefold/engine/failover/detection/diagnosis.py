@@ -1,4 +1,4 @@
-"""The diagnosis of the active site: its possible kinds, and the result type."""
+"""The diagnosis of the active site: its possible kinds, and the result type. Pure."""
 
 from __future__ import annotations
 

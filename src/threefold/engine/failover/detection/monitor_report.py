@@ -1,4 +1,4 @@
-"""The report of one monitor, and its format: a small encrypted beacon in each of the three stores.
+"""The report of one monitor, and its format: a small encrypted beacon in each of the three stores. Pure.
 
 A monitor (*vantage*) is a sentinel or an agent. For each site's PostgreSQL it reports the result of four probes: the
 host, the process, an SQL query and a write. For each store it reports whether the store answers. Reports travel through
