@@ -12,11 +12,12 @@ from __future__ import annotations
 
 import re
 import shutil
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from tests.support.docs.pages import Command, commands, programs
 from tests.support.docs.terminal import FOLDERS, TIMEOUT_S, Terminal, Typed
 from tests.support.ports import free_port
+from tests.support.processes import until
 
 # Each is the beginning of a program's words, and why no test runs it.
 NOT_RUN = {
@@ -61,17 +62,27 @@ class Guide:
         command, text = self._next()
         typed = await self._shell.run(text, within)
         assert typed.code == code, f"{command}\n`{text}` ended with {typed.code}, not {code}:\n{typed.output[-3000:]}"
-        for line in command.output:
-            assert re.search(form(line), typed.output), f"{command}\nshows {line}\nbut it says:\n{typed.output[-3000:]}"
+        _check_output(command, typed.output)
         return typed.output
+
+    async def repeat(self) -> None:
+        """Run the next command until it says what the page shows."""
+        command, text = self._next()
+
+        async def agrees() -> bool:
+            return not missing(command.output, (await self._shell.run(text)).output)
+
+        await until(agrees, f"the output that the page shows for {command}")
 
     async def start(self, says: str, within: float = TIMEOUT_S) -> Typed:
         """Start the next command, which keeps running after it said that."""
         command, text = self._next()
         try:
-            return await self._shell.start(text, says, within)
+            typed = await self._shell.start(text, says, within)
         except AssertionError as error:
             raise AssertionError(f"{command}\n{error}") from None
+        _check_output(command, typed.output)
+        return typed
 
     async def rest(self) -> None:
         while self._left:
@@ -96,6 +107,27 @@ def _this_machine(shell: Terminal) -> dict[str, str]:
     return folders | ports | default_port | ({} if shutil.which("jq") else {"| jq": "| true"})
 
 
+def _check_output(command: Command, output: str) -> None:
+    line = missing(command.output, output)
+    assert not line, f"{command}\nshows {line}\nbut it says:\n{output[-3000:]}"
+
+
+def missing(shown: Sequence[str], output: str) -> str:
+    """The first of the shown lines that ``output`` lacks, or has in another order. Empty if it has them all."""
+    position = 0
+    for line in shown:
+        found = re.compile(form(line)).search(output, position)
+        if found is None:
+            return line
+        position = found.end()
+    return ""
+
+
 def form(line: str) -> str:
-    """A pattern for lines like this one, with other numbers."""
-    return re.sub(r"\d+(\\\.\d+)?", r"[\\d.]+", re.escape(line))
+    """A pattern for lines like this one, with other numbers, LSNs and alignment. ``...`` stands for any text."""
+    variable = {r"\.\.\.": ".*?", r"\b\d+/[\dA-F]{6,}": r"\d+/[\dA-F]+", r"\d+(?:[.,]\d+)*": r"[\d.,]+", " +": " +"}
+    pieces = re.split(f"({'|'.join(variable)})", line)
+    return "".join(
+        next((pattern for kind, pattern in variable.items() if re.fullmatch(kind, piece)), re.escape(piece))
+        for piece in pieces
+    )
