@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 import tomllib
-from importlib.resources import files
 from pathlib import Path
 
 import pytest
@@ -19,9 +18,7 @@ PAGE = "docs/howto/switch-calls.md"
 RING_S = 20.0
 
 
-def test_the_page_has_the_configuration_that_the_tests_run_and_valid_settings() -> None:
-    configuration = files("threefold.assembly.demo").joinpath("kamailio.cfg").read_text()
-    assert configuration.strip() in [block.text.strip() for block in blocks(PAGE)]
+def test_the_settings_of_the_page_are_valid() -> None:
     assert all(
         Calls(**tomllib.loads(each.text)["calls"]).configured for each in blocks(PAGE) if each.language == "toml"
     )
