@@ -84,7 +84,6 @@ def test_a_spool_drops_no_confirmed_frame_that_is_intact(tmp_path_factory: pytes
         spool.append(spool.end, data)
     spool.close()
     intact = path.read_bytes()
-    first_frame = intact.partition(b"\n")[2][: 16 + len(wal[0])]
     for _ in range(20):
         path.write_bytes(changed := damaged(intact, pick))
         found = outcome(SpoolFile.found, path)
@@ -94,8 +93,7 @@ def test_a_spool_drops_no_confirmed_frame_that_is_intact(tmp_path_factory: pytes
         read = outcome(found.bytes, found.start, found.end)
         found.close()
         assert b"".join(wal).startswith(read)
-        # The first line has no checksum. If it is damaged together with the first frame, no LSN can be searched.
-        if intact[-16 - len(wal[-1]) :] in changed and (found.start == start or first_frame in changed):
+        if intact[-16 - len(wal[-1]) :] in changed:
             assert (found.start, read) == (start, b"".join(wal))
 
 

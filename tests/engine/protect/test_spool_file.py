@@ -80,6 +80,21 @@ def test_damage_before_later_frames_matters_only_until_the_spool_is_drained(tmp_
     assert SpoolFile.found(spool.path, drained=True).declaration == _DECLARED
 
 
+def test_later_frames_are_found_although_the_first_line_and_the_first_frame_are_damaged(tmp_path: Path) -> None:
+    spool = _spool(tmp_path)
+    line, _, frames = spool.path.read_bytes().partition(b"\n")
+    spool.path.write_bytes(line.replace(b"1000", b"9000") + b"\n" + bytes(20) + frames[20:])
+    with pytest.raises(Damaged, match="confirmed changes after it"):
+        SpoolFile.found(spool.path)
+
+
+def test_a_hole_that_is_larger_than_a_frame_is_not_taken_for_the_end(tmp_path: Path) -> None:
+    spool = _spool(tmp_path)
+    os.truncate(spool.path, spool.size + 20 * 2**20)
+    with pytest.raises(Damaged, match="confirmed changes after it"):
+        SpoolFile.found(spool.path)
+
+
 def test_a_missing_spool_is_none_and_another_file_is_damage(tmp_path: Path) -> None:
     assert SpoolFile.found(tmp_path / "none") is None
     (tmp_path / "other").write_text("something else\n")

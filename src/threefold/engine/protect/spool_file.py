@@ -18,7 +18,6 @@ from __future__ import annotations
 
 import json
 import os
-import re
 import struct
 import zlib
 from dataclasses import asdict
@@ -30,7 +29,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.degraded import DRAINED, Declaration
 
 _FRAME: Final = struct.Struct(">QII")
-_SEARCHED_BYTES: Final = 16 * 2**20  # after an invalid frame
+MAX_FRAME_BYTES: Final = 2**20
 
 
 class SpoolFile:
@@ -79,7 +78,7 @@ class SpoolFile:
         if not path.exists():
             return None
         with path.open("rb") as file:
-            line = file.readline(_SEARCHED_BYTES)
+            line = file.readline(MAX_FRAME_BYTES)
             try:
                 head = json.loads(line[: line.index(b"\n")])
                 record = head["declaration"]
@@ -89,7 +88,7 @@ class SpoolFile:
                 raise Damaged(f"{path} is not a spool file") from error
             while (frame := _frame_at(file, size)) and frame[0] == end:
                 end, size = Lsn(end + frame[1]), size + _FRAME.size + frame[1]
-            if not drained and ((frame and frame[1]) or _has_later_frame(file, size, end)):
+            if not drained and _has_later_frame(file, size):
                 raise Damaged(
                     f"{path} is damaged at {end}, and has confirmed changes after it",
                     hint="move the file away, and keep it: `threefold protect` then takes the WAL that the primary "
@@ -169,14 +168,18 @@ def _frame_at(file: BinaryIO, offset: int) -> tuple[int, int] | None:
     return (start, length) if complete and zlib.crc32(file.read(length)) == crc else None
 
 
-def _has_later_frame(file: BinaryIO, offset: int, end: int) -> bool:
-    """Whether a valid frame follows the invalid one at ``offset``. The first five bytes of its LSN are searched."""
+def _has_later_frame(file: BinaryIO, offset: int) -> bool:
+    """Whether more than one incomplete frame follows ``offset``: too many bytes for one, or a valid frame.
+
+    The search does not rely on the expected LSN. That may come from the first line, which has no checksum.
+    """
     file.seek(offset)
-    rest = file.read(_SEARCHED_BYTES)
-    prefixes = (re.escape((((end >> 24) + step) % 2**40).to_bytes(5)) for step in (0, 1))
-    for match in re.finditer(b"(?=%b)" % b"|".join(prefixes), rest):
-        start = int.from_bytes(rest[match.start() : match.start() + 8])
-        if end < start <= end + _SEARCHED_BYTES and (frame := _frame_at(file, offset + match.start())) and frame[1]:
+    rest = memoryview(file.read(_FRAME.size + MAX_FRAME_BYTES + 1))
+    if len(rest) > _FRAME.size + MAX_FRAME_BYTES:
+        return True
+    for at in range(_FRAME.size, len(rest)):
+        _, length, crc = _FRAME.unpack_from(rest, at - _FRAME.size)
+        if 0 < length <= len(rest) - at and zlib.crc32(rest[at : at + length]) == crc:
             return True
     return False
 

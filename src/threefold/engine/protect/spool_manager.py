@@ -25,7 +25,7 @@ from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any, Final
 
-from threefold.engine.protect.spool_file import SpoolFile
+from threefold.engine.protect.spool_file import MAX_FRAME_BYTES, SpoolFile
 from threefold.kernel.clock import Clock
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
@@ -40,7 +40,6 @@ from threefold.storage.stores.store import CreateResult, ObjectStore
 
 # No entry has settled for this long although some are waiting: fewer than two stores answer.
 STALLED_S: Final = 4.0
-_FRAME_BYTES: Final = 1024 * 1024
 # How many bytes the appender receives ahead of what it has settled.
 _AHEAD_BYTES: Final = 4 * 1024 * 1024
 _POLL_S: Final = 0.2
@@ -171,8 +170,8 @@ class SpoolManager:
 
     async def _put(self, spool: SpoolFile, data: bytes) -> bytes:
         """Append to the spool. Returns the remaining bytes once it is full and the log has settled all of it."""
-        for at in range(0, len(data), _FRAME_BYTES):
-            piece = data[at : at + _FRAME_BYTES]
+        for at in range(0, len(data), MAX_FRAME_BYTES):
+            piece = data[at : at + MAX_FRAME_BYTES]
             while True:
                 if spool.size + len(piece) <= self._place.max_bytes:
                     try:
