@@ -1,6 +1,7 @@
-"""A build hook that compiles the WAL readers with mypyc. If that fails, the package uses the same source as Python.
+"""A build hook that writes the version into the package, and compiles the WAL readers with mypyc.
 
-`make compile` runs this file to rebuild the module after a change of its source.
+If they cannot be compiled, the package uses the same source as Python. `make compile` runs this file to rebuild the
+module after a change of its source.
 """
 
 from __future__ import annotations
@@ -44,12 +45,23 @@ def compile_readers() -> Path | None:
         return partial.replace(module)
 
 
-class CompileReaders(BuildHookInterface):
+class BuildHook(BuildHookInterface):
     def initialize(self, version: str, build_data: dict[str, Any]) -> None:
-        module = compile_readers()
-        if module is not None and version != "editable":
+        """``version``: hatchling's word for the kind of build."""
+        self._folder = tempfile.TemporaryDirectory()
+        is_wheel = self.target_name == "wheel"
+        module = compile_readers() if is_wheel else None
+        if version == "editable":
+            return
+        written = Path(self._folder.name, "version.txt")
+        written.write_text(f"{self.metadata.version}\n", encoding="ascii")
+        build_data["force_include"][str(written)] = f"{'' if is_wheel else 'src/'}threefold/kernel/version.txt"
+        if module is not None:
             build_data["force_include"][str(module)] = module.relative_to(_SOURCES).as_posix()
             build_data |= {"pure_python": False, "infer_tag": True}
+
+    def finalize(self, *_arguments: object) -> None:
+        self._folder.cleanup()
 
 
 if __name__ == "__main__":

@@ -1,3 +1,9 @@
 """Threefold: when the CRM says "saved", the change is on two of three independent storage servers."""
 
-__version__ = "0.1.0"
+
+def __getattr__(name: str) -> str:
+    if name != "__version__":
+        raise AttributeError(name)
+    from threefold.kernel.version import version  # noqa: PLC0415
+
+    return version()

@@ -7,14 +7,15 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from threefold.cli.shared.output import Terminal
 
 from tests.support.postgres.cluster import binaries
-from threefold import __version__
-from threefold.cli import upgrade, upgrade_view
-from threefold.cli.output import Terminal
+from threefold.cli.upgrade import run as upgrade
+from threefold.cli.upgrade import view as upgrade_view
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.features import Feature
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.version import version
 from threefold.operations.upgrade import rules
 from threefold.operations.upgrade.processes import KnownProcess
 from threefold.operations.upgrade.situation import RunningCluster, Situation, StoredCluster
@@ -124,7 +125,7 @@ def test_the_remaining_commands(seen: Situation, left: list[str]) -> None:
 def test_a_newer_process_asks_to_upgrade_this_host() -> None:
     newer = KnownProcess("crm@web", "crm", (), version="0.10.0", features=frozenset(Feature))
     assert "Upgrade this host" in threefold_steps([newer], "0.9.0")[0].text
-    assert threefold_steps([replace(newer, version=__version__)], __version__) == []
+    assert threefold_steps([replace(newer, version=version())], version()) == []
 
 
 def test_the_report_has_the_steps_in_order(capsys: pytest.CaptureFixture[str]) -> None:

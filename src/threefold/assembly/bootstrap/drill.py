@@ -14,7 +14,6 @@ from urllib.parse import urlsplit
 
 from psycopg.conninfo import make_conninfo
 
-from threefold import __version__
 from threefold.assembly.bootstrap.components import Components, journal_of
 from threefold.assembly.bootstrap.drill_identity import system_id
 from threefold.assembly.bootstrap.keys import keyring_from
@@ -25,6 +24,7 @@ from threefold.engine.source.config import SourceConfig
 from threefold.engine.source.promotion import Promotion, promote
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.version import version
 from threefold.operations.cost.prices import Prices
 from threefold.operations.drill.application import ApplicationCheck, without_credentials
 from threefold.operations.drill.copy import Copy
@@ -75,7 +75,7 @@ def drill_setup(parts: Components, plan: DrillPlan, prices: Prices) -> DrillSetu
         sandbox=sandbox,
         watch=disaster_watch(parts),
         tariff=Tariff(prices, providers),
-        scope=Scope(settings.system.name, plan.name, socket.gethostname(), tuple(parts.stores), threefold=__version__),
+        scope=Scope(settings.system.name, plan.name, socket.gethostname(), tuple(parts.stores), threefold=version()),
         terms=_terms(plan),
         application=ApplicationCheck(
             database=plan.database or database or "postgres",

@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
 from functools import cache
-from importlib.metadata import version
 from typing import Any, Final
 
 from pydantic import BaseModel
@@ -15,6 +14,7 @@ from pydantic.json_schema import JsonSchemaMode, models_json_schema
 
 from threefold.crm.api.operations import OPERATIONS, Body, Operation, Param, Raw, SuccessResponse
 from threefold.crm.api.replies import PREFIX
+from threefold.kernel.version import version
 
 PROBLEM: Final[dict[str, Any]] = {
     "type": "object",
@@ -262,7 +262,7 @@ def document() -> dict[str, Any]:
     tags = list(dict.fromkeys(operation.tag for operation in OPERATIONS))
     return {
         "openapi": "3.1.0",
-        "info": {"title": "Threefold CRM", "version": version("threefold"), "description": ABOUT},
+        "info": {"title": "Threefold CRM", "version": version(), "description": ABOUT},
         "tags": [{"name": tag} for tag in tags],
         "security": [{"token": [], "proof": []}, {"session": [], "proof": []}],
         "paths": paths,

@@ -18,10 +18,10 @@ from pathlib import Path
 from typing import Final
 from urllib.parse import parse_qs
 
-from threefold import __version__
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.metrics import Metric, Sample
 from threefold.kernel.report import Report
+from threefold.kernel.version import version
 from threefold.operations.monitoring.address import MetricsAddress, listen_on_first, parse_address
 from threefold.operations.monitoring.exposition import CONTENT_TYPE, render
 from threefold.operations.monitoring.target_file import TargetFile
@@ -48,6 +48,7 @@ class Endpoint:
 
     def __init__(self, process: str, clock: Clock) -> None:
         self.retired = False
+        self._version = version()
         self._process = process
         self._clock = clock
         self._publishers: list[_Publisher] = []
@@ -118,7 +119,7 @@ class Endpoint:
                 samples[metric].append(Sample(metric, value, {**system, **labels}))
             ready = ready and not publisher.not_ready()
             await self._clock.sleep(0)
-        samples[BUILD].append(BUILD.of(1, process=self._process, version=__version__))
+        samples[BUILD].append(BUILD.of(1, process=self._process, version=self._version))
         samples[READY].append(READY.of(ready, process=self._process))
         pieces = []
         for piece in render(samples):

@@ -15,12 +15,12 @@ from typing import Any, Final
 
 import psutil
 
-from threefold import __version__
 from threefold.kernel.clock import Clock
 from threefold.kernel.features import Feature
 from threefold.kernel.keys import Keyring
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.sealed_document import DocumentFormat, nonce_from
+from threefold.kernel.version import version
 from threefold.operations.cost.traffic import PERMANENT_VERBS
 from threefold.operations.upgrade.processes import COMMANDS, KnownProcess
 from threefold.storage.stores.beacons import list_beacons, write_beacon
@@ -69,7 +69,7 @@ async def register(role: str, stores: Mapping[str, ObjectStore], keyring: Keyrin
     shared = f"{PREFIX}{role}-{keyring.subkey(f'host {host}', keyring.founding)[:8].hex()}"
     key = shared if role == COMMANDS else f"{shared}-{_run_id(psutil.Process())}"
     at = clock.now().isoformat(timespec="seconds")
-    record = {"role": role, "host": host, "at": at, "version": __version__, "features": list(Feature)}
+    record = {"role": role, "host": host, "at": at, "version": version(), "features": list(Feature)}
     answers = await write_beacon(
         stores, key, _FORMAT.seal(record, key, keyring, nonce_from(clock.new_id())), _TIMEOUT_S
     )

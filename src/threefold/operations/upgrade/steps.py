@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from threefold.kernel.features import Feature
+from threefold.kernel.version import is_newer, is_same
 from threefold.operations.upgrade.processes import COMMANDS, EARLIER_BUILDS, KnownProcess
 from threefold.operations.upgrade.situation import RunningCluster, Situation, Stage
 
@@ -46,16 +47,11 @@ _FOLLOW: Final = UpgradeStep(
 def threefold_steps(processes: Sequence[KnownProcess], version: str) -> list[UpgradeStep]:
     """What brings every process to ``version``, that of this program."""
     ours = set(Feature)
-    if newer := sorted({each.name for each in processes if each.features - ours or _is_newer(each.version, version)}):
+    if newer := sorted({each.name for each in processes if each.features - ours or is_newer(each.version, version)}):
         return [UpgradeStep(f"Upgrade this host to the version of {', '.join(newer)}.", "threefold upgrade check")]
-    behind = {each.name: each for each in processes if each.features != ours or each.version != version}
+    behind = {each.name: each for each in processes if each.features != ours or not is_same(each.version, version)}
     ordered = sorted(behind.values(), key=lambda each: (each.name == EARLIER_BUILDS, _ORDER.get(each.role, 0)))
     return [_process_step(each) for each in ordered]
-
-
-def _is_newer(one: str, other: str) -> bool:
-    first, second = ([int(part) for part in each.split(".") if part.isdecimal()] for each in (one, other))
-    return first > second
 
 
 def _process_step(process: KnownProcess) -> UpgradeStep:
