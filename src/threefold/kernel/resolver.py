@@ -13,6 +13,8 @@ from concurrent.futures import Future
 from ipaddress import ip_address
 from typing import Any
 
+from threefold.kernel.threads import in_own_thread
+
 _Query = tuple[Any, ...]  # the arguments of socket.getaddrinfo
 
 _running: dict[_Query, Future[list[Any]]] = {}
@@ -35,24 +37,16 @@ async def resolve(host: str, port: Any, **options: int) -> list[Any]:
     query = (host, port, *(options.get(name, 0) for name in ("family", "type", "proto", "flags")))
     with _lock:
         if (found := _running.get(query)) is None:
-            found = Future()
-            found.set_running_or_notify_cancel()  # so that one caller's cancellation does not affect the others
-            threading.Thread(target=_look_up, args=(query, found), name="host lookup", daemon=True).start()
-            _running[query] = found
+            found = _running[query] = in_own_thread(lambda: _look_up(query))
     addresses = await asyncio.wrap_future(found)
     return addresses.copy()
 
 
-def _look_up(query: _Query, found: Future[list[Any]]) -> None:
+def _look_up(query: _Query) -> list[Any]:
     try:
-        try:
-            addresses = socket.getaddrinfo(*query)
-        finally:
-            with _lock:
-                del _running[query]
-    except OSError as error:
-        found.set_exception(error)
+        return socket.getaddrinfo(*query)
     except (ValueError, TypeError):  # UnicodeError is of this kind
-        found.set_exception(socket.gaierror(socket.EAI_NONAME, "invalid host name"))
-    else:
-        found.set_result(addresses)
+        raise socket.gaierror(socket.EAI_NONAME, "invalid host name") from None
+    finally:
+        with _lock:
+            del _running[query]

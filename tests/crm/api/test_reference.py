@@ -10,8 +10,8 @@ from typing import Any
 
 from tests.support.crm.api_world import api
 from threefold.crm.api import document
-from threefold.crm.exchange import webhook_rules
 from threefold.crm.model.record_types import RECORD_TYPES
+from threefold.kernel.webhook import sign
 
 PAGE = (Path(__file__).parents[3] / "docs/reference/crm-api.md").read_text()
 CLIENT, USE, WEBHOOK = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)
@@ -32,10 +32,10 @@ def test_webhook_example_verifies_signatures() -> None:
     exec(WEBHOOK, names)
     now, body = int(time.time()), b'{"kind":"queries"}'
     genuine = names["genuine"]
-    assert genuine("whsec_x", webhook_rules.sign("whsec_x", now, body), body)
-    assert not genuine("whsec_y", webhook_rules.sign("whsec_x", now, body), body)
-    assert not genuine("whsec_x", webhook_rules.sign("whsec_x", now, body), body + b" ")
-    assert not genuine("whsec_x", webhook_rules.sign("whsec_x", now - 400, body), body)
+    assert genuine("whsec_x", sign("whsec_x", now, body), body)
+    assert not genuine("whsec_y", sign("whsec_x", now, body), body)
+    assert not genuine("whsec_x", sign("whsec_x", now, body), body + b" ")
+    assert not genuine("whsec_x", sign("whsec_x", now - 400, body), body)
 
 
 def test_reference_covers_all_record_types_and_paths() -> None:

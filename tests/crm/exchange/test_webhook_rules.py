@@ -10,23 +10,24 @@ import pytest
 
 from threefold.crm.exchange import webhook_rules
 from threefold.crm.model.errors import Invalid
+from threefold.kernel.webhook import sign, verify_signature
 
 SECRET, BODY, AT = "shh", b'{"id":"1"}', 1_800_000_000
 
 
 def test_the_signature_is_as_documented() -> None:
     expected = hmac.new(b"shh", b'1800000000.{"id":"1"}', hashlib.sha256).hexdigest()
-    assert webhook_rules.sign(SECRET, AT, BODY) == f"t=1800000000,v1={expected}"
+    assert sign(SECRET, AT, BODY) == f"t=1800000000,v1={expected}"
 
 
 def test_a_signature_is_valid_for_its_body_secret_and_time_only() -> None:
-    header = webhook_rules.sign(SECRET, AT, BODY)
-    assert webhook_rules.verify_signature(SECRET, header, BODY, AT + 299)
-    assert not webhook_rules.verify_signature(SECRET, header, BODY + b" ", AT)
-    assert not webhook_rules.verify_signature("other", header, BODY, AT)
-    assert not webhook_rules.verify_signature(SECRET, header, BODY, AT + 301)
+    header = sign(SECRET, AT, BODY)
+    assert verify_signature(SECRET, header, BODY, AT + 299)
+    assert not verify_signature(SECRET, header, BODY + b" ", AT)
+    assert not verify_signature("other", header, BODY, AT)
+    assert not verify_signature(SECRET, header, BODY, AT + 301)
     for bad in ("", "t=,v1=", "v1=00", "t=x,v1=y", header.replace("t=18", "t=19"), "t=²,v1=é", header[:-1]):
-        assert not webhook_rules.verify_signature(SECRET, bad, BODY, AT)
+        assert not verify_signature(SECRET, bad, BODY, AT)
 
 
 def test_the_standard_signature_follows_the_specification() -> None:
@@ -41,7 +42,7 @@ def test_the_standard_signature_follows_the_specification() -> None:
         "Webhook-Signature": f"v1,{b64encode(wanted).decode()}",
     }
     usual = webhook_rules.signature_headers("threefold", secret, "an-id", AT, BODY)
-    assert usual == {"Webhook-Id": "an-id", "Webhook-Signature": webhook_rules.sign(secret, AT, BODY)}
+    assert usual == {"Webhook-Id": "an-id", "Webhook-Signature": sign(secret, AT, BODY)}
 
 
 def test_secrets_in_other_formats_are_not_standard_secrets() -> None:

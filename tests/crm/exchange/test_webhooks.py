@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import socket
 import ssl
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
@@ -28,6 +29,7 @@ from threefold.crm.model.actor import SYSTEM, Actor
 from threefold.crm.model.errors import Conflict, Forbidden, Invalid, Stale
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
+from threefold.kernel.webhook import verify_signature
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 OK = b"HTTP/1.1 204 No Content\r\n\r\n"
@@ -96,7 +98,6 @@ async def delivery_worker(env: Crm, timeout: float = 5.0) -> AsyncIterator[Deliv
         yield worker
     finally:
         await worker.settle()
-        sender.close()
 
 
 async def _write_as(env: Crm, actor: Actor, operation: Callable[..., Awaitable[Any]], *args: Any, **more: Any) -> Any:
@@ -144,7 +145,7 @@ async def test_each_change_is_sent_once_signed_and_without_its_values(env: Crm) 
         head = target.heads[1]
         assert head[":request"] == "POST /hook?x=1 HTTP/1.1"
         now = int(SystemClock().now().timestamp())
-        assert webhook_rules.verify_signature(hook["secret"], head["webhook-signature"], target.bodies[1], now)
+        assert verify_signature(hook["secret"], head["webhook-signature"], target.bodies[1], now)
         assert head["webhook-id"] != target.heads[0]["webhook-id"]
         rows = await _deliveries(env, hook)
         assert [(row["status"], row["answered"], row["attempts"]) for row in rows] == [("delivered", 204, 1)] * 2
@@ -225,8 +226,8 @@ async def test_receiver_that_hangs_does_not_delay_others(env: Crm) -> None:
     ("answer", "expected_error"),
     [
         (b"HTTP/1.1 302 Found\r\nLocation: http://127.0.0.1:1/\r\n\r\n", "redirects are not followed"),
-        (b"SSH-2.0-OpenSSH_9\r\n", "not HTTP"),
-        (b"HTTP/1.1 200 OK\r\nX: " + b"y" * 100_000, "too long"),
+        (b"SSH-2.0-OpenSSH_9\r\n\r\n", "not HTTP"),
+        (b"HTTP/1.1 200 OK\r\nX: " + b"y" * 200_000, "too long"),
         (b"HTTP/1.1 200 OK\r\nX: y\r\n", "closed before"),
         (b"", "closed before"),
         (b"HTTP/1.1 100 Continue\r\n\r\n" + b"HTTP/1.1 100 Continue\r\n\r\n" * 5000, ""),
@@ -264,7 +265,21 @@ async def test_private_addresses_are_refused_by_default() -> None:
             assert "private network" in answer.error or "cannot connect" in answer.error, answer
         assert (await sender.post(target.url, b"{}", {})).error.startswith("the URL must begin with https")
         assert target.bodies == []
-        sender.close()
+
+
+async def test_the_checked_address_is_used_and_the_name_is_looked_up_once(monkeypatch: pytest.MonkeyPatch) -> None:
+    look_up, names = socket.getaddrinfo, []
+
+    def changing(host: str, *more: Any) -> Any:
+        names.append(host)
+        return look_up("127.0.0.2" if host == "hook.invalid" and names.count(host) > 1 else "127.0.0.1", *more)
+
+    async with receiver(OK) as target:
+        monkeypatch.setattr(socket, "getaddrinfo", changing)
+        answer = await WebhookClient(private=True).post(target.url.replace("127.0.0.1", "hook.invalid"), b"{}", {})
+    assert answer.taken
+    assert target.heads[0]["host"].startswith("hook.invalid:")
+    assert names.count("hook.invalid") == 1
 
 
 async def test_untrusted_certificate_is_refused(tmp_path: Path) -> None:
@@ -276,7 +291,6 @@ async def test_untrusted_certificate_is_refused(tmp_path: Path) -> None:
             answer = await sender.post(url, b"{}", {})
             assert answer.error.startswith(expected_error), answer
             assert answer.taken == (expected_error == "")
-            sender.close()
     assert len(target.bodies) == 1
 
 

@@ -16,9 +16,9 @@ import pytest
 from tests.support.postgres.cluster import BOTH
 from tests.support.postgres.wal_log import commit, flushed
 from tests.support.sites.protect_process import Process, Site, site, until
-from threefold.crm.exchange.webhook_rules import sign
 from threefold.engine.undo.alerts.beacon import read_state
 from threefold.engine.undo.alerts.follower import LogFollower
+from threefold.kernel.webhook import sign
 
 TABLES = "".join(
     f"CREATE TABLE {name} AS SELECT generate_series(1, {rows}) id;"

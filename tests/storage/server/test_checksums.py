@@ -17,8 +17,8 @@ from botocore.exceptions import ClientError
 
 from tests.support.storage.clients import open_boto
 from tests.support.storage.server_process import BUCKET, KEY, SECRET, Launch, StorageProcess
+from threefold.kernel.sigv4 import signing_key
 from threefold.storage.server import checksums
-from threefold.storage.server.sigv4 import signing_key
 
 SIGNED_TRAILER = "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER"
 

@@ -9,8 +9,9 @@ from typing import Any
 
 import pytest
 
+from threefold.kernel.http_client import Response
 from threefold.storage.stores.opening import StoreConfig, open_store
-from threefold.storage.stores.redirect import RedirectResponse, target
+from threefold.storage.stores.redirect import target
 from threefold.storage.stores.store import ABSENT, CreateResult, ObjectStore, Unknown
 
 Serve = Callable[..., int]
@@ -100,4 +101,4 @@ async def test_the_hint_names_the_wrong_setting(
     ],
 )
 def test_the_endpoint_is_derived_from_the_redirect(location: str, endpoint: str) -> None:
-    assert target(RedirectResponse(307, {"location": location}), "https://s3.example/bkt/", "bkt") == endpoint
+    assert target(Response(307, headers={"location": location}), "https://s3.example/bkt/", "bkt") == endpoint

@@ -12,7 +12,7 @@ from urllib.parse import quote
 
 from tests.system.torture.server import KEY, SECRET
 from threefold.kernel import frames
-from threefold.storage.server.sigv4 import ALGORITHM, signing_key, string_to_sign
+from threefold.kernel.sigv4 import ALGORITHM, signing_key, string_to_sign
 
 REGION = "khi"
 TIMEOUT_S = 30.0

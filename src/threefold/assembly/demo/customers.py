@@ -14,9 +14,10 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, Final
 
-from threefold.crm.edge.device_client import DeviceClient, DeviceResponse
+from threefold.crm.edge.device_client import DeviceClient
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.http_client import Response
 
 FILED: Final = 201
 TAKEN: Final = 202
@@ -135,9 +136,9 @@ class Customers:
         why = "no answer" if answer is None else f"{answer.status}: {answer.body[:200]!r}"
         self.record.looks.append(CaseView(at, shown, age, "" if shown else why))
 
-    async def _send(self, ask: Any) -> DeviceResponse | None:
+    async def _send(self, ask: Any) -> Response | None:
         try:
-            answer: DeviceResponse = await asyncio.to_thread(ask)
+            answer: Response = await asyncio.to_thread(ask)
         except Unavailable:
             return None
         return answer

@@ -3,21 +3,22 @@
 from __future__ import annotations
 
 import asyncio
-import http.client
 import json
 import re
 from collections.abc import Mapping
-from contextlib import closing
 from dataclasses import dataclass
 from datetime import timedelta
 from typing import Any, Final
-from urllib.parse import urlencode, urlsplit
+from urllib.parse import urlencode
 
-from threefold.crm.edge.device_client import DeviceClient, DeviceResponse, Form
+from threefold.crm.edge.device_client import DeviceClient, Form
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.http_client import Request, Response, send
 
 DECISION: Final = "We work from the second site until the main site is rebuilt."
+_TIMEOUT_S: Final = 20.0
+_MAX_PAGE_BYTES: Final = 64 << 20
 _OPT_OUTS: Final = 5
 _PER_MINUTE: Final = 3000
 
@@ -29,27 +30,25 @@ class PlanPages:
     link: str
 
     async def get(self, path: str) -> bytes:
-        return await asyncio.to_thread(self._send, path, None)
+        return await self._send(path, None)
 
     async def status(self) -> Any:
         return json.loads(await self.get("/status.json"))
 
     async def decide(self, incident: str, author: str) -> None:
         form = {"kind": "decision", "text": DECISION, "author": author, "form": "first-decision"}
-        await asyncio.to_thread(self._send, f"/incidents/{incident}/entries", form)
+        await self._send(f"/incidents/{incident}/entries", form)
 
-    def _send(self, path: str, form: Mapping[str, str] | None) -> bytes:
-        url = urlsplit(self.link.rstrip("/") + path)
-        method, body = ("POST", urlencode(form)) if form else ("GET", None)
+    async def _send(self, path: str, form: Mapping[str, str] | None) -> bytes:
+        method, body = ("POST", urlencode(form).encode()) if form else ("GET", None)
+        url, headers = self.link.rstrip("/") + path, {"Content-Type": "application/x-www-form-urlencoded"}
         try:
-            with closing(http.client.HTTPConnection(url.netloc, timeout=20)) as connection:
-                connection.request(method, url.path, body, {"Content-Type": "application/x-www-form-urlencoded"})
-                response = connection.getresponse()
-                if response.status >= 400:
-                    raise Unavailable(f"the plan's server answered {method} {path} with {response.status}")
-                return response.read()
-        except (OSError, http.client.HTTPException) as error:
+            response = await send(Request(method, url, headers, body, _MAX_PAGE_BYTES), _TIMEOUT_S)
+        except Unavailable as error:
             raise Unavailable(f"the plan's server does not answer: {error}") from None
+        if response.status >= 400:
+            raise Unavailable(f"the plan's server answered {method} {path} with {response.status}")
+        return response.body
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,10 +62,10 @@ class Staff:
     async def get(self, path: str) -> Any:
         return (await self.request("GET", path)).json()
 
-    async def request(self, method: str, path: str, sent: Any = None) -> DeviceResponse:
+    async def request(self, method: str, path: str, sent: Any = None) -> Response:
         return await asyncio.to_thread(self.device.ask, method, path, sent)
 
-    async def submit(self, incident: str, path: str, **fields: str) -> DeviceResponse:
+    async def submit(self, incident: str, path: str, **fields: str) -> Response:
         return await self.request("POST", f"/incidents/{incident}/{path}", Form(fields))
 
     async def review(self, incident: str) -> Any:

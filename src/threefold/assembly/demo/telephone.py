@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import hmac
 import json
 import os
 import re
@@ -11,7 +10,6 @@ import shutil
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager, closing, suppress
-from datetime import UTC, datetime
 from importlib.resources import files
 from pathlib import Path
 from typing import Final
@@ -21,7 +19,7 @@ from threefold.assembly.local.create import free_ports
 from threefold.assembly.local.processes import Child, accepts_connections, wait_until_ready
 from threefold.kernel import secret_file
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.webhook import webhook_headers
+from threefold.kernel.webhook import verify_signature
 from threefold.operations.calls.switch_record import Centre
 
 _RING_S: Final = 2.0
@@ -145,15 +143,11 @@ class WebhookSystem(TelephoneSystem):
             head = (await reader.readuntil(b"\r\n\r\n")).decode().lower()
             headers = dict(re.findall(r"^([\w-]+): (.*)\r$", head, re.MULTILINE))
             body = await reader.readexactly(int(headers["content-length"]))
-            genuine = self._is_genuine(headers.get("webhook-signature", "t=0,"), body)
+            now = int(SystemClock().now().timestamp())
+            genuine = verify_signature(self.secret, headers.get("webhook-signature", ""), body, now)
             if genuine:
                 self._to = json.loads(body)["to"]
             writer.write(b"HTTP/1.1 %b\r\nContent-Length: 0\r\n\r\n" % (b"200 OK" if genuine else b"403 Forbidden"))
-
-    def _is_genuine(self, signature: str, body: bytes) -> bool:
-        signed_at = datetime.fromtimestamp(int(signature.partition(",")[0].removeprefix("t=")), UTC)
-        expected = webhook_headers("", body, self.secret, signed_at)["Webhook-Signature"]
-        return hmac.compare_digest(signature.encode(), expected.encode())
 
 
 def find_kamailio() -> str | None:

@@ -1,18 +1,15 @@
 """A client of the CRM that works like an employee's device: it enrols with an invitation and signs each request.
 
-It uses plain HTTP. The proofs are those of RFC 9449, as a browser sends them (docs/reference/crm-api.md).
+The proofs are those of RFC 9449, as a browser sends them (docs/reference/crm-api.md).
 """
 
 from __future__ import annotations
 
-import http.client
 import json
 import secrets
-from collections.abc import Mapping
-from dataclasses import dataclass, field
 from datetime import datetime
 from hashlib import sha256
-from typing import Any
+from typing import Any, Final
 from urllib.parse import urlencode, urlsplit
 
 from joserfc import jws
@@ -21,16 +18,10 @@ from joserfc.util import urlsafe_b64encode
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.http_client import Request, Response, send_blocking
 
-
-@dataclass(frozen=True, slots=True)
-class DeviceResponse:
-    status: int
-    body: bytes
-    headers: Mapping[str, str] = field(default_factory=dict)  # names in lower case
-
-    def json(self) -> Any:
-        return json.loads(self.body)
+_TIMEOUT_S: Final = 20.0
+_MAX_RESPONSE_BYTES: Final = 64 << 20
 
 
 class Form(dict[str, str]):
@@ -59,10 +50,10 @@ class DeviceClient:
 
     def ask(
         self, method: str, target: str, sent: Any = None, *, accept: str = "application/json", etag: str = ""
-    ) -> DeviceResponse:
+    ) -> Response:
         """Send a request. Raises Unavailable unless it succeeds."""
         answer = self.send(method, target, sent, accept=accept, etag=etag)
-        if not 200 <= answer.status < 300:
+        if not answer.accepted:
             raise Unavailable(f"the CRM answered {method} {target} with {answer.status}: {answer.body[:300]!r}")
         return answer
 
@@ -75,7 +66,7 @@ class DeviceClient:
         accept: str = "application/json",
         key: str = "",
         etag: str = "",
-    ) -> DeviceResponse:
+    ) -> Response:
         """Send a request and return any answer. Raises Unavailable without an answer.
 
         ``key``: the Idempotency-Key. ``etag``: for If-Match.
@@ -83,9 +74,9 @@ class DeviceClient:
         headers = {"Accept": accept, "DPoP": self._proof(method, target.partition("?")[0])}
         body = None
         if isinstance(sent, Form):
-            body, headers["Content-Type"] = urlencode(sent), "application/x-www-form-urlencoded"
+            body, headers["Content-Type"] = urlencode(sent).encode(), "application/x-www-form-urlencoded"
         elif sent is not None:
-            body, headers["Content-Type"] = json.dumps(sent), "application/json"
+            body, headers["Content-Type"] = json.dumps(sent).encode(), "application/json"
         if body is not None:
             headers["Origin"] = self._url
         if key:
@@ -94,16 +85,10 @@ class DeviceClient:
             headers["If-Match"] = etag
         if self._token:
             headers["Authorization"] = f"DPoP {self._token}"
-        connection = http.client.HTTPConnection(urlsplit(self._url).netloc, timeout=20)
         try:
-            connection.request(method, target, body, headers)
-            response = connection.getresponse()
-            headers = {name.lower(): value for name, value in response.getheaders()}
-            return DeviceResponse(response.status, response.read(), headers)
-        except (OSError, http.client.HTTPException) as error:
+            return send_blocking(Request(method, self._url + target, headers, body, _MAX_RESPONSE_BYTES), _TIMEOUT_S)
+        except Unavailable as error:
             raise Unavailable(f"the CRM does not answer at {self._url}: {error}") from None
-        finally:
-            connection.close()
 
     def _proof(self, method: str, path: str) -> str:
         now: datetime = self._clock.now()

@@ -1,14 +1,10 @@
 """The rules for sending webhooks: signatures, retry intervals, and the addresses that are not allowed.
 
-A delivery has the header ``Webhook-Signature: t=<seconds since 1970>,v1=<hex>``. ``hex`` is the HMAC-SHA256 of
-``<t>.<body>`` with the webhook's secret as the key. The receiver calculates it from the received bytes and rejects
-deliveries that are older than five minutes, which prevents replay attacks. ``Webhook-Id`` is the same for all attempts
-of a delivery, so that the receiver can detect duplicates.
+A delivery has the signature of kernel/webhook.py. A webhook with ``signing`` "standard" follows the Standard Webhooks
+specification (standardwebhooks.com) instead: ``Webhook-Signature: v1,<base64>`` is the HMAC-SHA256 of
+``<Webhook-Id>.<Webhook-Timestamp>.<body>``. The key is the part of the secret after ``whsec_``, decoded from base64.
 
-A webhook with ``signing`` "standard" follows the Standard Webhooks specification (standardwebhooks.com) instead.
-``Webhook-Signature: v1,<base64>`` is the HMAC-SHA256 of ``<Webhook-Id>.<Webhook-Timestamp>.<body>``. The key is the
-part of the secret after ``whsec_``, decoded from base64.
- Pure.
+Pure.
 """
 
 from __future__ import annotations
@@ -23,11 +19,11 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from threefold.crm.model.errors import Invalid
+from threefold.kernel.webhook import sign
 
 ATTEMPTS: Final = 12  # within about a day; then the delivery is a dead letter
 FIRST_PAUSE: Final = 10.0
 LONGEST_PAUSE: Final = 6 * 3600.0
-TOLERANCE: Final = 300
 MAX_URL_LENGTH: Final = 2_000
 STANDARD: Final = "standard"
 SIGNINGS: Final = ("threefold", STANDARD)
@@ -35,11 +31,6 @@ _PREFIX: Final = "whsec_"
 _SECRET_BYTES: Final = 32
 _NAT64 = ipaddress.ip_network("64:ff9b::/96")
 _HOST = re.compile(r"[A-Za-z0-9._-]+|[0-9A-Fa-f:.]+")  # a name, or an IPv6 address without its brackets
-
-
-def sign(secret: str, at: int, body: bytes) -> str:
-    """The value of ``Webhook-Signature``."""
-    return f"t={at},v1={_mac(secret, at, body)}"
 
 
 def signature_headers(signing: str, secret: str, delivery: str, at: int, body: bytes) -> dict[str, str]:
@@ -62,15 +53,6 @@ def is_standard_secret(secret: str) -> bool:
         return 24 <= len(_key(secret)) <= 64
     except binascii.Error:
         return False
-
-
-def verify_signature(secret: str, header: str, body: bytes, now: int) -> bool:
-    """Verify a signature as a receiver does."""
-    parts = dict(part.partition("=")[::2] for part in header.split(","))
-    at = parts.get("t", "")
-    if not (at.isascii() and at.isdecimal() and len(at) < 20) or abs(now - int(at)) > TOLERANCE:
-        return False
-    return hmac.compare_digest(_mac(secret, int(at), body).encode(), parts.get("v1", "").encode())
 
 
 def retry_delay(attempts: int, chance: float) -> float | None:
@@ -128,7 +110,3 @@ def is_public_address(address: str) -> bool:
 
 def _key(secret: str) -> bytes:
     return b64decode(secret.removeprefix(_PREFIX), validate=True)
-
-
-def _mac(secret: str, at: int, body: bytes) -> str:
-    return hmac.digest(secret.encode(), b"%d." % at + body, "sha256").hex()

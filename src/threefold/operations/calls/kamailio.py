@@ -14,11 +14,10 @@ import json
 import ssl
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Any, Final
 
 from threefold.kernel.errors import BadInput, Unavailable
-from threefold.kernel.webhook import NoAnswer, Response, in_own_thread, post
+from threefold.kernel.http_client import NoAnswer, Request, Response, send
 from threefold.operations.calls.connector import Destination, Routing, State, other_centre
 from threefold.operations.calls.switch_record import CallRecord, Centre
 
@@ -87,10 +86,11 @@ class Kamailio:
 
     async def _call(self, method: str, *parameters: object) -> Any:
         body = json.dumps({"jsonrpc": "2.0", "method": method, "params": parameters, "id": 1}).encode()
-        headers = {"Authorization": f"Bearer {self.token}"} if self.token else {}
-        send = partial(post, timeout_s=self.timeout_s, read_bytes=_MAX_RESPONSE_BYTES, tls=self.tls, proxy=False)
+        token = {"Authorization": f"Bearer {self.token}"} if self.token else {}
+        headers = {"Content-Type": "application/json", **token}
+        request = Request("POST", self.url, headers, body, max_bytes=_MAX_RESPONSE_BYTES, tls=self.tls)
         try:
-            response = await in_own_thread(lambda: send(self.url, body, headers), self.timeout_s)
+            response = await send(request, self.timeout_s)
         except NoAnswer as error:
             raise NoAnswer(f"Kamailio does not answer: {error.message}", hint=_URL_HINT) from None
         except Unavailable as error:

@@ -5,12 +5,12 @@ from __future__ import annotations
 import json
 import ssl
 from dataclasses import dataclass, field
-from functools import partial
 from typing import Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.webhook import NoAnswer, in_own_thread, post, webhook_headers
+from threefold.kernel.http_client import NoAnswer, Request, send
+from threefold.kernel.webhook import webhook_headers
 from threefold.operations.calls.switch_record import CallRecord, Centre, id_hash
 
 _HINT: Final = "check the receiver and [calls] webhook, then switch again"
@@ -50,9 +50,8 @@ class CallWebhook:
         }
         body = json.dumps(message).encode()
         headers = webhook_headers(message_id, body, self.secret, self.clock.now())
-        send = partial(post, self.url, body, headers, timeout_s=self.timeout_s, tls=self.tls)
         try:
-            response = await in_own_thread(send, self.timeout_s)
+            response = await send(Request("POST", self.url, headers, body, tls=self.tls, proxy=True), self.timeout_s)
         except NoAnswer as error:
             raise NoAnswer(f"the webhook has not confirmed it: {error.message}", hint=_TIMEOUT_HINT) from None
         except Unavailable as error:

@@ -6,17 +6,18 @@ logins at its port and the transactions that committed a write in the copy, wher
 
 from __future__ import annotations
 
-import asyncio
 import re
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
-from urllib.parse import quote, urlsplit
+from urllib.parse import quote
 
 import psycopg
 
 from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Unavailable
+from threefold.kernel.http_client import Fault, NoAnswer, Reading, Request, send
 from threefold.kernel.words import first_line
 from threefold.operations.drill.commands import running
 from threefold.operations.drill.copy import Connection, Copy, Login, rows_of
@@ -179,29 +180,12 @@ async def check_url(copy: Copy, wanted: ApplicationCheck, clock: Clock, say: Cal
 
 async def _request(url: str, timeout_s: float) -> tuple[bool, str]:
     """Whether a GET succeeds, and its answer. It follows no redirect and uses no proxy: they may lead to production."""
-    parts = urlsplit(url)
-    secure = parts.scheme == "https"
-    target = quote((parts.path or "/") + (f"?{parts.query}" if parts.query else ""), safe="%/?&=:@!$'()*+,;")
     try:
-        host = parts.netloc.rpartition("@")[2].encode("idna").decode()
-        async with asyncio.timeout(timeout_s):
-            reader, writer = await asyncio.open_connection(
-                parts.hostname, parts.port or (443 if secure else 80), ssl=secure or None
-            )
-            try:
-                writer.write(f"GET {target} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n".encode())
-                status = int((await reader.readline()).split()[1])
-                while await reader.read(65536):
-                    pass
-            finally:
-                writer.close()
-    except TimeoutError:
-        return False, f"no answer within {timeout_s:.0f} s"
-    except OSError as error:
-        return False, f"no answer ({error})"
-    except (ValueError, IndexError):
-        return False, "an answer that is not HTTP"
-    return 200 <= status < 300, f"status {status}"
+        response = await send(Request("GET", url, reading=Reading.TO_END), timeout_s)
+    except Unavailable as error:
+        silent = isinstance(error, NoAnswer) and error.fault is Fault.TIMEOUT
+        return False, f"no answer within {timeout_s:.0f} s" if silent else f"no answer ({error})"
+    return response.accepted, f"status {response.status}"
 
 
 async def check_owner(copy: Copy, wanted: ApplicationCheck, clock: Clock, tables: Sequence[TableResult] = ()) -> Check:

@@ -10,7 +10,8 @@ from typing import Final
 
 from threefold.engine.undo.alerts.beacon import Alert
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.webhook import NoAnswer, in_own_thread
+from threefold.kernel.http_client import timed_out
+from threefold.kernel.threads import in_own_thread
 from threefold.operations.monitoring.messages import Message, mass_change_message
 
 # Blocks until the receiver has accepted the message. Raises ThreefoldError, without a secret in its text.
@@ -26,9 +27,10 @@ async def deliver(channel: Channel, message: Message, now: datetime) -> str:
     Uses a thread of its own: receivers that hang would exhaust the event loop's pool, which the protection needs.
     """
     try:
-        return await in_own_thread(partial(_attempt, channel, message, now), _DELIVERY_TIMEOUT_S)
-    except NoAnswer as error:
-        return error.message
+        async with asyncio.timeout(_DELIVERY_TIMEOUT_S):
+            return await asyncio.wrap_future(in_own_thread(partial(_attempt, channel, message, now)))
+    except TimeoutError:
+        return timed_out(_DELIVERY_TIMEOUT_S).message
 
 
 def _attempt(channel: Channel, message: Message, now: datetime) -> str:

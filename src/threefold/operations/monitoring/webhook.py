@@ -7,7 +7,8 @@ from datetime import datetime
 from typing import Final
 
 from threefold.kernel.errors import Unavailable
-from threefold.kernel.webhook import post, webhook_headers
+from threefold.kernel.http_client import Request, send_blocking
+from threefold.kernel.webhook import webhook_headers
 from threefold.operations.monitoring.channels import SOCKET_TIMEOUT_S
 from threefold.operations.monitoring.messages import Message
 from threefold.operations.monitoring.webhook_formats import Format, body_of, format_of, refusal_in
@@ -25,8 +26,8 @@ class Webhook:
         """Raises Unavailable. Only a test looks for an error in the answer: a wrong guess would repeat alerts."""
         body = body_of(message, self.form or format_of(self.url))
         headers = webhook_headers(message.id, body, self.secret, now)
-        read_bytes = _ANSWER_BYTES if message.event == "test" else 0
-        response = post(self.url, body, headers, timeout_s=SOCKET_TIMEOUT_S, read_bytes=read_bytes)
+        max_bytes = _ANSWER_BYTES if message.event == "test" else 0
+        response = send_blocking(Request("POST", self.url, headers, body, max_bytes, proxy=True), SOCKET_TIMEOUT_S)
         if not response.accepted:
             raise Unavailable(f"HTTP status {response.status}")
         if refusal := refusal_in(response.body):

@@ -11,9 +11,10 @@ from __future__ import annotations
 
 import hashlib
 from dataclasses import dataclass
-from hmac import compare_digest, digest
+from hmac import compare_digest
 from typing import Final
 
+from threefold.kernel import sigv4
 from threefold.storage.server.s3 import S3Error, bad_request
 
 _LINE_MAX: Final = 1024
@@ -37,8 +38,8 @@ class ChunkSigner:
         self._verify("TRAILER", hashlib.sha256(lines.encode("latin-1")).hexdigest(), signature)
 
     def _verify(self, what: str, signed: str, signature: str) -> None:
-        text = f"AWS4-HMAC-SHA256-{what}\n{self.date}\n{self.scope}\n{self.last}\n{signed}"
-        expected = digest(self.key, text.encode("latin-1"), "sha256").hex()
+        text = f"{sigv4.ALGORITHM}-{what}\n{self.date}\n{self.scope}\n{self.last}\n{signed}"
+        expected = sigv4.signature(self.key, text)
         if not compare_digest(expected.encode(), signature.encode("latin-1")):
             raise S3Error(403, "SignatureDoesNotMatch", "the signature of a chunk does not match")
         self.last = expected

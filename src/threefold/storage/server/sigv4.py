@@ -10,16 +10,16 @@ The signature must cover ``host`` and every ``x-amz-*`` header of the request. T
 from __future__ import annotations
 
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass
 from datetime import datetime, timedelta
-from hashlib import sha256
-from hmac import compare_digest, digest
+from hmac import compare_digest
 from urllib.parse import quote, unquote_to_bytes
 
+from threefold.kernel import sigv4
+from threefold.kernel.sigv4 import ALGORITHM, DATE_FORMAT
 from threefold.storage.server.aws_chunked import ChunkSigner
 
-ALGORITHM = "AWS4-HMAC-SHA256"
 UNSIGNED = "UNSIGNED-PAYLOAD"
 UNSIGNED_TRAILER = "STREAMING-UNSIGNED-PAYLOAD-TRAILER"
 SIGNED_CHUNKS = frozenset({"STREAMING-AWS4-HMAC-SHA256-PAYLOAD", "STREAMING-AWS4-HMAC-SHA256-PAYLOAD-TRAILER"})
@@ -72,27 +72,6 @@ def _canonical_part(raw: str) -> str:
     return quote(unquote_to_bytes(raw.encode("latin-1")), safe="-._~")
 
 
-def string_to_sign(
-    method: str, path: str, query: str, headers: Mapping[str, str], names: Sequence[str], payload: str, scope: str
-) -> str:
-    """Build the string to sign. Header names are lower-case, values Latin-1 as sent. ``names``: the signed headers."""
-    lines = [f"{name}:{_trim(headers.get(name, ''))}\n" for name in names]
-    request_line = f"{method}\n{canonical_path(path)}\n{canonical_query(query)}"
-    request = f"{request_line}\n{''.join(lines)}\n{';'.join(names)}\n{payload}".encode("latin-1")
-    return f"{ALGORITHM}\n{headers['x-amz-date']}\n{scope}\n{sha256(request).hexdigest()}"
-
-
-def _trim(value: str) -> str:
-    return " ".join(value.split()) if "  " in value else value.strip()
-
-
-def signing_key(secret: str, date: str, region: str, service: str) -> bytes:
-    key = digest(b"AWS4" + secret.encode(), date.encode(), "sha256")
-    for part in (region, service, "aws4_request"):
-        key = digest(key, part.encode(), "sha256")
-    return key
-
-
 @dataclass(frozen=True, slots=True)
 class _Authorization:
     """The parsed Authorization header without the signature. It is cached, because a client repeats it for a day.
@@ -143,8 +122,9 @@ class Verifier:
                 "AuthorizationHeaderMalformed", "the credential's scope must be for S3 and the date of the request"
             )
         key = self._key(terms)
-        text = string_to_sign(method, path, query, headers, terms.names, payload, terms.scope)
-        if not compare_digest(digest(key, text.encode(), "sha256").hex().encode(), signature.encode()):
+        path, query = canonical_path(path), canonical_query(query)
+        text = sigv4.string_to_sign(method, path, query, headers, terms.names, payload, terms.scope)
+        if not compare_digest(sigv4.signature(key, text).encode(), signature.encode()):
             raise SignatureError("SignatureDoesNotMatch", "the signature does not match: check the secret access key")
         # Cache only authenticated requests, so that others cannot fill the memory, and only if the signature comes
         # last.
@@ -166,8 +146,7 @@ class Verifier:
     def _dates(self, now: datetime) -> tuple[str, str]:
         second = now.replace(microsecond=0)
         if self._window is None or self._window[0] != second:
-            form = "%Y%m%dT%H%M%SZ"
-            self._window = (second, (second - SKEW).strftime(form), (second + SKEW).strftime(form))
+            self._window = (second, (second - SKEW).strftime(DATE_FORMAT), (second + SKEW).strftime(DATE_FORMAT))
         return self._window[1], self._window[2]
 
     def _key(self, terms: _Authorization) -> bytes:
@@ -179,7 +158,7 @@ class Verifier:
                 raise SignatureError("InvalidAccessKeyId", "unknown access key id")
             if len(self._keys) >= _KEYS_CACHED:
                 self._keys.clear()
-            key = self._keys[terms.credential] = signing_key(owner.secret_access_key, *scope[:3])
+            key = self._keys[terms.credential] = sigv4.signing_key(owner.secret_access_key, *scope[:3])
         return key
 
 

@@ -13,22 +13,20 @@ import asyncio
 import select
 import socket
 import ssl
-import threading
 from collections.abc import Callable
-from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from hashlib import sha256
 from http import HTTPStatus
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import urlsplit
 from weakref import WeakValueDictionary
 
 import httptools
 
+from threefold.kernel.threads import in_own_thread
 from threefold.storage.stores.failures import Failure, not_connected, of_status
 
-T = TypeVar("T")
 _IDLE_MAX_S: Final = 15.0  # the network may drop an idle connection silently
 _RESPONSE_BYTES_MAX: Final = 65536
 
@@ -38,7 +36,7 @@ class _Digest:
 
     def __init__(self, body: bytes) -> None:
         self.body = body
-        self.hex = _in_thread(lambda: sha256(body).hexdigest())
+        self.hex = in_own_thread(lambda: sha256(body).hexdigest())
 
 
 _digests: WeakValueDictionary[int, _Digest] = WeakValueDictionary()  # of the requests in progress, by id of the body
@@ -74,7 +72,7 @@ class S3BulkCreates:
         return failure
 
     async def _run(self, connection: _Connection, step: Callable[[], Failure | None]) -> Failure | None:
-        running = _in_thread(step)
+        running = in_own_thread(step)
         try:
             return await asyncio.wrap_future(running)
         except BaseException:
@@ -182,18 +180,3 @@ class _Responses:
         if status >= HTTPStatus.OK:  # otherwise it is interim (RFC 9110, 15.2)
             failure = None if status < HTTPStatus.MULTIPLE_CHOICES else of_status(status, self._body.decode("latin-1"))
             self._complete.append((failure, self._parser.should_keep_alive()))
-
-
-def _in_thread(work: Callable[[], T]) -> Future[T]:
-    """Run ``work`` in a new thread. With a pool, a silent store would delay other stores and the process's exit."""
-    future: Future[T] = Future()
-    future.set_running_or_notify_cancel()
-
-    def run() -> None:
-        try:
-            future.set_result(work())
-        except Exception as error:  # noqa: BLE001 - raised where the result is awaited
-            future.set_exception(error)
-
-    threading.Thread(target=run, name="s3-bulk", daemon=True).start()
-    return future

@@ -5,18 +5,17 @@ The client uses no proxy and follows no redirect, so the token goes only to the 
 
 from __future__ import annotations
 
-import asyncio
 import json
 from collections.abc import Callable
-from contextlib import closing
-from http.client import HTTPConnection, HTTPException, HTTPSConnection
 from typing import Final
-from urllib.parse import quote, urlsplit
+from urllib.parse import quote
 
 from threefold.kernel.errors import BadInput, NotFound, Refused, Unavailable
+from threefold.kernel.http_client import Request, send
 from threefold.ui.web.undo_backend import Json, Texts
 
 _TIMEOUT_S: Final = 20.0
+_MAX_RESPONSE_BYTES: Final = 256 << 20
 _ERRORS: Final = {400: BadInput, 404: NotFound, 409: Refused}
 
 
@@ -24,7 +23,7 @@ class RecordsClient:
     """Implements `RecordsBackend` over HTTP."""
 
     def __init__(self, url: str, read_token: Callable[[], str]) -> None:
-        self._url = urlsplit(url)
+        self._url = url.rstrip("/")
         self._read_token = read_token
 
     async def start(self, kind: str, fields: Texts, author: Texts) -> Json:
@@ -45,27 +44,24 @@ class RecordsClient:
     async def _call(self, path: str, body: Json | None = None) -> Json:
         """GET, or POST with a body."""
         try:
-            status, answer = await asyncio.to_thread(self._exchange, path, body)
-        except (OSError, HTTPException, ValueError, TypeError) as error:
-            reason = (error.strerror or "timed out").lower() if isinstance(error, OSError) else "invalid response"
+            response = await send(self._request(path, body), _TIMEOUT_S)
+            answer = dict(response.json())
+        except (Unavailable, ValueError, TypeError) as error:
+            reason = error.message.lower() if isinstance(error, Unavailable) else "invalid response"
             raise Unavailable(
                 f"cannot connect to the records service: {reason}",
                 hint="ask the server's operator to start `threefold records serve`, or to check [crm] records_url. "
                 "If you applied a preview, its outcome is then listed under Applied",
             ) from None
-        if status != 200:
+        if (status := response.status) != 200:
             message = answer.get("error", f"the records service answered with status {status}")
             raise _ERRORS.get(status, Unavailable)(message, hint=answer.get("hint", "check [crm] records_url"))
         return answer
 
-    def _exchange(self, path: str, body: Json | None) -> tuple[int, Json]:
-        connect = HTTPSConnection if self._url.scheme == "https" else HTTPConnection
+    def _request(self, path: str, body: Json | None) -> Request:
         headers = {"Authorization": f"Bearer {self._read_token()}", "Content-Type": "application/json"}
-        method, content = ("GET", None) if body is None else ("POST", json.dumps(body))
-        with closing(connect(self._url.netloc, timeout=_TIMEOUT_S)) as connection:
-            connection.request(method, f"{self._url.path.rstrip('/')}/api/v1/{path}", content, headers)
-            response = connection.getresponse()
-            return response.status, dict(json.load(response))
+        method, content = ("GET", None) if body is None else ("POST", json.dumps(body).encode())
+        return Request(method, f"{self._url}/api/v1/{path}", headers, content, _MAX_RESPONSE_BYTES)
 
 
 def _job_path(job_id: str) -> str:
