@@ -4,6 +4,7 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 STAMP := $(VENV)/.made-from-lock
+DOCS_VENV := $(VENV)/docs
 # Workers for two cores: tests with real servers wait half of the time. Whole sites need more processor time each.
 test: JOBS ?= 4
 test-long nightly soak: JOBS ?= 3
@@ -13,7 +14,8 @@ BY_FILE := --dist loadfile --no-loadscope-reorder
 # Without compiled modules, each process of the tests and of the demo would compile the source anew.
 unexport PYTHONDONTWRITEBYTECODE
 
-.PHONY: help venv compile demo test test-long nightly scenarios lint format soak chaos histories weather torture bench lock clean
+.PHONY: help venv compile demo test test-long nightly scenarios lint format soak chaos histories weather torture bench \
+  docs screenshots release lock clean
 
 help:  ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
@@ -39,7 +41,7 @@ $(STAMP): requirements.lock pyproject.toml
 compile: $(STAMP)  ## compile the WAL readers again after a change; until then they run as Python
 	@$(BIN)/python hatch_build.py
 
-demo: $(STAMP)  ## protect a sample database, destroy it and recover it, in about three minutes
+demo: $(STAMP)  ## protect a sample database, destroy it and recover it
 	@$(BIN)/threefold demo $(ARGS)
 
 # Several workers that start at once would each compile all tests: the first run compiles them before.
@@ -90,12 +92,30 @@ torture: $(STAMP)  ## test the storage server with random operations, kills and 
 bench: $(STAMP)  ## compare the speed with stock PostgreSQL tools on this machine
 	@$(BIN)/python -m bench $(ARGS)
 
-# pip-compile cannot read dependency groups, so they are passed to it in a file.
+# The generator of the site is large, so only `make docs` installs it.
+$(DOCS_VENV)/.made-from-lock: tools/manual/requirements.lock $(STAMP)
+	@$(PYTHON) -m venv --clear $(DOCS_VENV)
+	@$(DOCS_VENV)/bin/python -m pip install --quiet --disable-pip-version-check --require-hashes --no-deps -r $<
+	@touch $@
+
+docs: $(DOCS_VENV)/.made-from-lock  ## build the manual as a site in build/site; a broken link fails it
+	@$(BIN)/python -m tools.manual $(DOCS_VENV)/bin/zensical
+
+screenshots: $(STAMP)  ## take the manual's pictures of the CRM again; needs Chromium
+	@$(BIN)/python -m pytest tools/manual/screenshots.py
+
+release: $(STAMP)  ## build the sdist and the wheel in dist, and check them in a clean environment; needs a C compiler
+	@$(BIN)/python -m tools.release dist
+
+# pip-compile cannot read dependency groups, so they are passed to it in files.
+COMPILE := CUSTOM_COMPILE_COMMAND="make lock" $(BIN)/pip-compile --quiet --upgrade --strip-extras --allow-unsafe \
+  --generate-hashes --no-emit-index-url --no-emit-find-links --no-emit-trusted-host
 lock: $(STAMP)  ## pin the newest versions that pyproject.toml allows
 	@$(BIN)/python -m pip install --quiet pip-tools
-	@$(BIN)/python -c "import tomllib; print(*tomllib.load(open('pyproject.toml', 'rb'))['dependency-groups']['dev'], sep='\n')" > $(VENV)/dev.in
-	@CUSTOM_COMPILE_COMMAND="make lock" $(BIN)/pip-compile --quiet --upgrade --strip-extras --allow-unsafe --generate-hashes \
-	  --no-emit-index-url --no-emit-find-links --no-emit-trusted-host --output-file requirements.lock pyproject.toml $(VENV)/dev.in
+	@for group in dev docs; do $(BIN)/python -c "import tomllib; \
+	  print(*tomllib.load(open('pyproject.toml', 'rb'))['dependency-groups']['$$group'], sep='\n')" > $(VENV)/$$group.in; done
+	@$(COMPILE) --output-file requirements.lock pyproject.toml $(VENV)/dev.in
+	@$(COMPILE) --output-file tools/manual/requirements.lock $(VENV)/docs.in
 
 clean:  ## remove the virtual environment and caches
 	rm -rf $(VENV) .pytest_cache .mypy_cache .ruff_cache .import_linter_cache .hypothesis dist build src/threefold/postgres/wal/_wal_readers_*

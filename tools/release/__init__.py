@@ -1,0 +1,1 @@
+"""Builds the sdist and the wheel, and checks them in a clean environment (`make release`)."""
