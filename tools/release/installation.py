@@ -22,7 +22,7 @@ for module in pkgutil.walk_packages(threefold.__path__, "threefold."):
         importlib.import_module(module.name)
 import httpx
 """
-_READERS = "from threefold.postgres.wal_readers import COMPILED; print(COMPILED)"
+_READERS = "from threefold.postgres.wal.readers import COMPILED; print(COMPILED)"
 
 
 class Installation:

@@ -34,7 +34,8 @@ def version() -> str:
     if BUILT.exists():
         return BUILT.read_text(encoding="ascii").strip()
     if not _ARCHIVED.startswith("$") and not (_ROOT / ".git").exists():
-        return _of_commit(*_ARCHIVED.split())
+        seconds, commit = _ARCHIVED.split()
+        return _of_commit(seconds, commit)
     try:
         return _of_clone()
     except (OSError, subprocess.CalledProcessError):
