@@ -14,7 +14,7 @@ from hypothesis import HealthCheck, settings
 
 from tests.support import certificates, key_derivation
 
-pytest_plugins = ["tests.support.ci_rules", "tests.support.time_limit"]
+pytest_plugins = ["tests.support.ci_rules", "tests.support.time_limit", "tests.support.virtual_time"]
 
 _IN_MEMORY = "/dev/shm"
 _ROOM = 6 * 2**30

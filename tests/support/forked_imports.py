@@ -2,18 +2,16 @@
 
 import gc
 from importlib import import_module
+from pkgutil import walk_packages
 
-_COMMANDS = """check crm eject failover keys list_points protect records recover sentinel snapshot standby status store
-    verify"""
+from threefold import cli
 
 gc.disable()
-for command in _COMMANDS.split():
-    import_module(f"threefold.cli.{command}")
+for each in walk_packages(cli.__path__, "threefold.cli."):
+    import_module(each.name)
 for module in (
     "tests.support.forked",
-    "threefold.cli.main",
     "threefold.storage.server.serve",
-    "pkgutil",
     "uvicorn",
     "uvloop",
 ):

@@ -1,17 +1,16 @@
 """Processes for tests, such as a command or a storage server. Their output goes to a file.
 
-Each can be killed, stopped and waited for. `until` waits for a condition instead of a fixed time.
+Each can be killed, stopped and waited for.
 """
 
 from __future__ import annotations
 
-import asyncio
 import os
 import shutil
 import signal
 import subprocess
 import sys
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -20,9 +19,8 @@ import psutil
 
 from tests.support.forked import Forked
 from tests.support.ports import free_port
+from tests.support.waiting import HANG_S, Failed, TimedOut, until
 from threefold.storage.server.credentials import ENV_KEY, ENV_SECRET
-
-HANG_S = 240.0  # a process that does not get there in this time counts as hung; two cores are shared by many
 
 # Like `threefold storage serve`, but without the slow imports of the command line.
 _SERVE = """
@@ -36,38 +34,7 @@ create_bucket(folder, "crm-dr", options=engine)
 serve(ServeConfig(data_dir=folder, port=port, engine=engine), on_ready=lambda *_: print("serving", flush=True))
 """
 
-
-# Runs one command like cli/main.py, but without importing the others.
-VERB = """
-import importlib, sys
-import typer
-from threefold.cli.output import Output
-from threefold.kernel.errors import ThreefoldError
-verb = sys.argv.pop(1)
-app = typer.Typer(pretty_exceptions_enable=False)
-name = {"list": "list_points"}.get(verb, verb)
-module = importlib.import_module(f"threefold.cli.{name}")
-if hasattr(module, name):
-    app.command()(getattr(module, name))
-else:
-    app.add_typer(module.app)
-try:
-    app(standalone_mode=False)
-except ThreefoldError as error:
-    Output(as_json="--json" in sys.argv).error(error)
-    sys.exit(error.exit_code)
-"""
-
-
-class Failed(AssertionError):
-    """A process has failed. The message contains its output."""
-
-
-class TimedOut(Failed):
-    """A process or a site did not reach a state in time. CI repeats such a test once (ci_rules.py).
-
-    A wait for data, such as a row or a message, never raises it: what does not arrive may be lost.
-    """
+VERB = "from threefold.cli.main import run; run()"
 
 
 class Process:
@@ -121,7 +88,7 @@ class Process:
 
     def kill(self) -> None:
         self.signal(signal.SIGKILL)
-        self._process.wait(10)
+        self._process.wait(HANG_S)
 
     async def ended(self, within: float = HANG_S) -> int:
         await until(
@@ -149,24 +116,6 @@ def _interpreter(arguments: Sequence[str | Path], log: Path, environment: Mappin
             env={**os.environ, **environment},
             start_new_session=True,
         )
-
-
-async def until(
-    done: Callable[[], bool | Awaitable[bool]],
-    what: str,
-    within: float = HANG_S,
-    output: Callable[[], str] = lambda: "",
-    *,
-    raises: type[Failed] = Failed,
-) -> None:
-    end = asyncio.get_running_loop().time() + within
-    while True:
-        answer = done()
-        if answer if isinstance(answer, bool) else await answer:
-            return
-        if asyncio.get_running_loop().time() > end:
-            raise raises(f"no {what} within {within} s: {output()[-3000:]}")
-        await asyncio.sleep(0.05)
 
 
 @dataclass

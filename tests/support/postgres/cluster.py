@@ -25,11 +25,13 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
+import psutil
 import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
 from tests.support.ports import free_port
+from tests.support.waiting import Polls, TimedOut, until
 from threefold.kernel.errors import NotFound, Unavailable
 from threefold.postgres.binaries import Binaries, find_binaries
 from threefold.postgres.server.process import Server
@@ -86,11 +88,22 @@ class Cluster:
             return await cursor.fetchall() if cursor.description else []
 
     async def set(self, **settings: str) -> None:
-        """ALTER SYSTEM and reload."""
+        """ALTER SYSTEM and reload. Waits for the checkpointer, which announces synchronous standbys."""
         for name, value in settings.items():
             await self.sql(f"ALTER SYSTEM SET {name} = '{value}'")
-        await self.sql("SELECT pg_reload_conf()")
-        await asyncio.sleep(0.1)
+        ((before, _),) = await self.sql("SELECT pg_conf_load_time(), pg_reload_conf()")
+        # A new backend has the load time of the postmaster, which has then woken its children.
+        checkpointer = (
+            "SELECT pid FROM pg_stat_activity WHERE backend_type = 'checkpointer' AND pg_conf_load_time() > %s"
+        )
+        async for _ in Polls("reload", raises=TimedOut):
+            if any(psutil.Process(pid).status() != "running" for (pid,) in await self.sql(checkpointer, (before,))):
+                return
+
+    async def until_waiting(self, event: str, count: int = 1) -> None:
+        """Waits until that many backends have this wait event or type of event, such as "SyncRep" or "Lock"."""
+        query = "SELECT FROM pg_stat_activity WHERE %s IN (wait_event, wait_event_type) OFFSET %s"
+        await until(lambda: self.sql(query, (event, count - 1)), f"backend that waits for {event}")
 
     def run(
         self, program: str, *args: str | Path, check: bool = True, stdin: str | None = None
