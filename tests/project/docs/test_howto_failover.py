@@ -1,4 +1,4 @@
-"""The how-to pages about two sites: fail over after a disaster, fail back, switch for maintenance, use a third site."""
+"""The how-to about two sites: fail over after a disaster, fail back, switch for maintenance, use a third site."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from tests.support.sites.two_sites import AWAY, HOME, THIRD, TwoSites, two_sites
 async def test_fail_over_and_fail_back() -> None:
     async with two_sites(more='process_gone = "1s"') as sites, _terminal(sites) as shell:
         over = Guide("docs/howto/fail-over.md", shell, {"THIRD": THIRD})
-        back = Guide("docs/howto/fail-back.md", shell, {"karachi-office": HOME})
+        back = Guide("docs/howto/fail-over.md#fail-back", shell, {"site-a": HOME})
 
         await sites.agent(AWAY)
         await over.run()  # --dry-run
@@ -37,6 +37,8 @@ async def test_fail_over_and_fail_back() -> None:
         await over.run()  # --here
         await sites.writes(AWAY)
 
+        for command in ("threefold standby", "threefold failback", "threefold failback"):
+            over.skip(command)  # `back` ran them
         sites.here.run("standby", "--site", AWAY, log="agent-again")
         await sites.agent(HOME)
         await over.run()  # --planned

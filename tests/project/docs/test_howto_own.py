@@ -83,7 +83,7 @@ async def test_a_second_server_and_other_stores() -> None:
         await first.interrupt()
         lost.wipe()
         places = {"/srv/s2": str(lost.data), "127.0.0.1:9201": f"127.0.0.1:{lost.port}"}
-        await Guide("docs/howto/restore-a-lost-store.md", shell, places).start("serving")
+        await Guide("docs/howto/replace-a-store.md#restore-a-lost-store", shell, places).start("serving")
         await here.whole()
 
         await _replace(here, shell, second)
@@ -91,7 +91,7 @@ async def test_a_second_server_and_other_stores() -> None:
 
 async def _replace(here: Site, shell: Terminal, protect: Typed) -> None:
     """S3 by S4, with the section of the page."""
-    page = "docs/howto/replace-a-store.md"
+    page = "docs/howto/replace-a-store.md#replace-a-store"
     added = await here.add_store("S4")
     shell.variable("S4_KEY", "S4")
     shell.variable("S4_SECRET", here.secrets["S4_SECRET"])

@@ -86,22 +86,20 @@ async def _operate(system: System) -> None:
 
 async def _recover(system: System) -> None:
     system.shell.variable("PGPASSWORD", system.home.secret("postgres.password"))
-    guide = system.guide("docs/howto/run-a-drill.md")
-    await guide.to("psql")
-    assert re.search(r"\n +[1-9]\d*\n", await guide.run())  # contacts
-    await guide.rest()
-    assert not (system.shell.home / "srv/drill").exists()
+    await system.guide("docs/howto/run-a-drill.md").rest()
 
     now = await system.shell.run(f"psql -h 127.0.0.1 -p {system.home.primary_port} -U postgres -Atc 'SELECT now()'")
     primary = {
         "2026-11-22T10:15:00Z": f'"{now.output.strip()}"',
         "db1.example": f"127.0.0.1 -p {system.home.primary_port}",
     }
-    await system.guide("docs/howto/recover-to-a-point-in-time.md", **primary).rest()
-    await system.remove("srv/before")
-
-    await system.guide("docs/howto/recover.md").rest()
+    guide = system.guide("docs/howto/recover.md", **primary)
+    await guide.to("threefold recover --to")
     await system.remove("srv/crm")
+    await guide.run()
+    assert re.search(r"\n +[1-9]\d*\n", await guide.run())  # contacts
+    await guide.rest()
+    assert not (system.shell.home / "srv/before").exists()
 
 
 async def _keys(system: System) -> None:

@@ -1,6 +1,7 @@
 """Reads the code blocks, commands and code spans of the documentation, with the line where each is written.
 
 Each code block names its language: ``sh`` has commands, ``console`` has commands after ``$ `` with their output.
+A page's name may end in ``#anchor``, which selects that section.
 """
 
 from __future__ import annotations
@@ -132,4 +133,17 @@ def programs(command: str) -> Iterator[list[str]]:
 
 
 def _read(page: str, text: str | None) -> str:
-    return (ROOT / page).read_text() if text is None else text
+    file, _, anchor = page.partition("#")
+    text = (ROOT / file).read_text() if text is None else text
+    return _section(text, anchor) if anchor else text
+
+
+def _section(text: str, anchor: str) -> str:
+    """The section with its subsections. Empty lines replace what precedes it, so that line numbers stay."""
+    lines = text.splitlines(keepends=True)
+    headings = [(token.map[0], token.tag) for token in MarkdownIt().parse(text) if token.type == "heading_open"]
+    for start, level in headings:
+        if re.sub(r"[^\w -]", "", lines[start].lower()).strip().replace(" ", "-") == anchor:
+            end = next((line for line, other in headings if line > start and other <= level), len(lines))
+            return "\n" * start + "".join(lines[start:end])
+    raise AssertionError(f"section #{anchor} not found")

@@ -1,8 +1,9 @@
 """The hosts, the firewall and the stores that a how-to describes, in network namespaces.
 
 The page has the tables ``| host | address | site |`` and ``| from | to | port |``, and its settings in the first TOML
-block. Settings and commands are used as written, with two changes: absolute paths lead into the folder of the host, and
-host names become addresses. Each store is `threefold storage serve` with TLS.
+block; a page without stores has the stores and keys of `TWO_SITES`. Settings and commands are used as written, with two
+changes: absolute paths lead into the folder of the host, and host names become addresses.
+Each store is `threefold storage serve` with TLS.
 """
 
 from __future__ import annotations
@@ -30,13 +31,25 @@ from tests.system.scenarios.network import Network
 from tests.system.scenarios.testbed import PORT, TIMEOUT_FACTOR, free_shared_memory
 from threefold.storage.server.credentials import ENV_KEY, ENV_SECRET
 
+TWO_SITES = "docs/howto/set-up-two-sites.md"
 STORE_SECRET = "the-secret-of-each-store"
 _TIMEOUT_S = 90 * TIMEOUT_FACTOR
 
 
+def _host_rows(page: str) -> list[list[str]]:
+    own = list(table_rows(page, "host", "address", "site"))
+    stores = [row for row in table_rows(TWO_SITES, "host", "address", "site") if row[-1] == "a bucket"]
+    return own + [row for row in stores if row not in own]
+
+
+def _settings_of(page: str) -> str:
+    own, shared = first_block(page, "toml"), first_block(TWO_SITES, "toml")
+    return own if "[[store]]" in own else own + shared[shared.index("[keys]") :]
+
+
 def hosts_of(page: str) -> dict[str, str]:
     """The address of each host. One that has a name on the page gets an unused address."""
-    rows = enumerate(table_rows(page, "host", "address"), 1)
+    rows = enumerate(_host_rows(page), 1)
     return {code_in(host)[0]: at if at.startswith("10.") else f"10.200.0.{number}" for number, (host, at, *_) in rows}
 
 
@@ -57,14 +70,15 @@ class PageTestbed:
         self.page, self.home, self.net = page, home, net
         self.addresses = hosts_of(page)
         self.commands = [command.text for command in commands(page)]
-        self.settings = tomllib.loads(first_block(page, "toml"))
+        self.settings = tomllib.loads(_settings_of(page))
         self.authority, self.certificate, self.private_key = _certificates(home, list(self.addresses.values()))
+        self.policy = "confirm"
         self._processes: list[Process] = []
         for host in self.addresses:
             (home / host).mkdir()
 
     def hosts_at(self, site: str) -> list[str]:
-        return [code_in(row[0])[0] for row in table_rows(self.page, "host", "address", "site") if row[2] == site]
+        return [code_in(row[0])[0] for row in _host_rows(self.page) if site in row[2].split(" or ")]
 
     def path(self, host: str, path: str) -> Path:
         return self.home / host / path.lstrip("/")
@@ -75,9 +89,13 @@ class PageTestbed:
         file.touch(mode)
         file.write_text(text)
 
+    def write_settings(self, host: str) -> None:
+        text = _settings_of(self.page).replace('"confirm"', f'"{self.policy}"')
+        self.write(host, "/etc/threefold/crm.toml", self.localize(host, text))
+
     def localize(self, host: str, text: str) -> str:
         """Adapts the paths and host names in a text of the page."""
-        for name, address, *_ in table_rows(self.page, "host", "address"):
+        for name, address, *_ in _host_rows(self.page):
             text = text.replace(address, self.addresses[code_in(name)[0]])
         return re.sub(r"(?<![\w/])/(?=(etc|var|srv)/)", f"{self.home / host}/", text)
 

@@ -1,4 +1,4 @@
-"""Follows the how-to "from cloud", and loses the provider under load. PostgreSQL 15 is used because it has TLS."""
+"""Follows the how-to for a managed PostgreSQL, and loses the provider under load. Only PostgreSQL 15 has TLS here."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from datetime import datetime
 
 import pytest
 
-from tests.support.docs.pages import blocks
+from tests.support.docs.pages import commands
 from tests.support.invariant import check_invariant
 from tests.support.postgres.cluster import PASSWORD, QUICK, SUPERUSER, binaries
 from tests.system.scenarios import clients
 from tests.system.scenarios.netns import missing_requirement
-from tests.system.scenarios.page_testbed import STORE_SECRET, PageTestbed, first_block, page_testbed
+from tests.system.scenarios.page_testbed import STORE_SECRET, TWO_SITES, PageTestbed, first_block, page_testbed
 from tests.system.scenarios.testbed import PORT, run_without_waiting
 from threefold.postgres.server.process import Server
 
@@ -23,7 +23,7 @@ pytestmark = [pytest.mark.scenarios, pytest.mark.skipif(bool(_MISSING), reason=_
 
 
 async def test_from_cloud_survives_the_loss_of_the_provider() -> None:
-    with page_testbed("docs/howto/from-cloud.md") as testbed:
+    with page_testbed("docs/howto/managed-postgresql.md") as testbed:
         await _start_provider(testbed)
         _start_application(testbed, "app", "managed")
         await _protect(testbed)
@@ -40,7 +40,7 @@ async def test_from_cloud_survives_the_loss_of_the_provider() -> None:
         testbed.lose(*testbed.hosts_at("provider A"))
         await _wait_for(testbed, status, "the state of the copy is unknown")
         await testbed.run("dr", testbed.next_command("threefold source promote"))
-        assert testbed.commands == []
+        testbed.next_command("threefold recover")  # only if `dr` is lost too
 
         items = await _psql(testbed, "app2", "dr", "SELECT item FROM entries UNION ALL SELECT item FROM transfers")
         promised = {each["ack"] for each in _acks(testbed, "managed") if each["at"] < safe_until}
@@ -73,21 +73,24 @@ async def _start_provider(testbed: PageTestbed) -> None:
     await _start_server(testbed, "managed", "hostssl shop shop,copier all", wal_level="logical")
     await testbed.sql("managed", f"CREATE ROLE shop LOGIN PASSWORD '{PASSWORD}'")
     await testbed.sql("managed", "CREATE DATABASE shop OWNER shop")
-    await testbed.sql("managed", first_block("docs/howto/managed-postgresql.md", "sql").replace("...", PASSWORD))
+    await testbed.sql("managed", first_block(testbed.page, "sql").replace("...", PASSWORD))
     await _psql(testbed, "app", "managed", clients.SCHEMA)
     physical = f"{binaries(15).program('pg_basebackup')} -h {testbed.addresses['managed']} -U copier -D backup"
     assert "no pg_hba.conf entry for replication" in await testbed.run("dr", physical, code=1, PGPASSWORD=PASSWORD)
 
 
 async def _protect(testbed: PageTestbed) -> None:
-    role, wait_for_stores = (block.text for block in blocks(testbed.page) if block.language == "sql")
+    role = first_block(f"{testbed.page}#3-prepare-the-copys-server", "sql")
+    wait_for_stores = first_block(
+        "docs/howto/protect-an-existing-postgresql.md#6-let-commits-wait-for-the-stores", "sql"
+    )
     await _start_server(testbed, "dr", "host all,replication all all", fsync="on")
     await testbed.sql("dr", role.replace("...", PASSWORD))
     await testbed.start_stores()
-    testbed.write("dr", "/etc/threefold/crm.toml", testbed.localize("dr", first_block(testbed.page, "toml")))
+    testbed.write_settings("dr")
     testbed.write("dr", "/etc/ssl/provider-ca.pem", testbed.authority.read_text())
-    while not testbed.commands[0].startswith("threefold protect"):
-        await testbed.run("dr", testbed.commands.pop(0), THREEFOLD_PASSPHRASE="kept on paper in another town")
+    for command in commands(f"{TWO_SITES}#3-write-the-settings"):
+        await testbed.run("dr", command.text, THREEFOLD_PASSPHRASE="kept on paper in another town")
     system, source = testbed.settings["system"], testbed.settings["source"]
     secrets = dict.fromkeys([system["password"], source["password"], source["passwords"]["shop"]], PASSWORD)
     for store in testbed.settings["store"]:
