@@ -7,9 +7,9 @@ from collections.abc import Iterable, Iterator
 from typing import Any
 
 import typer
-from threefold.cli.help import plain
 from typer.core import TyperGroup
 
+from threefold.cli.help import plain
 from threefold.cli.main import make_app
 from threefold.crm.api import document
 from threefold.crm.model.record_types import RECORD_TYPES
