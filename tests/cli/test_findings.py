@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from threefold.cli.check import _table
-from threefold.cli.output import Terminal
-from threefold.cli.status import _recovery_lines
-from threefold.cli.status_all import _reasons, _Row
+from threefold.cli.check.run import _table
+from threefold.cli.shared.output import Terminal
+from threefold.cli.status.all_systems import _reasons, _Row
+from threefold.cli.status.run import _recovery_lines
 from threefold.engine.check.rules import Level, PreflightFinding
 from threefold.engine.health.protection import Assessment, Protection, Reason
 from threefold.kernel.errors import Unavailable

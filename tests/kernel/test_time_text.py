@@ -6,8 +6,8 @@ from datetime import UTC, datetime, time, timedelta, timezone
 
 import pytest
 
-from threefold.cli import words
-from threefold.cli.records_common import local_moment
+from threefold.cli.records.common import local_moment
+from threefold.cli.shared import words
 from threefold.engine.recover.targets import RestorePoint, parse_target
 from threefold.kernel.errors import BadInput
 from threefold.kernel.time_text import iso, read_clock, read_moment, read_time_of_day

@@ -15,12 +15,13 @@ from tests.support.processes import HANG_S, until
 from tests.support.service.command import python, threefold, write_secret
 from threefold.assembly.local.processes import accepts_connections
 from threefold.assembly.telemetry import FORMATS, read_error
-from threefold.cli.log_mode import SERVERS
+from threefold.cli.shared.log_mode import SERVERS
 
 # `storage serve`, with every kind of output in place of serving.
 _NOISY = r"""
 import ctypes, logging, subprocess, threading, warnings
-from threefold.cli import main, storage
+from threefold.cli import main
+from threefold.cli.storage import run as storage
 class Broken:
     def __del__(self): raise OSError("from a destructor")
 def serve(*_, **__):

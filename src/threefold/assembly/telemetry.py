@@ -2,7 +2,7 @@
 
 stdout is for the output of the command. A log line names an event in the past tense (``segment written``) and has its
 facts as fields. Secrets are never logged: the settings hold only references to them (settings/sections.py). Messages
-that libraries write through `logging` have the same format; cli/log_mode.py adds all other output of a server.
+that libraries write through `logging` have the same format; shared/log_mode.py adds all other output of a server.
 """
 
 from __future__ import annotations

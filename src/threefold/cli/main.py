@@ -22,51 +22,51 @@ from typing import TYPE_CHECKING, Annotated, Any, Final
 import typer
 
 from threefold import __version__
-from threefold.cli.help import VerbCommand, VerbGroup
-from threefold.cli.log_mode import LOG_MODE, log_mode
-from threefold.cli.signatures import WorkRequestedError, signatures_only
+from threefold.cli.shared.help import VerbCommand, VerbGroup
+from threefold.cli.shared.log_mode import LOG_MODE, log_mode
+from threefold.cli.shared.signatures import WorkRequestedError, signatures_only
 from threefold.kernel.errors import BadInput, ThreefoldError
 
 if TYPE_CHECKING:
     from logging import Logger
 
-    from threefold.cli.output import Output
+    from threefold.cli.shared.output import Output
 
 _EPILOG = "Documentation: docs/tutorial/first-evening.md. Begin with: threefold demo"
 
 _START, _EVERY_DAY, _DISASTER = "Begin", "Every day", "Disaster"
 # verb: (module, function or group, heading in --help)
 _VERBS: Final = {
-    "demo": ("demo", "demo", _START),
-    "init": ("init", "init", _START),
-    "up": ("up", "up", _START),
-    "down": ("down", "down", _START),
-    "check": ("check", "check", _EVERY_DAY),
-    "protect": ("protect", "protect", _EVERY_DAY),
-    "status": ("status", "status", _EVERY_DAY),
-    "snapshot": ("snapshot", "snapshot", _EVERY_DAY),
-    "prune": ("prune", "prune", _EVERY_DAY),
-    "drill": ("drill", "app", _EVERY_DAY),
-    "cost": ("cost", "cost", _EVERY_DAY),
-    "sentinel": ("sentinel", "sentinel", _EVERY_DAY),
-    "service": ("service", "app", _EVERY_DAY),
-    "upgrade": ("upgrade", "app", _EVERY_DAY),
-    "alerts": ("alerts", "app", _EVERY_DAY),
-    "source": ("source", "app", _EVERY_DAY),
-    "keys": ("keys", "app", _EVERY_DAY),
-    "storage": ("storage", "app", _EVERY_DAY),
-    "store": ("store", "app", _EVERY_DAY),
-    "crm": ("crm", "app", _EVERY_DAY),
-    "plan": ("plan", "app", _DISASTER),
-    "calls": ("calls", "app", _DISASTER),
-    "records": ("records", "app", _DISASTER),
-    "list": ("list_points", "list_points", _DISASTER),
-    "failover": ("failover", "failover", _DISASTER),
-    "failback": ("failback", "failback", _DISASTER),
-    "standby": ("standby", "standby", _DISASTER),
-    "recover": ("recover", "recover", _DISASTER),
-    "verify": ("verify", "verify", _DISASTER),
-    "eject": ("eject", "eject", _DISASTER),
+    "demo": ("demo.run", "demo", _START),
+    "init": ("init.run", "init", _START),
+    "up": ("up.run", "up", _START),
+    "down": ("down.run", "down", _START),
+    "check": ("check.run", "check", _EVERY_DAY),
+    "protect": ("protect.run", "protect", _EVERY_DAY),
+    "status": ("status.run", "status", _EVERY_DAY),
+    "snapshot": ("snapshot.run", "snapshot", _EVERY_DAY),
+    "prune": ("prune.run", "prune", _EVERY_DAY),
+    "drill": ("drill.command", "app", _EVERY_DAY),
+    "cost": ("cost.run", "cost", _EVERY_DAY),
+    "sentinel": ("sentinel.run", "sentinel", _EVERY_DAY),
+    "service": ("service.run", "app", _EVERY_DAY),
+    "upgrade": ("upgrade.run", "app", _EVERY_DAY),
+    "alerts": ("alerts.run", "app", _EVERY_DAY),
+    "source": ("source.run", "app", _EVERY_DAY),
+    "keys": ("keys.run", "app", _EVERY_DAY),
+    "storage": ("storage.run", "app", _EVERY_DAY),
+    "store": ("store.run", "app", _EVERY_DAY),
+    "crm": ("crm.run", "app", _EVERY_DAY),
+    "plan": ("plan.run", "app", _DISASTER),
+    "calls": ("calls.run", "app", _DISASTER),
+    "records": ("records.run", "app", _DISASTER),
+    "list": ("list.run", "list_points", _DISASTER),
+    "failover": ("failover.run", "failover", _DISASTER),
+    "failback": ("failback.run", "failback", _DISASTER),
+    "standby": ("standby.run", "standby", _DISASTER),
+    "recover": ("recover.run", "recover", _DISASTER),
+    "verify": ("verify.run", "verify", _DISASTER),
+    "eject": ("eject.run", "eject", _DISASTER),
 }
 _GROUPS: Final = {
     "service": "Install, list and remove systemd services.",
@@ -226,7 +226,7 @@ def _logger() -> Logger:
 
 
 def _output() -> Output:
-    from threefold.cli.output import Output  # noqa: PLC0415 - slow to import, and help does not need it
+    from threefold.cli.shared.output import Output  # noqa: PLC0415 - slow to import, and help does not need it
 
     return Output(as_json="--json" in sys.argv[1:])
 

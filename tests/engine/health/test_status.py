@@ -20,8 +20,8 @@ from tests.support.fault_proxy import Fault, FaultProxy
 from tests.support.postgres.cluster import PASSWORD
 from tests.support.sites.protect_process import SYNC, Process, Site, site, until
 from threefold.assembly.settings.sections import load
-from threefold.cli import status
-from threefold.cli.output import Output
+from threefold.cli.shared.output import Output
+from threefold.cli.status import run as status
 
 # (statement that ends protection, statement that restores it, user whose commits then do not wait for the stores)
 SETTINGS = [

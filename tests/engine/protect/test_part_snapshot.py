@@ -9,7 +9,7 @@ from typing import Any, Self
 
 import pytest
 
-from threefold.cli import snapshot as command
+from threefold.cli.snapshot import run as command
 from threefold.engine.protect import comparison, part_snapshot
 from threefold.engine.snapshot import needed_log
 from threefold.kernel.clock import SystemClock

@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from threefold.assembly.settings.alerts import Alerts
-from threefold.cli import status_alerts
+from threefold.cli.status import alerts as status_alerts
 from threefold.engine.undo.alerts.beacon import WatchState
 from threefold.engine.undo.alerts.rules import AlertRules
 from threefold.engine.undo.results import TableCounts

@@ -19,8 +19,8 @@ from tests.support.processes import until
 from tests.support.sites.calls import Host, settings_with
 from tests.support.storage.stored_data import CLOCK
 from threefold.assembly.demo.telephone import telephone_system
-from threefold.cli.options import KeyOptions
-from threefold.cli.output import Output
+from threefold.cli.shared.options import KeyOptions
+from threefold.cli.shared.output import Output
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.operations.calls import switch
 

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from threefold.cli.status_check import of_all
+from threefold.cli.status.check import of_all
 from threefold.engine.health.protection import Assessment, Protection
 from threefold.engine.recover.running_mark import is_present, present, watching
 from threefold.kernel.clock import SystemClock

@@ -14,7 +14,7 @@ from tests.support.monitoring.receivers import PASSWORD, UNKNOWN_ADDRESS, mail_s
 from tests.support.processes import Process
 from threefold.assembly.bootstrap.alerts import channels_of
 from threefold.assembly.settings.sections import load
-from threefold.cli import check
+from threefold.cli.check import run as check
 from threefold.engine.undo.alerts.beacon import Alert
 from threefold.kernel.errors import BadInput
 from threefold.operations.monitoring.channels import MassChangeSender, deliver

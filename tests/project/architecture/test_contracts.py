@@ -119,7 +119,7 @@ def test_every_command_names_itself_for_the_traffic_record() -> None:
     folder = Path(__file__).parents[3] / "src/threefold/cli"
     calls = {
         f"{path.name}: {line.strip()}"
-        for path in folder.glob("*.py")
+        for path in folder.rglob("*.py")
         for line in path.read_text().splitlines()
         if "open_parts(" in line and "verb=" not in line
     }

@@ -11,7 +11,7 @@ import typer
 from typer.core import TyperGroup
 
 from threefold.cli.main import make_app
-from threefold.cli.signatures import signatures_only
+from threefold.cli.shared.signatures import signatures_only
 from threefold.kernel.errors import ThreefoldError
 
 _UsageError = typer.BadParameter.__mro__[1]  # typer does not export it

@@ -1,0 +1,239 @@
+"""`threefold check`: verifies the requirements of protection, and prints how to fix what does not meet them."""
+
+from __future__ import annotations
+
+import asyncio
+from datetime import timedelta
+from functools import partial
+from pathlib import Path
+from typing import Final
+
+from rich.markup import escape
+from rich.table import Table
+
+from threefold.assembly.bootstrap.alerts import check_secrets
+from threefold.assembly.bootstrap.calls import call_switch_of
+from threefold.assembly.bootstrap.components import Components, active_site_reader, open_parts, primary_of
+from threefold.assembly.bootstrap.failover import failover_readiness
+from threefold.assembly.settings.sections import Settings
+from threefold.cli.protect.run import spool_of
+from threefold.cli.shared.common import execute, settings
+from threefold.cli.shared.options import CONFIG, Config, Json, Quiet
+from threefold.cli.shared.output import Output
+from threefold.cli.shared.words import span
+from threefold.engine.check.log_check import check_log
+from threefold.engine.check.queries import Level, PreflightFinding, judge, query_primary, try_replication
+from threefold.engine.failover.preflight import check_readiness
+from threefold.engine.health.active_site import PrimaryAddress
+from threefold.kernel.errors import Refused, ThreefoldError
+from threefold.storage.quorum.object_keys import WRAPPED
+from threefold.storage.stores.lock_proof import probe_lock
+from threefold.storage.stores.probe import ProbeReport, probe
+from threefold.storage.stores.store import Page
+from threefold.storage.vault.chunk_store import Vault
+
+_LOCK_OFF: Final = "set lock = true for this store if it can lock objects (docs/howto/lock-the-copies.md)"
+_SHORT_LOCK: Final = timedelta(days=3)
+_SCOPE: Final = "Files outside the database (attachments, keys) are not protected."
+_MARKS = {Level.FINE: "[green]✓[/]", Level.WARNING: "[yellow]![/]", Level.FAILED: "[bold red]✗[/]"}
+
+
+def check(config: Config = CONFIG, as_json: Json = False, quiet: Quiet = False) -> None:
+    """Check that the primary, the three stores and the keys are ready for protection.
+
+    Each store is tested with concurrent creates of the same object: a store where two writers succeed is refused. If
+    retention locks are configured, a small locked object is written, which these credentials must not be able to
+    delete. Nothing on the primary is changed; the required changes are printed as commands. Exit code 3 if a
+    requirement is not met.
+
+    [bold]Example:[/] threefold check --config threefold.toml
+    """
+    output = Output(as_json, quiet)
+    execute(_check(settings(config, output), output), output)
+
+
+async def _check(found: Settings, output: Output) -> None:
+    progress = output.progress()
+    async with open_parts(found, verb="check") as parts:
+        progress.step("check", "checking the primary and the three stores", unit="objects")
+        try:
+            primary, stores, locks, readiness, calls = await asyncio.gather(
+                _active_site(parts),
+                asyncio.gather(*(probe(store, parts.clock) for store in parts.stores.values())),
+                _locks(parts),
+                failover_readiness(parts),
+                _calls(parts),
+            )
+        finally:
+            output.finish(progress)
+        tried = [finding for report in stores for finding in _store(report)]
+        findings = [*primary, *tried, *locks, *await _keys(parts), *_alerts(found), *check_readiness(readiness)]
+        findings += calls
+    failed = [finding for finding in findings if finding.level is Level.FAILED]
+    facts = {
+        "findings": [
+            {"name": each.name, "level": each.level, "detail": each.detail, "remedy": each.remedy} for each in findings
+        ],
+        "ready": not failed,
+        "note": _SCOPE,
+    }
+    output.result(facts, _table(findings), _SCOPE, "" if failed else "[green]Ready.[/]")
+    if failed:
+        names = ", ".join(finding.name for finding in failed)
+        raise Refused(
+            f"not ready to protect: {names}",
+            hint="follow the instruction below each ✗, then run `threefold check` again",
+        )
+
+
+async def _active_site(parts: Components) -> list[PreflightFinding]:
+    """Check the active site's primary and its log. If the active site is unknown, the configured primary."""
+    primary = primary_of(parts.settings)
+    try:
+        primary = (await active_site_reader(parts)()).primary or primary
+    except ThreefoldError as error:
+        detail = f"cannot check whether the primary continues the log: {error.message}"
+        return [*await _primary(parts, primary), PreflightFinding("log", Level.WARNING, detail, error.hint)]
+    findings, log = await asyncio.gather(_primary(parts, primary), _log(parts, primary))
+    return [*findings, log]
+
+
+async def _primary(parts: Components, primary: PrimaryAddress) -> list[PreflightFinding]:
+    connection = await try_replication(primary.dsn)
+    try:
+        facts = await query_primary(primary.dsn, primary.slot)
+    except ThreefoldError as error:
+        return [connection, PreflightFinding("primary", Level.FAILED, error.message, error.hint)]
+    sync = parts.settings.system.durability == "sync"
+    interval = await _snapshot_interval(parts) if facts.settings.get("summarize_wal") == "on" else None
+    findings = judge(facts, sync=sync, application_name=primary.application_name, snapshot_interval=interval)
+    return [connection, *findings, _binaries(parts, int(facts.settings["server_version_num"]) // 10000)]
+
+
+async def _snapshot_interval(parts: Components) -> timedelta | None:
+    """The time between the two newest snapshots, if it is known."""
+    try:
+        summaries = (await Vault(parts.stores, parts.keyring, parts.clock).catalogue()).summaries
+    except ThreefoldError:
+        return None
+    return summaries[-1].stopped - summaries[-2].started if len(summaries) > 1 else None
+
+
+async def _log(parts: Components, primary: PrimaryAddress) -> PreflightFinding:
+    """Check whether `threefold protect` would continue the log in the stores."""
+    gate = partial(parts.registry.gate, takes_over=True)
+    return await check_log(
+        parts.stores, parts.keyring, parts.clock, primary, parts.membership, _leftover_spool(parts.settings), gate
+    )
+
+
+def _leftover_spool(found: Settings) -> Path | None:
+    spool = spool_of(found)
+    return spool.path if spool is not None and spool.path.exists() else None
+
+
+def _binaries(parts: Components, major: int) -> PreflightFinding:
+    """Check for PostgreSQL's programs in the primary's major version, which a recovery on this machine needs."""
+    try:
+        binaries = parts.binaries(major)
+    except ThreefoldError as error:
+        return PreflightFinding("programs for recovery", Level.WARNING, error.message, error.hint)
+    return PreflightFinding("programs for recovery", Level.FINE, f"PostgreSQL {binaries.version} in {binaries.bin_dir}")
+
+
+def _store(report: ProbeReport) -> list[PreflightFinding]:
+    if report.passed:
+        latency = f"creates take {report.create_p50 * 1000:.1f} ms (p50), {report.create_p99 * 1000:.1f} ms (p99)"
+        return [PreflightFinding(f"store {report.store}", Level.FINE, f"passes all tests; {latency}")]
+    return [
+        PreflightFinding(f"store {report.store}: {finding.name}", Level.FAILED, finding.detail, finding.hint)
+        for finding in report.findings
+        if not finding.passed
+    ]
+
+
+async def _locks(parts: Components) -> list[PreflightFinding]:
+    """Check that the credentials of `threefold protect` cannot delete locked objects."""
+    settings = parts.settings
+    names, period = settings.locked_stores, settings.locks.period
+    proofs = await asyncio.gather(*(probe_lock(parts.stores[name], parts.clock) for name in names))
+    findings = [
+        PreflightFinding(
+            f"lock on {proof.store}",
+            Level.FAILED if not proof.locked else Level.WARNING if proof.hides else Level.FINE,
+            proof.detail,
+            proof.hint,
+        )
+        for proof in proofs
+    ]
+    findings += [
+        PreflightFinding(
+            f"lock on {name}", Level.WARNING, "no retention locks: these credentials can delete all objects", _LOCK_OFF
+        )
+        for name in (parts.stores.keys() - set(names) if names else ())
+    ]
+    if names and period < _SHORT_LOCK:
+        detail = f"locks expire after {span(period.total_seconds())}: an attacker can then delete the objects"
+        findings.append(PreflightFinding("lock period", Level.WARNING, detail, 'period = "30d" in [locks]'))
+    return findings
+
+
+async def _keys(parts: Components) -> list[PreflightFinding]:
+    keyring = parts.keyring
+    more = f"; {keyring.newest} is prepared (threefold keys rotate --activate)" if keyring.prepared else ""
+    findings = [PreflightFinding("master key", Level.FINE, f"key {keyring.key_id}{more}")]
+    if parts.settings.keys.wrapped is None and not await _some_are_wrapped(parts):
+        detail = "the stores hold no wrapped copy of the key: if this machine is lost, so is the key"
+        findings.append(
+            PreflightFinding(
+                "key for recovery", Level.WARNING, detail, "set [keys] wrapped (docs/howto/keep-the-key.md)"
+            )
+        )
+    findings += [
+        PreflightFinding("failure domains", Level.WARNING, warning, "choose another provider or region for one of them")
+        for warning in parts.settings.warnings()
+    ]
+    return findings
+
+
+def _alerts(found: Settings) -> list[PreflightFinding]:
+    """Only a warning: commits are protected without messages."""
+    try:
+        check_secrets(found)
+    except ThreefoldError as error:
+        return [PreflightFinding("alerts", Level.WARNING, f"cannot send messages: {error.message}", error.hint)]
+    return []
+
+
+async def _calls(parts: Components) -> list[PreflightFinding]:
+    """Only a warning, as for alerts. A webhook is not called, because that would move the calls."""
+    calls = call_switch_of(parts)
+    if calls is None:
+        return []
+    try:
+        await asyncio.gather(calls.preview("second"), calls.preview("main"))
+    except ThreefoldError as error:
+        return [PreflightFinding("calls", Level.WARNING, f"cannot switch calls: {error.message}", error.hint)]
+    detail = "Kamailio has both centres" if parts.settings.calls.kamailio else "a webhook is set; it was not called"
+    return [PreflightFinding("calls", Level.FINE, detail)]
+
+
+async def _some_are_wrapped(parts: Components) -> bool:
+    """Whether a store lists a wrapped key. Stores that do not answer are ignored."""
+    pages = await asyncio.gather(*(store.list(WRAPPED, limit=1) for store in parts.stores.values()))
+    return any(isinstance(page, Page) and page.objects for page in pages)
+
+
+def _table(findings: list[PreflightFinding]) -> Table:
+    rows = Table(show_header=False, box=None, pad_edge=False)
+    rows.add_column()
+    rows.add_column(overflow="fold")
+    rows.add_column(overflow="fold")  # a long path continues on the next line
+    shown: set[str] = set()
+    for finding in findings:
+        rows.add_row(_MARKS[finding.level], escape(finding.name), escape(finding.detail))
+        if finding.remedy:
+            repeated = "\n" in finding.remedy and finding.remedy in shown  # a failed login fails several checks
+            rows.add_row("", "", f"[bold]→[/] {'as above' if repeated else escape(finding.remedy)}")
+            shown.add(finding.remedy)
+    return rows

@@ -1,0 +1,56 @@
+"""`threefold crm links`: creates new links that enrol devices of existing users."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from threefold.assembly.bootstrap import crm
+from threefold.assembly.settings.sections import CrmSettings, load_crm
+from threefold.cli.shared.common import execute
+from threefold.cli.shared.options import CONFIG, Config, Json, Quiet
+from threefold.cli.shared.output import Output
+from threefold.crm.edge.invitations import invite
+from threefold.crm.model.actor import SYSTEM
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import NotFound
+
+_SELECT_FIRST_USERS: Final = """
+    SELECT DISTINCT ON (role) id, full_name, role FROM crm.users
+    WHERE active AND deleted_at IS NULL AND role IN ('administrator', 'customer') ORDER BY role, id"""
+
+
+def links(config: Config = CONFIG, as_json: Json = False, quiet: Quiet = False) -> None:
+    """Create new links that enrol a device of the first administrator and one of the first customer.
+
+    Each works once, within three days. Earlier links stay valid. `threefold up` prints such links at each start.
+
+    [bold]Example:[/] threefold crm links --config crm/threefold.toml
+    """
+    output = Output(as_json, quiet)
+    settings = load_crm(config)
+    found = execute(_create_links(settings), output)
+    if not found:
+        raise NotFound("the CRM has no users yet", hint="threefold crm invite YOUR@ADDRESS")
+    lines = [f"  {name}, {role}:\n    {link}" for role, (name, link) in found.items()]
+    output.result(
+        {
+            "links": {role: link for role, (_, link) in found.items()},
+            "people": {role: name for role, (name, _) in found.items()},
+        },
+        "\n".join(["Each link enrols one device, within three days:", *lines]),
+    )
+
+
+async def _create_links(settings: CrmSettings) -> dict[str, tuple[str, str]]:
+    """Create the links. Returns the user's name and link by role."""
+    found = {}
+    async with (
+        crm.database_of(settings, SystemClock()) as database,
+        database.write(SYSTEM, "new links") as tx,
+    ):
+        users = await (await tx.connection.execute(_SELECT_FIRST_USERS)).fetchall()
+        for user in users:
+            invited = await invite(tx, user["id"])
+            link = f"{settings.crm.public_url.rstrip('/')}/join#{invited.token}"
+            found[str(user["role"])] = (str(user["full_name"]), link)
+    return found

@@ -1,0 +1,154 @@
+"""`threefold crm mail-in`: files one e-mail message that a mail server passes to it."""
+
+from __future__ import annotations
+
+import sys
+from collections.abc import Iterator
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Annotated, BinaryIO, ClassVar, Final
+
+import psycopg
+import typer
+
+from threefold.assembly.bootstrap import crm
+from threefold.assembly.settings.sections import CrmSettings, load_crm
+from threefold.cli.shared.common import execute
+from threefold.cli.shared.find_settings import settings_file
+from threefold.cli.shared.options import CONFIG, Json, Quiet
+from threefold.cli.shared.output import Output
+from threefold.crm.datalog.change_hub import publish_once
+from threefold.crm.edge import read_only_state
+from threefold.crm.mail_in import filing, parser
+from threefold.crm.mail_in.filing import Filed, Outcome
+from threefold.crm.mail_in.parser import Mail
+from threefold.crm.model.actor import SYSTEM
+from threefold.crm.model.errors import NotSaved
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
+
+_BLOCK_SIZE: Final = 2**20
+_REPEAT: Final = "deliver the message again; it is filed only once"
+_SENTENCES: Final = {
+    Outcome.ISSUE: "filed as a new issue",
+    Outcome.ANSWER: "filed as the customer's answer",
+    Outcome.NOTE: "filed as an internal note",
+    Outcome.SET_ASIDE: "set aside on the page Incoming mail",
+    Outcome.DISMISSED: "set aside and dismissed",
+    Outcome.ERASED: "erased on request",
+}
+
+
+class MailDeferred(Unavailable):
+    """The message is not certainly saved. A mail server keeps it after this exit code (EX_TEMPFAIL), and retries."""
+
+    exit_code: ClassVar[int] = 75
+
+
+@contextmanager
+def _deferring() -> Iterator[None]:
+    """Turn every error into MailDeferred: after any other exit code, a mail server returns the message."""
+    try:
+        yield
+    except NotSaved as error:
+        raise MailDeferred(error.message, hint=_REPEAT) from error
+    except ThreefoldError as error:
+        raise MailDeferred(error.message, hint=error.hint or _REPEAT) from error
+    except (psycopg.errors.UndefinedTable, psycopg.errors.UndefinedColumn) as error:
+        hint = "start `threefold crm serve` of this version: it updates them"
+        raise MailDeferred("the CRM's tables are missing or out of date", hint=hint) from error
+    except Exception as error:
+        raise MailDeferred(f"unexpected error: {type(error).__name__}: {error}", hint=_REPEAT) from error
+
+
+def _settings_file(context: typer.Context, option: typer.CallbackParam, value: Path) -> Path:
+    with _deferring():
+        return settings_file(context, option, value)
+
+
+_Config = Annotated[
+    Path,
+    typer.Option(
+        "--config",
+        "-c",
+        help="The settings file. Default: threefold.toml in this folder, else the only one in a subfolder.",
+        envvar="THREEFOLD_CONFIG",
+        metavar="FILE",
+        show_default=False,
+        readable=False,  # the verb reports that, with its own exit code
+        callback=_settings_file,
+    ),
+]
+
+
+def mail_in(
+    file: Annotated[
+        Path | None,
+        typer.Argument(
+            help="The message, such as an .eml file. Default: standard input.", metavar="FILE", readable=False
+        ),
+    ] = None,
+    config: _Config = CONFIG,
+    as_json: Json = False,
+    quiet: Quiet = False,
+) -> None:
+    """File one e-mail message as an issue or an answer. A message that is given twice is filed once.
+
+    Exits with 75 unless the message is certainly saved, so that a mail server keeps it and tries again.
+
+    [bold]Example:[/] threefold crm mail-in message.eml --config crm/threefold.toml
+    """
+    output = Output(as_json, quiet)
+    file = None if file == Path("-") else file
+    if file is None and sys.stdin is not None and sys.stdin.isatty():
+        raise BadInput("no message given", hint="name a file, or use a pipe: threefold crm mail-in < message.eml")
+    with _deferring():
+        mail = parser.parse(*_read(file))
+        settings = load_crm(config)
+        filed = execute(_file(settings, mail), output)
+    path = f"/records/{filed.record_kind}/{filed.record_id}" if filed.record_id else "/mail/incoming"
+    link = settings.crm.public_url.rstrip("/") + path
+    facts = {
+        "outcome": filed.outcome.value,
+        "repeated": filed.repeated,
+        "reason": filed.reason or None,
+        "record_kind": filed.record_kind,
+        "record_id": str(filed.record_id) if filed.record_id else None,
+        "link": link,
+    }
+    text = f"{'already ' if filed.repeated else ''}{_SENTENCES[filed.outcome]}: {link}"
+    output.result(facts, text, *([filed.reason.replace("[", "(").replace("]", ")")] if filed.reason else []))
+
+
+def _read(file: Path | None) -> tuple[bytes, int]:
+    """The message, or its start if it is too large, and its size."""
+    try:
+        if file is None:
+            return _read_stream(sys.stdin.buffer)
+        with file.open("rb") as stream:
+            return _read_stream(stream)
+    except OSError as error:
+        raise BadInput(
+            f"cannot read {file or 'standard input'}: {error.strerror}", hint="check the name of the file"
+        ) from error
+
+
+def _read_stream(stream: BinaryIO) -> tuple[bytes, int]:
+    raw = stream.read(parser.MAX_MESSAGE_SIZE)
+    if not raw or raw.isspace():
+        raise BadInput("the message is empty", hint="give a whole message, with its headers")
+    return raw, len(raw) + sum(map(len, iter(lambda: stream.read(_BLOCK_SIZE), b"")))
+
+
+async def _file(settings: CrmSettings, mail: Mail) -> Filed:
+    own_addresses = [settings.crm.mail.address] if settings.crm.mail.address else []
+    erased = crm.ledger_of(settings).messages()
+    async with crm.database_of(settings, SystemClock()) as database:
+        async with database.write(SYSTEM, filing.REASON) as tx:
+            mode = await read_only_state.read(tx.connection)
+            if mode.on:
+                hint = "deliver the message when that has ended"
+                raise Unavailable(f"the CRM is read-only: {mode.sentence}", hint=hint)
+            filed = await filing.file(tx, mail, tx.now, own_addresses, erased)
+        await publish_once(database, tx.changed)
+    return filed

@@ -1,0 +1,362 @@
+"""`threefold crm`: serves the included CRM, and provides its maintenance commands."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import AsyncIterator, Callable, Mapping
+from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from datetime import UTC, datetime
+from enum import StrEnum
+from functools import partial
+from pathlib import Path
+from socket import socket
+from typing import Annotated
+
+import typer
+from fastapi import FastAPI
+
+from threefold.assembly import telemetry
+from threefold.assembly.bootstrap import components, crm, keys
+from threefold.assembly.bootstrap.deferral import DeferralStores, site_names_by_address
+from threefold.assembly.settings.sections import CrmSettings, Settings, load, load_crm, read_tables
+from threefold.cli.crm.links import links
+from threefold.cli.crm.mail import mail_in
+from threefold.cli.shared.common import execute
+from threefold.cli.shared.metrics_option import MetricsListen
+from threefold.cli.shared.options import CONFIG, Config, Json, Quiet
+from threefold.cli.shared.output import Output
+from threefold.crm.datalog import verification
+from threefold.crm.edge import read_only_state
+from threefold.crm.edge.headers import origin_of
+from threefold.crm.edge.invitations import first_administrator, invite_contact
+from threefold.crm.edge.metrics import MeasuredApp
+from threefold.crm.edge.read_only_state import ReadOnlyState
+from threefold.crm.model.actor import SYSTEM
+from threefold.kernel.clock import Clock, SystemClock
+from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, Unavailable
+from threefold.kernel.keys import Keyring
+from threefold.kernel.malloc import return_large_blocks
+from threefold.kernel.time_text import read_moment, read_time_of_day
+from threefold.operations.monitoring.endpoint import Endpoint, serve_metrics
+from threefold.service.notify import notify_ready
+from threefold.storage.stores.store import ObjectStore
+
+app = typer.Typer(no_args_is_help=True)
+app.command()(links)
+app.command()(mail_in)
+
+
+class ReadOnlyAction(StrEnum):
+    ON = "on"
+    OFF = "off"
+    STATUS = "status"
+
+
+_DATABASE_TIMEOUT_S = 60.0
+# Longer than load balancers reuse an idle connection (AWS 60 s, Azure 240 s, Google Cloud 600 s). Otherwise one could
+# send a request on a connection that the server is closing.
+_KEEP_ALIVE_S = 620
+_SHUTDOWN_TIMEOUT_S = 5
+
+
+@app.command()
+def serve(
+    config: Config = CONFIG,
+    listen: Annotated[
+        str | None, typer.Option(help="Listen at this address instead of the configured one.", metavar="HOST:PORT")
+    ] = None,
+    read_only: Annotated[
+        bool,
+        typer.Option("--read-only", help="Refuse changes, and write nothing to the database, which can be a standby."),
+    ] = False,
+    metrics_listen: MetricsListen = None,
+    as_json: Json = False,
+    quiet: Quiet = False,
+) -> None:
+    """Serve the CRM: its pages, its API and the authentication of devices.
+
+    First applies database migrations and the erasure ledger, so that a recovery does not restore erased customer data.
+    Several servers can use one database. If threefold.toml also names the stores and the key, requests that customers
+    send while the database is unavailable are kept in the stores, and filed later.
+
+    [bold]Example:[/] threefold crm serve --config crm/threefold.toml
+    """
+    output = Output(as_json, quiet)
+    settings = load_crm(config)
+    if listen is not None:
+        settings = settings.model_copy(update={"crm": settings.crm.model_copy(update={"listen": address(listen)})})
+    for warning in settings.warnings():
+        output.warn(warning)
+    clock = SystemClock()
+    sites, protection = _protection(config, clock, output)
+    system = load(config).system.name if _has_protection(config) else ""
+    name = system or settings.crm.listen.rpartition(":")[2]
+    metrics = partial(serve_metrics, "crm", name, metrics_listen, telemetry.report)
+
+    async def prepare() -> bool:
+        async with metrics():  # /livez answers while the database is awaited or migrated
+            return await _prepare(settings, output, allow_standby=True)
+
+    prepared = read_only or execute(prepare(), output, logs=True, ready=False)
+    telemetry.configure(quiet=output.quiet)
+    _serve(
+        settings,
+        lambda: crm.application(settings, protection, sites, read_only=read_only, prepared=prepared),
+        output,
+        metrics,
+        system,
+    )
+
+
+def _has_protection(config: Path) -> bool:
+    return {"store", "keys", "system"} <= read_tables(config).keys()
+
+
+def _protection(config: Path, clock: Clock, output: Output) -> tuple[dict[str, str], DeferralStores | None]:
+    """The names of the sites by address, and access to the stores, where the settings describe them.
+
+    The stores keep the requests that customers send while the database is unavailable. That requires the master key.
+    """
+    if not _has_protection(config):
+        return {}, None
+    settings = load(config)
+    names = tuple(site.name for site in settings.sites()) if settings.system.site != settings.recovery.site else ()
+    sites = site_names_by_address(settings) if names else {}
+    try:
+        keys.keyring_from(settings)
+    except ThreefoldError as error:
+        if not {keys.PASSPHRASE, keys.SHARE_FILES} & os.environ.keys():
+            output.warn(f"no requests can be kept while the database is unavailable: {error.message}")
+            return sites, None
+    return sites, DeferralStores(lambda: _stores(settings), clock, names)
+
+
+@asynccontextmanager
+async def _stores(settings: Settings) -> AsyncIterator[tuple[Mapping[str, ObjectStore], Keyring, int]]:
+    async with components.open_parts(settings, verb="crm") as parts:
+        yield parts.stores, parts.keyring, parts.membership.generation
+
+
+async def _prepare(settings: CrmSettings, output: Output, *, allow_standby: bool = False) -> bool:
+    """Migrate the database, replay the erasure ledger, and mark interrupted imports as failed.
+
+    Returns False if the database accepts no writes now, and does none of this then. Without ``allow_standby``, raises
+    Unavailable instead.
+    """
+    clock = SystemClock()
+    if not await crm.wait_for_database(settings, clock, _DATABASE_TIMEOUT_S, output.note):
+        if not allow_standby:
+            raise Unavailable("the CRM's database accepts no writes now", hint="try again when a site has taken over")
+        output.warn("the database accepts no writes now: serving the standby's data, read-only")
+        return False
+    for migration in await asyncio.to_thread(crm.prepare, settings):
+        telemetry.report("migration applied", file=migration.name)
+    async with crm.database_of(settings, clock) as database:
+        if erased := await crm.replay_erasures(settings, database):
+            telemetry.report("erasures replayed", people=erased)
+        if interrupted := await crm.fail_interrupted_imports(database):
+            telemetry.report("interrupted imports marked as failed", imports=interrupted)
+    return True
+
+
+def _serve(
+    settings: CrmSettings,
+    application: Callable[[], FastAPI],
+    output: Output,
+    metrics: Callable[[], AbstractAsyncContextManager[Endpoint]],
+    system: str,
+) -> None:
+    """Run uvicorn with its own event loop. It handles signals, and lets running requests finish before it stops."""
+    import uvicorn  # noqa: PLC0415 - the other commands do not use it
+
+    return_large_blocks()  # uploaded files use large blocks
+    web = application()
+    measured = MeasuredApp(web, web.state.edge.database, SystemClock())
+
+    class CrmServer(uvicorn.Server):
+        async def main_loop(self) -> None:
+            async with metrics() as endpoint:
+                with endpoint.publishing(measured.samples, measured.not_ready, system=system):
+                    await super().main_loop()
+
+        async def startup(self, sockets: list[socket] | None = None) -> None:
+            await super().startup(sockets)
+            if self.started:
+                notify_ready()
+                facts = {"url": settings.crm.public_url, "listening": settings.crm.listen}
+                output.result(facts, f"the CRM is at {settings.crm.public_url}")
+
+    host, _, port = settings.crm.listen.rpartition(":")
+    config = uvicorn.Config(
+        measured,
+        host=host.strip("[]"),
+        port=int(port),
+        loop="uvloop",
+        http="httptools",
+        log_config=None,
+        access_log=False,
+        server_header=False,
+        proxy_headers=False,
+        timeout_keep_alive=_KEEP_ALIVE_S,
+        timeout_graceful_shutdown=_SHUTDOWN_TIMEOUT_S,
+    )
+    server = CrmServer(config)
+    try:
+        server.run()
+    except SystemExit:  # uvicorn exits if it cannot start, and logs the reason
+        raise Refused(
+            f"the CRM cannot start at {settings.crm.listen}",
+            hint="the log has the reason; another program may already listen there",
+        ) from None
+
+
+@app.command()
+def invite(
+    email: Annotated[str, typer.Argument(help="The administrator's e-mail address.", metavar="EMAIL")],
+    name: Annotated[str, typer.Option(help="The administrator's full name.")] = "Administrator",
+    again: Annotated[
+        bool,
+        typer.Option("--again", help="Create a link although an administrator has a device, for example a lost one."),
+    ] = False,
+    config: Config = CONFIG,
+    as_json: Json = False,
+    quiet: Quiet = False,
+) -> None:
+    """Create an invitation link for the first administrator, or for one who lost every device.
+
+    Administrators invite all other users within the CRM.
+
+    [bold]Example:[/] threefold crm invite ada@example.com --name "Ada Lovelace"
+    """
+    output = Output(as_json, quiet)
+    settings = load_crm(config)
+
+    async def work() -> str:
+        await _prepare(settings, output)
+        async with crm.database_of(settings, SystemClock()) as database:
+            return await first_administrator(database, name=name, email=email, again=again)
+
+    link = join_link(settings, execute(work(), output))
+    output.result(
+        {"link": link}, f"Open this link on the device of {email}, within three days; it works once:", f"  {link}"
+    )
+
+
+@app.command()
+def sample(
+    seed: Annotated[int, typer.Option(help="The same seed gives the same company.")] = 1,
+    config: Config = CONFIG,
+    as_json: Json = False,
+    quiet: Quiet = False,
+) -> None:
+    """Fill an empty CRM with a sample company, and print links for an administrator and a customer.
+
+    [bold]Example:[/] threefold crm sample --config crm/threefold.toml
+    """
+    output = Output(as_json, quiet)
+    settings = load_crm(config)
+    output.result(*execute(_sample(settings, seed, output), output))
+
+
+async def _sample(settings: CrmSettings, seed: int, output: Output) -> tuple[dict[str, object], str]:
+    await _prepare(settings, output)
+    output.note("creating a sample company")
+    company = await asyncio.to_thread(crm.load_sample, settings, seed, SystemClock())
+    async with crm.database_of(settings, SystemClock()) as database:
+        token = await first_administrator(database, name=company.administrator, email=company.administrator_email)
+        async with database.write(SYSTEM, "sample") as tx:
+            customer = await invite_contact(tx, company.customer)
+    links = {"administrator": join_link(settings, token), "customer": join_link(settings, customer.token)}
+    people = {"administrator": company.administrator, "customer": customer.person["full_name"]}
+    lines = [f"  {people[role]}, {role}:\n    {link}" for role, link in links.items()]
+    text = "\n".join(["Each link enrols one device:", *lines])
+    return {"rows": company.rows, "links": links, "people": people}, text
+
+
+@app.command()
+def verify_log(config: Config = CONFIG, as_json: Json = False, quiet: Quiet = False) -> None:
+    """Verify the history: each record's chain of changes is intact, and the record matches it.
+
+    [bold]Example:[/] threefold crm verify-log --json
+    """
+    output = Output(as_json, quiet)
+    settings = load_crm(config)
+    progress = output.progress()
+
+    async def work() -> verification.DataLogReport:
+        async with crm.database_of(settings, SystemClock()) as database, database.read() as connection:
+            return await verification.verify(connection, progress)
+
+    try:
+        report = execute(work(), output)
+    finally:
+        output.finish(progress)
+    facts = {"records": report.records, "entries": report.entries, "erased": report.erased, "wrong": report.wrong}
+    broken = [{"kind": each.kind, "id": str(each.id), "problem": each.problem} for each in report.broken]
+    lines = [
+        f"{report.entries:,} changes of {report.records:,} records: every history is intact and matches its record"
+    ]
+    if not report.sound:
+        lines = [f"  {each['kind']} {each['id']}: {each['problem']}" for each in broken]
+    output.result({**facts, "sound": report.sound, "broken": broken}, *lines)
+    if not report.sound:
+        raise Damaged(
+            f"records that do not match their history: {report.wrong:,}",
+            hint="the database was changed outside the CRM, or is damaged: recover an earlier state and compare",
+        )
+
+
+@app.command("read-only")
+def read_only_mode(
+    action: Annotated[ReadOnlyAction, typer.Argument(help="on, off or status.", metavar="MODE")],
+    reason: Annotated[str, typer.Option(help="The reason that users see.")] = "maintenance",
+    until: Annotated[
+        str, typer.Option(help="The expected end that users see: 22:00 (UTC) or 2026-11-24T22:00Z.", metavar="TIME")
+    ] = "",
+    config: Config = CONFIG,
+    as_json: Json = False,
+    quiet: Quiet = False,
+) -> None:
+    """Stop and resume changes in the CRM, for maintenance or before a planned switch. Users can still read.
+
+    The mode is stored in the database, and applies to every CRM server within seconds. If the database accepts no
+    writes, start `threefold crm serve --read-only` instead.
+
+    [bold]Example:[/] threefold crm read-only on --reason "moving to the other site" --until 22:00
+    """
+    output = Output(as_json, quiet)
+    settings = load_crm(config)
+
+    async def work() -> ReadOnlyState:
+        if action is ReadOnlyAction.STATUS:
+            return await crm.read_only(settings)
+        state = read_only_state.WRITABLE
+        if action is ReadOnlyAction.ON:
+            state = read_only_state.checked(reason, _parse_time(until))
+        await crm.set_read_only(settings, state)
+        return state
+
+    current = execute(work(), output)
+    facts = {**current.as_json(), "until": current.until.isoformat() if current.until else None}
+    output.result(facts, f"read-only: {current.sentence}" if current.on else "changes are accepted")
+
+
+def _parse_time(text: str) -> datetime | None:
+    """Parse a time, by default in UTC. A time of day means its next occurrence. Raises BadInput."""
+    if not text:
+        return None
+    return read_time_of_day(text, SystemClock().now()) or read_moment(text, default_zone=UTC)
+
+
+def join_link(settings: CrmSettings, token: str) -> str:
+    """The link that enrols a device. The token is in the fragment, which browsers do not send: no server can log it."""
+    origin = origin_of(settings.crm.public_url)
+    return f"{origin.url if origin else settings.crm.public_url.rstrip('/')}/join#{token}"
+
+
+def address(listen: str) -> str:
+    host, _, port = listen.rpartition(":")
+    if not host or not port.isdecimal():
+        raise BadInput(f"invalid address {listen!r}: it must be HOST:PORT", hint="for example 127.0.0.1:8080")
+    return listen

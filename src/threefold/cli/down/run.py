@@ -1,0 +1,62 @@
+"""`threefold down`: stops `threefold up` from another terminal, and servers that it left running."""
+
+from __future__ import annotations
+
+import os
+import signal
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from threefold.assembly.local.shutdown import servers, stop
+from threefold.assembly.local.up_lock import is_free, read_holder
+from threefold.cli.shared.common import execute
+from threefold.cli.shared.options import CURRENT_FOLDER, HomeFolder, Json, Quiet
+from threefold.cli.shared.output import Output
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import BadInput, Unavailable
+
+_TIMEOUT_S: Final = 120.0
+_POLL_S: Final = 0.1
+
+
+def down(folder: HomeFolder = CURRENT_FOLDER, as_json: Json = False, quiet: Quiet = False) -> None:
+    """Stop all servers that `threefold up` runs for DIR, from another terminal.
+
+    They stop in order, as with Ctrl-C, and no confirmed change is lost. Servers that are left from a killed `up` are
+    stopped as well. The exit code is 0 even if nothing runs.
+
+    [bold]Example:[/] threefold down crm
+    """
+    output = Output(as_json, quiet)
+    home = folder.resolve()
+    if not (home / "threefold.toml").exists() and not (home / "run").is_dir():
+        raise BadInput(f"there is no threefold.toml in {folder}", hint="name the folder: threefold down DIR")
+    holder = read_holder(home)
+    stopped = [each.name for each in servers(home, holder.standby)]
+    if not is_free(home):
+        execute(_stop_up(home, holder.pid, output), output)
+        stopped = stopped or ["up"]  # it had not started a server yet
+    stop(home, holder.standby, output.note)
+    output.result(
+        {"folder": home, "stopped": stopped},
+        f"Stopped: {', '.join(stopped)}. No confirmed change is lost." if stopped else f"No server of {home} runs.",
+    )
+
+
+async def _stop_up(folder: Path, pid: int | None, output: Output) -> None:
+    """Signal `threefold up` to stop, and wait until it or its watcher has stopped everything. Raises Unavailable."""
+    if pid is not None:
+        output.note(f"stopping `threefold up`, process {pid}")
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGCONT)
+            os.kill(pid, signal.SIGTERM)
+    clock = SystemClock()
+    deadline = clock.monotonic() + _TIMEOUT_S
+    while not is_free(folder):
+        if clock.monotonic() > deadline:
+            raise Unavailable(
+                f"`threefold up` of {folder} has not ended within {_TIMEOUT_S:g} s",
+                hint=f"kill it, and then run `threefold down` again: kill -9 {pid}",
+            )
+        await clock.sleep(_POLL_S)

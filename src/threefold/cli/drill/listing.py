@@ -1,0 +1,119 @@
+"""`threefold drill list`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import asdict
+from pathlib import Path
+from typing import Annotated
+
+import typer
+from rich.console import RenderableType
+
+from threefold.assembly.bootstrap.components import open_parts
+from threefold.assembly.bootstrap.reports import archive_of
+from threefold.cli.shared.common import ask_opener, execute
+from threefold.cli.shared.options import KeyOptions, opens_the_stores
+from threefold.cli.shared.words import count, table
+from threefold.kernel.errors import Unavailable
+from threefold.operations.drill.reports import wording
+from threefold.operations.drill.reports.archive import Inventory, ReportArchive
+from threefold.operations.drill.reports.chain import fork_warning
+from threefold.operations.drill.reports.schedule import Due, History, day_of
+
+_COLOURS = {"passed": "green", "failed": "red"}
+
+
+@opens_the_stores
+def list_reports(
+    given: KeyOptions,
+    fetch: Annotated[
+        bool,
+        typer.Option("--fetch", help="Copy missing reports from the stores, and store those that only the folder has."),
+    ] = False,
+    into: Annotated[
+        Path | None, typer.Option(help="Fetch all reports into this folder, for example for an auditor.", metavar="DIR")
+    ] = None,
+) -> None:
+    """Show the drills with their results, the trend, and when the next one is due.
+
+    It shows the reports in the stores and those in this machine's folder.
+
+    [bold]Examples:[/]
+
+    threefold drill list
+
+    threefold drill list --into /tmp/audit
+    """
+    archive, inventory, due = execute(_read(given, into, fetch=fetch or into is not None), given.output)
+    fork = fork_warning(inventory.ordered) if inventory.names == inventory.summaries.keys() else ""
+    unknown = f"{inventory.trouble}, so the stores may have further reports" if inventory.trouble else ""
+    for warning in filter(None, dict.fromkeys([*inventory.warnings, unknown, "" if unknown else fork])):
+        given.output.warn(warning)
+    reports = [
+        {
+            "number": each.number,
+            **asdict(each),
+            "folder": archive.folder / each.name if each.name in inventory.local else None,
+            "stored": inventory.is_stored(each.name),
+        }
+        for each in inventory.ordered
+    ]
+    facts = {"folder": archive.folder, "reports": reports, "complete": not unknown, "next_due": day_of(due.next_due)}
+    facts |= {"due": due.run, "fetched": inventory.fetched, "uploaded": inventory.uploaded}
+    given.output.result(facts, *_lines(archive.folder, inventory, due))
+
+
+async def _read(given: KeyOptions, into: Path | None, *, fetch: bool) -> tuple[ReportArchive, Inventory, Due]:
+    async with open_parts(given.settings(), opener=given.opener(), ask=ask_opener, verb="look") as parts:
+        archive = archive_of(parts)
+        inventory = await archive.inventory()
+        if fetch:
+            await archive.upload(inventory)
+            if into is not None:
+                archive, uploaded = archive_of(parts, into), inventory.uploaded
+                inventory = inventory if inventory.trouble else await archive.inventory()
+                inventory.uploaded = uploaded
+            await archive.fetch(inventory)
+            if inventory.trouble:
+                raise Unavailable(f"cannot fetch the reports: {inventory.trouble}", hint="run `threefold store status`")
+        return archive, inventory, archive.schedule.due(History.of(inventory.ordered), parts.clock.now())
+
+
+def _lines(folder: Path, inventory: Inventory, due: Due) -> Iterator[RenderableType]:
+    summaries = inventory.ordered
+    if not summaries:
+        yield "No report of a drill was found." if inventory.trouble or inventory.warnings else "No drill has run yet."
+        yield "  Run one now:        threefold drill run"
+        yield "  Run them regularly: threefold drill schedule"
+        return
+    yield _table(inventory)
+    history = History.of(summaries)
+    if history.failed:
+        yield f"[red]Drill {history.failed.number} failed[/] at {history.failed.failure}"
+    elif history.passed:
+        earlier = [each for each in summaries if each.began < history.passed.began]
+        yield from filter(None, [wording.trend(history.passed.recovery_seconds, earlier)])
+    yield due.text
+    yield f"Newest: {summaries[-1].sha256} (#{summaries[-1].number})"
+    yield f"Folder: {folder}"
+    if inventory.fetched or inventory.uploaded:
+        yield f"Fetched {count(len(inventory.fetched), 'report')}, and stored {len(inventory.uploaded)}."
+    elif any(each.name not in inventory.local or inventory.is_stored(each.name) is False for each in summaries):
+        yield "To have all reports here and in the stores: threefold drill list --fetch"
+
+
+def _table(inventory: Inventory) -> RenderableType:
+    shown = table("#", "date", "plan", "outcome", "recovery", "lost", "deviations", "kept", spare=("plan",))
+    for each in inventory.ordered:
+        places = ["here"] * (each.name in inventory.local) + ["stores"] * bool(inventory.is_stored(each.name))
+        shown.add_row(
+            str(each.number),
+            day_of(each.began),
+            each.plan,
+            f"[{_COLOURS.get(each.outcome, 'yellow')}]{each.outcome}[/]",
+            *("-" if value is None else wording.seconds(value) for value in (each.recovery_seconds, each.lost_seconds)),
+            str(each.deviations),
+            "+".join(places) or "-",
+        )
+    return shown

@@ -1,0 +1,202 @@
+"""`threefold drill run`: recovers the newest state into an isolated copy, checks it, and writes the report."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, contextmanager
+from dataclasses import asdict
+from functools import partial
+from typing import Annotated, Final
+
+import typer
+from rich.markup import escape
+from rich.table import Table
+
+from threefold.assembly.bootstrap.components import Components, open_parts
+from threefold.assembly.bootstrap.drill import drill_setup, plan_named
+from threefold.assembly.bootstrap.drill_identity import system_id
+from threefold.assembly.bootstrap.reports import archive_of
+from threefold.assembly.settings.drill import DEFAULT_PLAN
+from threefold.cli.cost.run import prices_of
+from threefold.cli.shared import words
+from threefold.cli.shared.common import ask_opener, execute
+from threefold.cli.shared.options import KeyOptions, opens_the_stores
+from threefold.cli.shared.output import Output
+from threefold.cli.shared.progress import BarProgress
+from threefold.engine.recover.running_mark import present
+from threefold.kernel.errors import Refused, ThreefoldError
+from threefold.kernel.malloc import keep_large_blocks
+from threefold.kernel.progress import NoProgress
+from threefold.operations.drill import machine
+from threefold.operations.drill.reports.archive import Kept
+from threefold.operations.drill.result import DrillResult, Estimate
+from threefold.operations.drill.runner import Drill
+from threefold.operations.drill.setup import DrillSetup
+from threefold.operations.drill.workspace import already_running
+
+_SIGNALS: Final = {signal.SIGINT: "Ctrl-C", signal.SIGTERM: "SIGTERM", signal.SIGHUP: "SIGHUP"}
+_COLOURS: Final = {"passed": "green", "failed": "red", "stopped": "yellow", "skipped": "yellow"}
+
+
+@opens_the_stores
+def run(
+    given: KeyOptions,
+    plan: Annotated[
+        str | None,
+        typer.Option(help='The drill plan in the settings. Default: the one named "default".', metavar="NAME"),
+    ] = None,
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Only show what the drill would need in time, disk and money.")
+    ] = False,
+    if_due: Annotated[bool, typer.Option("--if-due", help="Do nothing unless a drill is due. For a timer.")] = False,
+) -> None:
+    """Recover the newest state into an isolated copy, check it, clean up, and write a signed report.
+
+    The drill checks the tables and foreign keys, and lets the application log in, read and write. It does not connect
+    to production, and it stops when a real disaster begins.
+
+    Exit code 1 if it fails, 3 if it is refused or stopped.
+
+    [bold]Examples:[/]
+
+    threefold drill run --dry-run
+
+    threefold drill run --plan shop
+    """
+    keep_large_blocks()
+    execute(_run(given, plan or DEFAULT_PLAN, dry_run=dry_run, if_due=if_due), given.output)
+
+
+async def _run(given: KeyOptions, name: str, *, dry_run: bool, if_due: bool) -> None:
+    settings, output = given.settings(), given.output
+    plan = plan_named(settings, name)
+    prices = prices_of(settings.path(settings.cost.prices) if settings.cost.prices else None)
+    async with (
+        open_parts(settings, opener=given.opener(), ask=ask_opener, verb="drill") as parts,
+        AsyncExitStack() as turn,
+    ):
+        if if_due and not await _is_due(parts, output):
+            return
+        waited = if_due and not dry_run and await turn.enter_async_context(machine.turn(parts.clock, output.note))
+        if waited and not await _is_due(parts, output):
+            return
+        setup = drill_setup(parts, plan, prices)
+        if dry_run:
+            await _estimate(setup, output)
+            return
+        with present("drill", system_id(parts)) as first:
+            if not first:
+                raise already_running()
+            machine.give_way_for_memory()
+            setup.workspace.claim()
+            try:
+                await _drill(parts, setup, output)
+            finally:
+                setup.workspace.release()
+
+
+async def _is_due(parts: Components, output: Output) -> bool:
+    due = await archive_of(parts).due()
+    if not due.run:
+        output.result({"due": False, "next_due": due.next_due, "text": due.text}, due.text)
+    return due.run
+
+
+async def _estimate(setup: DrillSetup, output: Output) -> None:
+    result = await Drill(setup, NoProgress(), lambda _: None).estimate()
+    if (estimate := result.estimate) is not None:
+        facts = {"dry_run": True, "estimate": asdict(estimate), "criteria": asdict(result.criteria)}
+        output.result(facts, _needs(estimate), *estimate.basis, f"The copy would be in {setup.workspace.path.parent}.")
+
+
+async def _drill(parts: Components, setup: DrillSetup, output: Output) -> None:
+    archive, progress = archive_of(parts), output.progress()
+    show_failure = partial(progress.close, failed=True) if isinstance(progress, BarProgress) else lambda: None
+    drill = Drill(setup, progress, lambda estimate: progress.note(_needs(estimate)), show_failure)
+    with _interruptible(drill):
+        if killed := await drill.left_over():
+            report = await archive.keep(killed)
+            setup.workspace.forget()
+            output.warn(
+                f"the drill of {killed.began_at} was killed; its copy is removed, its report is in {report.folder}"
+            )
+        try:
+            result = await drill.run()
+        finally:
+            output.finish(progress)
+        kept = await archive.keep(result)
+    if result.outcome == "passed" and result.recovery_seconds:
+        parts.recorder.recovered(result.recovery_seconds, drill.recovered_bytes)
+    _show(result, kept, output)
+
+
+@contextmanager
+def _interruptible(drill: Drill) -> Iterator[None]:
+    """A signal fails the drill. Further ones do not interrupt the clean-up and the report."""
+    loop = asyncio.get_running_loop()
+    handled = [number for number in _SIGNALS if number != signal.SIGHUP or signal.getsignal(number) != signal.SIG_IGN]
+    for number in handled:
+        loop.add_signal_handler(number, drill.interrupt, f"it was interrupted by {_SIGNALS[number]}")
+    try:
+        yield
+    finally:
+        for number in handled:
+            loop.remove_signal_handler(number)
+
+
+def _needs(estimate: Estimate) -> str:
+    return (
+        f"The drill needs about {words.span(estimate.seconds or 0)}, {words.size(estimate.disk_bytes)} of disk "
+        f"({words.size(estimate.free_bytes)} are free), and {_money(estimate.money, estimate.currency)} for reading "
+        f"at most {words.size(estimate.download_bytes)} from the stores."
+    )
+
+
+def _money(amount: float, currency: str) -> str:
+    return f"less than 0.01 {currency}" if 0 < amount < 0.01 else f"{amount:,.2f} {currency}"
+
+
+def _show(result: DrillResult, kept: Kept, output: Output) -> None:
+    """Raises an error for a drill that has not passed."""
+    for warning in kept.warnings:
+        output.warn(warning)
+    report = {"folder": kept.folder, "name": kept.name, "sha256": kept.sha256, "stored": kept.stored}
+    facts = {**asdict(result), "report": report, "next_due": kept.next_due}
+    deviations = len(result.deviations) if result.outcome == "passed" else 0
+    reservation = f", with {words.count(deviations, 'deviation')}" if deviations else ""
+    verdict = f"[bold {_COLOURS[result.outcome]}]The drill {result.outcome}{reservation}.[/]"
+    if result.outcome == "passed":
+        verdict += f" The next one is due on {kept.next_due}."
+    output.result(facts, _steps(result), _summary(result), "", verdict, f"Report: {kept.folder / 'report.html'}")
+    if (failure := result.failure) is not None:
+        error = Refused if result.outcome == "stopped" else ThreefoldError
+        raise error(f"the drill {result.outcome} at the step {failure.step}: {failure.reason}", hint=failure.hint)
+
+
+def _steps(result: DrillResult) -> Table:
+    rows = words.table("step", "result", "took", title=f"Drill {result.id}")
+    rows.columns[2].justify = "right"
+    for step in result.steps:
+        colour = "yellow" if step.outcome == "passed" and step.not_passed else _COLOURS[step.outcome]
+        rows.add_row(step.title, f"[{colour}]{step.verdict}[/]", words.span(step.seconds))
+    return rows
+
+
+def _summary(result: DrillResult) -> Table:
+    rows = words.facts_table()
+    for each in result.objectives:
+        rows.add_row(each.name, f"{each.result} (objective: {each.target})")
+    for title, text in (("Command", result.criteria.command), ("Test instance", result.criteria.url)):
+        if text:
+            rows.add_row(title, escape(text))
+    if (cost := result.cost) is not None:
+        requests = words.count(sum(each.requests for each in cost.stores), "request")
+        read = words.size(sum(each.bytes_read for each in cost.stores))
+        rows.add_row("Cost", f"{_money(cost.money, cost.currency)}: {requests}, {read} read")
+    first = result.deviations[0] if result.deviations else None
+    rows.add_row("Deviations", f"{len(result.deviations)}, for {first.owner}, by {first.due}" if first else "none")
+    if result.outcome == "passed":
+        rows.add_row("Limits", f"{escape(result.not_checked[0])} The report lists the others.")
+    return rows

@@ -1,0 +1,231 @@
+"""`threefold drill verify` and `threefold drill public-key`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from dataclasses import asdict
+from pathlib import Path
+from typing import Annotated, Any, Final
+
+import typer
+
+from threefold.assembly.bootstrap.components import open_parts, open_stores
+from threefold.assembly.bootstrap.keys import load_keyring
+from threefold.assembly.bootstrap.reports import archive_of, reports_folder
+from threefold.assembly.settings.sections import Settings
+from threefold.cli.shared.common import ask_opener, execute
+from threefold.cli.shared.options import KeyOptions, opens_the_stores
+from threefold.cli.shared.words import count
+from threefold.kernel import secret_file
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import BadInput, NotFound
+from threefold.kernel.text_file import plain_blanks, read_text
+from threefold.operations.drill.reports.chain import expectation_problems, is_expected
+from threefold.operations.drill.reports.schedule import day_of
+from threefold.operations.drill.reports.signing import PublicKey, Signer, public_keys_in
+from threefold.operations.drill.reports.verification import (
+    Selection,
+    Verification,
+    compare_with_stores,
+    select,
+    verify_files,
+)
+from threefold.operations.drill.reports.wording import reservation
+
+_HINTS: Final = {
+    "missing": "`threefold drill list --fetch` copies missing reports from the stores",
+    "changed": "move a changed report away; `threefold drill list --fetch` then copies it from the stores",
+    "reordered": "give each report's folder the name of the report in it",
+    "foreign": "check that the key is this system's: `threefold drill public-key` prints all of its keys",
+    "damaged": "run `threefold store repair`; `threefold drill list --fetch` stores a lost report again",
+    "unknown": "see `threefold status`; --public-key FILE checks only the files",
+}
+_AUDITORS_HINT: Final = "keep these files, and ask the operator for the reports and the key"
+
+
+@opens_the_stores
+def verify(
+    given: KeyOptions,
+    report: Annotated[
+        Path | None,
+        typer.Argument(
+            help="A report (its folder, or a file in it), or a folder of reports. Default: all reports of the system.",
+            metavar="REPORT",
+            show_default=False,
+        ),
+    ] = None,
+    public_key: Annotated[
+        Path | None,
+        typer.Option(help="Trust the keys in this PEM file. No settings or stores are used.", metavar="FILE"),
+    ] = None,
+    expect: Annotated[
+        str | None,
+        typer.Option(help="The number or the hash of the newest report. It must be present.", metavar="NUMBER|HASH"),
+    ] = None,
+    alone: Annotated[
+        bool, typer.Option("--alone", help="Check only signatures, for a report without the ones before it.")
+    ] = False,
+) -> None:
+    """Check the signatures and the chain of the reports. Exit code 1 if one is changed, missing or foreign.
+
+    With the settings, the reports are also compared with those in the stores, which have to answer. An auditor needs
+    only the reports and the output of `threefold drill public-key`.
+
+    [bold]Examples:[/]
+
+    threefold drill verify
+
+    threefold drill verify reports --public-key drills.pem --expect 4
+    """
+    expected = None if expect is None else _expectation(expect)
+    if public_key is not None:
+        selection = select(report or Path(), alone=alone)
+        found = verify_files(selection, _read_keys(public_key), follow_endorsements=True, links=not alone)
+    else:
+        settings = _settings(given)
+        folder = reports_folder(settings)
+        selection = select(report or folder, alone=alone) if report or folder.exists() else Selection(())
+        found = execute(_verify_with_stores(given, settings, selection, alone=alone), given.output)
+    complete = False
+    if expected is not None:
+        found.problems += expectation_problems(found.summaries, expected)
+        complete = any(is_expected(each, expected) for each in found.summaries if each.number == found.newest_number)
+        if not complete and not found.problems:
+            found.warnings.append(f"the expected report is present, but the newest one is number {found.newest_number}")
+    if not found.reports and not found.problems:
+        hint = "name the folder that has the reports" if report or public_key else "run one: threefold drill run"
+        raise NotFound(f"no report of a drill found{f' in {report}' if report else ''}", hint=hint)
+    for warning in found.warnings:
+        given.output.warn(warning)
+    limit = _limit(found, selection, alone=alone, expected=complete)
+    given.output.result(_facts(found, limit), *_lines(found, selection, limit, auditor=public_key is not None))
+    if found.problems:
+        raise typer.Exit(1)
+
+
+@opens_the_stores
+def public_key(
+    given: KeyOptions,
+    output: Annotated[Path | None, typer.Option(help="Write it to this new file.", metavar="FILE")] = None,
+) -> None:
+    """Print the public key with which an auditor verifies the reports, as PEM.
+
+    It is no secret. After a change of the master key there are several keys, and the newest is first.
+
+    [bold]Example:[/] threefold drill public-key --output drills.pem
+    """
+    settings = given.settings()
+    keys = execute(_signer(given, settings), given.output).public_keys[::-1]
+    text = "".join(
+        f"# {'Earlier key' if index else 'Key'} for the drill reports of {settings.system.name}\n"
+        f"# SHA-256 {key.fingerprint}\n{key.pem}"
+        for index, key in enumerate(keys)
+    )
+    if output is not None:
+        secret_file.write_new(output, text)
+        output.chmod(0o644)
+    records = [{"fingerprint": key.fingerprint, "public_key": key.pem} for key in keys]
+    facts = {"system": settings.system.name, "keys": records, "file": output}
+    given.output.result(facts, f"Wrote {output}." if output else text.rstrip())
+
+
+async def _signer(given: KeyOptions, settings: Settings) -> Signer:
+    async with open_stores(settings) as (stores, _, clock):
+        keyring = await load_keyring(settings, stores, clock, opener=given.opener(), ask=ask_opener)
+    return Signer(keyring.activated(), settings.system.name)
+
+
+async def _verify_with_stores(
+    given: KeyOptions, settings: Settings, selection: Selection, *, alone: bool
+) -> Verification:
+    async with open_parts(settings, opener=given.opener(), ask=ask_opener, verb="look") as parts:
+        archive = archive_of(parts)
+        found = verify_files(selection, archive.keys, follow_endorsements=False, links=not alone)
+        await compare_with_stores(found, archive, single=selection.single or alone)
+    return found
+
+
+def _settings(given: KeyOptions) -> Settings:
+    if given.config == Path("threefold.toml") and not given.config.exists():
+        raise BadInput(
+            "a public key or the settings are required: the key inside a report proves nothing",
+            hint="add --public-key FILE, with the operator's output of `threefold drill public-key`; or name the "
+            "settings with --config FILE or --system NAME",
+        )
+    return given.settings()
+
+
+def _read_keys(file: Path) -> list[PublicKey]:
+    hint = "ask the operator for the output of `threefold drill public-key`"
+    text = plain_blanks(read_text(file, hint=hint))
+    keys = [] if text.lstrip().startswith("{") else public_keys_in(text)  # never the key inside a report.json
+    if not keys:
+        raise BadInput(f"{file} is not a PEM file with an Ed25519 public key", hint=hint)
+    return keys
+
+
+def _expectation(text: str) -> int | str:
+    plain = plain_blanks(text).strip().lower().removeprefix("sha256:")
+    if number := re.fullmatch(r"#?([0-9]{1,9})(?:-[0-9]{8}t.*)?", plain):
+        return int(number[1])
+    if re.fullmatch(r"[0-9a-f]{16,64}", plain):
+        return plain
+    raise BadInput(
+        f"invalid value for --expect: {text!r}",
+        hint="give a report's number, or at least 16 digits of its hash; `threefold drill list` shows both",
+    )
+
+
+def _limit(found: Verification, selection: Selection, *, alone: bool, expected: bool) -> str:
+    """What this verification cannot show."""
+    if alone:
+        return "The chain was not checked, so other reports may be missing."
+    if selection.single:
+        return "Later reports were not checked."
+    if found.compared or expected or not found.summaries:
+        return ""
+    next_due = found.summaries[-1].next_due
+    past = f" The next drill was due on {next_due}." if next_due < day_of(SystemClock().now()) else ""
+    return (
+        f"The files cannot show whether newer reports exist.{past}\n"
+        "To check that, add --expect with the newest report's number or hash."
+    )
+
+
+def _facts(found: Verification, limit: str) -> dict[str, Any]:
+    faulty = {problem.report for problem in found.problems}
+    return {
+        "valid": not found.problems,
+        "compared_with_stores": found.compared,
+        "not_checked": limit,
+        "reports": [{"number": s.number, "valid": s.name not in faulty, **asdict(s)} for s in found.summaries],
+        "problems": [asdict(each) for each in found.problems],
+        "warnings": found.warnings,
+    }
+
+
+def _lines(found: Verification, selection: Selection, limit: str, *, auditor: bool) -> Iterator[str]:
+    faulty = {problem.report for problem in found.problems}
+    rows = [
+        (name, f"[green]{'valid':<9}[/] {name}  (the drill {report.summary.outcome}{reservation(report.summary)})")
+        for name, report in found.reports.items()
+        if report.summary and name not in faulty and not found.is_duplicate(name)
+    ]
+    rows += [(each.report, f"[red]{each.kind:<9}[/] {each.report}\n{'':<10}{each.text}") for each in found.problems]
+    yield from (line for _, line in sorted(rows))
+    yield ""
+    if found.problems:
+        yield f"[bold red]Verification failed:[/] {count(len(found.problems), 'problem')}."
+        kinds = dict.fromkeys(each.kind for each in found.problems)
+        yield from (f"[bold]hint:[/] {hint}" for hint in ([_AUDITORS_HINT] if auditor else map(_HINTS.get, kinds)))
+        if selection.single and "missing" in kinds:
+            yield "[bold]hint:[/] --alone checks one report without the ones before it"
+        return
+    newest = found.summaries[-1]
+    stores = ", and compared with the stores" if found.compared else ""
+    yield f"[bold green]Verified:[/] {count(len(found.summaries), 'report')}, signed and unchanged{stores}."
+    yield f"Key:    {newest.key}"
+    yield f"Newest: {newest.sha256} (#{newest.number})"
+    if limit:
+        yield limit

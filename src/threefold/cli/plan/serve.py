@@ -1,0 +1,179 @@
+"""`threefold plan serve`: keeps the plan in the stores, and serves it with the incidents at the second site."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+import ssl
+from collections.abc import Callable
+from contextlib import AsyncExitStack
+from functools import cache, partial
+from pathlib import Path
+from typing import Annotated, Final
+
+import typer
+
+from threefold.assembly import telemetry
+from threefold.assembly.bootstrap.components import open_parts, store_configs
+from threefold.assembly.bootstrap.offsite_plan import open_service
+from threefold.assembly.settings.sections import Settings
+from threefold.cli.shared.common import ask_opener, execute
+from threefold.cli.shared.metrics_option import MetricsListen
+from threefold.cli.shared.options import KeyOptions, opens_the_stores
+from threefold.cli.shared.output import Output
+from threefold.cli.shared.settings_reload import SettingsReload
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.operations.monitoring.endpoint import serve_metrics
+from threefold.operations.offsite_plan.overview import NEEDS_CRM
+from threefold.operations.offsite_plan.service import PlanService
+from threefold.service.notify import notify_ready
+
+_REOPEN_PAUSE_S: Final = 10.0
+
+
+@opens_the_stores
+def serve(
+    given: KeyOptions,
+    listen: Annotated[
+        str | None, typer.Option(help="Listen at this address instead of [plan] listen.", metavar="HOST:PORT")
+    ] = None,
+    metrics_listen: MetricsListen = None,
+) -> None:
+    """Keep the CRM's plan in the stores, and serve it with the incidents.
+
+    Run it at the second site. It also starts and serves when the database is gone. It opens an incident when the active
+    site fails, carries out switches of calls, and files what the board writes on its pages in the CRM.
+
+    The pages need the secret link that `threefold plan link` prints.
+
+    [bold]Example:[/] threefold plan serve
+    """
+    execute(_serve(given, listen, metrics_listen), given.output, logs=True, ready=False)
+    given.output.result({"stopped": True}, "the plan is no longer served")
+
+
+async def _serve(given: KeyOptions, listen: str | None, metrics_listen: str | None) -> None:
+    from threefold.engine.undo.web import server  # noqa: PLC0415
+    from threefold.operations.offsite_plan.web import access, app  # noqa: PLC0415
+
+    settings = given.settings_for_disaster()
+    own, name = settings.plan, settings.system.name
+    certificate = _certificate(settings)
+    if settings.crm is None:
+        given.output.warn(f"only incidents and calls are served; for the plan, {NEEDS_CRM}")
+    with _listener(settings, listen or own.listen) as listener:
+        running = _Running(given, settings)
+        try:
+            await running.open(settings)
+            exposure = access.Exposure(own.public_url, any_host=certificate is not None)
+            application = app.create_app(lambda: running.service.site, exposure)
+            address = server.url_of(listener).removeprefix("http://")
+            announce = partial(_announce, given.output, address, own.url(address))
+            async with serve_metrics("plan-serve", name, metrics_listen, telemetry.report) as endpoint:
+                samples, not_ready = lambda: running.service.samples(), lambda: running.service.not_ready()  # noqa: PLW0108
+                with endpoint.publishing(samples, not_ready, system=name):
+                    await server.serve_http(application, listener, announce, running.run, certificate)
+        finally:
+            await running.close()
+
+
+class _Running:
+    """The service. It is opened again when the settings change, or when a store was replaced."""
+
+    service: PlanService
+
+    def __init__(self, given: KeyOptions, settings: Settings) -> None:
+        self._settings = settings
+        self._opener, self._ask = given.opener(), cache(ask_opener)
+        self._clock = SystemClock()
+        self._reload = SettingsReload(given.config, self._check, self._clock, telemetry.report)
+        self._resources = AsyncExitStack()
+
+    async def open(self, settings: Settings) -> None:
+        """The previous service stays if this fails."""
+        async with AsyncExitStack() as stack:
+            opening = open_parts(settings, opener=self._opener, ask=self._ask, verb="plan")
+            parts = await stack.enter_async_context(opening)
+            self.service = await stack.enter_async_context(open_service(parts, telemetry.report))
+            self._settings, previous, self._resources = settings, self._resources, stack.pop_all()
+        await previous.aclose()
+
+    async def close(self) -> None:
+        await self._resources.aclose()
+
+    async def run(self) -> None:
+        while True:
+            settings = await self._run_until_change()
+            try:
+                await self.open(settings)
+            except ThreefoldError as error:
+                self.service.replaced.clear()
+                self._reload.report_refusal(error)
+
+    async def _run_until_change(self) -> Settings:
+        work = asyncio.create_task(self.service.run())
+        changes = [
+            asyncio.create_task(self._reload.wait(self._settings, lambda: True)),
+            asyncio.create_task(self._replaced()),
+        ]
+        try:
+            await asyncio.wait({work, *changes}, return_when=asyncio.FIRST_COMPLETED)
+            if work.done():
+                await work
+            return next(each.result() for each in changes if each.done())
+        finally:
+            for task in (work, *changes):
+                task.cancel()
+            await asyncio.gather(work, *changes, return_exceptions=True)
+
+    async def _replaced(self) -> Settings:
+        await self.service.replaced.wait()
+        await self._clock.sleep(_REOPEN_PAUSE_S)
+        return self._settings
+
+    def _check(self, new: Settings) -> None:
+        if (new.system.name, new.plan) != (self._settings.system.name, self._settings.plan):
+            raise BadInput(
+                "[plan] and [system] name cannot change while the plan is served", hint="restart the command"
+            )
+        store_configs(new)
+
+
+def _listener(settings: Settings, address: str) -> socket.socket:
+    from threefold.engine.undo.web import (  # noqa: PLC0415
+        access,
+        server,
+    )
+
+    server.check_address(address)
+    if not (access.is_loopback(address) or settings.plan.tls_certificate or settings.plan.behind_proxy):
+        raise BadInput(
+            f"cannot listen on {address} without TLS: the link and the plan would be sent unencrypted",
+            hint="set tls_certificate and tls_key in [plan]; behind a proxy with TLS, set behind_proxy and public_url",
+        )
+    return server.listen(address)
+
+
+def _certificate(settings: Settings) -> tuple[Path, Path] | None:
+    """The files of the certificate and its key. Raises BadInput if they cannot be used."""
+    own = settings.plan
+    if own.tls_certificate is None:
+        return None
+    files = settings.path(own.tls_certificate), settings.path(own.tls_key or own.tls_certificate)
+    no_password: Callable[[], str] = str  # an encrypted key fails, instead of prompting
+    try:
+        ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER).load_cert_chain(*files, password=no_password)
+    except OSError as error:
+        reason = "no certificate with its unencrypted key" if isinstance(error, ssl.SSLError) else error.strerror
+        raise BadInput(
+            f"cannot use {' and '.join(map(str, dict.fromkeys(files)))} for TLS: {reason}",
+            hint="[plan] tls_certificate and tls_key name PEM files that this user can read",
+        ) from None
+    return files
+
+
+def _announce(output: Output, address: str, url: str) -> None:
+    notify_ready()
+    text = f"the plan is served at {url}; `threefold plan link` prints the link with its secret"
+    output.result({"listening": address, "url": url}, text)

@@ -1,0 +1,173 @@
+"""`threefold protect`: runs the DRaaS server, for an existing PostgreSQL."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+import sys
+from functools import partial
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from threefold.assembly import telemetry
+from threefold.assembly.bootstrap.components import (
+    Components,
+    active_site_reader,
+    agent_lock,
+    journal_of,
+    named_stores,
+    open_parts,
+    write_requests,
+)
+from threefold.assembly.bootstrap.failover import overdue_of
+from threefold.assembly.bootstrap.keys import wrapped_key_of
+from threefold.assembly.bootstrap.monitoring import Monitors
+from threefold.assembly.bootstrap.upkeep import renewal_of
+from threefold.assembly.settings.sections import Settings
+from threefold.cli.shared.metrics_option import MetricsListen
+from threefold.cli.shared.options import CONFIG, AllSystems, Config, Json, Quiet
+from threefold.cli.shared.output import Output
+from threefold.cli.shared.systems import serve_systems
+from threefold.engine.health.leader_feed import LeaderFeed
+from threefold.engine.protect.agent_process import AgentProgram, keep_agent
+from threefold.engine.protect.background import StartTask, background_tasks
+from threefold.engine.protect.deployment import Deployment
+from threefold.engine.protect.run import protect as protect_until
+from threefold.engine.protect.spool_manager import SpoolLocation
+from threefold.engine.protect.stream import Durability
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import BadInput
+from threefold.kernel.machine_id import this_machine
+from threefold.kernel.malloc import return_large_blocks
+from threefold.operations.upkeep.renew import keep_locked
+from threefold.storage.quorum.membership import StoreReplacedError
+
+
+def protect(
+    take_over: Annotated[
+        bool,
+        typer.Option("--take-over", help="Take over immediately, even if another DRaaS server is still running."),
+    ] = False,
+    wait: Annotated[
+        bool,
+        typer.Option(
+            "--wait",
+            help="Run as the second DRaaS server: take over when the leader is silent or cannot reach the primary, and "
+            "wait again when another one takes over.",
+        ),
+    ] = False,
+    all_systems: AllSystems = False,
+    metrics_listen: MetricsListen = None,
+    config: Config = CONFIG,
+    as_json: Json = False,
+    quiet: Quiet = False,
+) -> None:
+    """Receive every change of the primary and write it to two of three stores before it is confirmed.
+
+    Runs until it receives SIGTERM or Ctrl-C. A second DRaaS server waits, and takes over when the first is silent. If
+    the first one returns, it is fenced and exits with 4; with --wait it becomes the waiting one instead. After a
+    fail-over, the new active site is protected. To see what the primary needs: threefold check.
+
+    With --all, one process protects every system of this host. A system that fails is restarted alone. SIGHUP applies
+    new, changed and removed settings files.
+
+    [bold]Example:[/] threefold protect --system crm
+    """
+    output = Output(as_json, quiet)
+    return_large_blocks()
+    if all_systems and take_over:
+        raise BadInput("--take-over applies to one system", hint="run: threefold protect --system NAME --take-over")
+    serve_systems(
+        "protect",
+        partial(_protect, take_over=take_over, waits=wait, stays=all_systems),
+        None if all_systems else config,
+        metrics_listen,
+        output,
+    )
+    output.result({"stopped": True}, "stopped")
+
+
+def agent_of(found: Settings, config: Path) -> AgentProgram | None:
+    """The agent to run on this host: if the settings name a warm standby and its data folder. Otherwise None."""
+    recovery = found.recovery
+    if recovery.standby != "warm" or recovery.data_dir is None:
+        return None
+    if {config.stem, "*"} & set(os.environ.get("THREEFOLD_AGENT_SERVICES", "").split()):
+        return None  # the agent is a service of its own
+    folder = found.path(recovery.data_dir)
+    command = (sys.executable, "-m", "threefold", "standby", "--config", str(config.resolve()))
+    return AgentProgram(command, agent_lock(folder), folder.with_name(f"{folder.name}.agent.log"))
+
+
+def spool_of(found: Settings) -> SpoolLocation | None:
+    """The file that holds commits while fewer than two stores answer. None if commits wait instead."""
+    limits = found.failover
+    if limits.without_quorum != "spool":
+        return None
+    return SpoolLocation(found.path(limits.spool_dir) / f"{found.system.name}.spool", limits.spool_max_mib * 2**20)
+
+
+def snapshot_command(config: Path) -> tuple[str, ...]:
+    """`threefold snapshot` with the same settings. Reads the primary: a standby may still hold an earlier log part."""
+    options = ("--config", str(config.resolve()), "--from", "primary", "--json", "--quiet")
+    return sys.executable, "-m", "threefold", "snapshot", *options
+
+
+def _deployment(
+    found: Settings, parts: Components, feed: LeaderFeed, lag: float | None, snapshot: tuple[str, ...]
+) -> Deployment:
+    named = named_stores(found)
+    return Deployment(
+        stores=parts.stores,
+        health=parts.health,
+        keyring=parts.keyring,
+        clock=parts.clock,
+        report=telemetry.report,
+        host=socket.gethostname(),
+        machine=this_machine(),
+        durability=Durability(max_lag=lag),
+        puts=lambda: write_requests(parts),
+        spool=spool_of(found),
+        membership=parts.membership,
+        named=named if named.joining or parts.membership.is_joint else None,
+        all_stores=parts.all_stores,
+        snapshot_command=snapshot,
+        feed=feed,
+        gate=partial(parts.registry.gate, takes_over=True),
+        seems_newest=journal_of(parts).seems_newest,
+    )
+
+
+async def _protect(
+    monitors: Monitors, found: Settings, config: Path, stop: asyncio.Event, *, take_over: bool, waits: bool, stays: bool
+) -> None:
+    """Protect one system until ``stop`` is set."""
+    agent, snapshot = agent_of(found, config), snapshot_command(config)
+    lag = found.system.max_lag.total_seconds() if found.system.durability == "async" else None
+    clock, report = SystemClock(), telemetry.report
+    agents: dict[str, StartTask] = {"the agent": partial(keep_agent, agent, clock, report)} if agent else {}
+    async with background_tasks(agents, clock, report):
+        while not stop.is_set():
+            try:
+                async with monitors.observing(found, open_parts(found, verb="protect")) as (parts, feed):
+                    renewal = renewal_of(parts)
+                    tasks: dict[str, StartTask] = {"the versions": partial(parts.registry.review, report)}
+                    if renewal:
+                        tasks["the locks"] = partial(keep_locked, renewal, parts.clock, report, found.locks.period)
+                    async with background_tasks(tasks, parts.clock, report):
+                        await protect_until(
+                            _deployment(found, parts, feed, lag, snapshot),
+                            active_site_reader(parts, overdue_of(parts, telemetry.report)),
+                            wrapped_key=wrapped_key_of(found),
+                            take_over=take_over,
+                            waits=waits,
+                            stays=stays,
+                            stop=stop,
+                        )
+                    break
+            except StoreReplacedError as moved:
+                telemetry.report("reopening the stores", members=", ".join(moved.membership.stores))
+                take_over = take_over or moved.ours  # this process led the previous epoch: no other leader to wait for

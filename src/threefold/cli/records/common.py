@@ -1,0 +1,113 @@
+"""What the verbs of `threefold records` share: running a question, moments, and options for printed commands."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shlex
+import signal
+from collections.abc import Awaitable, Callable
+from contextlib import suppress
+from datetime import UTC, datetime, tzinfo
+from pathlib import Path
+from typing import Annotated, TypeVar
+from zoneinfo import ZoneInfo
+
+import typer
+
+from threefold.assembly.bootstrap.components import open_parts
+from threefold.assembly.bootstrap.undo import open_records
+from threefold.cli.shared.common import ask_opener, execute
+from threefold.cli.shared.find_settings import find_settings
+from threefold.cli.shared.options import KeyOptions
+from threefold.engine.undo.moments import parse_moment
+from threefold.engine.undo.results import AuditEntry
+from threefold.engine.undo.service import RecordsService
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.progress import Progress
+from threefold.kernel.zones import check_not_repeated
+
+T = TypeVar("T")
+Database = Annotated[
+    str | None, typer.Option(help="The application's database. Default: the one in the settings.", metavar="NAME")
+]
+
+
+class Interrupted(ThreefoldError):
+    """Ctrl-C or a signal has ended the command."""
+
+    exit_code = 130
+
+
+def ask(given: KeyOptions, database: str | None, question: Callable[[RecordsService, Progress], Awaitable[T]]) -> T:
+    settings, opener, progress = given.settings(), given.opener(), given.output.progress()
+    records: RecordsService | None = None
+
+    async def run() -> T:
+        nonlocal records
+        for number in (signal.SIGTERM, signal.SIGHUP):  # like Ctrl-C, so that the past copy is removed
+            if signal.getsignal(number) is not signal.SIG_IGN and (task := asyncio.current_task()):
+                asyncio.get_running_loop().add_signal_handler(number, task.cancel)
+        async with (
+            open_parts(settings, opener=opener, ask=ask_opener, verb="records") as parts,
+            open_records(parts, database) as records,
+        ):
+            return await question(records, progress)
+
+    try:
+        return execute(run(), given.output)
+    except (asyncio.CancelledError, KeyboardInterrupt):
+        raise _interrupted(records.last_commit if records else None) from None
+    finally:
+        given.output.finish(progress)
+
+
+def _interrupted(commit: AuditEntry | None) -> ThreefoldError:
+    if commit is None:
+        return Interrupted("interrupted: nothing was changed", hint="run the command again")
+    hint = "run the command without --apply: the preview shows what is still to write"
+    if commit.confirmed:
+        return Interrupted(f"interrupted after the commit: transaction {commit.transaction} is written", hint=hint)
+    return Interrupted(
+        f"interrupted during the commit: the outcome of transaction {commit.transaction} is unknown", hint=hint
+    )
+
+
+def local_moment(text: str) -> datetime:
+    """Parse a moment. A time without a zone is one of this machine. Raises BadInput."""
+    now = SystemClock().now()
+    zone = _local_zone() or now.astimezone().tzinfo
+    at = parse_moment(text, now, zone)
+    if at != parse_moment(text, now, UTC):  # the text has no zone of its own
+        check_not_repeated(at.astimezone(zone))
+    return at
+
+
+def _local_zone() -> tzinfo | None:
+    """The local zone with its daylight saving rules: the offset of last week may differ from today's."""
+    with suppress(OSError, ValueError, KeyError):
+        if "TZ" in os.environ:
+            return ZoneInfo(os.environ["TZ"].removeprefix(":"))
+        with Path("/etc/localtime").open("rb") as file:
+            return ZoneInfo.from_file(file)
+    return None
+
+
+def command_options(given: KeyOptions, database: str | None) -> str:
+    """The options that the next command needs again, each after a blank."""
+    words = ["--database", database] if database else []
+    if given.config != _default_config():
+        words += ["--config", str(given.config)]
+    if given.passphrase_file:
+        words += ["--passphrase-file", str(given.passphrase_file)]
+    for file in given.share_files or ():
+        words += ["--share-file", str(file)]
+    return "".join(f" {shlex.quote(word)}" for word in words)
+
+
+def _default_config() -> Path | None:
+    try:
+        return Path(os.environ.get("THREEFOLD_CONFIG") or find_settings(Path()))
+    except BadInput:
+        return None

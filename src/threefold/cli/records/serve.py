@@ -1,0 +1,128 @@
+"""`threefold records serve`: the steps of `threefold records` as pages, and as an API for the CRM."""
+
+from __future__ import annotations
+
+import re
+import secrets
+import socket
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from functools import cache, partial
+from typing import Annotated, Final
+
+import psutil
+import typer
+
+from threefold.assembly import telemetry
+from threefold.assembly.bootstrap.components import open_parts
+from threefold.assembly.bootstrap.undo import open_records
+from threefold.assembly.settings.sections import Settings, load
+from threefold.cli.records.common import Database
+from threefold.cli.shared.common import ask_opener, execute
+from threefold.cli.shared.metrics_option import MetricsListen
+from threefold.cli.shared.options import KeyOptions, opens_the_stores
+from threefold.cli.shared.output import Output
+from threefold.engine.undo.service import RecordsService
+from threefold.engine.undo.web.on_demand import OnDemandService
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import BadInput
+from threefold.operations.monitoring.endpoint import serve_metrics
+from threefold.postgres.conninfo import database_name
+from threefold.service.notify import notify_ready
+
+_MIN_TOKEN_LENGTH: Final = 16
+
+
+@opens_the_stores
+def serve(
+    given: KeyOptions,
+    listen: Annotated[
+        str | None,
+        typer.Option(help="Listen at this loopback address instead of the configured one.", metavar="HOST:PORT"),
+    ] = None,
+    database: Database = None,
+    api_only: Annotated[
+        bool, typer.Option("--api-only", help="Serve only the API for the CRM, and print no access link.")
+    ] = False,
+    metrics_listen: MetricsListen = None,
+) -> None:
+    """Serve pages that find a wrong change, preview its undo, and apply it.
+
+    Prints an access link, which is valid until the command ends. Keep it secret: it permits reading and changing the
+    database. The CRM uses the same process with a token. Where a log receives the output, use --api-only.
+
+    [bold]Example:[/] threefold records serve --database shop
+    """
+    execute(_serve(given, listen, database, metrics_listen, api_only=api_only), given.output, logs=True, ready=False)
+
+
+async def _serve(
+    given: KeyOptions, listen: str | None, database: str | None, metrics_listen: str | None, *, api_only: bool
+) -> None:
+    from threefold.engine.undo.web import access, app, jobs, server  # noqa: PLC0415
+
+    settings = given.settings()
+    database = database or (database_name(settings.records.dsn) if settings.records.dsn else None)
+    page_path = None if api_only else secrets.token_hex(16)
+    keys = access.AccessSecrets(page_path, _api_token(settings, database, given.output, required=api_only))
+    service = _service(given, database)
+    runner = jobs.JobRunner(service, SystemClock(), telemetry.report, database)
+    operator = f"{psutil.Process().username()}@{socket.gethostname()} (pages)"
+    name = settings.system.name
+    application = app.create_app(runner, keys, system=name, operator=operator)
+    any_port = listen is None and keys.api_token is None  # `threefold up` may use the configured one
+    with server.listen_on_loopback(listen or settings.records_listen, or_free_port=any_port) as listener:
+        url = server.url_of(listener)
+        try:
+            await service.get()  # reports invalid keys, and prompts for the passphrase, at the start
+            announce = partial(_announce, given.output, url, page_path)
+            async with serve_metrics("records-serve", name, metrics_listen, telemetry.report) as endpoint:
+                with endpoint.publishing(runner.samples, lambda: "", system=name):
+                    await server.run_server(application, runner, listener, announce)
+        finally:
+            await service.close()
+
+
+def _service(given: KeyOptions, database: str | None) -> OnDemandService:
+    opener, ask_once = given.opener(), cache(ask_opener)
+
+    @asynccontextmanager
+    async def open_service() -> AsyncIterator[RecordsService]:
+        async with (
+            open_parts(load(given.config), opener=opener, ask=ask_once, verb="records") as parts,
+            open_records(parts, database=database) as records,
+        ):
+            yield records
+
+    return OnDemandService(open_service)
+
+
+def _api_token(settings: Settings, database: str | None, output: Output, *, required: bool) -> str | None:
+    """None turns the API off. The API needs one database, so that the CRM's administrators reach no other one."""
+    reference = settings.records_token
+    if reference is None:
+        if required:
+            raise BadInput("[records] token is required for --api-only", hint="see docs/reference/records-api.md")
+        return None
+    if not database:
+        hint = "add --database NAME, or set [records] dsn"
+        if required:
+            raise BadInput("the API must be limited to one database", hint=hint)
+        output.note(f"the API for the CRM is off; to turn it on, {hint}")
+        return None
+    token = settings.secret(reference)
+    if not re.fullmatch(rf"[!-~]{{{_MIN_TOKEN_LENGTH},}}", token):
+        raise BadInput(
+            f"invalid [records] token: it needs at least {_MIN_TOKEN_LENGTH} ASCII characters without spaces",
+            hint="create one with: openssl rand -hex 32",
+        )
+    return token
+
+
+def _announce(output: Output, url: str, page_path: str | None) -> None:
+    notify_ready()
+    facts = {"listening": url.removeprefix("http://"), "url": f"{url}/{page_path}" if page_path else None}
+    if page_path is None:
+        output.result(facts, f"the API for the CRM is at {url}")
+    else:
+        output.result(facts, "Open this link, and keep it secret:", f"  {facts['url']}", "Ctrl-C stops the server.")

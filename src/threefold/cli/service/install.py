@@ -1,0 +1,107 @@
+"""The steps and the output that `threefold service install` and `install-storage` share."""
+
+from __future__ import annotations
+
+import re
+import sys
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from pathlib import Path
+from typing import Any
+
+from threefold.cli.shared.common import execute
+from threefold.cli.shared.output import Output
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import BadInput, Refused
+from threefold.service import install
+from threefold.service.account import run_threefold
+from threefold.service.install import Installation
+from threefold.service.systemctl import systemd_runs
+from threefold.service.unit_folder import SYSTEM_UNITS
+from threefold.service.units import Runtime, Service
+
+
+@dataclass(frozen=True, slots=True)
+class InstallOptions:
+    user: str
+    state_dir: Path | None
+    log_format: str
+    unit_dir: Path | None
+    no_start: bool
+    dry_run: bool
+
+    def runtime(self) -> Runtime:
+        """Raises BadInput."""
+        if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_.-]{0,30}", self.user):
+            raise BadInput(f"invalid user name {self.user!r}", hint="use letters, digits and hyphens: --user threefold")
+        default = Path("/var/lib", "threefold" if self.user == "threefold" else f"threefold-{self.user}")
+        return Runtime(Path(sys.executable), self.user, (self.state_dir or default).resolve(), self.log_format)
+
+
+def install_services(
+    services: Sequence[Service], options: InstallOptions, output: Output, *, first: Sequence[str] = (), check: str
+) -> None:
+    """``first``: a command that the user of the services runs before they start. ``check``: the next command."""
+    plan = install.plan_installation(services, options.runtime(), options.unit_dir or SYSTEM_UNITS)
+    started = False
+    if options.dry_run:
+        if not options.unit_dir and not install.check_installation(plan):
+            output.warn(f"the rights of the user {options.user} were not tested: that needs root and an existing user")
+        texts = [f"[bold]# {plan.folder / name}[/]\n{text}" for name, text in plan.files.items()]
+        lines = [*texts, *_summary(plan, "would create", "would remove"), "Nothing was changed."]
+    elif options.unit_dir:
+        install.write_units(plan)
+        lines = [*_summary(plan, "to create:", "to remove:"), f"Only the files in {plan.folder} were written."]
+    else:
+        started = _install(plan, output, first, start=not options.no_start)
+        end = f"The services run. Next:  {check}" if started else "The services start at the next boot."
+        lines = [*_summary(plan, "created", "removed"), end]
+    output.result({**_facts(plan), "dry_run": options.dry_run, "started": started}, *lines)
+
+
+def _install(plan: Installation, output: Output, first: Sequence[str], *, start: bool) -> bool:
+    """Returns whether the services were started."""
+    if plan.replaced and not start and systemd_runs():
+        raise Refused(f"--no-start would remove {plan.replaced[0]} without a successor", hint="omit --no-start")
+    account = install.prepare_host(plan)
+    if first and (problem := run_threefold(plan.runtime, account, *first)):
+        raise BadInput(f"cannot create the bucket: {problem}", hint="--bucket is for the first installation only")
+    install.write_units(plan)
+    if start and not systemd_runs():
+        output.warn("systemd is not running: the services are enabled, but not started")
+        start = False
+    install.activate(plan, start=start)
+    if start:
+        output.note("waiting for the services to start")
+        execute(install.wait_until_started([each.enabled_unit for each in plan.services], SystemClock()), output)
+    return start
+
+
+def _summary(plan: Installation, create: str, remove: str) -> Iterator[str]:
+    yield from (f"{change:<10} {name}" for name, change in plan.changes.items())
+    yield from (f"{remove:<10} {name}" for name in plan.replaced)
+    if plan.account is None:
+        yield f"{create:<10} the user {plan.runtime.user}"
+    yield from (f"{create:<10} {path}{'/' if is_folder else ''}" for path, is_folder in plan.new_paths.items())
+    yield ""
+    for service in (each for each in plan.services if each.socket_dirs):
+        yield (
+            f"After a switch, the PostgreSQL of {service.name} can write only to the unit's ReadWritePaths=. Add the "
+            f"folders of archive_command and of new tablespaces:  systemctl edit {service.name}"
+        )
+    if any(service.schedule is None for service in plan.services):
+        yield f"For Prometheus, list in file_sd_configs:  {plan.runtime.targets_dir}/*.json"
+
+
+def _facts(plan: Installation) -> dict[str, Any]:
+    return {
+        "units": [
+            {"unit": name, "file": plan.folder / name, "change": plan.changes[name], "text": text}
+            for name, text in plan.files.items()
+        ],
+        "replaced": plan.replaced,
+        "user": plan.runtime.user,
+        "new_user": plan.account is None,
+        "new_folders": [path for path, is_folder in plan.new_paths.items() if is_folder],
+        "new_files": [path for path, is_folder in plan.new_paths.items() if not is_folder],
+    }

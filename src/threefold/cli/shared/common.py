@@ -1,0 +1,90 @@
+"""Functions that the verbs share: reading settings, prompting for keys, running a coroutine."""
+
+from __future__ import annotations
+
+import asyncio
+import sys
+from collections.abc import Coroutine
+from getpass import getpass
+from pathlib import Path
+from typing import Any, TypeVar
+
+from threefold.assembly.settings.sections import Settings, load_without_invalid
+from threefold.cli.shared.find_settings import refuse_if_system_not_named
+from threefold.cli.shared.output import Output
+from threefold.kernel import shares
+from threefold.kernel.errors import BadInput
+from threefold.kernel.shares import RestoredSecret
+from threefold.kernel.wrapped_keys import Opener, Passphrase
+
+T = TypeVar("T")
+
+
+def settings(config: Path, output: Output, unused: tuple[str, ...] = ()) -> Settings:
+    """Read the settings, and print a warning for each valid but risky one, and for errors in ``unused`` sections."""
+    refuse_if_system_not_named(config)
+    found, errors = load_without_invalid(config, unused)
+    for warning in [
+        *(f"{each.message}; this command works without that section" for each in errors),
+        *found.warnings(),
+    ]:
+        output.warn(warning)
+    return found
+
+
+def opener_from(passphrase_file: Path | None, share_files: list[Path] | None) -> Opener | None:
+    """The passphrase or shares that the options name, to open the wrapped key in the stores. Raises BadInput."""
+    from threefold.assembly.bootstrap import keys  # noqa: PLC0415 - not every verb opens the stores
+
+    if passphrase_file is not None and share_files:
+        raise BadInput("both a passphrase and shares were given", hint="give only one of the two")
+    if share_files:
+        return keys.shares_from(share_files)
+    return keys.passphrase_from(passphrase_file) if passphrase_file is not None else None
+
+
+def ask_opener() -> Opener | None:
+    """Prompt for the passphrase or two shares, without echo. None if the process has no terminal."""
+    return ask_passphrase("Recovery passphrase (leave it empty to enter two shares): ") or ask_shares()
+
+
+def ask_passphrase(prompt: str) -> Passphrase | None:
+    """Prompt without echo. None for an empty answer, or if the process has no terminal."""
+    text = getpass(prompt, sys.stderr).strip() if _is_interactive() else ""
+    return Passphrase(text) if text else None
+
+
+def ask_shares() -> RestoredSecret | None:
+    """Prompt for two shares. Each is checked before the prompt for the next."""
+    words: list[str] = []
+    while _is_interactive() and len(words) < shares.NEEDED:
+        typed = getpass(f"Share {len(words) + 1} of {shares.NEEDED}, its 33 words: ", sys.stderr)
+        try:
+            shares.check(typed)
+        except BadInput as error:
+            sys.stderr.write(f"{error.message}; {error.hint}\n")
+            continue
+        words.append(typed)
+    return shares.combine(words) if words else None
+
+
+def _is_interactive() -> bool:
+    return sys.stdin.isatty() and sys.stderr.isatty()
+
+
+def execute(work: Coroutine[Any, Any, T], output: Output, *, logs: bool = False, ready: bool = True) -> T:
+    """Run a verb's coroutine in a new event loop. Ctrl-C cancels it, and waits for its cleanup.
+
+    ``logs``: log at the normal level, for verbs that run as servers. Otherwise only warnings are logged.
+    ``ready``: a server reports to systemd that it has started. False if it calls `notify_ready` itself when it listens.
+    """
+    from threefold.assembly import telemetry  # noqa: PLC0415 - needed only when a verb runs
+    from threefold.kernel.event_loop import EventLoop  # noqa: PLC0415
+    from threefold.service.notify import notify_ready  # noqa: PLC0415
+
+    telemetry.configure(quiet=output.quiet or not (logs or output.as_log))
+
+    with asyncio.Runner(loop_factory=EventLoop) as runner:
+        if logs and ready:
+            runner.get_loop().call_soon(notify_ready)
+        return runner.run(work)

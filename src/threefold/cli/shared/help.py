@@ -1,0 +1,141 @@
+"""Prints the help of a verb as plain text, wrapped to the width of the terminal.
+
+``[bold]`` and ``[/]`` around a heading are the only markup in help texts. Every other square bracket is printed, for
+example in the name of a settings section: [retention], [[store]].
+"""
+
+from __future__ import annotations
+
+import re
+import shutil
+import textwrap
+from collections.abc import Iterable, Iterator
+from typing import Any, Final
+
+import typer
+from typer.core import TyperCommand, TyperGroup
+
+from threefold.cli.shared.find_settings import system_option
+from threefold.cli.shared.signatures import WorkRequestedError, are_signatures_only
+
+_MAX_WIDTH: Final = 100
+_MIN_WIDTH: Final = 40
+_INDENT: Final = 2
+_MARKUP: Final = re.compile(r"\[/?(?:bold)?\]")  # [bold], [/bold], [/]
+_EXAMPLES: Final = re.compile(r"(Examples?:)\s*(.*)", re.DOTALL)
+
+
+class VerbCommand(TyperCommand):
+    """A verb whose help this module prints. If it has ``--config``, it also has ``--system``."""
+
+    def __init__(self, *arguments: Any, **options: Any) -> None:
+        super().__init__(*arguments, **options)
+        place = next((place for place, each in enumerate(self.params) if "--config" in each.opts), None)
+        if place is not None:
+            self.params.insert(place + 1, system_option())
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        formatter.write("\n".join(_help(self, ctx)))
+
+    def get_help_option(self, ctx: Any) -> Any:
+        return _with_false_default(super().get_help_option(ctx))
+
+    def invoke(self, ctx: Any) -> Any:
+        if are_signatures_only():
+            raise WorkRequestedError
+        return super().invoke(ctx)
+
+
+class VerbGroup(TyperGroup):
+    """A verb with subcommands, or ``threefold`` itself, whose help this module prints."""
+
+    def format_help(self, ctx: Any, formatter: Any) -> None:
+        formatter.write("\n".join(_help(self, ctx)))
+
+    def get_help_option(self, ctx: Any) -> Any:
+        return _with_false_default(super().get_help_option(ctx))
+
+
+def _with_false_default(help_option: Any) -> Any:
+    """Give the help option the default False. Without a default, typer imports pydantic, which takes 0.2 s."""
+    if help_option is not None:
+        help_option.default = False
+    return help_option
+
+
+def plain(text: str) -> str:
+    """A help text without its markup, and without the backslashes that escape brackets for rich."""
+    return _MARKUP.sub("", text).replace("\\[", "[")
+
+
+def summary(text: str) -> str:
+    """The first paragraph, as a list of verbs shows it."""
+    return next(_paragraphs(text), "")
+
+
+def _help(command: TyperCommand | TyperGroup, ctx: Any) -> Iterator[str]:
+    width = max(min(shutil.get_terminal_size().columns, _MAX_WIDTH), _MIN_WIDTH)
+    usage = f"{ctx.command_path} {' '.join(command.collect_usage_pieces(ctx))}"
+    yield from _wrap(f"Usage: {usage}", width, hanging=len("Usage: "))
+    yield from _description(command.help or "", width)
+    records = [(each.param_type_name, each.get_help_record(ctx)) for each in command.get_params(ctx)]
+    for title, kind in (("Arguments", "argument"), ("Options", "option")):
+        yield from _section(title, [record for name, record in records if name == kind and record], width)
+    if isinstance(command, TyperGroup):
+        panels: dict[str, list[tuple[str, str]]] = {}
+        for name, each in command.commands.items():
+            if not each.hidden:
+                panel = getattr(each, "rich_help_panel", None) or "Commands"
+                panels.setdefault(panel, []).append((name, summary(each.help or "")))
+        for title, rows in panels.items():
+            yield from _section(title, rows, width)
+    if command.epilog:
+        yield ""
+        yield from _wrap(plain(command.epilog), width)
+
+
+def _description(text: str, width: int) -> Iterator[str]:
+    in_examples = False
+    for paragraph in _paragraphs(text):
+        heading = _EXAMPLES.fullmatch(paragraph)
+        if heading is not None:
+            in_examples = True
+            yield from ("", _bold(heading[1]))
+            paragraph = heading[2]  # noqa: PLW2901 - the first example may follow the heading on its line
+        if not in_examples:
+            yield ""
+            yield from _wrap(paragraph, width)
+        elif paragraph:
+            yield from _shell_command(paragraph, width)
+
+
+def _paragraphs(text: str) -> Iterator[str]:
+    for paragraph in re.split(r"\n\s*\n", plain(text).strip()):
+        yield " ".join(paragraph.split())
+
+
+def _section(title: str, rows: list[tuple[str, str]], width: int) -> Iterator[str]:
+    """Two columns. A name that is too long for the first has its text on the next line."""
+    if not rows:
+        return
+    first = min(max(len(name) for name, _ in rows), width * 2 // 5) + 2
+    yield from ("", _bold(f"{title}:"))
+    for name, text in rows:
+        lines = _wrap(plain(text), width - _INDENT - first)
+        first_line = lines.pop(0) if lines and len(name) <= first - 2 else ""
+        yield f"{'':{_INDENT}}{name:{first}}{first_line}".rstrip()
+        yield from (f"{'':{_INDENT + first}}{line}" for line in lines)
+
+
+def _wrap(text: str, width: int, *, hanging: int = 0) -> list[str]:
+    return textwrap.wrap(text, width, subsequent_indent=" " * hanging, break_on_hyphens=False, break_long_words=False)
+
+
+def _shell_command(text: str, width: int) -> Iterable[str]:
+    """Wrap a command with a backslash at each line end, so that it can be pasted into a shell."""
+    lines = _wrap(text, width - _INDENT - len(" \\"), hanging=4)
+    return [f"{'':{_INDENT}}{line}" for line in " \\\n".join(lines).splitlines()]
+
+
+def _bold(text: str) -> str:
+    return typer.style(text, bold=True)  # removed when the output is not a terminal

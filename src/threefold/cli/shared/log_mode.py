@@ -1,0 +1,54 @@
+"""Decides whether a command's output is a log. In log mode every line has the log's format (shared/log_capture.py)."""
+
+from __future__ import annotations
+
+import os
+import sys
+from collections.abc import Sequence
+from contextlib import AbstractContextManager, nullcontext
+from contextvars import ContextVar
+from typing import Final
+
+LOG_MODE: Final = ContextVar("log_mode", default=False)
+
+SERVERS: Final = frozenset(
+    {
+        "protect",
+        "standby",
+        "sentinel",
+        "storage serve",
+        "crm serve",
+        "records serve",
+        "records watch",
+        "source run",
+        "plan serve",
+    }
+)
+JOBS: Final = frozenset({"snapshot", "prune", "store scrub", "drill run"})
+
+
+def log_mode(arguments: Sequence[str]) -> AbstractContextManager[None]:
+    """It applies to a server without a terminal or with THREEFOLD_LOG, and to a job that writes to the journal."""
+    words = [each for each in arguments if not each.startswith("-")]
+    names = {" ".join(words[:1]), " ".join(words[:2])}
+    if not names & (SERVERS | JOBS) or {"-h", "--help"} & set(arguments) or not _has_own_streams():
+        return nullcontext()
+
+    from threefold.assembly import telemetry  # noqa: PLC0415 - slow to import, and help does not need it
+    from threefold.cli.shared.log_capture import capture_output  # noqa: PLC0415
+
+    if names & JOBS:
+        wanted = telemetry.is_journal(sys.stderr) and telemetry.is_journal(sys.stdout)
+    else:
+        wanted = not sys.stderr.isatty() or os.environ.get("THREEFOLD_LOG") in telemetry.FORMATS
+    return capture_output() if wanted else nullcontext()
+
+
+def stdout_is_log() -> bool:
+    """Whether a result is a log line too. A script that reads stdout separately gets the plain result."""
+    return LOG_MODE.get() and (bool(os.environ.get("THREEFOLD_LOG")) or os.path.sameopenfile(1, sys.stderr.fileno()))
+
+
+def _has_own_streams() -> bool:
+    """False if a stream is closed, or was replaced by a program that calls the command as a function."""
+    return None not in (sys.stdout, sys.stderr) and sys.stderr is sys.__stderr__

@@ -1,0 +1,173 @@
+"""Prints a verb's output: the result on stdout, everything else on stderr.
+
+Only the styles in `_STYLES` are markup. Other square brackets, for example in a path or a name, are printed unchanged.
+
+With ``--json``, stdout holds only JSON lines, each with a ``type``: ``progress`` and ``note`` during long work, and
+finally one ``result`` or ``error``. With ``--quiet``, only the result, warnings and errors are printed.
+In log mode (shared/log_mode.py), the text for people becomes log lines.
+"""
+
+from __future__ import annotations
+
+import json
+import logging
+import re
+import sys
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass, field
+from datetime import datetime
+from enum import Enum
+from pathlib import Path
+from typing import Any, Final
+
+from rich.console import Console, RenderableType
+from rich.text import Text
+
+from threefold.cli.shared.log_mode import LOG_MODE, stdout_is_log
+from threefold.cli.shared.progress import BarProgress, JsonProgress
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.progress import NoProgress, Progress
+from threefold.kernel.report import Level
+
+_WIDE = 200
+_PADDING: Final = re.compile(r"(?<! ) +$", re.MULTILINE)  # of a table; in a narrower window, it adds empty lines
+_STYLES: Final = r"(?:bold|dim|red|green|yellow|blue|cyan|magenta)"
+_TEXT_BRACKET: Final = re.compile(rf"(?<!\\)\[(?!/?(?:{_STYLES}(?: {_STYLES})*)?\])")
+
+
+class Terminal(Console):
+    """A console that treats only the styles in `_STYLES` as markup."""
+
+    def __init__(self, *, stderr: bool = False, width: int | None = None, soft_wrap: bool = False) -> None:
+        super().__init__(stderr=stderr, width=width, soft_wrap=soft_wrap, highlight=False, emoji=False)
+
+    def render_str(self, text: str, *, markup: bool | None = None, **options: Any) -> Text:
+        if markup is not False:
+            text = _TEXT_BRACKET.sub(r"\\[", text)
+        return super().render_str(text, markup=markup, **options)
+
+
+@dataclass(frozen=True, slots=True)
+class Output:
+    """Prints results, notes, warnings and errors in the format that the options select."""
+
+    as_json: bool = False
+    quiet: bool = False
+    as_log: bool = field(default_factory=LOG_MODE.get)
+
+    def result(self, facts: Mapping[str, Any], *human: RenderableType) -> None:
+        """Print the result: ``facts`` with ``--json``, otherwise ``human``."""
+        if self.as_json:
+            self.line("result", facts)
+            return
+        if stdout_is_log():
+            _log_result(human)
+            return
+        # Output to a pipe or file has no terminal width: use one that fits every table.
+        console = Terminal(width=None if sys.stdout.isatty() else _WIDE)
+        with console.capture() as captured:
+            for part in human:
+                console.print(part, soft_wrap=getattr(part, "soft_wrap", isinstance(part, str)))
+        sys.stdout.write(_PADDING.sub("", captured.get()))
+        sys.stdout.flush()
+
+    def line(self, kind: str, facts: Mapping[str, Any]) -> None:
+        sys.stdout.write(json.dumps(_plain({"type": kind, **facts})) + "\n")
+        sys.stdout.flush()
+
+    def note(self, text: str) -> None:
+        """Print a message that is not part of the result."""
+        if self.as_json:
+            self.line("note", {"text": text})
+        elif self.as_log and not self.quiet:
+            _log(text, "info")
+        elif not self.quiet:
+            Terminal(stderr=True).print(text, markup=False, soft_wrap=True)
+
+    def warn(self, text: str) -> None:
+        if self.as_json:
+            self.line("note", {"text": text, "warning": True})
+        elif self.as_log:
+            _log(text, "warning")
+        else:
+            Terminal(stderr=True).print(f"[yellow]warning:[/] {text}", soft_wrap=True)
+
+    def error(self, error: ThreefoldError) -> None:
+        if self.as_json:
+            facts = {"error": error.message, "hint": error.hint, "exit_code": error.exit_code}
+            self.line("error", {"kind": error.kind, **facts})
+            return
+        if self.as_log:
+            _log(error.message, "error", hint=error.hint, kind=error.kind, exit_code=error.exit_code)
+            return
+        console = Terminal(stderr=True, soft_wrap=True)
+        console.print("[bold red]error:[/] ", end="")
+        console.print(error.message, markup=False)
+        if error.hint:
+            console.print("[bold]hint:[/] ", end="")
+            console.print(error.hint, markup=False)
+
+    def progress(self) -> Progress:
+        """JSON lines with ``--json``, a bar on a terminal, plain lines otherwise, nothing with ``--quiet``."""
+        if self.as_json:
+            return JsonProgress(self.line)
+        if self.quiet or self.as_log or not sys.stderr.isatty():
+            return NoProgress() if self.quiet else PlainNotes(self)
+        return BarProgress(Terminal(stderr=True))
+
+    def finish(self, progress: Progress) -> None:
+        """Close the progress bar. Call it in ``finally``: during an exception, the step is marked as failed."""
+        if isinstance(progress, BarProgress):
+            progress.close(failed=sys.exception() is not None)
+
+
+class PlainNotes(NoProgress):
+    """Progress without a terminal: prints steps and notes as lines."""
+
+    def __init__(self, output: Output) -> None:
+        self._output = output
+
+    def step(self, name: str, text: str, *, total: int | None = None, unit: str = "bytes") -> None:
+        del name, total, unit
+        self._output.note(text)
+
+    def note(self, text: str) -> None:
+        self._output.note(text)
+
+
+def _log(text: str, level: Level, **facts: Any) -> None:
+    from threefold.assembly import telemetry  # noqa: PLC0415 - slow to import, and needed only in log mode
+
+    telemetry.report(text, level=level, **facts)
+
+
+def _log_result(parts: Iterable[RenderableType]) -> None:
+    """Write each line of a result to stdout in the log's format, also with ``--quiet``."""
+    from threefold.assembly import telemetry  # noqa: PLC0415
+
+    console, handler = Terminal(width=_WIDE), telemetry.LineHandler(sys.stdout)
+    with console.capture() as captured:
+        for part in parts:
+            console.print(part, soft_wrap=isinstance(part, str))
+    for line in filter(str.strip, Text.from_ansi(captured.get()).plain.splitlines()):
+        handler.handle(logging.makeLogRecord({"msg": line.strip(), "levelname": "INFO", "levelno": logging.INFO}))
+
+
+def _plain(value: Any) -> Any:
+    """Convert a value for JSON. An LSN is an int in Python, and is written in PostgreSQL's notation."""
+    match value:
+        case Mapping():
+            return {str(key): _plain(each) for key, each in value.items()}
+        case Lsn() | Path():
+            return str(value)
+        case str() | int() | float() | None:
+            return value
+        case Iterable() if not isinstance(value, bytes):
+            return [_plain(each) for each in value]
+        case datetime():
+            return value.isoformat()
+        case Enum():
+            return value.value
+        case _:
+            raise TypeError(f"no JSON form for {type(value).__name__}")

@@ -1,0 +1,213 @@
+"""`threefold snapshot`: writes a base backup of the database to the stores."""
+
+from __future__ import annotations
+
+from contextlib import AsyncExitStack
+from dataclasses import asdict
+from enum import StrEnum
+from functools import partial
+from typing import Annotated
+
+import typer
+from psycopg.conninfo import conninfo_to_dict
+from rich.markup import escape
+from rich.table import Table
+
+from threefold.assembly.bootstrap.components import active_site_reader, check_membership, conninfo_of, open_parts
+from threefold.assembly.bootstrap.upkeep import renewal_of
+from threefold.assembly.settings.sections import Settings
+from threefold.cli.shared.common import execute, settings
+from threefold.cli.shared.options import CONFIG, Config, Json, Quiet
+from threefold.cli.shared.output import Output
+from threefold.cli.shared.words import facts_table, moment, size, span
+from threefold.engine.health.beacon import LeaderStatus, read_leader
+from threefold.engine.protect.comparison import same_wal
+from threefold.engine.snapshot.needed_log import snapshot_log
+from threefold.engine.snapshot.parent import Incremental
+from threefold.engine.snapshot.run import ServerLink, SnapshotInfo, ViaStandby, take_snapshot
+from threefold.engine.snapshot.server_record import record_server
+from threefold.engine.snapshot.settled import until_settled
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
+from threefold.kernel.malloc import keep_large_blocks
+from threefold.postgres.conninfo import checked_conninfo
+from threefold.postgres.replication.connection import ReplicationLink
+from threefold.postgres.wal.layout import parse_size
+from threefold.storage.vault.chunk_store import Vault
+
+_CONNECT_TIMEOUT_S = 10.0
+_MAX_LAG_BYTES = 64 * 2**20  # with at most this lag, a standby soon reaches the snapshot's end
+
+
+class Source(StrEnum):
+    """The server that the database files are read from."""
+
+    AUTO = "auto"
+    PRIMARY = "primary"
+    STANDBY = "standby"
+
+
+def snapshot(
+    source: Annotated[
+        Source,
+        typer.Option(
+            "--from", help="The server to read. auto: the warm standby if it is up to date, otherwise the primary."
+        ),
+    ] = Source.AUTO,
+    full: Annotated[
+        bool, typer.Option("--full", help="Read the whole database, even if the server can send only the changes.")
+    ] = False,
+    allow_damaged_pages: Annotated[
+        bool,
+        typer.Option(
+            "--allow-damaged-pages", help="Store the snapshot even if pages have a wrong checksum, and mark it."
+        ),
+    ] = False,
+    config: Config = CONFIG,
+    as_json: Json = False,
+    quiet: Quiet = False,
+) -> None:
+    """Write a base backup of the database to the three stores.
+
+    It runs while the database is in use, and reads from a warm standby if there is one. Data that the stores already
+    have is not sent again. `threefold protect` must be running, because a recovery also needs the log.
+    From PostgreSQL 17 on, with summarize_wal, only the blocks that changed since the last snapshot are read.
+
+    [bold]Example:[/] threefold snapshot
+    """
+    keep_large_blocks()
+    output = Output(as_json, quiet)
+    execute(_snapshot(settings(config, output), output, source, full=full, allow_damage=allow_damaged_pages), output)
+
+
+async def _snapshot(settings: Settings, output: Output, source: Source, *, full: bool, allow_damage: bool) -> None:
+    progress = output.progress()
+    async with open_parts(settings, verb="snapshot") as parts, AsyncExitStack() as links:
+        leader = await read_leader(parts.stores, parts.keyring)
+        if leader is None:
+            raise Unavailable(
+                "no DRaaS server has written to these stores",
+                hint="start `threefold protect`; see also `threefold status`",
+            )
+        active_site = await active_site_reader(parts)()
+        if active_site.primary is None:
+            raise BadInput(
+                f"no connection settings for {active_site.site}, the active site",
+                hint="run this with that site's settings",
+            )
+        dsn = active_site.primary.dsn
+        link: ServerLink = await links.enter_async_context(await _connect(dsn))
+        if source is Source.STANDBY or (source is Source.AUTO and settings.recovery.standby == "warm"):
+            needed = source is Source.STANDBY
+            standby = await _connect_to_standby(
+                settings, active_site.site, active_site.primary.dsn, leader, links, needed=needed
+            )
+            if standby is not None:
+                link, dsn = ViaStandby(standby[0], link), standby[1]
+        via = Source.STANDBY if isinstance(link, ViaStandby) else Source.PRIMARY
+        progress.note(f"reading the database from the {via}")
+        try:
+            identity = await link.identify()
+            vault = Vault(parts.stores, parts.keyring, parts.clock, note=progress.note)
+            taken = await take_snapshot(
+                link,
+                vault,
+                settled=partial(until_settled, parts.stores, parts.keyring, parts.clock, identity, before=leader),
+                needed_log=partial(snapshot_log, parts.stores, parts.keyring, parts.clock),
+                clock=parts.clock,
+                progress=progress,
+                server=partial(record_server, active_site.primary.dsn),
+                incremental=None if full else Incremental(dsn, leader.part, parts.registry.gate),
+                dsn=dsn,
+                allow_damaged_pages=allow_damage,
+            )
+            await check_membership(parts)
+            renewal = renewal_of(parts)
+            locked = await renewal.snapshot(vault, taken.summary.id) if renewal else None
+        finally:
+            output.finish(progress)
+    for name, why in locked.why.items() if locked else ():
+        output.warn(f"the snapshot is not locked on {name}: {why}")
+    until = {"locked_until": locked.until, "locked_on": sorted(locked.locked)} if locked else {}
+    output.result({**facts(taken), "from": via, **until}, table(taken))
+
+
+async def _connect_to_standby(
+    settings: Settings, active: str, primary: str, leader: LeaderStatus, links: AsyncExitStack, *, needed: bool
+) -> tuple[ReplicationLink, str] | None:
+    """A link to the other site's PostgreSQL, and its DSN. None if it is not a standby of this log, or lags too far.
+
+    With ``needed``, any lag is accepted, and an error is raised in place of None.
+
+    When a new part of the log has begun, a standby may still have the WAL of an earlier part. So its WAL is compared
+    with the primary's.
+    """
+    site = next(site for site in settings.sites() if site.name != active)
+    dsn = conninfo_of(settings, site.dsn)
+    try:
+        link = await links.enter_async_context(await _connect(dsn))
+        identity, hot = await link.identify(), await link.show("in_hot_standby")
+        segment_bytes = parse_size(await link.show("wal_segment_size"))
+        same_as_primary = leader.part == 0 or await same_wal(
+            dsn, primary, SystemClock(), end=identity.flushed, timeline=identity.timeline, segment_bytes=segment_bytes
+        )
+    except ThreefoldError:
+        if needed:
+            raise
+        return None
+    is_standby = (
+        (identity.system_id, identity.timeline) == (leader.system_identifier, leader.timeline)
+        and hot == "on"
+        and same_as_primary
+    )
+    if not is_standby and needed:
+        raise Refused(f"the PostgreSQL at {site.name} is not a standby of this log", hint="use --from primary")
+    return (link, dsn) if is_standby and (needed or leader.settled - identity.flushed <= _MAX_LAG_BYTES) else None
+
+
+async def _connect(dsn: str) -> ReplicationLink:
+    # The server names damaged pages in warnings, which its own setting may hide.
+    options = f"{conninfo_to_dict(checked_conninfo(dsn)).get('options') or ''} -c client_min_messages=warning"
+    return await ReplicationLink.connect(
+        checked_conninfo(dsn, options=options),
+        application_name="threefold snapshot",
+        connect_timeout_s=_CONNECT_TIMEOUT_S,
+    )
+
+
+def facts(taken: SnapshotInfo) -> dict[str, object]:
+    summary = taken.summary
+    return {
+        "id": summary.id,
+        "start": summary.start,
+        "stop": summary.stop,
+        "taken": summary.stopped,
+        "bytes": summary.size,
+        "bytes_read": taken.read,
+        "changes_since": taken.parent,
+        "full_reason": taken.full_reason,
+        "bytes_sent": taken.sent,
+        "chunks": taken.chunks,
+        "chunks_reused": taken.chunks_reused,
+        "seconds": taken.seconds,
+        "missing": {store: len(keys) for store, keys in taken.missing.items()},
+        "damaged_pages": list(map(asdict, summary.damaged_pages)),
+    }
+
+
+def table(taken: SnapshotInfo) -> Table:
+    summary = taken.summary
+    rows = facts_table(f"Snapshot {summary.id}")
+    rows.add_row("taken", f"{moment(summary.stopped)}, in {span(taken.seconds)}")
+    rows.add_row("database", f"{size(summary.size)} in {summary.files} files")
+    changes = f"{size(taken.read)}: the changes since {taken.parent}"
+    rows.add_row("read", changes if taken.parent else escape(f"everything, because {taken.full_reason}"))
+    rows.add_row(
+        "sent", f"{size(taken.sent)} to each store; {taken.chunks_reused} of {taken.chunks} chunks were already stored"
+    )
+    rows.add_row("recoverable from", f"{summary.stop} on timeline {summary.timeline}")
+    for file in summary.damaged_pages:
+        rows.add_row("[red]damaged pages[/]", escape(str(file)))
+    for store, keys in taken.missing.items():
+        rows.add_row(f"[yellow]{store}[/]", f"lacks {len(keys)} objects; they are copied from the other stores later")
+    return rows

@@ -1,0 +1,130 @@
+"""The text and the JSON of `threefold source`."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime
+from typing import TYPE_CHECKING, Any
+
+from rich.console import RenderableType
+from rich.markup import escape
+
+from threefold.cli.shared.words import count, facts_table, moment, size, span, table
+from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.health.protection import Assessment, Protection
+
+if TYPE_CHECKING:  # `threefold status` loads these only with [source]
+    from threefold.engine.source.assessment import CopyCondition
+    from threefold.engine.source.config import SourceConfig
+    from threefold.engine.source.promotion import Promotion
+    from threefold.engine.source.publication import SourceFinding
+    from threefold.engine.source.rows.compare import TableComparison
+
+
+def finding_lines(findings: list[SourceFinding]) -> list[str]:
+    lines = []
+    for each in findings:
+        lines.append(f"{'[red]problem:[/]' if each.blocks else '[yellow]note:[/]'} {escape(each.text)}")
+        lines += [f"  [bold]hint:[/] {escape(each.hint)}"] if each.hint else []
+    return lines
+
+
+def status_facts(condition: CopyCondition) -> dict[str, Any]:
+    facts = condition.facts
+    return {
+        "state": _state(condition),
+        "reasons": [{"text": each.text, "hint": each.hint} for each in condition.faults],
+        "synchronous": facts.synchronous,
+        "rpo_seconds": condition.rpo_s,
+        "lag_seconds": facts.lag_s,
+        "lag_bytes": facts.lag_bytes,
+        "complete_at": time_of(facts.complete_at),
+        "slot": facts.state.slot if facts.state else None,
+        "failover_slot": bool(facts.slot.failover) if facts.slot else None,
+        "slot_retained_bytes": facts.retained_bytes,
+        "tables": len(facts.tables),
+        "pending_tables": facts.pending,
+        "compared_seconds": facts.compared_s,
+        "statement": facts.state.statement if facts.state else "",
+    }
+
+
+def status_lines(config: SourceConfig, condition: CopyCondition) -> list[RenderableType]:
+    facts, state = condition.facts, _state(condition)
+    colour = "red" if state == Protection.UNPROTECTED else "yellow" if condition.faults else "green"
+    lines: list[RenderableType] = [f"[bold]{config.system}[/]: [{colour}]{state}[/]"]
+    for hint in dict.fromkeys(each.hint for each in condition.faults):
+        lines += [f"  {escape(each.text)}" for each in condition.faults if each.hint == hint]
+        lines += [f"  [bold]hint:[/] {escape(hint)}"] if hint else []
+    if condition.promoted:
+        return [*lines, "  the copy accepts writes, and no longer follows the source"]
+    if facts.state is None or facts.state.recovered:
+        return lines
+    rows = facts_table()
+    rows.add_row("RPO now", _rpo(condition))
+    if facts.lag_s is not None:
+        rows.add_row("lag", f"{span(facts.lag_s)}, {size(facts.lag_bytes or 0)}")
+    if complete_at := time_of(facts.complete_at):
+        rows.add_row("confirmed up to", moment(complete_at))
+    if facts.retained_bytes is not None:
+        rows.add_row("slot", f"{facts.state.slot}, keeps {size(facts.retained_bytes)} on the source")
+    rows.add_row("standby name", config.standby_name)
+    compared = "" if facts.compared_s is None or facts.pending else f", all compared within {span(facts.compared_s)}"
+    rows.add_row("tables", f"{len(facts.tables)}{compared}")
+    return [*lines, rows]
+
+
+def rpo_of_both_steps(condition: CopyCondition | None, assessment: Assessment, leader: LeaderStatus) -> str:
+    """Empty if the protected server's own RPO is the whole answer."""
+    if (
+        condition is None
+        or condition.rpo_s is None
+        or condition.facts.synchronous
+        or assessment.protection is not Protection.DEGRADED
+    ):
+        return ""
+    own_s = leader.rpo_seconds if leader.durability == "async" else 0.0
+    return f"{span(condition.rpo_s + own_s)}: the lag behind the source"
+
+
+def _rpo(condition: CopyCondition) -> str:
+    if condition.rpo_s is None:
+        return "unknown: see above"
+    if condition.facts.synchronous:
+        return "0: the source's commits wait for the copy"
+    return f"{span(condition.rpo_s)}: the copy's lag behind the source"
+
+
+def comparison_lines(results: list[TableComparison], skipped: list[str]) -> list[RenderableType]:
+    if not results and not skipped:
+        return ["The source has no tables to compare."]
+    rows = table("table", "source rows", "copy rows", "result")
+    for each in results:
+        result = "[green]equal[/]" if each.equal else "[red]differs[/]"
+        rows.add_row(escape(each.table), f"{each.source_rows:,}", f"{each.copy_rows:,}", result)
+    for name in skipped:
+        rows.add_row(escape(name), "", "", "[yellow]not compared[/]")
+    if not all(each.equal for each in results):
+        return [rows, "`threefold source run` loads the tables that differ again."]
+    return [rows, "Some tables are changing or not copied: threefold source status" if skipped else "All are equal."]
+
+
+def promotion_lines(done: Promotion) -> list[str]:
+    if done.already:
+        return [f"Database {escape(done.database)} is already promoted."]
+    at = time_of(done.complete_at)
+    return [
+        *(f"[yellow]warning:[/] {escape(each)}" for each in done.warnings),
+        f"Database {escape(done.database)} accepts writes; {count(done.sequences, 'sequence')} moved ahead.",
+        *([f"It has the source's commits at least up to {moment(at)}."] if at else []),
+        f"Roles with a password from the settings: {escape(', '.join(done.roles)) or 'none'}.",
+    ]
+
+
+def time_of(seconds: float | None) -> datetime | None:
+    return None if seconds is None else datetime.fromtimestamp(seconds, UTC)
+
+
+def _state(condition: CopyCondition) -> str:
+    if condition.faults:
+        return condition.faults[0].protection.value
+    return "promoted" if condition.promoted else "following"

@@ -1,0 +1,150 @@
+"""`threefold standby`: runs the agent of a site, which manages the standby and carries out switches to the site."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from functools import partial
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from threefold.assembly import telemetry
+from threefold.assembly.bootstrap.components import open_parts, store_configs
+from threefold.assembly.bootstrap.failover import agent_of, data_dir_of, lock_data_dir, site_of
+from threefold.assembly.bootstrap.monitoring import Monitors, monitoring
+from threefold.assembly.settings.sections import Settings, Site
+from threefold.cli.shared.common import execute, settings
+from threefold.cli.shared.metrics_option import MetricsListen
+from threefold.cli.shared.options import CONFIG, Config, Json, Quiet
+from threefold.cli.shared.output import Output
+from threefold.cli.shared.settings_reload import SettingsReload
+from threefold.engine.failover.agent import Agent
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.metrics import Sample
+from threefold.kernel.progress import NoProgress
+from threefold.operations.monitoring.system_metrics import STANDBY_READY
+
+
+def standby(
+    site: Annotated[
+        str | None, typer.Option(help="The agent's site. Default: the recovery site.", metavar="NAME")
+    ] = None,
+    rebuild: Annotated[
+        bool,
+        typer.Option(
+            "--rebuild",
+            help="Turn the existing data folder, such as an old primary's, into a standby. Only the differences are "
+            "fetched from the stores. No server may run on the folder.",
+        ),
+    ] = False,
+    metrics_listen: MetricsListen = None,
+    config: Config = CONFIG,
+    as_json: Json = False,
+    quiet: Quiet = False,
+) -> None:
+    """Keep a standby ready at a site, monitor the active site, and carry out switches to this site.
+
+    Runs until it receives SIGTERM or Ctrl-C. PostgreSQL keeps running, and the next agent manages it. [failover]
+    policy defines whether a switch needs an operator's decision. The settings are reloaded when their file changes.
+
+    [bold]Examples:[/]
+
+    threefold standby --config /etc/threefold.toml
+
+    threefold standby --site karachi-office --rebuild
+    """
+    output = Output(as_json, quiet)
+    found = settings(config, output)
+    own_site = site_of(found, site)
+
+    async def monitored() -> None:
+        async with monitoring("standby", found.system.name, metrics_listen) as monitors:
+            await _standby(found, config, output, own_site, monitors, rebuild=rebuild)
+
+    execute(monitored(), output, logs=True)
+
+
+async def _standby(
+    found: Settings, config: Path, output: Output, site: Site, monitors: Monitors, *, rebuild: bool
+) -> None:
+    stop = asyncio.Event()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+
+    def check_usable(new: Settings) -> None:
+        same = new.system.name == found.system.name
+        if not same or data_dir_of(new, site_of(new, site.name)) != data_dir_of(found, site_of(found, site.name)):
+            raise BadInput(
+                f"a running agent cannot change [system] name or the data folder of {site.name}",
+                hint="restart the agent, or restore the old settings",
+            )
+        store_configs(new)
+
+    reload = SettingsReload(config, check_usable, SystemClock(), telemetry.report)
+    before: Settings | None = None
+    while not stop.is_set():
+        run = _AgentRun(reload, stop, monitors)
+        try:
+            with monitors.endpoint.publishing(partial(run.samples, site), run.not_ready, system=found.system.name):
+                new = await run.until_reload(
+                    found, site_of(found, site.name), rebuild=rebuild, goes_on=before is not None
+                )
+        except ThreefoldError as error:
+            # Return to the previous settings only if the agent did not start with the new ones. A later error would
+            # have occurred with any settings.
+            if before is None or run.agent is not None:
+                raise
+            reload.report_refusal(error)
+            found, before = before, None
+            continue
+        if new is None:
+            break
+        rebuild = rebuild and not run.had_copy
+        found, before = new, found
+    output.result(
+        {"stopped": True, "site": site.name}, f"the agent of {site.name} has stopped; its PostgreSQL keeps running"
+    )
+
+
+class _AgentRun:
+    """Runs the agent with one version of the settings. PostgreSQL and the standby keep running when it ends."""
+
+    def __init__(self, reload: SettingsReload, stop: asyncio.Event, monitors: Monitors) -> None:
+        self._monitors = monitors
+        self._reload = reload
+        self._stop = stop
+        self.agent: Agent | None = None
+
+    @property
+    def had_copy(self) -> bool:
+        return self.agent is not None and self.agent.had_copy
+
+    def not_ready(self) -> str:
+        return self.agent.not_ready() if self.agent else "starting"
+
+    def samples(self, site: Site) -> list[Sample]:
+        return [STANDBY_READY.of(not self.not_ready(), site=site.name)]
+
+    async def until_reload(self, found: Settings, site: Site, *, rebuild: bool, goes_on: bool) -> Settings | None:
+        """Run until the process is stopped (returns None), or until the file has new valid settings (returns them)."""
+        async with self._monitors.observing(found, open_parts(found, verb="standby")) as (parts, feed):
+            with lock_data_dir(data_dir_of(found, site)):
+                agent = self.agent = await agent_of(
+                    parts, site, NoProgress(), telemetry.report, rebuild=rebuild, goes_on=goes_on
+                )
+                agent.monitor.report_leader_to(feed)
+                work = asyncio.create_task(agent.run())
+                stopped = asyncio.create_task(self._stop.wait())
+                new = asyncio.create_task(self._reload.wait(found, lambda: agent.between_switches))
+                try:
+                    await asyncio.wait({work, stopped, new}, return_when=asyncio.FIRST_COMPLETED)
+                    if work.done():
+                        await work
+                    return new.result() if new.done() and not self._stop.is_set() else None
+                finally:
+                    for task in (work, stopped, new):
+                        task.cancel()
+                    await asyncio.gather(work, stopped, new, return_exceptions=True)

@@ -1,0 +1,253 @@
+"""`threefold store replace`: shows the progress of a store replacement, tests it, or abandons it.
+
+The DRaaS server carries out the replacement (protect/store_replacement.py). This command can be interrupted and run
+again at any time.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Annotated, Any, Final
+
+import typer
+
+from threefold.assembly.bootstrap.components import Components, named_stores, open_parts
+from threefold.assembly.settings.sections import Settings
+from threefold.cli.shared.common import ask_opener, execute
+from threefold.cli.shared.options import KeyOptions, opens_the_stores
+from threefold.cli.shared.output import Output
+from threefold.cli.shared.words import size, span
+from threefold.engine.health.beacon import SILENCE_S, LeaderStatus, StoreLine, read_leader
+from threefold.engine.protect.fill import AHEAD
+from threefold.engine.protect.store_replacement import change_membership, membership_in_log
+from threefold.kernel.errors import BadInput, Refused, Unavailable
+from threefold.kernel.progress import Progress
+from threefold.kernel.wrapped_keys import Opener
+from threefold.operations.upkeep.listing import holdings
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.announcements import newest_announcement
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.membership import ConfiguredStores, Membership, MembershipChangedError
+from threefold.storage.stores.probe import probe
+from threefold.storage.stores.store import ABSENT
+
+_POLL_INTERVAL_S: Final = 2.0
+_POLLS_PER_COUNT: Final = 5
+
+
+@opens_the_stores
+def replace(
+    given: KeyOptions,
+    store: Annotated[str, typer.Argument(help="The store to replace.", metavar="STORE")],
+    dry_run: Annotated[
+        bool,
+        typer.Option("--dry-run", help="Test the new store, show how much must be copied, and change nothing."),
+    ] = False,
+    abandon: Annotated[
+        bool, typer.Option("--abandon", help="Cancel the replacement, if the new store has not taken over yet.")
+    ] = False,
+) -> None:
+    """Wait until a new store has replaced an old one, while commits continue.
+
+    First add the new store to the settings: a [[store]] with a new name and replaces = "S3". Then restart `threefold
+    protect`: it copies the data and switches to the new store. This command shows the progress. The old store may
+    already be lost.
+
+    [bold]Example:[/] threefold store replace S3 --dry-run
+    """
+    output, settings = given.output, given.settings()
+    named = named_stores(settings)
+    if not named.joining or named.leaving != store:
+        raise BadInput(
+            f"no store in these settings replaces {store}",
+            hint=f'add a [[store]] with a new name and replaces = "{store}", and restart `threefold protect`',
+        )
+    if dry_run and abandon:
+        raise BadInput("--dry-run and --abandon cannot be combined", hint="use only one of them")
+    work = _dry_run if dry_run else _abandon if abandon else _follow
+    execute(work(settings, named, output, given.opener()), output)
+
+
+def stage(named: ConfiguredStores, membership: Membership) -> str:
+    """The stage of the replacement: ``filling``, ``joint``, ``replaced`` or ``abandoned``."""
+    if membership.is_joint:
+        return "joint"
+    if named.joining in named.voters(membership):
+        return "replaced"
+    return "abandoned" if membership.leaving == named.joining else "filling"
+
+
+async def _follow(settings: Settings, named: ConfiguredStores, output: Output, opener: Opener | None) -> None:
+    progress = output.progress()
+    async with open_parts(settings, opener=opener, ask=ask_opener, verb="store") as parts:
+        started = parts.clock.monotonic()
+        try:
+            membership = await _ReplacementMonitor(parts, named, progress).wait()
+        finally:
+            output.finish(progress)
+        seconds = parts.clock.monotonic() - started
+    facts = {
+        "stage": "replaced",
+        "stores": list(membership.stores),
+        "generation": membership.generation,
+        "seconds": round(seconds, 1),
+    }
+    output.result(
+        facts,
+        f"[green]{named.joining} has replaced {named.leaving}[/] (waited {span(seconds)}).",
+        f"Now update the settings on every machine that uses these stores: remove {named.leaving} and `replaces`.",
+    )
+
+
+@dataclass(slots=True)
+class _ReplacementMonitor:
+    """Polls the stores and shows the progress until the new three stores vote and the new one is complete."""
+
+    parts: Components
+    named: ConfiguredStores
+    progress: Progress
+    last_note: str = ""
+    copied_bytes: int = 0
+    first_count_at: float | None = None
+    first_count_bytes: int = 0
+
+    async def wait(self) -> Membership:
+        """Return the new membership. Raises Refused if the replacement was abandoned."""
+        parts, polls, last_beat, beat_changed = self.parts, 0, (0, 0), self.parts.clock.monotonic()
+        while True:
+            membership = await _announced_membership(parts)
+            reached = stage(self.named, membership)
+            if reached == "abandoned":
+                raise Refused(
+                    f"replacing {self.named.leaving} by {self.named.joining} was abandoned",
+                    hint=f"remove {self.named.joining} from the settings; another attempt needs an empty bucket",
+                )
+            leader = await read_leader(parts.all_stores, parts.keyring)
+            now = parts.clock.monotonic()
+            if leader is not None and (leader.epoch, leader.beat) != last_beat:
+                last_beat, beat_changed = (leader.epoch, leader.beat), now
+            line = next((each for each in leader.stores if each.name == self.named.joining), None) if leader else None
+            if reached == "replaced" and line is not None and line.state == "voting":
+                return membership
+            if now - beat_changed > SILENCE_S:
+                self._note_once("no DRaaS server is running: start `threefold protect` with these settings")
+            elif leader is not None and line is not None:
+                self._note_once(_waits_for(line, leader) if reached == "replaced" else f"{line.name} {line.reason}")
+            elif leader is not None and now - beat_changed > 1 and polls > _POLLS_PER_COUNT:
+                self._note_once("the DRaaS server runs with older settings: restart `threefold protect` with these")
+            if polls % _POLLS_PER_COUNT == 0:
+                await self._update_progress()
+            polls += 1
+            await parts.clock.sleep(_POLL_INTERVAL_S)
+
+    async def _update_progress(self) -> None:
+        total, copied = await _stored_bytes(self.parts, self.named)
+        copied, now = min(copied, total), self.parts.clock.monotonic()
+        if self.first_count_at is None:
+            self.first_count_at, self.first_count_bytes = now, copied
+            self.progress.step("replace-fill", f"filling {self.named.joining}", total=max(total, 1))
+        if copied > self.copied_bytes:
+            self.progress.advance(copied - self.copied_bytes)
+            self.copied_bytes = copied
+        if self.first_count_bytes < copied < total:
+            rate = (copied - self.first_count_bytes) / max(now - self.first_count_at, 0.001)
+            self.progress.note(
+                f"{size(copied)} of {size(total)}, {size(int(rate))}/s, {span((total - copied) / rate)} left"
+            )
+
+    def _note_once(self, text: str) -> None:
+        if text != self.last_note:
+            self.last_note = text
+            self.progress.note(text)
+
+
+def _waits_for(new: StoreLine, leader: LeaderStatus) -> str:
+    """Why the new store is not complete, although it votes."""
+    if silent := [line.name for line in leader.stores if line.state == "silent"]:
+        return f"{new.name} votes, but cannot be completed without an answer from {' and '.join(silent)}"
+    return f"{new.name} votes, and is getting the newest entries of the log"
+
+
+async def _announced_membership(parts: Components) -> Membership:
+    """The membership that the stores announce. If too few stores answer, the last known one."""
+    try:
+        query = newest_announcement(tuple(parts.all_stores), parts.keyring)
+        return await Driver(parts.all_stores, parts.clock).run(query, timeout_s=10.0)
+    except Unavailable:
+        return parts.membership
+
+
+async def _stored_bytes(parts: Components, named: ConfiguredStores) -> tuple[int, int]:
+    """The number of bytes in the fullest of the remaining stores, and in the new store."""
+    stored: dict[str, int] = {}
+    unanswered: dict[str, str] = {}
+    for prefix in AHEAD:
+        for name, each in (await holdings(parts.all_stores, prefix, parts.clock, unanswered)).items():
+            stored[name] = stored.get(name, 0) + each.bytes
+    remaining = [stored.get(name, 0) for name in named.stores if name not in {named.leaving, named.joining}]
+    return max(remaining), stored.get(named.joining, 0)
+
+
+async def _dry_run(settings: Settings, named: ConfiguredStores, output: Output, opener: Opener | None) -> None:
+    async with open_parts(settings, opener=opener, ask=ask_opener, verb="store") as parts:
+        joining = parts.all_stores[named.joining]
+        probed = await probe(joining, parts.clock)
+        format_object = await joining.read(object_keys.FORMAT)
+        total, copied = await _stored_bytes(parts, named)
+        current_stage = stage(named, await _announced_membership(parts))
+    if not probed.passed:
+        raise Refused(f"{named.joining} cannot be used: {probed.refusal}", hint="use another bucket or provider")
+    if current_stage == "filling" and format_object is not ABSENT:
+        raise Refused(
+            f"{named.joining} already belongs to a log, or does not answer",
+            hint="empty it, or give it a new prefix and another name",
+        )
+    left = max(total - copied, 0)
+    facts: dict[str, Any] = {
+        "stage": current_stage,
+        "leaving": named.leaving,
+        "joining": named.joining,
+        "bytes": total,
+        "bytes_left": left,
+        "create_p50_ms": round(probed.create_p50 * 1000, 1),
+    }
+    output.result(
+        facts,
+        f"{named.joining} passes all tests (a create takes {probed.create_p50 * 1000:.0f} ms). "
+        f"{size(left)} must be copied.",
+        f"`threefold protect` with these settings copies them, and then {named.joining} replaces {named.leaving}.",
+    )
+
+
+async def _abandon(settings: Settings, named: ConfiguredStores, output: Output, opener: Opener | None) -> None:
+    async with open_parts(settings, opener=opener, ask=ask_opener, verb="store") as parts:
+        # Read the log: if the writer of the last change failed early, the stores do not announce that change.
+        membership = await membership_in_log(parts.stores, parts.keyring, parts.clock, parts.membership)
+        match stage(named, membership):
+            case "replaced":
+                raise Refused(
+                    f"{named.joining} has already replaced {named.leaving}",
+                    hint=f"to go back, replace {named.joining} with an empty store that has a new name",
+                )
+            case "filling":
+                output.result(
+                    {"stage": "filling", "leaving": named.leaving, "joining": named.joining},
+                    f"The new store is still being filled. To cancel, remove {named.joining} from the settings and "
+                    "restart `threefold protect`.",
+                )
+                return
+            case "joint":
+                try:
+                    await change_membership(
+                        parts.all_stores, parts.keyring, parts.clock, membership, membership.abandoned()
+                    )
+                except MembershipChangedError:
+                    raise Refused(
+                        "the replacement has progressed in the meantime",
+                        hint="check `threefold store status`, and run the command again",
+                    ) from None
+    output.result(
+        {"stage": "abandoned", "leaving": named.leaving, "joining": named.joining},
+        f"The old stores stay in use. Remove {named.joining} from the settings, and start `threefold protect` again: "
+        "the one that ran was fenced.",
+    )

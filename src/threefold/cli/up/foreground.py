@@ -1,0 +1,175 @@
+"""Runs all servers of a folder in the foreground, for `threefold up`."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import shlex
+import signal
+from pathlib import Path
+from typing import Any, Final
+
+from rich.markup import escape
+
+from threefold.assembly.local.home import Home
+from threefold.assembly.local.lost_primary import FolderContents, check_primary_folder
+from threefold.assembly.local.restarts import RestartCallbacks
+from threefold.assembly.local.stack import Stack
+from threefold.cli.shared.output import Output, Terminal
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import ThreefoldError, Unavailable
+
+_COLOURS: Final = {"S1": "cyan", "S2": "magenta", "S3": "yellow", "protect": "green", "crm": "blue"}
+
+
+async def run(home: Home, output: Output, *, recover: bool, new_store: str | None) -> None:
+    console = Terminal(stderr=True)
+
+    def print_log_line(process: str, line: str) -> None:
+        if output.as_json:
+            output.line("log", {"process": process, "line": line})
+        elif not output.quiet:
+            console.print(f"[{_COLOURS.get(process, 'bold')}]{process:>8}[/] {escape(line)}", soft_wrap=True)
+
+    stop = asyncio.Event()
+    _handle_signals(stop)
+    stack = Stack(home, SystemClock(), print_log_line, pretty_logs=not output.as_json)
+    stop_requested = asyncio.create_task(stop.wait())
+    servers = asyncio.create_task(_run_servers(stack, output, recover=recover, new_store=new_store))
+    try:
+        await asyncio.wait({stop_requested, servers}, return_when=asyncio.FIRST_COMPLETED)
+        if servers.done():
+            await servers
+    finally:
+        for task in (stop_requested, servers):
+            task.cancel()
+        await asyncio.gather(stop_requested, servers, return_exceptions=True)
+        try:
+            if stack.started:
+                output.note(f"stopping: {', '.join(stack.started)}")
+        finally:  # the note raises an error if the terminal is closed
+            await stack.stop()
+    output.result({"stopped": True}, "everything is stopped; no confirmed change is lost")
+
+
+def _handle_signals(stop: asyncio.Event) -> None:
+    loop = asyncio.get_running_loop()
+    for number in (signal.SIGTERM, signal.SIGINT):
+        loop.add_signal_handler(number, stop.set)
+    terminals = [file for file in (1, 2) if os.isatty(file)]
+
+    def stop_without_terminal() -> None:
+        """Send the output to /dev/null, because writing to a closed terminal fails, and would disturb the shutdown."""
+        devnull = os.open(os.devnull, os.O_WRONLY)
+        for file in terminals:
+            os.dup2(devnull, file)
+        stop.set()
+
+    if signal.getsignal(signal.SIGHUP) is not signal.SIG_IGN:  # nohup sets this, to run without a terminal
+        loop.add_signal_handler(signal.SIGHUP, stop_without_terminal)
+
+
+async def _run_servers(stack: Stack, output: Output, *, recover: bool, new_store: str | None) -> None:
+    output.note("starting three storage servers")
+    await stack.start_stores(but=new_store)
+    reports = RestartCallbacks(output.warn, output.note)
+    stack.restart_stores(reports)
+    await stack.recover_primary(recover, output.note)
+    if new_store is not None:
+        is_empty = await stack.begin_store(new_store)
+        stack.restart_stores(reports)
+        output.note(
+            f"{new_store} is empty: it is filled from the other stores, and then votes again (see threefold status)"
+            if is_empty
+            else f"{new_store} still has its objects: nothing was changed"
+        )
+    is_new = check_primary_folder(stack.home.primary) is FolderContents.NOTHING
+    output.note("starting PostgreSQL" + (" (first start: creating the database)" if is_new else ""))
+    await stack.start_primary()
+    output.note("starting the DRaaS server")
+    await stack.start_standby()
+    await stack.start_protect()
+    if not (await stack.run("status"))["snapshots"]:
+        output.note("taking the first snapshot")
+        await stack.run("snapshot")
+    people = await _start_crm(stack, output)
+    await stack.start_records(reports)
+    await stack.start_plan(reports)
+    home = stack.home
+    port = home.primary_port
+    facts = {
+        "primary": {"port": port, "user": "postgres", "password_file": home.folder / "secrets/postgres.password"},
+        "stores": {store.name: store.endpoint for store in home.settings.store},
+        "processes": {name: child.pid for name, child in stack.children.items()},
+        "crm": {"url": home.settings.crm.public_url, **people} if home.settings.crm else None,
+        "plan": {"url": home.settings.plan.url()} if home.serves_plan else None,
+    }
+    output.result(
+        facts,
+        "",
+        "[bold green]Everything is running.[/]",
+        *_crm_lines(home, people),
+        *_plan_lines(home),
+        f"To connect to PostgreSQL, on port {port}:",
+        f"  PGPASSWORD=$(cat {_quoted(home.folder / 'secrets/postgres.password')}) psql -h 127.0.0.1 -p {port} "
+        "-U postgres",
+        "To see the status, in another terminal:",
+        f"  threefold status --config {_quoted(home.config)}",
+        "To stop everything: Ctrl-C, or in another terminal:",
+        f"  threefold down {_quoted(home.folder)}",
+        "",
+    )
+    failure = await stack.wait_for_failure()
+    raise Unavailable(failure, hint="all other servers were stopped; start them again with `threefold up`")
+
+
+async def _start_crm(stack: Stack, output: Output) -> dict[str, Any]:
+    """Start the CRM, with a sample company if it is empty. Returns new links that enrol devices, and their users."""
+    home = stack.home
+    if home.settings.crm is None:
+        return {}
+    if await asyncio.to_thread(stack.primary.crm_is_empty):
+        output.note("creating the CRM's tables and a sample company")
+        people = await stack.run("crm sample")
+        output.note("starting the CRM")
+        await stack.start_crm()
+        return people
+    output.note("starting the CRM")
+    await stack.start_crm()
+    try:
+        return await stack.run("crm links")
+    except ThreefoldError as error:  # the CRM works without them
+        output.warn(f"cannot create new links for the CRM: {error.message}")
+        return {}
+
+
+def _quoted(path: Path) -> str:
+    """Quote a path for the shell, and escape it for Rich's markup."""
+    return escape(shlex.quote(str(path)))
+
+
+def _crm_lines(home: Home, people: dict[str, Any]) -> list[str]:
+    crm = home.settings.crm
+    if crm is None:
+        return []
+    links = people.get("links", {})
+    if not links:
+        invite = f"threefold crm invite YOUR@ADDRESS --again --config {_quoted(home.config)}"
+        return [f"The CRM is at [bold]{crm.public_url}[/]. To enrol a device: {invite}"]
+    lines = [
+        f"The CRM is at [bold]{crm.public_url}[/].",
+        "Each link enrols one device, within three days:",
+    ]
+    for role, link in links.items():
+        lines += [f"  {people['people'][role]}, {role}:", f"    {link}"]
+    return lines
+
+
+def _plan_lines(home: Home) -> list[str]:
+    """The link itself is not shown: it never expires, and this output may go to a log."""
+    if not home.serves_plan:
+        return []
+    return [
+        f"The disaster plan is at [bold]{escape(home.settings.plan.url())}[/]. To get its secret link:",
+        f"  threefold plan link --config {_quoted(home.config)}",
+    ]

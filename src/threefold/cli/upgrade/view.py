@@ -1,0 +1,105 @@
+"""The output of `threefold upgrade check`. ``programs``: the release that this host has of each major version."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import asdict
+from datetime import datetime
+from typing import Any
+
+from rich.console import RenderableType
+from rich.table import Table
+from rich.text import Text
+
+from threefold import __version__
+from threefold.cli.shared.words import facts_table, moment, table
+from threefold.kernel.features import Feature
+from threefold.operations.upgrade.processes import KnownProcess, lacking
+from threefold.operations.upgrade.situation import Situation, Stage
+from threefold.operations.upgrade.steps import UpgradeStep, postgresql_steps, threefold_steps
+
+
+def facts(seen: Situation, to_major: int, programs: Mapping[int, str | None]) -> dict[str, Any]:
+    return {
+        "threefold": {
+            "version": __version__,
+            "processes": [_process_facts(each) for each in seen.processes],
+            "held_back": _held_back(seen.processes),
+            "steps": [asdict(step) for step in threefold_steps(seen.processes, __version__)],
+        },
+        "postgresql": {
+            "version": seen.primary and seen.primary.version,
+            "error": seen.primary_error or None,
+            "protected_major": seen.stored.major or None,
+            "to": to_major or seen.notice.to_major or None,
+            "stage": seen.stage,
+            "since": seen.notice.since or None,
+            "programs": programs,
+            "steps": [asdict(step) for step in postgresql_steps(seen, to_major)],
+        },
+    }
+
+
+def _process_facts(process: KnownProcess) -> dict[str, Any]:
+    known = {name: getattr(process, name) or None for name in ("name", "role", "host", "version", "seen")}
+    return {**known, "running": process.running, "features": sorted(process.features)}
+
+
+def _held_back(processes: Sequence[KnownProcess]) -> dict[str, list[str]]:
+    return {feature: names for feature in Feature if (names := lacking(processes, feature))}
+
+
+def report(seen: Situation, to_major: int, programs: Mapping[int, str | None]) -> Iterator[RenderableType]:
+    yield _processes(seen.processes)
+    own = threefold_steps(seen.processes, __version__)
+    if held := _held_back(seen.processes):
+        yield Text.assemble(("Held back: ", "yellow"), ", ".join(held))
+    if own:
+        yield _steps(own, first=1)
+        yield "For a process that is retired: threefold upgrade forget PROCESS"
+    else:
+        yield "[green]Every process has this version.[/]"
+    yield ""
+    yield _postgresql(seen, programs)
+    yield ""
+    if seen.stage is not Stage.IDLE or (seen.copy_ended and not to_major):
+        yield "Remaining steps:"
+    else:
+        yield f"To upgrade to {to_major}:" if to_major else "For a minor upgrade (for a major one, add --to MAJOR):"
+    yield _steps(postgresql_steps(seen, to_major), first=len(own) + 1)
+
+
+def _processes(processes: Sequence[KnownProcess]) -> Table:
+    rows = table("process", "version", "last seen", title=f"Threefold {__version__}", spare=("last seen",))
+    for each in processes:
+        seen = "running" if each.running else _time(each.seen) if each.seen else "unknown"
+        rows.add_row(each.name, each.version or "earlier", seen)
+    return rows
+
+
+def _postgresql(seen: Situation, programs: Mapping[int, str | None]) -> Table:
+    rows = facts_table("PostgreSQL")
+    other = ", another cluster than the protected one" if seen.stage is Stage.NOT_ACCEPTED else ""
+    rows.add_row(
+        "primary", Text(f"{seen.primary.version}{other}" if seen.primary else f"unknown: {seen.primary_error}")
+    )
+    rows.add_row("snapshots of", ", ".join(map(str, seen.stored.majors)) or "none")
+    if programs:
+        rows.add_row(
+            "programs here", ", ".join(found or f"[yellow]{major} is missing[/]" for major, found in programs.items())
+        )
+    if seen.notice.in_progress:
+        rows.add_row("upgrade", f"in progress since {_time(seen.notice.since)}")
+    return rows
+
+
+def _steps(steps: Sequence[UpgradeStep], *, first: int) -> Table:
+    rows = facts_table()
+    for number, step in enumerate(steps, first):
+        lines = ((f"\n  {line}", "cyan") for line in (step.command, *step.settings) if line)
+        rows.add_row(f"{number:>2}.", Text.assemble(step.text, *lines))
+    return rows
+
+
+def _time(text: str) -> str:
+    return moment(datetime.fromisoformat(text))

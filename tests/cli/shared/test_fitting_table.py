@@ -1,0 +1,28 @@
+"""Tables on narrow terminals have fewer columns, but complete cells."""
+
+import io
+
+import pytest
+from rich.console import Console
+
+from threefold.cli.shared.words import table
+
+TAKEN = "2026-12-21 13:57:22 UTC"
+RANGE = "0/2000028 (timeline 1)"
+
+
+def printed(width: int) -> str:
+    rows = table("snapshot", "taken", "from", "size", "on", spare=("from",))
+    rows.add_row("20261221T135719Z-65accb52", TAKEN, RANGE, "30.8 MB", "S1 S2 S3")
+    console = Console(file=io.StringIO(), width=width)
+    console.print(rows)
+    return console.file.getvalue()
+
+
+@pytest.mark.parametrize(("width", "shows_range"), [(80, False), (120, True)])
+def test_a_narrow_terminal_gets_fewer_columns_with_complete_cells(width, shows_range):
+    text = printed(width)
+    assert all(cell in text for cell in ("20261221T135719Z-65accb52", TAKEN, "30.8 MB", "S1 S2 S3"))
+    assert (RANGE in text) is shows_range
+    assert ("a wider terminal also shows: from" in text) is not shows_range
+    assert "…" not in text

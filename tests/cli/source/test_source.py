@@ -1,0 +1,56 @@
+"""What `threefold source` prints and leaves behind, without a server."""
+
+from __future__ import annotations
+
+from itertools import cycle
+from pathlib import Path
+from unittest.mock import AsyncMock, Mock
+
+import pytest
+
+from tests.support.ports import free_port
+from tests.support.processes import until
+from threefold.cli.source import run as source
+from threefold.cli.source import view as source_view
+from threefold.engine.health.protection import Protection, Reason
+from threefold.engine.source.assessment import CopyCondition
+from threefold.engine.source.follower import CopyPromoted
+from threefold.engine.source.observation import CopyFacts
+from threefold.engine.source.session import refuse_shared
+from threefold.kernel.errors import Fenced, Refused
+from threefold.operations.monitoring.endpoint import TARGETS_VARIABLE
+
+
+@pytest.mark.parametrize(("end", "stays"), [(CopyPromoted, False), (Fenced, True)])
+async def test_only_a_promotion_removes_the_target_file(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, end: type[Fenced], stays: bool
+) -> None:
+    monkeypatch.setenv(TARGETS_VARIABLE, str(tmp_path))
+    target = tmp_path / "source-shop.json"
+
+    async def run() -> None:
+        await until(target.exists, "the target file", 30)
+        raise end("ended")
+
+    with pytest.raises(Fenced) as raised:
+        await source._run(Mock(run=run), "shop", f"127.0.0.1:{free_port()}")
+    assert (raised.value.kind, raised.value.exit_code) == ("Fenced", 4)
+    assert target.exists() is stays
+
+
+async def test_a_pooler_is_refused_only_if_it_shares_sessions() -> None:
+    def client(*pids: int) -> Mock:
+        return Mock(value=AsyncMock(side_effect=cycle(pids)))
+
+    await refuse_shared(client(1), client(2))
+    for clients in ((client(1), client(1)), (client(1, 1, 3), client(2))):
+        with pytest.raises(Refused, match="pooler"):
+            await refuse_shared(*clients)
+
+
+def test_the_status_prints_a_hint_once_after_its_reasons() -> None:
+    hints = {"stopped": "see the log", "behind": "wait", "differs": "see the log"}
+    faults = tuple(Reason(Protection.UNPROTECTED, text, hint) for text, hint in hints.items())
+    lines = source_view.status_lines(Mock(system="shop"), CopyCondition(CopyFacts(), faults))
+    shown = [str(line).replace("[bold]hint:[/]", "").strip() for line in lines[1:]]
+    assert shown == ["stopped", "differs", "see the log", "behind", "wait"]
