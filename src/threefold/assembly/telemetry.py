@@ -18,9 +18,6 @@ from typing import Final, TextIO
 
 import structlog
 
-from threefold.kernel.report import log_event
-
-report = log_event
 FORMATS: Final = ("json", "text", "pretty")
 
 _SYSLOG_PRIORITY: Final = {logging.DEBUG: 7, logging.INFO: 6, logging.WARNING: 4, logging.ERROR: 3, logging.CRITICAL: 2}

@@ -3,71 +3,42 @@
 Exit codes: 0 done, 1 failed, 2 usage, 3 refused for safety, 4 fenced, 130 interrupted. A traceback is printed only
 with ``--debug`` or THREEFOLD_DEBUG=1, and in a server's log; otherwise an error is one message and a hint.
 
-To start fast, only the module of the called verb is imported. Help imports signatures alone (`signatures_only`), and
-the list of verbs reads each summary from the docstring in the verb's compiled module.
+Each verb's folder has an ``options.py``, with a subclass of `Options` for each command. The help and the shell's
+completion import only these modules; a command's work is imported when the command runs.
 """
 
 from __future__ import annotations
 
 import gc
 import os
+import re
 import sys
 import traceback
-from contextlib import nullcontext
+from collections.abc import Callable, Coroutine
 from importlib import import_module
-from importlib.util import find_spec
-from types import CodeType
-from typing import TYPE_CHECKING, Annotated, Any, Final
+from inspect import Signature
+from pkgutil import resolve_name
+from typing import Annotated, Any, Final
 
 import typer
 
 from threefold import __version__
 from threefold.cli.shared.help import VerbCommand, VerbGroup
 from threefold.cli.shared.log_mode import LOG_MODE, log_mode
-from threefold.cli.shared.signatures import WorkRequestedError, signatures_only
+from threefold.cli.shared.options import Options
 from threefold.kernel.errors import BadInput, ThreefoldError
-
-if TYPE_CHECKING:
-    from logging import Logger
-
-    from threefold.cli.shared.output import Output
+from threefold.kernel.report import log_event
 
 _EPILOG = "Documentation: docs/tutorial/first-evening.md. Begin with: threefold demo"
 
-_START, _EVERY_DAY, _DISASTER = "Begin", "Every day", "Disaster"
-# verb: (module, function or group, heading in --help)
-_VERBS: Final = {
-    "demo": ("demo.run", "demo", _START),
-    "init": ("init.run", "init", _START),
-    "up": ("up.run", "up", _START),
-    "down": ("down.run", "down", _START),
-    "check": ("check.run", "check", _EVERY_DAY),
-    "protect": ("protect.run", "protect", _EVERY_DAY),
-    "status": ("status.run", "status", _EVERY_DAY),
-    "snapshot": ("snapshot.run", "snapshot", _EVERY_DAY),
-    "prune": ("prune.run", "prune", _EVERY_DAY),
-    "drill": ("drill.command", "app", _EVERY_DAY),
-    "cost": ("cost.run", "cost", _EVERY_DAY),
-    "sentinel": ("sentinel.run", "sentinel", _EVERY_DAY),
-    "service": ("service.run", "app", _EVERY_DAY),
-    "upgrade": ("upgrade.run", "app", _EVERY_DAY),
-    "alerts": ("alerts.run", "app", _EVERY_DAY),
-    "source": ("source.run", "app", _EVERY_DAY),
-    "keys": ("keys.run", "app", _EVERY_DAY),
-    "storage": ("storage.run", "app", _EVERY_DAY),
-    "store": ("store.run", "app", _EVERY_DAY),
-    "crm": ("crm.run", "app", _EVERY_DAY),
-    "plan": ("plan.run", "app", _DISASTER),
-    "calls": ("calls.run", "app", _DISASTER),
-    "records": ("records.run", "app", _DISASTER),
-    "list": ("list.run", "list_points", _DISASTER),
-    "failover": ("failover.run", "failover", _DISASTER),
-    "failback": ("failback.run", "failback", _DISASTER),
-    "standby": ("standby.run", "standby", _DISASTER),
-    "recover": ("recover.run", "recover", _DISASTER),
-    "verify": ("verify.run", "verify", _DISASTER),
-    "eject": ("eject.run", "eject", _DISASTER),
+_HEADINGS: Final = {
+    "Begin": "demo init up down",
+    "Every day": "check protect status snapshot prune drill cost sentinel service upgrade alerts source keys storage "
+    "store crm",
+    "Disaster": "plan calls records list failover failback standby recover verify eject",
 }
+_VERBS: Final = {verb: heading for heading, verbs in _HEADINGS.items() for verb in verbs.split()}
+# The verbs that have subcommands, with their help.
 _GROUPS: Final = {
     "service": "Install, list and remove systemd services.",
     "upgrade": "Upgrade Threefold or the protected PostgreSQL.",
@@ -84,8 +55,8 @@ _GROUPS: Final = {
 }
 
 
-def make_app(verb: str | None = None) -> typer.Typer:
-    """The command, with all verbs. With ``verb`` only that one is imported: the others are names with a summary."""
+def make_app(verb: str = "") -> typer.Typer:
+    """The command, with all verbs. With ``verb``, it has only that one, and starts faster."""
     app = typer.Typer(
         name="threefold",
         cls=VerbGroup,
@@ -98,33 +69,49 @@ def make_app(verb: str | None = None) -> typer.Typer:
         context_settings={"help_option_names": ["-h", "--help"]},
     )
     app.callback(invoke_without_command=True)(_root)
-    for name, (module, member, panel) in _VERBS.items():
-        if verb not in {None, name}:
-            text = _GROUPS.get(name) or _docstring(module, member)
-            app.command(name, cls=VerbCommand, rich_help_panel=panel, help=text)(_not_imported)
-            continue
-        found = getattr(import_module(f"threefold.cli.{module}"), member)
-        if isinstance(found, typer.Typer):
-            for command in found.registered_commands:
-                command.cls = VerbCommand
-            app.add_typer(found, name=name, cls=VerbGroup, rich_help_panel=panel, help=_GROUPS[name])
+    for name in [verb] if verb else _VERBS:
+        if name in _GROUPS:
+            group = typer.Typer(no_args_is_help=True)
+            for subcommand, options in commands_of(name).items():
+                group.command(subcommand, cls=VerbCommand)(_callback(options))
+            app.add_typer(group, name=name, cls=VerbGroup, rich_help_panel=_VERBS[name], help=_GROUPS[name])
         else:
-            app.command(name, cls=VerbCommand, rich_help_panel=panel)(found)
+            app.command(name, cls=VerbCommand, rich_help_panel=_VERBS[name])(_callback(commands_of(name)[name]))
     return app
 
 
-def _not_imported() -> None:
-    raise WorkRequestedError
+def commands_of(verb: str) -> dict[str, type[Options]]:
+    """A verb's commands by name, in the order of their definition. ``VerifyLogOptions`` is the command verify-log."""
+    return {
+        re.sub(r"\B(?=[A-Z])", "-", name.removesuffix("Options")).lower(): each
+        for name, each in vars(import_module(f"threefold.cli.{verb}.options")).items()
+        if isinstance(each, type) and issubclass(each, Options) and each.work
+    }
 
 
-def _docstring(module: str, function: str) -> str:
-    """Read a function's docstring without importing its module. Empty if Python runs without docstrings (-OO)."""
-    name = f"threefold.cli.{module}"
-    loader: Any = getattr(find_spec(name), "loader", None)
-    for constant in loader.get_code(name).co_consts:
-        if isinstance(constant, CodeType) and constant.co_name == function:
-            return next((text for text in constant.co_consts[:1] if isinstance(text, str)), "")
-    return ""
+def _callback(options: type[Options]) -> Callable[..., None]:
+    """The function from which typer reads a command's options and help. If the work is a coroutine, this runs it."""
+
+    def command(**values: Any) -> None:
+        given = options(**values)
+        if isinstance(work := _import_work(options.work)(given), Coroutine):
+            from threefold.cli.shared.common import execute  # noqa: PLC0415 - the help does not need it
+
+            execute(work, given.output)
+
+    command.__doc__ = options.__doc__
+    command.__signature__ = Signature(options.parameters())  # type: ignore[attr-defined]
+    return command
+
+
+def _import_work(name: str) -> Any:
+    """Modules live as long as the process, so the garbage collector need not scan them."""
+    gc.disable()
+    try:
+        return resolve_name(name)
+    finally:
+        gc.freeze()
+        gc.enable()
 
 
 def _version(wanted: bool) -> None:
@@ -144,91 +131,49 @@ def _root(
 
 _Usage: type[Exception] = typer.BadParameter.__mro__[2]  # ClickException, which typer does not export
 
-_COMPLETION: Final = "_THREEFOLD_COMPLETE"  # set by the shell that asks for completions
-
 
 def run() -> None:
     """The console script."""
     arguments = sys.argv[1:]
     debug = "--debug" in arguments or os.environ.get("THREEFOLD_DEBUG", "") not in {"", "0"}
-    verb = next((each for each in arguments if not each.startswith("-")), None)
-    known = verb if verb in _VERBS else None
-    if _COMPLETION in os.environ:
-        sys.exit(_run(None, debug=debug))
-    for_help = known is None or not {"-h", "--help"}.isdisjoint(arguments)
+    verb = next((each for each in arguments if not each.startswith("-")), "")
+    # The options before the verb, such as --help, are those of the whole command.
+    only = verb in _VERBS and set(arguments[: arguments.index(verb)]) <= {"--debug"}
+    with log_mode(arguments):
+        sys.exit(_run(verb if only else "", debug=debug))
+
+
+def _run(verb: str, *, debug: bool) -> int:
     try:
-        with log_mode(arguments):
-            sys.exit(_run(known or "", debug=debug, for_help=for_help))
-    except WorkRequestedError:  # `--reason --help`: the word was an option's value
-        sys.exit(_run(known, debug=debug))
-
-
-def _load(verb: str | None) -> typer.Typer:
-    """Import the verb. Modules live as long as the process, so the garbage collector need not scan them."""
-    gc.disable()
-    try:
-        return make_app(verb)
-    finally:
-        gc.freeze()
-        gc.enable()
-
-
-def _run(verb: str | None, *, debug: bool, for_help: bool = False) -> int:
-    try:
-        with signatures_only() if for_help else nullcontext():
-            code = _load(verb)(standalone_mode=False)
-    except WorkRequestedError:
-        raise
+        code = make_app(verb)(standalone_mode=False)
     except ThreefoldError as error:
-        if debug:
-            _print_traceback()
-        _output().error(error)
-        return error.exit_code
+        return _fail(error, with_traceback=debug)
     except (KeyboardInterrupt, typer.Abort):
         if LOG_MODE.get():
-            _logger().warning("interrupted")
+            log_event("interrupted", level="warning")
         else:
             sys.stderr.write("\ninterrupted\n")
         return 130
-    except BrokenPipeError:
-        os.dup2(
-            os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno()
-        )  # the reader has closed the pipe: `threefold list | head`
+    except BrokenPipeError:  # the reader has closed the pipe: `threefold list | head`
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 1
-    except Exception as error:
-        if isinstance(error, _Usage):
-            return _usage(error)
-        if for_help:  # the verb's module does not load with placeholders: retry with real imports
-            raise WorkRequestedError from error
-        if debug or LOG_MODE.get():  # a server's failure may not be repeatable
-            _print_traceback()
-        _output().error(
-            ThreefoldError(
-                f"unexpected error: {type(error).__name__}: {error}",
-                hint="run the command again with THREEFOLD_DEBUG=1, and report the traceback",
-            )
-        )
-        return 1
+    except _Usage as error:
+        return _usage(error)
+    except Exception as error:  # noqa: BLE001 - reported
+        hint = "run the command again with THREEFOLD_DEBUG=1, and report the traceback"
+        unexpected = ThreefoldError(f"unexpected error: {type(error).__name__}: {error}", hint=hint)
+        return _fail(unexpected, with_traceback=debug or LOG_MODE.get())  # a server's failure may not be repeatable
     return code if isinstance(code, int) else 0
 
 
-def _print_traceback() -> None:
-    if LOG_MODE.get():
-        _logger().error("uncaught exception", exc_info=sys.exception())
-    else:
+def _fail(error: ThreefoldError, *, with_traceback: bool = False) -> int:
+    """Print the error, and return its exit code. The traceback is that of the exception being handled."""
+    if with_traceback and LOG_MODE.get():
+        log_event("uncaught exception", level="error", exc_info=True)
+    elif with_traceback:
         traceback.print_exc()
-
-
-def _logger() -> Logger:
-    import logging  # noqa: PLC0415 - help does not need it
-
-    return logging.getLogger("threefold")
-
-
-def _output() -> Output:
-    from threefold.cli.shared.output import Output  # noqa: PLC0415 - slow to import, and help does not need it
-
-    return Output(as_json="--json" in sys.argv[1:])
+    Options(as_json="--json" in sys.argv[1:]).output.error(error)
+    return error.exit_code
 
 
 def _usage(error: Exception) -> int:
@@ -238,5 +183,4 @@ def _usage(error: Exception) -> int:
         return 2
     message = str(getattr(error, "format_message", error.__str__)()).strip().rstrip(".")
     path = context.command_path if context is not None else "threefold"
-    _output().error(BadInput(f"{message[:1].lower()}{message[1:]}", hint=f"see {path} --help"))
-    return 2
+    return _fail(BadInput(f"{message[:1].lower()}{message[1:]}", hint=f"see {path} --help"))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from contextlib import asynccontextmanager
 from pathlib import Path
 from types import SimpleNamespace
@@ -11,6 +10,7 @@ from typing import Any
 import pytest
 
 from threefold.cli.recover import run as command
+from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.shared.options import KeyOptions
 from threefold.kernel.errors import BadInput, NotFound
 
@@ -21,32 +21,33 @@ def received(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     passed: dict[str, Any] = {}
 
     @asynccontextmanager
-    async def parts(_settings: Any, **_: Any) -> Any:
+    async def parts(*_: Any) -> Any:
         yield SimpleNamespace(stores={}, keyring=None, clock=None, binaries=None)
 
     async def recover(**arguments: Any) -> None:
         passed.update(arguments)
         raise NotFound("no snapshot")
 
-    monkeypatch.setattr(KeyOptions, "settings", lambda _: None)
-    monkeypatch.setattr(command, "open_parts", parts)
+    monkeypatch.setattr(KeyOptions, "settings", None)
+    monkeypatch.setattr(KeyOptions, "open", parts)
     monkeypatch.setattr(command, "recover_now", recover)
-    monkeypatch.setattr(command, "execute", lambda work, _output: asyncio.run(work))
     monkeypatch.setattr(command, "system_id", lambda _parts: "test")
     return passed
 
 
-def test_given_settings_are_passed_to_the_recovered_server(received: dict[str, Any], tmp_path: Path) -> None:
+async def test_given_settings_are_passed_to_the_recovered_server(received: dict[str, Any], tmp_path: Path) -> None:
     """This makes a recovery possible if this machine lacks a library or certificate."""
     with pytest.raises(NotFound):
-        command.recover(into=tmp_path, start=True, setting=["ssl=off", "shared_preload_libraries="], as_json=True)
+        await command.recover(
+            RecoverOptions(into=tmp_path, start=True, setting=["ssl=off", "shared_preload_libraries="], as_json=True)
+        )
     assert received["start"].settings == {"ssl": "off", "shared_preload_libraries": ""}
 
 
 @pytest.mark.parametrize(("start", "setting"), [(False, "ssl=off"), (True, "ssl"), (True, "=off")])
-def test_invalid_and_unused_settings_are_refused(
+async def test_invalid_and_unused_settings_are_refused(
     received: dict[str, Any], tmp_path: Path, start: bool, setting: str
 ) -> None:
     with pytest.raises(BadInput):
-        command.recover(into=tmp_path, start=start, setting=[setting])
+        await command.recover(RecoverOptions(into=tmp_path, start=start, setting=[setting]))
     assert received == {}

@@ -10,8 +10,7 @@ import typer
 from threefold.assembly.bootstrap.systems import load_system
 from threefold.cli.shared.common import settings
 from threefold.cli.shared.find_settings import all_systems, find_settings
-from threefold.cli.shared.help import VerbCommand
-from threefold.cli.shared.options import CONFIG, CURRENT_FOLDER, AllSystems, Config, HomeFolder
+from threefold.cli.shared.options import CONFIG, CURRENT_FOLDER, AllSystems, Config, HomeFolder, System
 from threefold.cli.shared.output import Output
 from threefold.kernel.errors import BadInput
 
@@ -83,8 +82,8 @@ def config_for(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     app = typer.Typer()
 
-    @app.command(cls=VerbCommand)
-    def verb(config: Config = CONFIG, all_systems: AllSystems = False):
+    @app.command()
+    def verb(config: Config = CONFIG, system: System = None, all_systems: AllSystems = False):
         return None if all_systems else config
 
     return lambda *arguments: app(list(arguments), standalone_mode=False)

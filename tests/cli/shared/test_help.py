@@ -2,36 +2,35 @@
 
 from __future__ import annotations
 
-import json
+import os
 import re
 import subprocess
 import sys
 from collections.abc import Iterator
-from typing import Any
+from pkgutil import resolve_name
+from typing import Any, get_type_hints
 
 import pytest
 import typer
 from typer.core import TyperGroup
 
-from threefold.cli.main import make_app
+from threefold.cli.main import commands_of, make_app
 from threefold.cli.shared.help import plain, summary
 
-# Prints every help page after importing only the signatures.
-_PAGES = """
-import json, typer
-from tests.cli.shared.test_help import pages
-from threefold.cli.main import make_app
-from threefold.cli.shared.signatures import signatures_only
-with signatures_only():
-    print(json.dumps(pages(typer.main.get_command(make_app()))))
-"""
-# Prints the modules that a command has imported when it ends.
+# Runs each argument as a command line, and then prints the imported modules.
 _IMPORTED = """
-import atexit, sys
-atexit.register(lambda: sys.stderr.write(" ".join(sys.modules)))
+import contextlib, sys
 from threefold.cli.main import run
-run()
+for line in sys.argv[1:]:
+    sys.argv = ["threefold", *line.split()]
+    with contextlib.suppress(SystemExit):
+        run()
+sys.stderr.write(" ".join(sys.modules))
 """
+_LARGE = {"asyncio", "cryptography", "fastapi", "httpx", "obstore", "psycopg", "pydantic", "rich", "structlog"}
+_LIGHT = re.compile(
+    r"threefold\.(_?version|kernel(\.(errors|report))?|cli(\.\w+(\.options)?|\.shared\.(find_settings|help|log_mode))?)"
+)
 
 
 def pages(group: Any, above: Any = None) -> dict[str, str]:
@@ -93,39 +92,46 @@ def test_every_example_contains_a_command(everything: Any) -> None:
             assert "threefold " in paragraph, path
 
 
-def test_help_is_the_same_with_signatures_only(everything: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("COLUMNS", "80")
-    done = subprocess.run([sys.executable, "-c", _PAGES], capture_output=True, text=True, check=True)
-    assert json.loads(done.stdout) == pages(everything)
-
-
-def test_the_command_list_has_the_summary_of_each_command(everything: Any) -> None:
-    listed = typer.main.get_command(make_app(""))
-    assert isinstance(listed, TyperGroup)
+def test_each_verb_has_a_summary_and_each_command_its_work(everything: Any) -> None:
     for name, verb in everything.commands.items():
         assert summary(verb.help or "") != ""
-        assert summary(listed.commands[name].help or "") == summary(verb.help or ""), name
-        assert getattr(listed.commands[name], "rich_help_panel") == verb.rich_help_panel  # noqa: B009 - a subclass's
+        for options in commands_of(name).values():
+            assert list(get_type_hints(resolve_name(options.work)).values()) == [options, type(None)], options.work
 
 
-@pytest.mark.parametrize("arguments", ["--help", "--version", "recover --help", "crm serve -h"])
-def test_help_imports_no_large_libraries(arguments: str) -> None:
-    done = subprocess.run(
-        [sys.executable, "-c", _IMPORTED, *arguments.split()], capture_output=True, text=True, check=True
-    )
-    heavy = {
-        "pydantic",
-        "psycopg",
-        "obstore",
-        "fastapi",
-        "cryptography",
-        "structlog",
-        "rich",
-        "threefold.assembly.settings.sections",
-    }
+def _python(script: str, *arguments: str, **variables: str) -> subprocess.CompletedProcess[str]:
+    command = [sys.executable, "-c", script, *arguments]
+    return subprocess.run(command, capture_output=True, text=True, check=True, env=os.environ | variables)
+
+
+def _assert_no_work_is_imported(done: subprocess.CompletedProcess[str]) -> None:
     imported = set(done.stderr.splitlines()[-1].split())
     assert "typer" in imported
-    assert imported & heavy == set()
+    assert [name for name in imported if name.startswith("threefold.") and not _LIGHT.fullmatch(name)] == []
+
+
+def test_no_help_imports_work(everything: Any) -> None:
+    """The time of the help follows from what it imports; bench/help_time.py measures it."""
+    lines = [
+        "--version",
+        "-h recover",
+        *(f"{path} --help".removeprefix("threefold ") for path, _ in commands(everything)),
+    ]
+    done = _python(_IMPORTED, *lines)
+    assert done.stdout.count("Usage: ") == len(lines) - 1
+    _assert_no_work_is_imported(done)
+    assert _LARGE.isdisjoint(done.stderr.split())
+
+
+@pytest.mark.parametrize(
+    ("typed", "offered"),
+    [("rec", "recover records"), ("crm ver", "verify-log"), ("recover --to latest --sy", "--system")],
+)
+def test_the_shell_completes_without_importing_work(typed: str, offered: str) -> None:
+    line = {"COMP_WORDS": f"threefold {typed}", "COMP_CWORD": str(len(typed.split()))}
+    done = _python(_IMPORTED, "", _THREEFOLD_COMPLETE="complete_bash", **line)
+    assert done.stdout.split() == offered.split()
+    _assert_no_work_is_imported(done)
 
 
 def test_an_option_may_have_the_value_help() -> None:

@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 from threefold.assembly.local.create import create_home
-from threefold.assembly.local.home import Home
+from threefold.cli.shared.options import KeyOptions
 from threefold.cli.shared.output import Output
 from threefold.cli.status import run as status
 from threefold.cli.status.observe import Observed
@@ -39,7 +39,7 @@ def test_an_unreadable_log_is_reported_as_trouble(
 
     monkeypatch.setattr(status, "observing", observing)
     create_home(tmp_path / "crm")
-    asyncio.run(status._status(Home.at(tmp_path / "crm").settings, Output(as_json=True), None))
+    asyncio.run(status._status(KeyOptions(config=tmp_path / "crm/threefold.toml", as_json=True)))
     answer = json.loads(capsys.readouterr().out)
     assert (answer["log"], answer["trouble"]) == (None, "the log has a hole")
     assert (answer["protected"], answer["protection"]) == (False, "unknown")

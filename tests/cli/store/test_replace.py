@@ -11,15 +11,15 @@ from typing import Any, cast
 import pytest
 
 from threefold.assembly.bootstrap.components import Components
-from threefold.assembly.settings.sections import Settings
-from threefold.cli.shared.output import Output
 from threefold.cli.store import replace as store_replace
+from threefold.cli.store.options import ReplaceOptions
 from threefold.engine.health.beacon import StoreLine
 from threefold.engine.protect.store_replacement import change_membership
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.progress import NoProgress
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.driver import Driver
@@ -66,8 +66,8 @@ async def _abandon(stores: dict[str, _Store], monkeypatch: pytest.MonkeyPatch) -
             *cast("Any", (None, CLOCK, three, None, KEYRING, None)), INITIAL_MEMBERSHIP, cast("Any", stores)
         )
 
-    monkeypatch.setattr(store_replace, "open_parts", opened)
-    await store_replace._abandon(cast("Settings", None), NAMED, Output(True, False), None)
+    monkeypatch.setattr(ReplaceOptions, "open", opened)
+    await store_replace._abandon(ReplaceOptions(as_json=True), NAMED)
 
 
 def _lose_notices(stores: dict[str, _Store]) -> None:
@@ -128,5 +128,5 @@ async def test_the_command_waits_until_the_new_store_is_complete(monkeypatch: py
     monkeypatch.setattr(store_replace, "read_leader", read_leader)
     monkeypatch.setattr(store_replace, "_POLL_INTERVAL_S", 0.0)
     parts = Components(*cast("Any", (None, CLOCK, stores, None, KEYRING, None, JOINT.completed(), stores)))
-    await store_replace._ReplacementMonitor(parts, NAMED, Output(True, False).progress()).wait()
+    await store_replace._ReplacementMonitor(parts, NAMED, NoProgress()).wait()
     assert states == []

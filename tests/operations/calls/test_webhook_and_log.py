@@ -19,8 +19,8 @@ from tests.support.processes import until
 from tests.support.sites.calls import Host, settings_with
 from tests.support.storage.stored_data import CLOCK
 from threefold.assembly.demo.telephone import telephone_system
+from threefold.cli.shared.common import settings_for_disaster
 from threefold.cli.shared.options import KeyOptions
-from threefold.cli.shared.output import Output
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.operations.calls import switch
 
@@ -176,11 +176,11 @@ def test_an_error_in_a_section_that_calls_do_not_use_is_only_a_warning(
 ) -> None:
     with pytest.raises(BadInput):
         settings_with(tmp_path, '[calls]\ngroup = 7\n[drill]\nslip = 1\n[plan]\nlisten = ""\n')
-    given = KeyOptions(Output(False, False), tmp_path / "threefold.toml", None, None)
-    assert given.settings_for_disaster("plan").calls.group == 7
+    given = KeyOptions(config=tmp_path / "threefold.toml")
+    assert settings_for_disaster(given, "plan").calls.group == 7
     assert "drill.slip" in capsys.readouterr().err
     with pytest.raises(BadInput):
-        given.settings_for_disaster()
+        settings_for_disaster(given)
 
 
 KAMAILIO = 'kamailio = "http://pbx.example/RPC"\n'

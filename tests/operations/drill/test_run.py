@@ -55,7 +55,7 @@ pytestmark = [pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 # Python may be installed in a folder that only root can read.
 IMPORTS = (
     "import os, _strptime, encodings.idna, importlib.readers; "
-    "import threefold.cli.drill.command, threefold.ui.printing.pdf, threefold.assembly.telemetry"
+    "import threefold.cli.drill.run, threefold.ui.printing.pdf, threefold.assembly.telemetry"
 )
 WAITING = "sleep 600 & touch waiting; sleep 600"
 

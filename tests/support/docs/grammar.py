@@ -11,7 +11,6 @@ import typer
 from typer.core import TyperGroup
 
 from threefold.cli.main import make_app
-from threefold.cli.shared.signatures import signatures_only
 from threefold.kernel.errors import ThreefoldError
 
 _UsageError = typer.BadParameter.__mro__[1]  # typer does not export it
@@ -19,8 +18,7 @@ _UsageError = typer.BadParameter.__mro__[1]  # typer does not export it
 
 @cache
 def parser() -> Any:
-    with signatures_only():  # a tenth of the time of importing what the commands need
-        return typer.main.get_command(make_app())
+    return typer.main.get_command(make_app())
 
 
 def problem(words: list[str], *, whole: bool = True) -> str:

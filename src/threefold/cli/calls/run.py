@@ -2,77 +2,50 @@
 
 from __future__ import annotations
 
-import getpass
-import os
-import socket
-from typing import Annotated, Final
+from typing import Final
 
-import typer
 from rich.console import RenderableType
 from rich.text import Text
 
 from threefold.assembly.bootstrap.calls import open_call_switch
 from threefold.assembly.settings.sections import Settings
-from threefold.cli.shared.common import ask_opener, execute
-from threefold.cli.shared.options import DryRun, KeyOptions, opens_the_stores
+from threefold.cli.calls.options import BackOptions, LogOptions, StatusOptions, SwitchOptions
+from threefold.cli.shared.common import ask_opener, settings_for_disaster, user_at_host
+from threefold.cli.shared.options import KeyOptions
 from threefold.cli.shared.output import Output
-from threefold.cli.shared.words import facts_table, moment, span
+from threefold.cli.shared.words import facts_table, moment
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
+from threefold.kernel.words import duration
 from threefold.operations.calls.status import CallStatus
 from threefold.operations.calls.switch import MAX_REASON_LENGTH
 from threefold.operations.calls.switch_record import CallRecord, Centre
-
-app = typer.Typer(no_args_is_help=True)
-
-Reason = Annotated[str, typer.Option(help="The reason, which is recorded in the log.", metavar="TEXT")]
 
 _COMMANDS: Final = {"second": "threefold calls switch", "main": "threefold calls back"}
 _COLOURS: Final = {"done": "green", "failed": "red", "unknown": "yellow"}
 
 
-@app.command()
-@opens_the_stores
-def switch(given: KeyOptions, reason: Reason = "", dry_run: DryRun = False) -> None:
-    """Send new calls to the second contact centre.
-
-    Calls in progress continue. The switch is logged in the stores, and also works if they do not answer. Repeating it
-    does no harm. Exit code 1 if it has failed, or its outcome is unknown.
-
-    [bold]Examples:[/]
-
-    threefold calls switch --dry-run
-
-    threefold calls switch --reason "power failure in the main centre"
-    """
-    _move(given, "second", reason, dry_run=dry_run)
+async def switch(given: SwitchOptions) -> None:
+    await _move(given, "second")
 
 
-@app.command()
-@opens_the_stores
-def back(given: KeyOptions, reason: Reason = "", dry_run: DryRun = False) -> None:
-    """Send new calls to the main contact centre again.
-
-    [bold]Example:[/] threefold calls back --reason "the main centre works again"
-    """
-    _move(given, "main", reason, dry_run=dry_run)
+async def back(given: BackOptions) -> None:
+    await _move(given, "main")
 
 
-def _move(given: KeyOptions, to: Centre, reason: str, *, dry_run: bool) -> None:
-    output, settings, opener = given.output, _settings(given), given.opener()
-    if len(reason) > MAX_REASON_LENGTH:
+async def _move(given: SwitchOptions | BackOptions, to: Centre) -> None:
+    output, settings, opener = given.output, _settings(given), given.opener
+    if len(given.reason) > MAX_REASON_LENGTH:
         raise BadInput(f"--reason is longer than {MAX_REASON_LENGTH} characters", hint="shorten it")
-
-    async def move() -> None:
-        async with open_call_switch(settings, opener) as calls:
-            if dry_run:
-                _print_preview(output, to, await calls.preview(to))
-                return
-            output.note(f"switching calls to the {to} centre")
-            record = await calls.switch(to, by=_user(), reason=reason.strip(), request_id=SystemClock().new_id())
-        _print_switch(output, record)
-
-    execute(move(), output)
+    async with open_call_switch(settings, opener) as calls:
+        if given.dry_run:
+            _print_preview(output, to, await calls.preview(to))
+            return
+        output.note(f"switching calls to the {to} centre")
+        record = await calls.switch(
+            to, by=user_at_host(), reason=given.reason.strip(), request_id=SystemClock().new_id()
+        )
+    _print_switch(output, record)
 
 
 def _print_preview(output: Output, to: Centre, steps: list[str]) -> None:
@@ -91,26 +64,13 @@ def _print_switch(output: Output, record: CallRecord) -> None:
     if not record.ok:
         raise Unavailable(f"the switch has failed: {record.text}", hint=record.hint)
     then = ["To switch back: threefold calls back"] if record.to == "second" else []
-    output.result(record.as_record(), Text(f"{_sentence(record.text)} ({span(record.seconds)}).", "green"), *then)
+    output.result(record.as_record(), Text(f"{_sentence(record.text)} ({duration(record.seconds)}).", "green"), *then)
 
 
-@app.command()
-@opens_the_stores
-def status(given: KeyOptions) -> None:
-    """Show where calls go, and whether that is what the log says.
-
-    A restart or a reload makes Kamailio forget a switch. Exit code 1 if the telephone system differs from the log, or
-    its state is unknown.
-
-    [bold]Example:[/] threefold calls status --json
-    """
-    output, settings, opener = given.output, _settings(given), given.opener()
-
-    async def read() -> CallStatus:
-        async with open_call_switch(settings, opener, ask_opener) as calls:
-            return await calls.status()
-
-    found = execute(read(), output)
+async def status(given: StatusOptions) -> None:
+    output, settings, opener = given.output, _settings(given), given.opener
+    async with open_call_switch(settings, opener, ask_opener) as calls:
+        found = await calls.status()
     output.result({**found.as_record(), "automatic": settings.calls.automatic}, _status_table(found, settings))
     if found.system_error or found.log_error:
         raise Unavailable(found.system_error or f"cannot read the log: {found.log_error}", hint=found.hint)
@@ -140,32 +100,17 @@ def _status_table(found: CallStatus, settings: Settings) -> RenderableType:
     return rows
 
 
-@app.command()
-@opens_the_stores
-def log(
-    given: KeyOptions,
-    last: Annotated[int, typer.Option(help="Show this many switches. 0: all.", metavar="N", min=0)] = 20,
-) -> None:
-    """List the switches with who, why and how long, also those that have failed.
-
-    First stores the records that this host has kept while the stores did not answer.
-
-    [bold]Example:[/] threefold calls log --last 0 --json
-    """
-    output, settings, opener = given.output, given.settings_for_disaster("plan"), given.opener()
-
-    async def show() -> None:
-        async with open_call_switch(settings, opener, ask_opener) as calls:
-            try:
-                _print_log(output, await calls.log(last))
-            except ThreefoldError:
-                if local := await calls.not_logged():
-                    _print_log(output, local)
-                raise
-            if calls.damaged:
-                raise calls.damaged[0]
-
-    execute(show(), output)
+async def log(given: LogOptions) -> None:
+    output, settings, opener = given.output, settings_for_disaster(given, "plan"), given.opener
+    async with open_call_switch(settings, opener, ask_opener) as calls:
+        try:
+            _print_log(output, await calls.log(given.last))
+        except ThreefoldError:
+            if local := await calls.not_logged():
+                _print_log(output, local)
+            raise
+        if calls.damaged:
+            raise calls.damaged[0]
 
 
 def _print_log(output: Output, records: list[CallRecord]) -> None:
@@ -175,7 +120,13 @@ def _print_log(output: Output, records: list[CallRecord]) -> None:
 
 
 def _entry(record: CallRecord) -> Text:
-    took = f" in {span(record.seconds)}" if record.ok else f" after {span(record.seconds)}" if record.seconds else ""
+    took = (
+        f" in {duration(record.seconds)}"
+        if record.ok
+        else f" after {duration(record.seconds)}"
+        if record.seconds
+        else ""
+    )
     heading = f"{moment(record.at.replace(microsecond=0))}  to {record.to}: "
     lines = [
         f"by {record.by}: {record.reason}" if record.reason else f"by {record.by}",
@@ -196,18 +147,10 @@ def _sentence(text: str) -> str:
 
 
 def _settings(given: KeyOptions) -> Settings:
-    settings = given.settings_for_disaster("plan")
+    settings = settings_for_disaster(given, "plan")
     if not settings.calls.configured:
         raise BadInput(
             "[calls] names no telephone system",
             hint=f"set kamailio or webhook in {given.config} (docs/howto/switch-calls.md)",
         )
     return settings
-
-
-def _user() -> str:
-    try:
-        name = os.environ.get("SUDO_USER") or getpass.getuser()
-    except (KeyError, OSError):  # a container's user may have no name
-        name = str(os.getuid())
-    return f"{name}@{socket.gethostname()}"

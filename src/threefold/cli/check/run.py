@@ -16,16 +16,14 @@ from threefold.assembly.bootstrap.calls import call_switch_of
 from threefold.assembly.bootstrap.components import Components, active_site_reader, open_parts, primary_of
 from threefold.assembly.bootstrap.failover import failover_readiness
 from threefold.assembly.settings.sections import Settings
+from threefold.cli.check.options import CheckOptions
 from threefold.cli.protect.run import spool_of
-from threefold.cli.shared.common import execute, settings
-from threefold.cli.shared.options import CONFIG, Config, Json, Quiet
-from threefold.cli.shared.output import Output
-from threefold.cli.shared.words import span
 from threefold.engine.check.log_check import check_log
 from threefold.engine.check.queries import Level, PreflightFinding, judge, query_primary, try_replication
 from threefold.engine.failover.preflight import check_readiness
 from threefold.engine.health.active_site import PrimaryAddress
 from threefold.kernel.errors import Refused, ThreefoldError
+from threefold.kernel.words import duration
 from threefold.storage.quorum.object_keys import WRAPPED
 from threefold.storage.stores.lock_proof import probe_lock
 from threefold.storage.stores.probe import ProbeReport, probe
@@ -38,25 +36,11 @@ _SCOPE: Final = "Files outside the database (attachments, keys) are not protecte
 _MARKS = {Level.FINE: "[green]✓[/]", Level.WARNING: "[yellow]![/]", Level.FAILED: "[bold red]✗[/]"}
 
 
-def check(config: Config = CONFIG, as_json: Json = False, quiet: Quiet = False) -> None:
-    """Check that the primary, the three stores and the keys are ready for protection.
-
-    Each store is tested with concurrent creates of the same object: a store where two writers succeed is refused. If
-    retention locks are configured, a small locked object is written, which these credentials must not be able to
-    delete. Nothing on the primary is changed; the required changes are printed as commands. Exit code 3 if a
-    requirement is not met.
-
-    [bold]Example:[/] threefold check --config threefold.toml
-    """
-    output = Output(as_json, quiet)
-    execute(_check(settings(config, output), output), output)
-
-
-async def _check(found: Settings, output: Output) -> None:
-    progress = output.progress()
-    async with open_parts(found, verb="check") as parts:
-        progress.step("check", "checking the primary and the three stores", unit="objects")
-        try:
+async def check(given: CheckOptions) -> None:
+    output = given.output
+    async with open_parts(given.settings, verb="check") as parts:
+        with output.progress() as progress:
+            progress.step("check", "checking the primary and the three stores", unit="objects")
             primary, stores, locks, readiness, calls = await asyncio.gather(
                 _active_site(parts),
                 asyncio.gather(*(probe(store, parts.clock) for store in parts.stores.values())),
@@ -64,11 +48,9 @@ async def _check(found: Settings, output: Output) -> None:
                 failover_readiness(parts),
                 _calls(parts),
             )
-        finally:
-            output.finish(progress)
         tried = [finding for report in stores for finding in _store(report)]
-        findings = [*primary, *tried, *locks, *await _keys(parts), *_alerts(found), *check_readiness(readiness)]
-        findings += calls
+        findings = [*primary, *tried, *locks, *await _keys(parts), *_alerts(given.settings)]
+        findings += [*check_readiness(readiness), *calls]
     failed = [finding for finding in findings if finding.level is Level.FAILED]
     facts = {
         "findings": [
@@ -173,7 +155,7 @@ async def _locks(parts: Components) -> list[PreflightFinding]:
         for name in (parts.stores.keys() - set(names) if names else ())
     ]
     if names and period < _SHORT_LOCK:
-        detail = f"locks expire after {span(period.total_seconds())}: an attacker can then delete the objects"
+        detail = f"locks expire after {duration(period.total_seconds())}: an attacker can then delete the objects"
         findings.append(PreflightFinding("lock period", Level.WARNING, detail, 'period = "30d" in [locks]'))
     return findings
 

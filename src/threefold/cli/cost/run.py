@@ -8,22 +8,17 @@ from dataclasses import replace
 from datetime import datetime
 from importlib.resources import files
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Final
 
-import typer
-
-from threefold.assembly.bootstrap.components import Components, journal_of, open_parts
-from threefold.assembly.settings.sections import Settings
-from threefold.assembly.settings.values import duration
+from threefold.assembly.bootstrap.components import Components, journal_of
 from threefold.cli.cost import view as cost_words
+from threefold.cli.cost.options import CostOptions
 from threefold.cli.cost.report import facts, report_of
-from threefold.cli.shared.common import ask_opener, execute
-from threefold.cli.shared.options import KeyOptions, opens_the_stores
+from threefold.cli.shared.common import seconds_of
 from threefold.cli.shared.output import Output
 from threefold.engine.failover.switching.steps import StepKind
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.text_file import read_text
-from threefold.kernel.wrapped_keys import Opener
 from threefold.operations.cost.measurements import (
     DAY_S,
     Flow,
@@ -44,52 +39,31 @@ from threefold.storage.vault.revisions import original
 SHIPPED: Final = "prices.toml"
 
 
-@opens_the_stores
-def cost(
-    given: KeyOptions,
-    rpo: Annotated[
-        str | None,
-        typer.Option(
-            help="Maximum data loss, for example 0s or 5s. Shows the cheapest protection that meets it.",
-            metavar="DURATION",
-        ),
-    ] = None,
-    rto: Annotated[
-        str | None,
-        typer.Option(
-            help="Maximum recovery time, for example 5m or 4h. Shows the cheapest protection that meets it.",
-            metavar="DURATION",
-        ),
-    ] = None,
-    prices: Annotated[Path | None, typer.Option(help="Use your own price table.", metavar="FILE")] = None,
-    write_prices: Annotated[
-        Path | None,
-        typer.Option(
-            help="Write the included price table to a new file, for you to correct, and exit.", metavar="FILE"
-        ),
-    ] = None,
-) -> None:
-    """Estimate the yearly cost of protection, from measured requests and bytes and a price table.
-
-    The report covers setup, operation and possible disasters. It also shows the cost of other durability, standby,
-    provider and retention settings.
-
-    [bold]Examples:[/]
-
-    threefold cost
-
-    threefold cost --rpo 0s --rto 15m
-
-    threefold cost --write-prices prices.toml
-    """
+async def cost(given: CostOptions) -> None:
     output = given.output
-    if write_prices is not None:
-        _write_prices(write_prices, output)
+    if given.write_prices is not None:
+        _write_prices(given.write_prices, output)
         return
-    settings = given.settings()
-    table = prices_of(prices or (settings.path(settings.cost.prices) if settings.cost.prices else None))
-    objectives = Objectives(_parse_seconds("--rpo", rpo), _parse_seconds("--rto", rto))
-    execute(_cost(settings, output, given.opener(), table, objectives), output)
+    settings = given.settings
+    table = prices_of(given.prices or (settings.path(settings.cost.prices) if settings.cost.prices else None))
+    rpo = None if given.rpo is None else seconds_of("--rpo", given.rpo)
+    rto = None if given.rto is None else seconds_of("--rto", given.rto)
+    objectives = Objectives(rpo, rto)
+    providers = {each.name: table.provider_of(each.provider, each.url, each.endpoint) for each in settings.store}
+    notes: list[str] = []
+    async with given.open("cost") as parts:
+        priced = priced_stores(tuple(parts.stores), tuple(providers))
+        measured = await _measure(parts, priced, notes)
+    if not measured.flows:
+        output.result({"measured": False, "seconds": 0.0}, cost_words.NOTHING)
+        return
+    notes += [
+        f"{name} has no measurements yet: estimated from the other stores"
+        for name in priced
+        if name not in measured.flows
+    ]
+    report = report_of(settings, measured, {name: providers[name] for name in priced}, table, objectives, notes)
+    output.result(facts(report), *cost_words.human(report))
 
 
 def prices_of(path: Path | None) -> Prices:
@@ -116,35 +90,6 @@ def _write_prices(path: Path, output: Output) -> None:
         f"{path} is written. Correct its prices and its date. Then use it with --prices {path}, or set \\[cost] "
         "prices in threefold.toml.",
     )
-
-
-def _parse_seconds(option: str, text: str | None) -> float | None:
-    if text is None:
-        return None
-    try:
-        return duration(text).total_seconds()
-    except ValueError as error:
-        raise BadInput(f"{option}: {error}") from None
-
-
-async def _cost(
-    settings: Settings, output: Output, opener: Opener | None, prices: Prices, objectives: Objectives
-) -> None:
-    providers = {each.name: prices.provider_of(each.provider, each.url, each.endpoint) for each in settings.store}
-    notes: list[str] = []
-    async with open_parts(settings, opener=opener, ask=ask_opener, verb="cost") as parts:
-        priced = priced_stores(tuple(parts.stores), tuple(providers))
-        measured = await _measure(parts, priced, notes)
-    if not measured.flows:
-        output.result({"measured": False, "seconds": 0.0}, cost_words.NOTHING)
-        return
-    notes += [
-        f"{name} has no measurements yet: estimated from the other stores"
-        for name in priced
-        if name not in measured.flows
-    ]
-    report = report_of(settings, measured, {name: providers[name] for name in priced}, prices, objectives, notes)
-    output.result(facts(report), *cost_words.human(report))
 
 
 def priced_stores(voters: tuple[str, ...], named: tuple[str, ...]) -> tuple[str, ...]:

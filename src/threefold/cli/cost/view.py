@@ -10,7 +10,8 @@ from rich.table import Table
 from rich.text import Text
 
 from threefold.cli.cost.report import CONFIGURED, CostReport
-from threefold.cli.shared.words import size, span, table
+from threefold.cli.shared.words import table
+from threefold.kernel.words import duration, size
 from threefold.kernel.words import duration as short
 from threefold.operations.cost.measurements import YEAR_S, Flow
 from threefold.operations.cost.model import lost_changes, requests_cost, total
@@ -37,7 +38,7 @@ def human(report: CostReport) -> list[Table | str | Text]:
 
 def _too_little_measured(report: CostReport) -> list[str]:
     """Shown in place of the report: yearly costs calculated from minutes of traffic would be meaningless."""
-    counted, missing = span(report.measured.seconds), span(report.measured.missing_s)
+    counted, missing = duration(report.measured.seconds), duration(report.measured.missing_s)
     problem = f"[yellow]Not enough measured yet:[/] traffic was counted for {counted}; an estimate needs an hour."
     hint = f"Keep `threefold protect` (or `threefold up`) running for another {missing}, and run this command again."
     prices_hint = "The estimate is reliable after a day. To check the prices first: threefold cost --write-prices FILE"
@@ -53,7 +54,7 @@ def _heading(report: CostReport) -> list[str]:
     measured, prices = report.measured, report.prices
     lines = [
         f"[bold]What protection costs a year, in {escape(prices.currency)}[/]",
-        f"Traffic measured for {span(measured.seconds)}; prices as of {prices.dated}"
+        f"Traffic measured for {duration(measured.seconds)}; prices as of {prices.dated}"
         + (f",\n{escape(prices.note)}." if prices.note else "."),
     ]
     if not measured.enough:
@@ -256,6 +257,6 @@ def _assumptions(report: CostReport) -> list[str]:
     )
     measured = (
         f"[bold]Measured:[/] the first snapshot {size(growth.base)}, each further one {size(growth.delta)}, "
-        f"one every {span(growth.interval_days * 86400)}; {size(growth.wal_day)} of log a day in {entries} entries."
+        f"one every {duration(growth.interval_days * 86400)}; {size(growth.wal_day)} of log a day in {entries} entries."
     )
     return [assumed, measured]

@@ -6,9 +6,9 @@ from typing import Final
 
 from threefold.assembly.bootstrap import crm
 from threefold.assembly.settings.sections import CrmSettings, load_crm
-from threefold.cli.shared.common import execute
-from threefold.cli.shared.options import CONFIG, Config, Json, Quiet
-from threefold.cli.shared.output import Output
+from threefold.cli.crm.options import (
+    LinksOptions,
+)
 from threefold.crm.edge.invitations import invite
 from threefold.crm.model.actor import SYSTEM
 from threefold.kernel.clock import SystemClock
@@ -19,20 +19,12 @@ _SELECT_FIRST_USERS: Final = """
     WHERE active AND deleted_at IS NULL AND role IN ('administrator', 'customer') ORDER BY role, id"""
 
 
-def links(config: Config = CONFIG, as_json: Json = False, quiet: Quiet = False) -> None:
-    """Create new links that enrol a device of the first administrator and one of the first customer.
-
-    Each works once, within three days. Earlier links stay valid. `threefold up` prints such links at each start.
-
-    [bold]Example:[/] threefold crm links --config crm/threefold.toml
-    """
-    output = Output(as_json, quiet)
-    settings = load_crm(config)
-    found = execute(_create_links(settings), output)
+async def links(given: LinksOptions) -> None:
+    found = await _create_links(load_crm(given.config))
     if not found:
         raise NotFound("the CRM has no users yet", hint="threefold crm invite YOUR@ADDRESS")
     lines = [f"  {name}, {role}:\n    {link}" for role, (name, link) in found.items()]
-    output.result(
+    given.output.result(
         {
             "links": {role: link for role, (_, link) in found.items()},
             "people": {role: name for role, (name, _) in found.items()},

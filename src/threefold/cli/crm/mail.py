@@ -6,17 +6,16 @@ import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import Annotated, BinaryIO, ClassVar, Final
+from typing import BinaryIO, ClassVar, Final
 
 import psycopg
-import typer
 
 from threefold.assembly.bootstrap import crm
 from threefold.assembly.settings.sections import CrmSettings, load_crm
+from threefold.cli.crm.options import (
+    MailInOptions,
+)
 from threefold.cli.shared.common import execute
-from threefold.cli.shared.find_settings import settings_file
-from threefold.cli.shared.options import CONFIG, Json, Quiet
-from threefold.cli.shared.output import Output
 from threefold.crm.datalog.change_hub import publish_once
 from threefold.crm.edge import read_only_state
 from threefold.crm.mail_in import filing, parser
@@ -46,7 +45,7 @@ class MailDeferred(Unavailable):
 
 
 @contextmanager
-def _deferring() -> Iterator[None]:
+def deferring() -> Iterator[None]:
     """Turn every error into MailDeferred: after any other exit code, a mail server returns the message."""
     try:
         yield
@@ -61,50 +60,14 @@ def _deferring() -> Iterator[None]:
         raise MailDeferred(f"unexpected error: {type(error).__name__}: {error}", hint=_REPEAT) from error
 
 
-def _settings_file(context: typer.Context, option: typer.CallbackParam, value: Path) -> Path:
-    with _deferring():
-        return settings_file(context, option, value)
-
-
-_Config = Annotated[
-    Path,
-    typer.Option(
-        "--config",
-        "-c",
-        help="The settings file. Default: threefold.toml in this folder, else the only one in a subfolder.",
-        envvar="THREEFOLD_CONFIG",
-        metavar="FILE",
-        show_default=False,
-        readable=False,  # the verb reports that, with its own exit code
-        callback=_settings_file,
-    ),
-]
-
-
-def mail_in(
-    file: Annotated[
-        Path | None,
-        typer.Argument(
-            help="The message, such as an .eml file. Default: standard input.", metavar="FILE", readable=False
-        ),
-    ] = None,
-    config: _Config = CONFIG,
-    as_json: Json = False,
-    quiet: Quiet = False,
-) -> None:
-    """File one e-mail message as an issue or an answer. A message that is given twice is filed once.
-
-    Exits with 75 unless the message is certainly saved, so that a mail server keeps it and tries again.
-
-    [bold]Example:[/] threefold crm mail-in message.eml --config crm/threefold.toml
-    """
-    output = Output(as_json, quiet)
-    file = None if file == Path("-") else file
+def mail_in(given: MailInOptions) -> None:
+    output = given.output
+    file = None if given.file == Path("-") else given.file
     if file is None and sys.stdin is not None and sys.stdin.isatty():
         raise BadInput("no message given", hint="name a file, or use a pipe: threefold crm mail-in < message.eml")
-    with _deferring():
+    with deferring():
         mail = parser.parse(*_read(file))
-        settings = load_crm(config)
+        settings = load_crm(given.config)
         filed = execute(_file(settings, mail), output)
     path = f"/records/{filed.record_kind}/{filed.record_id}" if filed.record_id else "/mail/incoming"
     link = settings.crm.public_url.rstrip("/") + path

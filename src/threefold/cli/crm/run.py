@@ -7,51 +7,41 @@ import os
 from collections.abc import AsyncIterator, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, asynccontextmanager
 from datetime import UTC, datetime
-from enum import StrEnum
 from functools import partial
 from pathlib import Path
 from socket import socket
-from typing import Annotated
 
-import typer
 from fastapi import FastAPI
 
 from threefold.assembly import telemetry
 from threefold.assembly.bootstrap import components, crm, keys
 from threefold.assembly.bootstrap.deferral import DeferralStores, site_names_by_address
 from threefold.assembly.settings.sections import CrmSettings, Settings, load, load_crm, read_tables
-from threefold.cli.crm.links import links
-from threefold.cli.crm.mail import mail_in
+from threefold.cli.crm.options import (
+    InviteOptions,
+    ReadOnlyAction,
+    ReadOnlyOptions,
+    SampleOptions,
+    ServeOptions,
+    VerifyLogOptions,
+)
 from threefold.cli.shared.common import execute
-from threefold.cli.shared.metrics_option import MetricsListen
-from threefold.cli.shared.options import CONFIG, Config, Json, Quiet
 from threefold.cli.shared.output import Output
 from threefold.crm.datalog import verification
 from threefold.crm.edge import read_only_state
 from threefold.crm.edge.headers import origin_of
 from threefold.crm.edge.invitations import first_administrator, invite_contact
 from threefold.crm.edge.metrics import MeasuredApp
-from threefold.crm.edge.read_only_state import ReadOnlyState
 from threefold.crm.model.actor import SYSTEM
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.malloc import return_large_blocks
+from threefold.kernel.report import log_event
 from threefold.kernel.time_text import read_moment, read_time_of_day
 from threefold.operations.monitoring.endpoint import Endpoint, serve_metrics
 from threefold.service.notify import notify_ready
 from threefold.storage.stores.store import ObjectStore
-
-app = typer.Typer(no_args_is_help=True)
-app.command()(links)
-app.command()(mail_in)
-
-
-class ReadOnlyAction(StrEnum):
-    ON = "on"
-    OFF = "off"
-    STATUS = "status"
-
 
 _DATABASE_TIMEOUT_S = 60.0
 # Longer than load balancers reuse an idle connection (AWS 60 s, Azure 240 s, Google Cloud 600 s). Otherwise one could
@@ -60,49 +50,29 @@ _KEEP_ALIVE_S = 620
 _SHUTDOWN_TIMEOUT_S = 5
 
 
-@app.command()
-def serve(
-    config: Config = CONFIG,
-    listen: Annotated[
-        str | None, typer.Option(help="Listen at this address instead of the configured one.", metavar="HOST:PORT")
-    ] = None,
-    read_only: Annotated[
-        bool,
-        typer.Option("--read-only", help="Refuse changes, and write nothing to the database, which can be a standby."),
-    ] = False,
-    metrics_listen: MetricsListen = None,
-    as_json: Json = False,
-    quiet: Quiet = False,
-) -> None:
-    """Serve the CRM: its pages, its API and the authentication of devices.
-
-    First applies database migrations and the erasure ledger, so that a recovery does not restore erased customer data.
-    Several servers can use one database. If threefold.toml also names the stores and the key, requests that customers
-    send while the database is unavailable are kept in the stores, and filed later.
-
-    [bold]Example:[/] threefold crm serve --config crm/threefold.toml
-    """
-    output = Output(as_json, quiet)
-    settings = load_crm(config)
-    if listen is not None:
-        settings = settings.model_copy(update={"crm": settings.crm.model_copy(update={"listen": address(listen)})})
+def serve(given: ServeOptions) -> None:
+    output, settings = given.output, load_crm(given.config)
+    if given.listen is not None:
+        settings = settings.model_copy(
+            update={"crm": settings.crm.model_copy(update={"listen": address(given.listen)})}
+        )
     for warning in settings.warnings():
         output.warn(warning)
     clock = SystemClock()
-    sites, protection = _protection(config, clock, output)
-    system = load(config).system.name if _has_protection(config) else ""
+    sites, protection = _protection(given.config, clock, output)
+    system = load(given.config).system.name if _has_protection(given.config) else ""
     name = system or settings.crm.listen.rpartition(":")[2]
-    metrics = partial(serve_metrics, "crm", name, metrics_listen, telemetry.report)
+    metrics = partial(serve_metrics, "crm", name, given.metrics_listen, log_event)
 
     async def prepare() -> bool:
         async with metrics():  # /livez answers while the database is awaited or migrated
             return await _prepare(settings, output, allow_standby=True)
 
-    prepared = read_only or execute(prepare(), output, logs=True, ready=False)
+    prepared = given.read_only or execute(prepare(), output, logs=True, ready=False)
     telemetry.configure(quiet=output.quiet)
     _serve(
         settings,
-        lambda: crm.application(settings, protection, sites, read_only=read_only, prepared=prepared),
+        lambda: crm.application(settings, protection, sites, read_only=given.read_only, prepared=prepared),
         output,
         metrics,
         system,
@@ -151,12 +121,12 @@ async def _prepare(settings: CrmSettings, output: Output, *, allow_standby: bool
         output.warn("the database accepts no writes now: serving the standby's data, read-only")
         return False
     for migration in await asyncio.to_thread(crm.prepare, settings):
-        telemetry.report("migration applied", file=migration.name)
+        log_event("migration applied", file=migration.name)
     async with crm.database_of(settings, clock) as database:
         if erased := await crm.replay_erasures(settings, database):
-            telemetry.report("erasures replayed", people=erased)
+            log_event("erasures replayed", people=erased)
         if interrupted := await crm.fail_interrupted_imports(database):
-            telemetry.report("interrupted imports marked as failed", imports=interrupted)
+            log_event("interrupted imports marked as failed", imports=interrupted)
     return True
 
 
@@ -211,58 +181,22 @@ def _serve(
         ) from None
 
 
-@app.command()
-def invite(
-    email: Annotated[str, typer.Argument(help="The administrator's e-mail address.", metavar="EMAIL")],
-    name: Annotated[str, typer.Option(help="The administrator's full name.")] = "Administrator",
-    again: Annotated[
-        bool,
-        typer.Option("--again", help="Create a link although an administrator has a device, for example a lost one."),
-    ] = False,
-    config: Config = CONFIG,
-    as_json: Json = False,
-    quiet: Quiet = False,
-) -> None:
-    """Create an invitation link for the first administrator, or for one who lost every device.
-
-    Administrators invite all other users within the CRM.
-
-    [bold]Example:[/] threefold crm invite ada@example.com --name "Ada Lovelace"
-    """
-    output = Output(as_json, quiet)
-    settings = load_crm(config)
-
-    async def work() -> str:
-        await _prepare(settings, output)
-        async with crm.database_of(settings, SystemClock()) as database:
-            return await first_administrator(database, name=name, email=email, again=again)
-
-    link = join_link(settings, execute(work(), output))
+async def invite(given: InviteOptions) -> None:
+    output, settings = given.output, load_crm(given.config)
+    await _prepare(settings, output)
+    async with crm.database_of(settings, SystemClock()) as database:
+        token = await first_administrator(database, name=given.name, email=given.email, again=given.again)
+    link = join_link(settings, token)
     output.result(
-        {"link": link}, f"Open this link on the device of {email}, within three days; it works once:", f"  {link}"
+        {"link": link}, f"Open this link on the device of {given.email}, within three days; it works once:", f"  {link}"
     )
 
 
-@app.command()
-def sample(
-    seed: Annotated[int, typer.Option(help="The same seed gives the same company.")] = 1,
-    config: Config = CONFIG,
-    as_json: Json = False,
-    quiet: Quiet = False,
-) -> None:
-    """Fill an empty CRM with a sample company, and print links for an administrator and a customer.
-
-    [bold]Example:[/] threefold crm sample --config crm/threefold.toml
-    """
-    output = Output(as_json, quiet)
-    settings = load_crm(config)
-    output.result(*execute(_sample(settings, seed, output), output))
-
-
-async def _sample(settings: CrmSettings, seed: int, output: Output) -> tuple[dict[str, object], str]:
+async def sample(given: SampleOptions) -> None:
+    output, settings = given.output, load_crm(given.config)
     await _prepare(settings, output)
     output.note("creating a sample company")
-    company = await asyncio.to_thread(crm.load_sample, settings, seed, SystemClock())
+    company = await asyncio.to_thread(crm.load_sample, settings, given.seed, SystemClock())
     async with crm.database_of(settings, SystemClock()) as database:
         token = await first_administrator(database, name=company.administrator, email=company.administrator_email)
         async with database.write(SYSTEM, "sample") as tx:
@@ -271,27 +205,14 @@ async def _sample(settings: CrmSettings, seed: int, output: Output) -> tuple[dic
     people = {"administrator": company.administrator, "customer": customer.person["full_name"]}
     lines = [f"  {people[role]}, {role}:\n    {link}" for role, link in links.items()]
     text = "\n".join(["Each link enrols one device:", *lines])
-    return {"rows": company.rows, "links": links, "people": people}, text
+    output.result({"rows": company.rows, "links": links, "people": people}, text)
 
 
-@app.command()
-def verify_log(config: Config = CONFIG, as_json: Json = False, quiet: Quiet = False) -> None:
-    """Verify the history: each record's chain of changes is intact, and the record matches it.
-
-    [bold]Example:[/] threefold crm verify-log --json
-    """
-    output = Output(as_json, quiet)
-    settings = load_crm(config)
-    progress = output.progress()
-
-    async def work() -> verification.DataLogReport:
+async def verify_log(given: VerifyLogOptions) -> None:
+    output, settings = given.output, load_crm(given.config)
+    with output.progress() as progress:
         async with crm.database_of(settings, SystemClock()) as database, database.read() as connection:
-            return await verification.verify(connection, progress)
-
-    try:
-        report = execute(work(), output)
-    finally:
-        output.finish(progress)
+            report = await verification.verify(connection, progress)
     facts = {"records": report.records, "entries": report.entries, "erased": report.erased, "wrong": report.wrong}
     broken = [{"kind": each.kind, "id": str(each.id), "problem": each.problem} for each in report.broken]
     lines = [
@@ -307,37 +228,15 @@ def verify_log(config: Config = CONFIG, as_json: Json = False, quiet: Quiet = Fa
         )
 
 
-@app.command("read-only")
-def read_only_mode(
-    action: Annotated[ReadOnlyAction, typer.Argument(help="on, off or status.", metavar="MODE")],
-    reason: Annotated[str, typer.Option(help="The reason that users see.")] = "maintenance",
-    until: Annotated[
-        str, typer.Option(help="The expected end that users see: 22:00 (UTC) or 2026-11-24T22:00Z.", metavar="TIME")
-    ] = "",
-    config: Config = CONFIG,
-    as_json: Json = False,
-    quiet: Quiet = False,
-) -> None:
-    """Stop and resume changes in the CRM, for maintenance or before a planned switch. Users can still read.
-
-    The mode is stored in the database, and applies to every CRM server within seconds. If the database accepts no
-    writes, start `threefold crm serve --read-only` instead.
-
-    [bold]Example:[/] threefold crm read-only on --reason "moving to the other site" --until 22:00
-    """
-    output = Output(as_json, quiet)
-    settings = load_crm(config)
-
-    async def work() -> ReadOnlyState:
-        if action is ReadOnlyAction.STATUS:
-            return await crm.read_only(settings)
-        state = read_only_state.WRITABLE
-        if action is ReadOnlyAction.ON:
-            state = read_only_state.checked(reason, _parse_time(until))
-        await crm.set_read_only(settings, state)
-        return state
-
-    current = execute(work(), output)
+async def read_only_mode(given: ReadOnlyOptions) -> None:
+    output, settings = given.output, load_crm(given.config)
+    if given.action is ReadOnlyAction.STATUS:
+        current = await crm.read_only(settings)
+    else:
+        current = read_only_state.WRITABLE
+        if given.action is ReadOnlyAction.ON:
+            current = read_only_state.checked(given.reason, _parse_time(given.until))
+        await crm.set_read_only(settings, current)
     facts = {**current.as_json(), "until": current.until.isoformat() if current.until else None}
     output.result(facts, f"read-only: {current.sentence}" if current.on else "changes are accepted")
 

@@ -7,6 +7,7 @@ from rich.text import Text
 
 from threefold.assembly.demo.two_sites import FailoverOutcome, SwitchMeasurements, TwoSites
 from threefold.cli.shared import words
+from threefold.kernel.words import duration
 
 
 def failover_table(outcome: FailoverOutcome) -> RenderableType:
@@ -21,7 +22,7 @@ def failover_table(outcome: FailoverOutcome) -> RenderableType:
     rows.add_row("detected", outcome.sentence)
     rows.add_row("fail-over", _steps(outcome.failover))
     rows.add_row("  its customers", _customers(outcome.failover))
-    rows.add_row("old site rebuilt in", words.span(outcome.rebuilt_seconds))
+    rows.add_row("old site rebuilt in", duration(outcome.rebuilt_seconds))
     rows.add_row("planned fail-back", _steps(outcome.failback))
     rows.add_row("  its customers", _customers(outcome.failback))
     return Group(Text(), rows, Text())
@@ -29,9 +30,9 @@ def failover_table(outcome: FailoverOutcome) -> RenderableType:
 
 def _steps(switch: SwitchMeasurements) -> str:
     names = {"ordered": "decided", "fenced": "fenced", "serving": "accepts writes", "protected": "protected again"}
-    parts = [f"{name} {words.span(switch.steps[step])}" for step, name in names.items() if step in switch.steps]
+    parts = [f"{name} {duration(switch.steps[step])}" for step, name in names.items() if step in switch.steps]
     if switch.first_filed is not None:
-        parts.append(f"[bold]first question filed {words.span(switch.first_filed)}[/]")
+        parts.append(f"[bold]first question filed {duration(switch.first_filed)}[/]")
     return ", ".join(parts)
 
 
@@ -39,7 +40,7 @@ def _customers(switch: SwitchMeasurements) -> str:
     blind = f"[red]{switch.blind}[/]" if switch.blind else "0"
     return (
         f"{switch.filed:,} questions filed, {switch.taken:,} accepted and filed later, {switch.unanswered} unanswered; "
-        f"{switch.looks:,} requests for own cases, {blind} failed; longest wait {words.span(switch.longest_wait)}"
+        f"{switch.looks:,} requests for own cases, {blind} failed; longest wait {duration(switch.longest_wait)}"
     )
 
 

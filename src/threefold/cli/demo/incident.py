@@ -14,6 +14,7 @@ from threefold.assembly.demo.incident_day import IncidentDay
 from threefold.assembly.demo.incident_outcome import IncidentOutcome
 from threefold.cli.demo.failover import failover_closing_note
 from threefold.cli.shared import words
+from threefold.kernel.words import duration
 
 _PERIODS = {"before": "before the disaster", "during": "without a database", "after": "at the second site"}
 
@@ -25,10 +26,10 @@ def incident_tables(outcome: IncidentOutcome) -> RenderableType:
 def _review(review: Mapping[str, Any]) -> Table:
     rows = words.facts_table("The CRM's review")
     for each in review["times"].values():
-        rows.add_row(each["label"].lower(), "not known" if each["seconds"] is None else words.span(each["seconds"]))
+        rows.add_row(each["label"].lower(), "not known" if each["seconds"] is None else duration(each["seconds"]))
     objectives = review["objectives"]
     met = {True: "met", False: "[red]missed[/]", None: "not known"}
-    rows.add_row("RTO", f"{met[objectives['rto_met']]} (objective: {words.span(objectives['rto_seconds'])})")
+    rows.add_row("RTO", f"{met[objectives['rto_met']]} (objective: {duration(objectives['rto_seconds'])})")
     rows.add_row("changes lost", escape(review["lost"]["text"]))
     rows.add_row("damage", escape(review["damage"]["text"]))
     return rows
@@ -43,7 +44,7 @@ def _measured(outcome: IncidentOutcome) -> Table:
         waits = outcome.waits[period]
         rows.add_row(f"  {label}", f"median {waits.median_ms:.0f} ms, longest {waits.longest_ms:,.0f} ms")
     rows.add_row("their issues", f"requested {outcome.views:,} times, {outcome.failed_views} times without success")
-    rows.add_row("calls", f"answered again after {words.span(outcome.seconds['call_answered'])}")
+    rows.add_row("calls", f"answered again after {duration(outcome.seconds['call_answered'])}")
     if told := outcome.outreach:
         rows.add_row("messages", f"{told.told} in {len(told.waves)} waves, {len(told.repeated)} twice")
         rows.add_row("  opted out", f"{told.opted_out} customers, {len(told.unwanted)} messages to them")

@@ -26,6 +26,7 @@ from threefold.assembly.demo.world import PRIMARY, PROTECT, World
 from threefold.cli.shared import words
 from threefold.cli.shared.output import Output, Terminal
 from threefold.kernel.clock import Clock, SystemClock
+from threefold.kernel.words import duration, size
 
 _WIDTH = 100
 _BARS = " ▁▂▃▄▅▆▇█"
@@ -210,10 +211,10 @@ def outcome_table(outcome: DemoOutcome) -> RenderableType:
         rows.add_row("changes lost", f"{mark}   ({verdict.in_flight} more were in progress, not confirmed)")
         rows.add_row("rows compared", f"{sum(verdict.rows.values()):,} in {len(verdict.rows)} tables, every column")
     rows.add_row("RPO", "0" if outcome.exact else "[bold red]not 0[/]")
-    took = words.span(outcome.writable_seconds)
+    took = duration(outcome.writable_seconds)
     rows.add_row("RTO", f"[bold]{took}[/] from the failure to the first change ({_phases(outcome.recovery)})")
     rows.add_row(
-        "the CRM's pages", f"available after {words.span(outcome.crm_seconds)}, for an employee with a new laptop"
+        "the CRM's pages", f"available after {duration(outcome.crm_seconds)}, for an employee with a new laptop"
     )
     back = f"{outcome.contacts_back:,} of {outcome.contacts_deleted:,} recovered, {_phases(outcome.before)}"
     rows.add_row("deleted contacts", back)
@@ -222,10 +223,10 @@ def outcome_table(outcome: DemoOutcome) -> RenderableType:
             rows.add_row(
                 name, f"{pace.per_second:.0f} changes a second, p50 {pace.p50_ms:.0f} ms, p99 {pace.p99_ms:.0f} ms"
             )
-    rows.add_row("S3 complete again after", words.span(outcome.filled_in_seconds))
+    rows.add_row("S3 complete again after", duration(outcome.filled_in_seconds))
     sent = outcome.snapshot.get("bytes_sent", 0)
-    rows.add_row("database", f"{words.size(outcome.database_bytes)}; its snapshot {words.size(sent)} in each store")
-    rows.add_row("stored", ", ".join(f"{name} {words.size(size)}" for name, size in outcome.stored_bytes.items()))
+    rows.add_row("database", f"{size(outcome.database_bytes)}; its snapshot {size(sent)} in each store")
+    rows.add_row("stored", ", ".join(f"{name} {size(held)}" for name, held in outcome.stored_bytes.items()))
     rows.add_row("puts", ", ".join(f"{name} {count:,}" for name, count in outcome.puts.items()))
     rows.add_row("PostgreSQL", outcome.postgresql)
     return Group(Text(), rows, Text())
@@ -261,5 +262,5 @@ def _psql(recovered: Mapping[str, Any]) -> str:
 def _phases(recovered: Mapping[str, Any]) -> str:
     names = {"plan": "plan", "restore": "snapshot", "wal": "log", "replay": "replay"}
     return ", ".join(
-        f"{names.get(name, name)} {words.span(seconds)}" for name, seconds in recovered.get("seconds", {}).items()
+        f"{names.get(name, name)} {duration(seconds)}" for name, seconds in recovered.get("seconds", {}).items()
     )

@@ -10,8 +10,8 @@ from typing import Final
 
 from threefold.assembly.local.shutdown import servers, stop
 from threefold.assembly.local.up_lock import is_free, read_holder
+from threefold.cli.down.options import DownOptions
 from threefold.cli.shared.common import execute
-from threefold.cli.shared.options import CURRENT_FOLDER, HomeFolder, Json, Quiet
 from threefold.cli.shared.output import Output
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
@@ -20,18 +20,11 @@ _TIMEOUT_S: Final = 120.0
 _POLL_S: Final = 0.1
 
 
-def down(folder: HomeFolder = CURRENT_FOLDER, as_json: Json = False, quiet: Quiet = False) -> None:
-    """Stop all servers that `threefold up` runs for DIR, from another terminal.
-
-    They stop in order, as with Ctrl-C, and no confirmed change is lost. Servers that are left from a killed `up` are
-    stopped as well. The exit code is 0 even if nothing runs.
-
-    [bold]Example:[/] threefold down crm
-    """
-    output = Output(as_json, quiet)
-    home = folder.resolve()
+def down(given: DownOptions) -> None:
+    output = given.output
+    home = given.folder.resolve()
     if not (home / "threefold.toml").exists() and not (home / "run").is_dir():
-        raise BadInput(f"there is no threefold.toml in {folder}", hint="name the folder: threefold down DIR")
+        raise BadInput(f"there is no threefold.toml in {given.folder}", hint="name the folder: threefold down DIR")
     holder = read_holder(home)
     stopped = [each.name for each in servers(home, holder.standby)]
     if not is_free(home):

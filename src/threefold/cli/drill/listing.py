@@ -5,17 +5,14 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import asdict
 from pathlib import Path
-from typing import Annotated
 
-import typer
 from rich.console import RenderableType
 
-from threefold.assembly.bootstrap.components import open_parts
 from threefold.assembly.bootstrap.reports import archive_of
-from threefold.cli.shared.common import ask_opener, execute
-from threefold.cli.shared.options import KeyOptions, opens_the_stores
-from threefold.cli.shared.words import count, table
+from threefold.cli.drill.options import ListOptions
+from threefold.cli.shared.words import table
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.words import plural
 from threefold.operations.drill.reports import wording
 from threefold.operations.drill.reports.archive import Inventory, ReportArchive
 from threefold.operations.drill.reports.chain import fork_warning
@@ -24,28 +21,8 @@ from threefold.operations.drill.reports.schedule import Due, History, day_of
 _COLOURS = {"passed": "green", "failed": "red"}
 
 
-@opens_the_stores
-def list_reports(
-    given: KeyOptions,
-    fetch: Annotated[
-        bool,
-        typer.Option("--fetch", help="Copy missing reports from the stores, and store those that only the folder has."),
-    ] = False,
-    into: Annotated[
-        Path | None, typer.Option(help="Fetch all reports into this folder, for example for an auditor.", metavar="DIR")
-    ] = None,
-) -> None:
-    """Show the drills with their results, the trend, and when the next one is due.
-
-    It shows the reports in the stores and those in this machine's folder.
-
-    [bold]Examples:[/]
-
-    threefold drill list
-
-    threefold drill list --into /tmp/audit
-    """
-    archive, inventory, due = execute(_read(given, into, fetch=fetch or into is not None), given.output)
+async def list_reports(given: ListOptions) -> None:
+    archive, inventory, due = await _read(given)
     fork = fork_warning(inventory.ordered) if inventory.names == inventory.summaries.keys() else ""
     unknown = f"{inventory.trouble}, so the stores may have further reports" if inventory.trouble else ""
     for warning in filter(None, dict.fromkeys([*inventory.warnings, unknown, "" if unknown else fork])):
@@ -64,14 +41,14 @@ def list_reports(
     given.output.result(facts, *_lines(archive.folder, inventory, due))
 
 
-async def _read(given: KeyOptions, into: Path | None, *, fetch: bool) -> tuple[ReportArchive, Inventory, Due]:
-    async with open_parts(given.settings(), opener=given.opener(), ask=ask_opener, verb="look") as parts:
+async def _read(given: ListOptions) -> tuple[ReportArchive, Inventory, Due]:
+    async with given.open("look") as parts:
         archive = archive_of(parts)
         inventory = await archive.inventory()
-        if fetch:
+        if given.fetch or given.into is not None:
             await archive.upload(inventory)
-            if into is not None:
-                archive, uploaded = archive_of(parts, into), inventory.uploaded
+            if given.into is not None:
+                archive, uploaded = archive_of(parts, given.into), inventory.uploaded
                 inventory = inventory if inventory.trouble else await archive.inventory()
                 inventory.uploaded = uploaded
             await archive.fetch(inventory)
@@ -98,7 +75,7 @@ def _lines(folder: Path, inventory: Inventory, due: Due) -> Iterator[RenderableT
     yield f"Newest: {summaries[-1].sha256} (#{summaries[-1].number})"
     yield f"Folder: {folder}"
     if inventory.fetched or inventory.uploaded:
-        yield f"Fetched {count(len(inventory.fetched), 'report')}, and stored {len(inventory.uploaded)}."
+        yield f"Fetched {plural(len(inventory.fetched), 'report')}, and stored {len(inventory.uploaded)}."
     elif any(each.name not in inventory.local or inventory.is_stored(each.name) is False for each in summaries):
         yield "To have all reports here and in the stores: threefold drill list --fetch"
 

@@ -5,30 +5,29 @@ from __future__ import annotations
 import asyncio
 import signal
 from collections.abc import Iterator
-from contextlib import AsyncExitStack, contextmanager
+from contextlib import AsyncExitStack, ExitStack, contextmanager
 from dataclasses import asdict
 from functools import partial
-from typing import Annotated, Final
+from typing import Final
 
-import typer
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.assembly.bootstrap.components import Components, open_parts
+from threefold.assembly.bootstrap.components import Components
 from threefold.assembly.bootstrap.drill import drill_setup, plan_named
 from threefold.assembly.bootstrap.drill_identity import system_id
 from threefold.assembly.bootstrap.reports import archive_of
 from threefold.assembly.settings.drill import DEFAULT_PLAN
 from threefold.cli.cost.run import prices_of
+from threefold.cli.drill.options import RunOptions
 from threefold.cli.shared import words
-from threefold.cli.shared.common import ask_opener, execute
-from threefold.cli.shared.options import KeyOptions, opens_the_stores
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.progress import BarProgress
 from threefold.engine.recover.running_mark import present
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.malloc import keep_large_blocks
 from threefold.kernel.progress import NoProgress
+from threefold.kernel.words import duration, plural, size
 from threefold.operations.drill import machine
 from threefold.operations.drill.reports.archive import Kept
 from threefold.operations.drill.result import DrillResult, Estimate
@@ -40,50 +39,20 @@ _SIGNALS: Final = {signal.SIGINT: "Ctrl-C", signal.SIGTERM: "SIGTERM", signal.SI
 _COLOURS: Final = {"passed": "green", "failed": "red", "stopped": "yellow", "skipped": "yellow"}
 
 
-@opens_the_stores
-def run(
-    given: KeyOptions,
-    plan: Annotated[
-        str | None,
-        typer.Option(help='The drill plan in the settings. Default: the one named "default".', metavar="NAME"),
-    ] = None,
-    dry_run: Annotated[
-        bool, typer.Option("--dry-run", help="Only show what the drill would need in time, disk and money.")
-    ] = False,
-    if_due: Annotated[bool, typer.Option("--if-due", help="Do nothing unless a drill is due. For a timer.")] = False,
-) -> None:
-    """Recover the newest state into an isolated copy, check it, clean up, and write a signed report.
-
-    The drill checks the tables and foreign keys, and lets the application log in, read and write. It does not connect
-    to production, and it stops when a real disaster begins.
-
-    Exit code 1 if it fails, 3 if it is refused or stopped.
-
-    [bold]Examples:[/]
-
-    threefold drill run --dry-run
-
-    threefold drill run --plan shop
-    """
+async def run(given: RunOptions) -> None:
     keep_large_blocks()
-    execute(_run(given, plan or DEFAULT_PLAN, dry_run=dry_run, if_due=if_due), given.output)
-
-
-async def _run(given: KeyOptions, name: str, *, dry_run: bool, if_due: bool) -> None:
-    settings, output = given.settings(), given.output
-    plan = plan_named(settings, name)
+    settings, output = given.settings, given.output
+    plan = plan_named(settings, given.plan or DEFAULT_PLAN)
     prices = prices_of(settings.path(settings.cost.prices) if settings.cost.prices else None)
-    async with (
-        open_parts(settings, opener=given.opener(), ask=ask_opener, verb="drill") as parts,
-        AsyncExitStack() as turn,
-    ):
-        if if_due and not await _is_due(parts, output):
+    async with given.open("drill") as parts, AsyncExitStack() as turn:
+        if given.if_due and not await _is_due(parts, output):
             return
-        waited = if_due and not dry_run and await turn.enter_async_context(machine.turn(parts.clock, output.note))
-        if waited and not await _is_due(parts, output):
-            return
+        if given.if_due and not given.dry_run:
+            waited = await turn.enter_async_context(machine.turn(parts.clock, output.note))
+            if waited and not await _is_due(parts, output):
+                return
         setup = drill_setup(parts, plan, prices)
-        if dry_run:
+        if given.dry_run:
             await _estimate(setup, output)
             return
         with present("drill", system_id(parts)) as first:
@@ -112,20 +81,19 @@ async def _estimate(setup: DrillSetup, output: Output) -> None:
 
 
 async def _drill(parts: Components, setup: DrillSetup, output: Output) -> None:
-    archive, progress = archive_of(parts), output.progress()
-    show_failure = partial(progress.close, failed=True) if isinstance(progress, BarProgress) else lambda: None
-    drill = Drill(setup, progress, lambda estimate: progress.note(_needs(estimate)), show_failure)
-    with _interruptible(drill):
-        if killed := await drill.left_over():
-            report = await archive.keep(killed)
-            setup.workspace.forget()
-            output.warn(
-                f"the drill of {killed.began_at} was killed; its copy is removed, its report is in {report.folder}"
-            )
-        try:
+    archive = archive_of(parts)
+    with ExitStack() as signals:
+        with output.progress() as progress:
+            show_failure = partial(progress.close, failed=True) if isinstance(progress, BarProgress) else lambda: None
+            drill = Drill(setup, progress, lambda estimate: progress.note(_needs(estimate)), show_failure)
+            signals.enter_context(_interruptible(drill))
+            if killed := await drill.left_over():
+                report = await archive.keep(killed)
+                setup.workspace.forget()
+                output.warn(
+                    f"the drill of {killed.began_at} was killed; its copy is removed, its report is in {report.folder}"
+                )
             result = await drill.run()
-        finally:
-            output.finish(progress)
         kept = await archive.keep(result)
     if result.outcome == "passed" and result.recovery_seconds:
         parts.recorder.recovered(result.recovery_seconds, drill.recovered_bytes)
@@ -148,9 +116,9 @@ def _interruptible(drill: Drill) -> Iterator[None]:
 
 def _needs(estimate: Estimate) -> str:
     return (
-        f"The drill needs about {words.span(estimate.seconds or 0)}, {words.size(estimate.disk_bytes)} of disk "
-        f"({words.size(estimate.free_bytes)} are free), and {_money(estimate.money, estimate.currency)} for reading "
-        f"at most {words.size(estimate.download_bytes)} from the stores."
+        f"The drill needs about {duration(estimate.seconds or 0)}, {size(estimate.disk_bytes)} of disk "
+        f"({size(estimate.free_bytes)} are free), and {_money(estimate.money, estimate.currency)} for reading "
+        f"at most {size(estimate.download_bytes)} from the stores."
     )
 
 
@@ -165,7 +133,7 @@ def _show(result: DrillResult, kept: Kept, output: Output) -> None:
     report = {"folder": kept.folder, "name": kept.name, "sha256": kept.sha256, "stored": kept.stored}
     facts = {**asdict(result), "report": report, "next_due": kept.next_due}
     deviations = len(result.deviations) if result.outcome == "passed" else 0
-    reservation = f", with {words.count(deviations, 'deviation')}" if deviations else ""
+    reservation = f", with {plural(deviations, 'deviation')}" if deviations else ""
     verdict = f"[bold {_COLOURS[result.outcome]}]The drill {result.outcome}{reservation}.[/]"
     if result.outcome == "passed":
         verdict += f" The next one is due on {kept.next_due}."
@@ -180,7 +148,7 @@ def _steps(result: DrillResult) -> Table:
     rows.columns[2].justify = "right"
     for step in result.steps:
         colour = "yellow" if step.outcome == "passed" and step.not_passed else _COLOURS[step.outcome]
-        rows.add_row(step.title, f"[{colour}]{step.verdict}[/]", words.span(step.seconds))
+        rows.add_row(step.title, f"[{colour}]{step.verdict}[/]", duration(step.seconds))
     return rows
 
 
@@ -192,8 +160,8 @@ def _summary(result: DrillResult) -> Table:
         if text:
             rows.add_row(title, escape(text))
     if (cost := result.cost) is not None:
-        requests = words.count(sum(each.requests for each in cost.stores), "request")
-        read = words.size(sum(each.bytes_read for each in cost.stores))
+        requests = plural(sum(each.requests for each in cost.stores), "request")
+        read = size(sum(each.bytes_read for each in cost.stores))
         rows.add_row("Cost", f"{_money(cost.money, cost.currency)}: {requests}, {read} read")
     first = result.deviations[0] if result.deviations else None
     rows.add_row("Deviations", f"{len(result.deviations)}, for {first.owner}, by {first.due}" if first else "none")

@@ -9,59 +9,36 @@ import sys
 from collections.abc import Iterator
 from datetime import UTC, date, timedelta
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Any
 
-import typer
-
-from threefold.assembly.bootstrap.components import open_parts
 from threefold.assembly.bootstrap.reports import archive_of, schedule_of
 from threefold.assembly.settings.drill import drill_interval
 from threefold.assembly.settings.sections import Settings, load
-from threefold.cli.shared.common import ask_opener, execute
+from threefold.cli.drill.options import ScheduleOptions
 from threefold.cli.shared.find_settings import systems_folder
-from threefold.cli.shared.options import KeyOptions, opens_the_stores
-from threefold.cli.shared.words import span
 from threefold.kernel import secret_file
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.text_file import read_text
 from threefold.kernel.time_text import read_moment
+from threefold.kernel.words import duration
 from threefold.operations.drill.reports.schedule import History, day_of
 from threefold.service.roles import Role
 from threefold.service.unit_folder import SYSTEM_UNITS, installed_units
 
 
-@opens_the_stores
-def schedule(
-    given: KeyOptions,
-    every: Annotated[
-        str | None,
-        typer.Option(help='Set the interval: 90d, monthly, quarterly, "6 months" or yearly.', metavar="TIME"),
-    ] = None,
-    next_due: Annotated[
-        str | None,
-        typer.Option("--next", help="Set the day of the next drill. none: follow the interval.", metavar="DATE"),
-    ] = None,
-) -> None:
-    """Show or set how often drills are due, and show how they start without attention.
-
-    By default a drill is due twice a year. A daily `threefold drill run --if-due` starts it: the timer of `threefold
-    service install`, or a line for cron. The options change [drill] in the settings file.
-
-    [bold]Examples:[/]
-
-    threefold drill schedule
-
-    threefold drill schedule --every quarterly --next 2030-03-01
-    """
-    settings = given.settings()
-    changes: dict[str, str | date | None] = {} if every is None else {"every": _interval(every)}
-    changes |= {} if next_due is None else {"next_due": _day(next_due)}
+async def schedule(given: ScheduleOptions) -> None:
+    settings = given.settings  # invalid settings are refused before they are changed
+    changes: dict[str, str | date | None] = {} if given.every is None else {"every": _interval(given.every)}
+    changes |= {} if given.next_due is None else {"next_due": _day(given.next_due)}
     if changes:
-        settings = _change_settings(given.config, changes)
+        settings = given.settings = _change_settings(given.config, changes)
         given.output.note(f"Changed {given.config}. Restart `threefold protect`, whose alert follows the schedule.")
-    history = execute(_history(given, settings), given.output)
-    facts = _facts(settings, given.config.absolute(), history)
+    async with given.open("look") as parts:
+        inventory = await archive_of(parts).inventory()
+    if inventory.trouble:
+        given.output.warn(f"{inventory.trouble}, so only the reports on this machine count")
+    facts = _facts(settings, given.config.absolute(), History.of(inventory.ordered))
     given.output.result(facts, *_lines(settings, given.config, facts))
 
 
@@ -117,14 +94,6 @@ def _change_settings(config: Path, changes: dict[str, str | date | None]) -> Set
     return load(config)
 
 
-async def _history(given: KeyOptions, settings: Settings) -> History:
-    async with open_parts(settings, opener=given.opener(), ask=ask_opener, verb="look") as parts:
-        inventory = await archive_of(parts).inventory()
-    if inventory.trouble:
-        given.output.warn(f"{inventory.trouble}, so only the reports on this machine count")
-    return History.of(inventory.ordered)
-
-
 def _facts(settings: Settings, config: Path, history: History) -> dict[str, Any]:
     rules, now = schedule_of(settings), SystemClock().now()
     due, overdue_at = rules.due(history, now), rules.overdue_at(history.passed_at)
@@ -146,7 +115,7 @@ def _facts(settings: Settings, config: Path, history: History) -> dict[str, Any]
 def _lines(settings: Settings, config: Path, facts: dict[str, Any]) -> Iterator[str]:
     every, max_age = settings.drill.every, settings.alerts.max_drill_age
     named = {91: " (four times a year)", 182: " (twice a year)"}.get(every.days, "")
-    interval = span(every.total_seconds()) if every % timedelta(days=1) else f"{every.days} d{named}"
+    interval = duration(every.total_seconds()) if every % timedelta(days=1) else f"{every.days} d{named}"
     alert = f"from {facts['alert_from']}" if facts["alert_from"] else "until a drill has passed"
     if max_age is not None:
         alert = f"{alert if max_age else 'never'}, set by [alerts] max_drill_age"

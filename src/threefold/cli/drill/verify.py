@@ -6,21 +6,22 @@ import re
 from collections.abc import Iterator
 from dataclasses import asdict
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Any, Final
 
 import typer
 
-from threefold.assembly.bootstrap.components import open_parts, open_stores
+from threefold.assembly.bootstrap.components import open_stores
 from threefold.assembly.bootstrap.keys import load_keyring
 from threefold.assembly.bootstrap.reports import archive_of, reports_folder
 from threefold.assembly.settings.sections import Settings
-from threefold.cli.shared.common import ask_opener, execute
-from threefold.cli.shared.options import KeyOptions, opens_the_stores
-from threefold.cli.shared.words import count
+from threefold.cli.drill.options import PublicKeyOptions, VerifyOptions
+from threefold.cli.shared.common import ask_opener
+from threefold.cli.shared.options import KeyOptions
 from threefold.kernel import secret_file
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.text_file import plain_blanks, read_text
+from threefold.kernel.words import plural
 from threefold.operations.drill.reports.chain import expectation_problems, is_expected
 from threefold.operations.drill.reports.schedule import day_of
 from threefold.operations.drill.reports.signing import PublicKey, Signer, public_keys_in
@@ -44,49 +45,19 @@ _HINTS: Final = {
 _AUDITORS_HINT: Final = "keep these files, and ask the operator for the reports and the key"
 
 
-@opens_the_stores
-def verify(
-    given: KeyOptions,
-    report: Annotated[
-        Path | None,
-        typer.Argument(
-            help="A report (its folder, or a file in it), or a folder of reports. Default: all reports of the system.",
-            metavar="REPORT",
-            show_default=False,
-        ),
-    ] = None,
-    public_key: Annotated[
-        Path | None,
-        typer.Option(help="Trust the keys in this PEM file. No settings or stores are used.", metavar="FILE"),
-    ] = None,
-    expect: Annotated[
-        str | None,
-        typer.Option(help="The number or the hash of the newest report. It must be present.", metavar="NUMBER|HASH"),
-    ] = None,
-    alone: Annotated[
-        bool, typer.Option("--alone", help="Check only signatures, for a report without the ones before it.")
-    ] = False,
-) -> None:
-    """Check the signatures and the chain of the reports. Exit code 1 if one is changed, missing or foreign.
-
-    With the settings, the reports are also compared with those in the stores, which have to answer. An auditor needs
-    only the reports and the output of `threefold drill public-key`.
-
-    [bold]Examples:[/]
-
-    threefold drill verify
-
-    threefold drill verify reports --public-key drills.pem --expect 4
-    """
-    expected = None if expect is None else _expectation(expect)
-    if public_key is not None:
+async def verify(given: VerifyOptions) -> None:
+    expected = None if given.expect is None else _expectation(given.expect)
+    report, alone, auditor = given.report, given.alone, given.public_key is not None
+    if given.public_key is not None:
         selection = select(report or Path(), alone=alone)
-        found = verify_files(selection, _read_keys(public_key), follow_endorsements=True, links=not alone)
+        found = verify_files(selection, _read_keys(given.public_key), follow_endorsements=True, links=not alone)
     else:
-        settings = _settings(given)
-        folder = reports_folder(settings)
+        folder = reports_folder(_settings(given))
         selection = select(report or folder, alone=alone) if report or folder.exists() else Selection(())
-        found = execute(_verify_with_stores(given, settings, selection, alone=alone), given.output)
+        async with given.open("look") as parts:
+            archive = archive_of(parts)
+            found = verify_files(selection, archive.keys, follow_endorsements=False, links=not alone)
+            await compare_with_stores(found, archive, single=selection.single or alone)
     complete = False
     if expected is not None:
         found.problems += expectation_problems(found.summaries, expected)
@@ -94,56 +65,32 @@ def verify(
         if not complete and not found.problems:
             found.warnings.append(f"the expected report is present, but the newest one is number {found.newest_number}")
     if not found.reports and not found.problems:
-        hint = "name the folder that has the reports" if report or public_key else "run one: threefold drill run"
+        hint = "name the folder that has the reports" if report or auditor else "run one: threefold drill run"
         raise NotFound(f"no report of a drill found{f' in {report}' if report else ''}", hint=hint)
     for warning in found.warnings:
         given.output.warn(warning)
     limit = _limit(found, selection, alone=alone, expected=complete)
-    given.output.result(_facts(found, limit), *_lines(found, selection, limit, auditor=public_key is not None))
+    given.output.result(_facts(found, limit), *_lines(found, selection, limit, auditor=auditor))
     if found.problems:
         raise typer.Exit(1)
 
 
-@opens_the_stores
-def public_key(
-    given: KeyOptions,
-    output: Annotated[Path | None, typer.Option(help="Write it to this new file.", metavar="FILE")] = None,
-) -> None:
-    """Print the public key with which an auditor verifies the reports, as PEM.
-
-    It is no secret. After a change of the master key there are several keys, and the newest is first.
-
-    [bold]Example:[/] threefold drill public-key --output drills.pem
-    """
-    settings = given.settings()
-    keys = execute(_signer(given, settings), given.output).public_keys[::-1]
+async def public_key(given: PublicKeyOptions) -> None:
+    settings = given.settings
+    async with open_stores(settings) as (stores, _, clock):
+        keyring = await load_keyring(settings, stores, clock, opener=given.opener, ask=ask_opener)
+    keys = Signer(keyring.activated(), settings.system.name).public_keys[::-1]
     text = "".join(
         f"# {'Earlier key' if index else 'Key'} for the drill reports of {settings.system.name}\n"
         f"# SHA-256 {key.fingerprint}\n{key.pem}"
         for index, key in enumerate(keys)
     )
-    if output is not None:
-        secret_file.write_new(output, text)
-        output.chmod(0o644)
+    if given.file is not None:
+        secret_file.write_new(given.file, text)
+        given.file.chmod(0o644)
     records = [{"fingerprint": key.fingerprint, "public_key": key.pem} for key in keys]
-    facts = {"system": settings.system.name, "keys": records, "file": output}
-    given.output.result(facts, f"Wrote {output}." if output else text.rstrip())
-
-
-async def _signer(given: KeyOptions, settings: Settings) -> Signer:
-    async with open_stores(settings) as (stores, _, clock):
-        keyring = await load_keyring(settings, stores, clock, opener=given.opener(), ask=ask_opener)
-    return Signer(keyring.activated(), settings.system.name)
-
-
-async def _verify_with_stores(
-    given: KeyOptions, settings: Settings, selection: Selection, *, alone: bool
-) -> Verification:
-    async with open_parts(settings, opener=given.opener(), ask=ask_opener, verb="look") as parts:
-        archive = archive_of(parts)
-        found = verify_files(selection, archive.keys, follow_endorsements=False, links=not alone)
-        await compare_with_stores(found, archive, single=selection.single or alone)
-    return found
+    facts = {"system": settings.system.name, "keys": records, "file": given.file}
+    given.output.result(facts, f"Wrote {given.file}." if given.file else text.rstrip())
 
 
 def _settings(given: KeyOptions) -> Settings:
@@ -153,7 +100,7 @@ def _settings(given: KeyOptions) -> Settings:
             hint="add --public-key FILE, with the operator's output of `threefold drill public-key`; or name the "
             "settings with --config FILE or --system NAME",
         )
-    return given.settings()
+    return given.settings
 
 
 def _read_keys(file: Path) -> list[PublicKey]:
@@ -216,7 +163,7 @@ def _lines(found: Verification, selection: Selection, limit: str, *, auditor: bo
     yield from (line for _, line in sorted(rows))
     yield ""
     if found.problems:
-        yield f"[bold red]Verification failed:[/] {count(len(found.problems), 'problem')}."
+        yield f"[bold red]Verification failed:[/] {plural(len(found.problems), 'problem')}."
         kinds = dict.fromkeys(each.kind for each in found.problems)
         yield from (f"[bold]hint:[/] {hint}" for hint in ([_AUDITORS_HINT] if auditor else map(_HINTS.get, kinds)))
         if selection.single and "missing" in kinds:
@@ -224,7 +171,7 @@ def _lines(found: Verification, selection: Selection, limit: str, *, auditor: bo
         return
     newest = found.summaries[-1]
     stores = ", and compared with the stores" if found.compared else ""
-    yield f"[bold green]Verified:[/] {count(len(found.summaries), 'report')}, signed and unchanged{stores}."
+    yield f"[bold green]Verified:[/] {plural(len(found.summaries), 'report')}, signed and unchanged{stores}."
     yield f"Key:    {newest.key}"
     yield f"Newest: {newest.sha256} (#{newest.number})"
     if limit:

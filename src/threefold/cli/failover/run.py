@@ -3,13 +3,11 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Annotated, Any
+from typing import Any
 
-import typer
 from rich.markup import escape
 
-from threefold.assembly import telemetry
-from threefold.assembly.bootstrap.components import Components, journal_of, open_parts
+from threefold.assembly.bootstrap.components import Components, journal_of
 from threefold.assembly.bootstrap.failover import (
     data_dir_of,
     lock_data_dir,
@@ -17,12 +15,10 @@ from threefold.assembly.bootstrap.failover import (
     standby_manager_of,
     switch_operations,
 )
-from threefold.assembly.settings.sections import Settings, Site
+from threefold.assembly.settings.sections import Site
+from threefold.cli.failover.options import FailoverOptions
 from threefold.cli.failover.switch_waits import WaitNotes
-from threefold.cli.shared.common import ask_opener, execute
-from threefold.cli.shared.options import DryRun, KeyOptions, Reason, opens_the_stores
 from threefold.cli.shared.output import Output
-from threefold.cli.shared.words import span
 from threefold.engine.failover.agent_beacon import wait_for_agent
 from threefold.engine.failover.switching import switch as procedure
 from threefold.engine.failover.switching.journal import SwitchJournal
@@ -37,7 +33,8 @@ from threefold.engine.failover.switching.switch_request import (
 )
 from threefold.engine.health.beacon import read_leader
 from threefold.kernel.errors import BadInput, Refused, Unavailable
-from threefold.kernel.wrapped_keys import Opener
+from threefold.kernel.report import log_event
+from threefold.kernel.words import duration
 from threefold.storage.quorum.upgrade_notice import read_notice
 
 _POLL_S = 0.1
@@ -53,126 +50,68 @@ _STEP_TEXTS = {
 }
 
 
-@opens_the_stores
-def failover(
-    given: KeyOptions,
-    to: Annotated[
-        str | None, typer.Option(help="The site to make active. Default: the site that is not active.", metavar="SITE")
-    ] = None,
-    planned: Annotated[bool, typer.Option("--planned", help="Shut down the active site's PostgreSQL first.")] = False,
-    dry_run: DryRun = False,
-    yes: Annotated[
-        bool, typer.Option("--yes", "--force", help="Switch even if the active site seems healthy.")
-    ] = False,
-    here: Annotated[
-        bool,
-        typer.Option(
-            "--here", help="If no agent runs, carry out the switch in this process, on the host with the data folder."
-        ),
-    ] = False,
-    abandon: Annotated[
-        bool, typer.Option("--abandon", help="End the switch under way, if its site is not active yet.")
-    ] = False,
-    reason: Reason = "",
-    until: Annotated[
-        str, typer.Option(help="Return when the new site is serving, or is protected.", metavar="STEP")
-    ] = "protected",
-) -> None:
-    """Switch to another site: fence the old one, complete the copy, promote it, protect it.
-
-    No confirmed change is lost. To continue an interrupted switch, run the same command again.
-
-    [bold]Examples:[/]
-
-    threefold failover --dry-run
-
-    threefold failover --planned --to eu-cloud
-    """
-    output, settings = given.output, given.settings()
-    if until not in {"serving", "protected"}:
-        raise BadInput(f"invalid --until: {until!r}", hint="use --until serving or --until protected")
-    options = SwitchOptions(
-        to, planned=planned, forced=yes, here=here, reason=reason, until=StepKind(until), dry_run=dry_run
-    )
-    opener = given.opener()
-    work = _abandon(settings, output) if abandon else switch_over(settings, output, options, opener)
-    execute(work, output)
+async def failover(given: FailoverOptions) -> None:
+    if given.until not in {"serving", "protected"}:
+        raise BadInput(f"invalid --until: {given.until!r}", hint="use --until serving or --until protected")
+    await (_abandon if given.abandon else _switch_over)(given)
 
 
-class SwitchOptions:
-    """The command line's options for a switch."""
-
-    def __init__(
-        self,
-        to: str | None,
-        *,
-        planned: bool,
-        forced: bool,
-        here: bool,
-        reason: str,
-        until: StepKind = StepKind.PROTECTED,
-        dry_run: bool = False,
-    ) -> None:
-        self.to, self.planned, self.forced, self.here = to, planned, forced, here
-        self.reason, self.until, self.dry_run = reason, until, dry_run
-
-
-async def switch_over(settings: Settings, output: Output, options: SwitchOptions, opener: Opener | None) -> None:
-    async with open_parts(settings, opener=opener, ask=ask_opener, verb="failover") as parts:
+async def _switch_over(given: FailoverOptions) -> None:
+    output, until = given.output, StepKind(given.until)
+    async with given.open("failover") as parts:
         journal = journal_of(parts, by="a person at the command line")
-        request, site = await _read_request(parts, journal, options)
+        request, site = await _read_request(parts, journal, given)
         if not request.active.under_way and (notice := await read_notice(parts.stores, parts.keyring)).in_progress:
             raise Refused(
                 f"cannot switch while {notice.sentence}",
                 hint="run `threefold upgrade finish` first; with --force if the primary is lost",
             )
-        if options.dry_run:
+        if given.dry_run:
             check_site(request)
-            _print_plan(output, describe(request, parts.clock.now(), forced=options.forced))
+            _print_plan(output, describe(request, parts.clock.now(), forced=given.yes))
             return
-        check_request(request, forced=options.forced)
+        check_request(request, forced=given.yes)
         switch = request.active.switch if request.active.under_way else None
         if switch is None:
             switch = await journal.order(
                 to=request.to,
-                reason=options.reason or "a person ordered it",
-                planned=options.planned,
+                reason=given.reason or "a person ordered it",
+                planned=given.planned,
                 **order_facts(request),
             )
-        if request.target is None and options.here:
-            switch = await _execute_switch(parts, journal, site, switch, output, options.until)
+        if request.target is None and given.here:
+            switch = await _execute_switch(parts, journal, site, switch, output, until)
         else:
-            switch = await _follow(parts, journal, switch, output, options.until)
+            switch = await _follow(parts, journal, switch, output, until)
     _print_result(output, switch)
 
 
 async def _read_request(
-    parts: Components, journal: SwitchJournal, options: SwitchOptions
+    parts: Components, journal: SwitchJournal, given: FailoverOptions
 ) -> tuple[SwitchRequest, Site]:
     active = await journal.active()
     sites = parts.settings.sites()
-    to = options.to or (active.switch.target if active.under_way and active.switch else None)
+    to = given.to or (active.switch.target if active.under_way and active.switch else None)
     to = to or next(site.name for site in reversed(sites) if site.name != active.site)
     site = site_of(parts.settings, to)
     target = await wait_for_agent(parts.stores, to, parts.keyring, parts.clock)
     source = None
-    if options.planned:
+    if given.planned:
         source = await wait_for_agent(parts.stores, active.site, parts.keyring, parts.clock)
     leader = await read_leader(parts.stores, parts.keyring)
-    return SwitchRequest(to, active, options.planned, target, source, leader, options.here), site
+    return SwitchRequest(to, active, given.planned, target, source, leader, given.here), site
 
 
 async def _execute_switch(
     parts: Components, journal: SwitchJournal, site: Site, switch: Switch, output: Output, until: StepKind
 ) -> Switch:
     """Carry out the switch in this process."""
-    progress = output.progress()
     print_steps = _StepPrinter(output)
     try:
-        with lock_data_dir(data_dir_of(parts.settings, site)):
-            standby_manager = standby_manager_of(parts, site, progress, telemetry.report)
+        with lock_data_dir(data_dir_of(parts.settings, site)), output.progress() as progress:
+            standby_manager = standby_manager_of(parts, site, progress, log_event)
             operations = switch_operations(
-                parts, site, standby_manager, journal, progress, telemetry.report, on_step=print_steps
+                parts, site, standby_manager, journal, progress, log_event, on_step=print_steps
             )
             operations = replace(operations, held_up=WaitNotes(parts, output).note)
             print_steps(switch)
@@ -180,8 +119,6 @@ async def _execute_switch(
             return switch if until is StepKind.SERVING else await procedure.to_protected(operations, switch)
     except AbandonedError as abandoned:
         raise _abandoned_error(abandoned.switch) from None
-    finally:
-        output.finish(progress)
 
 
 async def _follow(parts: Components, journal: SwitchJournal, switch: Switch, output: Output, until: StepKind) -> Switch:
@@ -242,7 +179,7 @@ def _print_result(output: Output, switch: Switch) -> None:
         "differences": differences,
     }
     last = switch.last
-    headline = f"[bold]{switch.target}[/] is the active site, {last.kind.value} after {span(last.seconds)}."
+    headline = f"[bold]{switch.target}[/] is the active site, {last.kind.value} after {duration(last.seconds)}."
     output.result(facts, *_difference_lines(switch.target, differences), headline)
 
 
@@ -268,11 +205,11 @@ def _print_plan(output: Output, facts: dict[str, Any]) -> None:
     output.result(facts, *lines)
 
 
-async def _abandon(settings: Settings, output: Output) -> None:
-    async with open_parts(settings, verb="failover") as parts:
+async def _abandon(given: FailoverOptions) -> None:
+    async with given.open("failover") as parts:
         journal = journal_of(parts, by="a person at the command line")
         active = await journal.active()
         if not active.under_way or active.switch is None:
             raise Refused("no switch is under way", hint="see `threefold status`")
         switch = await journal.abandon(active.switch.number, "a person abandoned it")
-    output.result({"switch": switch.number, "abandoned": True}, f"switch {switch.number} is abandoned")
+    given.output.result({"switch": switch.number, "abandoned": True}, f"switch {switch.number} is abandoned")

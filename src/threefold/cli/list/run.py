@@ -10,20 +10,18 @@ from typing import Any
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.assembly.bootstrap.components import Components, open_parts
-from threefold.assembly.settings.sections import Settings
+from threefold.assembly.bootstrap.components import Components
 from threefold.cli.list.log_parts import earlier_facts, earlier_lines
-from threefold.cli.shared.common import ask_opener, execute
-from threefold.cli.shared.options import KeyOptions, opens_the_stores
+from threefold.cli.list.options import ListOptions
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.protected_server import protected_server
-from threefold.cli.shared.words import moment, size, table
+from threefold.cli.shared.words import moment, table
 from threefold.engine.recover.log import opened_log
 from threefold.engine.recover.log_end import last_moment
 from threefold.engine.recover.replay_plan import choose, usable_snapshots, why_unusable
 from threefold.engine.recover.targets import Latest
 from threefold.kernel.errors import NotFound
-from threefold.kernel.wrapped_keys import Opener
+from threefold.kernel.words import size
 from threefold.storage.quorum.recovery_reader import Extent, read_extent
 from threefold.storage.vault import page_damage
 from threefold.storage.vault.chunk_store import Catalogue, Vault
@@ -31,19 +29,9 @@ from threefold.storage.vault.manifest import Summary
 from threefold.storage.vault.revisions import original
 
 
-@opens_the_stores
-def list_points(given: KeyOptions) -> None:
-    """List the recovery points: the snapshots, and the range of the log after them.
-
-    Reads only the stores, so it works when the primary is lost.
-
-    [bold]Example:[/] threefold list --json | jq .log.end
-    """
-    execute(_list(given.settings(), given.opener(), given.output), given.output)
-
-
-async def _list(settings: Settings, opener: Opener | None, output: Output) -> None:
-    async with open_parts(settings, opener=opener, ask=ask_opener, verb="list") as parts:
+async def list_points(given: ListOptions) -> None:
+    output = given.output
+    async with given.open("list") as parts:
         now, report = parts.clock.now(), await protected_server(parts).last_report()
         extent, catalogue = await recovery_points(parts, output)
         until = None

@@ -5,20 +5,19 @@ from __future__ import annotations
 import asyncio
 from contextlib import AbstractAsyncContextManager, suppress
 from pathlib import Path
-from typing import Annotated
 
-import typer
 from rich.markup import escape
 
-from threefold.assembly import telemetry
 from threefold.assembly.bootstrap.components import Components, open_parts
 from threefold.assembly.bootstrap.offsite_plan import link_of, open_crm, site_of
 from threefold.cli.plan import view as plan_view
-from threefold.cli.plan.serve import serve
-from threefold.cli.shared.common import ask_opener, execute
-from threefold.cli.shared.options import KeyOptions, opens_the_stores
-from threefold.cli.shared.words import moment, size, table
+from threefold.cli.plan.options import LinkOptions, ListOptions, PdfOptions, SaveOptions, ShowOptions
+from threefold.cli.shared.common import ask_opener, settings_for_disaster
+from threefold.cli.shared.options import KeyOptions
+from threefold.cli.shared.words import moment, table
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Unavailable
+from threefold.kernel.report import log_event
+from threefold.kernel.words import size
 from threefold.operations.offsite_plan import copies, documents
 from threefold.operations.offsite_plan.copies import PlanCopy
 from threefold.operations.offsite_plan.mirror import outdated_error
@@ -28,31 +27,11 @@ from threefold.ui.printing.document import Document
 
 _SAVE_ATTEMPTS = 3  # `threefold plan serve` may save at the same time
 
-app = typer.Typer(no_args_is_help=True)
-Approved = Annotated[bool, typer.Option("--approved", help="The last approved version, without later changes.")]
-CopyName = Annotated[
-    str | None, typer.Option("--copy", help="An earlier copy, as `threefold plan list` names it.", metavar="NAME")
-]
-IncidentId = Annotated[
-    str | None,
-    typer.Option("--incident", help="An incident instead of the plan: its id, or a part of it.", metavar="ID"),
-]
 
-app.command()(serve)
-
-
-@app.command()
-@opens_the_stores
-def show(given: KeyOptions, approved: Approved = False, copy: CopyName = None, incident: IncidentId = None) -> None:
-    """Show the plan and the open incidents.
-
-    Reads only the stores, so it works when the site and its database are lost. One store is enough.
-
-    [bold]Example:[/] threefold plan show --passphrase-file passphrase.txt
-    """
-    overview, chosen = execute(_read(given, approved=approved, name=copy), given.output)
-    if incident is not None:
-        found = overview.incident(incident)
+async def show(given: ShowOptions) -> None:
+    overview, chosen = await _read(given)
+    if given.incident is not None:
+        found = overview.incident(given.incident)
         facts = overview.as_record(None) | {"incident": found.id}
         human = plan_view.document(documents.incident_document(overview, found))
     elif chosen is None and overview.incidents:
@@ -64,46 +43,23 @@ def show(given: KeyOptions, approved: Approved = False, copy: CopyName = None, i
     given.output.result(facts, *human)
 
 
-@app.command()
-@opens_the_stores
-def pdf(
-    given: KeyOptions,
-    to: Annotated[
-        Path | None,
-        typer.Option(help="The file to write or replace. Default: plan.pdf or incident.pdf.", metavar="FILE"),
-    ] = None,
-    approved: Approved = False,
-    copy: CopyName = None,
-    incident: IncidentId = None,
-) -> None:
-    """Write the plan as a PDF file, for printing.
-
-    Reads only the stores, so it works when the site and its database are lost. One store is enough.
-
-    [bold]Example:[/] threefold plan pdf --to plan.pdf
-    """
-    overview, chosen = execute(_read(given, approved=approved, name=copy), given.output)
-    if incident is not None:
-        document, facts = documents.incident_document(overview, overview.incident(incident)), {}
+async def pdf(given: PdfOptions) -> None:
+    overview, chosen = await _read(given)
+    if given.incident is not None:
+        document, facts = documents.incident_document(overview, overview.incident(given.incident)), {}
     else:
         chosen = chosen or overview.copy()
         document = documents.plan_document(chosen)
         facts = {"version": chosen.plan["version"], "copy": chosen.name, "saved_at": chosen.saved_at}
-    file = to or Path("plan.pdf" if incident is None else "incident.pdf")
+    file = given.to or Path("plan.pdf" if given.incident is None else "incident.pdf")
     length = _write_pdf(document, file)
     _warn(given, overview)
     lines = [f"{file} is written ({size(length)}).", document.subtitle]
     given.output.result({"file": file, "bytes": length, **facts}, *map(plan_view.paragraph, lines))
 
 
-@app.command(name="list")
-@opens_the_stores
-def list_copies(given: KeyOptions) -> None:
-    """List the copies of the plan that the stores keep.
-
-    [bold]Example:[/] threefold plan list
-    """
-    found = execute(_copies(given), given.output)
+async def list_copies(given: ListOptions) -> None:
+    found = await _copies(given)
     rows, facts = table("copy", "saved", "version"), []
     for each in found:
         version, changed = each.plan["version"], each.plan["changed_since_approval"]
@@ -117,21 +73,8 @@ def list_copies(given: KeyOptions) -> None:
     )
 
 
-@app.command()
-@opens_the_stores
-def save(
-    given: KeyOptions,
-    force: Annotated[
-        bool, typer.Option("--force", help="Use the database's plan also if the stores have a newer one.")
-    ] = False,
-) -> None:
-    """Save the plan and the incidents from the CRM's database to the stores, once.
-
-    `threefold plan serve` does this after every change.
-
-    [bold]Example:[/] threefold plan save
-    """
-    saved, stored = execute(_save(given, force=force), given.output)
+async def save(given: SaveOptions) -> None:
+    saved, stored = await _save(given)
     if stored.approved is not None and stored.shown is not stored.current:
         given.output.warn(
             f"the database lacks the approval or the board of version {stored.approved.plan['version']}, so readers "
@@ -145,34 +88,24 @@ def save(
     )
 
 
-@app.command()
-@opens_the_stores
-def link(
-    given: KeyOptions,
-    replace: Annotated[bool, typer.Option("--replace", help="Create a new link. The old one stops working.")] = False,
-) -> None:
-    """Print the secret link to the pages of `threefold plan serve`.
-
-    The link stays the same after a restart and on another machine, so the board can write it down beforehand. It
-    permits reading the plan, writing to incidents, and switching calls.
-
-    [bold]Example:[/] threefold plan link
-    """
-    url = execute(_link(given, replace=replace), given.output)
-    last = "The old link no longer works." if replace else "It works while `threefold plan serve` runs."
+async def link(given: LinkOptions) -> None:
+    async with _parts(given) as parts:
+        url = await link_of(parts, replace=given.replace)
+    last = "The old link no longer works." if given.replace else "It works while `threefold plan serve` runs."
     given.output.result({"url": url}, "Give this link to the board, and keep it secret:", f"  {escape(url)}", last)
 
 
 def _parts(given: KeyOptions) -> AbstractAsyncContextManager[Components]:
     """The requests count as those of `threefold list`: the verb "plan" is that of the permanent server."""
-    return open_parts(given.settings_for_disaster("calls"), opener=given.opener(), ask=ask_opener, verb="list")
+    return open_parts(settings_for_disaster(given, "calls"), opener=given.opener, ask=ask_opener, verb="list")
 
 
-async def _read(given: KeyOptions, *, approved: bool, name: str | None) -> tuple[Overview, PlanCopy | None]:
+async def _read(given: ShowOptions | PdfOptions) -> tuple[Overview, PlanCopy | None]:
+    approved, name = given.approved, given.copy
     if approved and name is not None:
         raise BadInput("--approved and --copy exclude each other", hint="give only one of them")
     async with _parts(given) as parts:
-        site = site_of(parts, telemetry.report)
+        site = site_of(parts, log_event)
         await site.refresh()
         if site.store_problem is not None and site.plan.shown is None:
             raise site.store_problem
@@ -203,14 +136,14 @@ async def _copy_or_warning(given: KeyOptions, stored: StoredPlan, name: str) -> 
         return None
 
 
-async def _save(given: KeyOptions, *, force: bool) -> tuple[Saved, StoredPlan]:
+async def _save(given: SaveOptions) -> tuple[Saved, StoredPlan]:
     async with _parts(given) as parts, open_crm(parts) as crm:
         if crm is None:
             raise BadInput("the settings name no CRM", hint=NEEDS_CRM)
         stored = StoredPlan(parts.stores, parts.keyring, parts.clock)
         for attempt in range(1, _SAVE_ATTEMPTS + 1):
             try:
-                saved = await stored.save(await crm.read(), force=force)
+                saved = await stored.save(await crm.read(), force=given.force)
                 break
             except Unavailable:
                 if attempt == _SAVE_ATTEMPTS:
@@ -218,11 +151,6 @@ async def _save(given: KeyOptions, *, force: bool) -> tuple[Saved, StoredPlan]:
         if saved is Saved.OUTDATED:
             raise outdated_error()
         return saved, stored
-
-
-async def _link(given: KeyOptions, *, replace: bool) -> str:
-    async with _parts(given) as parts:
-        return await link_of(parts, replace=replace)
 
 
 def _write_pdf(document: Document, file: Path) -> int:

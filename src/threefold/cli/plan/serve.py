@@ -9,21 +9,19 @@ from collections.abc import Callable
 from contextlib import AsyncExitStack
 from functools import cache, partial
 from pathlib import Path
-from typing import Annotated, Final
+from typing import Final
 
-import typer
-
-from threefold.assembly import telemetry
 from threefold.assembly.bootstrap.components import open_parts, store_configs
 from threefold.assembly.bootstrap.offsite_plan import open_service
 from threefold.assembly.settings.sections import Settings
-from threefold.cli.shared.common import ask_opener, execute
-from threefold.cli.shared.metrics_option import MetricsListen
-from threefold.cli.shared.options import KeyOptions, opens_the_stores
+from threefold.cli.plan.options import ServeOptions
+from threefold.cli.shared.common import ask_opener, execute, settings_for_disaster
+from threefold.cli.shared.options import KeyOptions
 from threefold.cli.shared.output import Output
 from threefold.cli.shared.settings_reload import SettingsReload
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError
+from threefold.kernel.report import log_event
 from threefold.operations.monitoring.endpoint import serve_metrics
 from threefold.operations.offsite_plan.overview import NEEDS_CRM
 from threefold.operations.offsite_plan.service import PlanService
@@ -32,37 +30,21 @@ from threefold.service.notify import notify_ready
 _REOPEN_PAUSE_S: Final = 10.0
 
 
-@opens_the_stores
-def serve(
-    given: KeyOptions,
-    listen: Annotated[
-        str | None, typer.Option(help="Listen at this address instead of [plan] listen.", metavar="HOST:PORT")
-    ] = None,
-    metrics_listen: MetricsListen = None,
-) -> None:
-    """Keep the CRM's plan in the stores, and serve it with the incidents.
-
-    Run it at the second site. It also starts and serves when the database is gone. It opens an incident when the active
-    site fails, carries out switches of calls, and files what the board writes on its pages in the CRM.
-
-    The pages need the secret link that `threefold plan link` prints.
-
-    [bold]Example:[/] threefold plan serve
-    """
-    execute(_serve(given, listen, metrics_listen), given.output, logs=True, ready=False)
+def serve(given: ServeOptions) -> None:
+    execute(_serve(given), given.output, logs=True, ready=False)
     given.output.result({"stopped": True}, "the plan is no longer served")
 
 
-async def _serve(given: KeyOptions, listen: str | None, metrics_listen: str | None) -> None:
+async def _serve(given: ServeOptions) -> None:
     from threefold.engine.undo.web import server  # noqa: PLC0415
     from threefold.operations.offsite_plan.web import access, app  # noqa: PLC0415
 
-    settings = given.settings_for_disaster()
+    settings = settings_for_disaster(given)
     own, name = settings.plan, settings.system.name
     certificate = _certificate(settings)
     if settings.crm is None:
         given.output.warn(f"only incidents and calls are served; for the plan, {NEEDS_CRM}")
-    with _listener(settings, listen or own.listen) as listener:
+    with _listener(settings, given.listen or own.listen) as listener:
         running = _Running(given, settings)
         try:
             await running.open(settings)
@@ -70,7 +52,7 @@ async def _serve(given: KeyOptions, listen: str | None, metrics_listen: str | No
             application = app.create_app(lambda: running.service.site, exposure)
             address = server.url_of(listener).removeprefix("http://")
             announce = partial(_announce, given.output, address, own.url(address))
-            async with serve_metrics("plan-serve", name, metrics_listen, telemetry.report) as endpoint:
+            async with serve_metrics("plan-serve", name, given.metrics_listen, log_event) as endpoint:
                 samples, not_ready = lambda: running.service.samples(), lambda: running.service.not_ready()  # noqa: PLW0108
                 with endpoint.publishing(samples, not_ready, system=name):
                     await server.serve_http(application, listener, announce, running.run, certificate)
@@ -85,9 +67,9 @@ class _Running:
 
     def __init__(self, given: KeyOptions, settings: Settings) -> None:
         self._settings = settings
-        self._opener, self._ask = given.opener(), cache(ask_opener)
+        self._opener, self._ask = given.opener, cache(ask_opener)
         self._clock = SystemClock()
-        self._reload = SettingsReload(given.config, self._check, self._clock, telemetry.report)
+        self._reload = SettingsReload(given.config, self._check, self._clock, log_event)
         self._resources = AsyncExitStack()
 
     async def open(self, settings: Settings) -> None:
@@ -95,7 +77,7 @@ class _Running:
         async with AsyncExitStack() as stack:
             opening = open_parts(settings, opener=self._opener, ask=self._ask, verb="plan")
             parts = await stack.enter_async_context(opening)
-            self.service = await stack.enter_async_context(open_service(parts, telemetry.report))
+            self.service = await stack.enter_async_context(open_service(parts, log_event))
             self._settings, previous, self._resources = settings, self._resources, stack.pop_all()
         await previous.aclose()
 

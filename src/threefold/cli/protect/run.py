@@ -8,11 +8,7 @@ import socket
 import sys
 from functools import partial
 from pathlib import Path
-from typing import Annotated
 
-import typer
-
-from threefold.assembly import telemetry
 from threefold.assembly.bootstrap.components import (
     Components,
     active_site_reader,
@@ -27,9 +23,7 @@ from threefold.assembly.bootstrap.keys import wrapped_key_of
 from threefold.assembly.bootstrap.monitoring import Monitors
 from threefold.assembly.bootstrap.upkeep import renewal_of
 from threefold.assembly.settings.sections import Settings
-from threefold.cli.shared.metrics_option import MetricsListen
-from threefold.cli.shared.options import CONFIG, AllSystems, Config, Json, Quiet
-from threefold.cli.shared.output import Output
+from threefold.cli.protect.options import ProtectOptions
 from threefold.cli.shared.systems import serve_systems
 from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.engine.protect.agent_process import AgentProgram, keep_agent
@@ -42,52 +36,18 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.machine_id import this_machine
 from threefold.kernel.malloc import return_large_blocks
+from threefold.kernel.report import log_event
 from threefold.operations.upkeep.renew import keep_locked
 from threefold.storage.quorum.membership import StoreReplacedError
 
 
-def protect(
-    take_over: Annotated[
-        bool,
-        typer.Option("--take-over", help="Take over immediately, even if another DRaaS server is still running."),
-    ] = False,
-    wait: Annotated[
-        bool,
-        typer.Option(
-            "--wait",
-            help="Run as the second DRaaS server: take over when the leader is silent or cannot reach the primary, and "
-            "wait again when another one takes over.",
-        ),
-    ] = False,
-    all_systems: AllSystems = False,
-    metrics_listen: MetricsListen = None,
-    config: Config = CONFIG,
-    as_json: Json = False,
-    quiet: Quiet = False,
-) -> None:
-    """Receive every change of the primary and write it to two of three stores before it is confirmed.
-
-    Runs until it receives SIGTERM or Ctrl-C. A second DRaaS server waits, and takes over when the first is silent. If
-    the first one returns, it is fenced and exits with 4; with --wait it becomes the waiting one instead. After a
-    fail-over, the new active site is protected. To see what the primary needs: threefold check.
-
-    With --all, one process protects every system of this host. A system that fails is restarted alone. SIGHUP applies
-    new, changed and removed settings files.
-
-    [bold]Example:[/] threefold protect --system crm
-    """
-    output = Output(as_json, quiet)
+def protect(given: ProtectOptions) -> None:
     return_large_blocks()
-    if all_systems and take_over:
+    if given.all_systems and given.take_over:
         raise BadInput("--take-over applies to one system", hint="run: threefold protect --system NAME --take-over")
-    serve_systems(
-        "protect",
-        partial(_protect, take_over=take_over, waits=wait, stays=all_systems),
-        None if all_systems else config,
-        metrics_listen,
-        output,
-    )
-    output.result({"stopped": True}, "stopped")
+    work = partial(_protect, take_over=given.take_over, waits=given.wait, stays=given.all_systems)
+    serve_systems("protect", work, given)
+    given.output.result({"stopped": True}, "stopped")
 
 
 def agent_of(found: Settings, config: Path) -> AgentProgram | None:
@@ -125,7 +85,7 @@ def _deployment(
         health=parts.health,
         keyring=parts.keyring,
         clock=parts.clock,
-        report=telemetry.report,
+        report=log_event,
         host=socket.gethostname(),
         machine=this_machine(),
         durability=Durability(max_lag=lag),
@@ -147,7 +107,7 @@ async def _protect(
     """Protect one system until ``stop`` is set."""
     agent, snapshot = agent_of(found, config), snapshot_command(config)
     lag = found.system.max_lag.total_seconds() if found.system.durability == "async" else None
-    clock, report = SystemClock(), telemetry.report
+    clock, report = SystemClock(), log_event
     agents: dict[str, StartTask] = {"the agent": partial(keep_agent, agent, clock, report)} if agent else {}
     async with background_tasks(agents, clock, report):
         while not stop.is_set():
@@ -160,7 +120,7 @@ async def _protect(
                     async with background_tasks(tasks, parts.clock, report):
                         await protect_until(
                             _deployment(found, parts, feed, lag, snapshot),
-                            active_site_reader(parts, overdue_of(parts, telemetry.report)),
+                            active_site_reader(parts, overdue_of(parts, log_event)),
                             wrapped_key=wrapped_key_of(found),
                             take_over=take_over,
                             waits=waits,
@@ -169,5 +129,5 @@ async def _protect(
                         )
                     break
             except StoreReplacedError as moved:
-                telemetry.report("reopening the stores", members=", ".join(moved.membership.stores))
+                log_event("reopening the stores", members=", ".join(moved.membership.stores))
                 take_over = take_over or moved.ours  # this process led the previous epoch: no other leader to wait for

@@ -10,16 +10,13 @@ from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from datetime import UTC, datetime, tzinfo
 from pathlib import Path
-from typing import Annotated, TypeVar
+from typing import TypeVar
 from zoneinfo import ZoneInfo
 
-import typer
-
-from threefold.assembly.bootstrap.components import open_parts
 from threefold.assembly.bootstrap.undo import open_records
-from threefold.cli.shared.common import ask_opener, execute
+from threefold.cli.records.options import RecordsOptions
+from threefold.cli.shared.common import execute
 from threefold.cli.shared.find_settings import find_settings
-from threefold.cli.shared.options import KeyOptions
 from threefold.engine.undo.moments import parse_moment
 from threefold.engine.undo.results import AuditEntry
 from threefold.engine.undo.service import RecordsService
@@ -29,9 +26,6 @@ from threefold.kernel.progress import Progress
 from threefold.kernel.zones import check_not_repeated
 
 T = TypeVar("T")
-Database = Annotated[
-    str | None, typer.Option(help="The application's database. Default: the one in the settings.", metavar="NAME")
-]
 
 
 class Interrupted(ThreefoldError):
@@ -40,27 +34,22 @@ class Interrupted(ThreefoldError):
     exit_code = 130
 
 
-def ask(given: KeyOptions, database: str | None, question: Callable[[RecordsService, Progress], Awaitable[T]]) -> T:
-    settings, opener, progress = given.settings(), given.opener(), given.output.progress()
+def ask(given: RecordsOptions, question: Callable[[RecordsService, Progress], Awaitable[T]]) -> T:
     records: RecordsService | None = None
 
-    async def run() -> T:
+    async def run(progress: Progress) -> T:
         nonlocal records
         for number in (signal.SIGTERM, signal.SIGHUP):  # like Ctrl-C, so that the past copy is removed
             if signal.getsignal(number) is not signal.SIG_IGN and (task := asyncio.current_task()):
                 asyncio.get_running_loop().add_signal_handler(number, task.cancel)
-        async with (
-            open_parts(settings, opener=opener, ask=ask_opener, verb="records") as parts,
-            open_records(parts, database) as records,
-        ):
+        async with given.open("records") as parts, open_records(parts, given.database) as records:
             return await question(records, progress)
 
     try:
-        return execute(run(), given.output)
+        with given.output.progress() as progress:
+            return execute(run(progress), given.output)
     except (asyncio.CancelledError, KeyboardInterrupt):
         raise _interrupted(records.last_commit if records else None) from None
-    finally:
-        given.output.finish(progress)
 
 
 def _interrupted(commit: AuditEntry | None) -> ThreefoldError:
@@ -94,14 +83,14 @@ def _local_zone() -> tzinfo | None:
     return None
 
 
-def command_options(given: KeyOptions, database: str | None) -> str:
+def command_options(given: RecordsOptions) -> str:
     """The options that the next command needs again, each after a blank."""
-    words = ["--database", database] if database else []
+    words = ["--database", given.database] if given.database else []
     if given.config != _default_config():
         words += ["--config", str(given.config)]
     if given.passphrase_file:
         words += ["--passphrase-file", str(given.passphrase_file)]
-    for file in given.share_files or ():
+    for file in given.share_file or ():
         words += ["--share-file", str(file)]
     return "".join(f" {shlex.quote(word)}" for word in words)
 

@@ -8,24 +8,24 @@ import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import cache, partial
-from typing import Annotated, Final
+from typing import Final
 
 import psutil
-import typer
 
-from threefold.assembly import telemetry
 from threefold.assembly.bootstrap.components import open_parts
 from threefold.assembly.bootstrap.undo import open_records
 from threefold.assembly.settings.sections import Settings, load
-from threefold.cli.records.common import Database
+from threefold.cli.records.options import (
+    ServeOptions,
+)
 from threefold.cli.shared.common import ask_opener, execute
-from threefold.cli.shared.metrics_option import MetricsListen
-from threefold.cli.shared.options import KeyOptions, opens_the_stores
+from threefold.cli.shared.options import KeyOptions
 from threefold.cli.shared.output import Output
 from threefold.engine.undo.service import RecordsService
 from threefold.engine.undo.web.on_demand import OnDemandService
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
+from threefold.kernel.report import log_event
 from threefold.operations.monitoring.endpoint import serve_metrics
 from threefold.postgres.conninfo import database_name
 from threefold.service.notify import notify_ready
@@ -33,40 +33,19 @@ from threefold.service.notify import notify_ready
 _MIN_TOKEN_LENGTH: Final = 16
 
 
-@opens_the_stores
-def serve(
-    given: KeyOptions,
-    listen: Annotated[
-        str | None,
-        typer.Option(help="Listen at this loopback address instead of the configured one.", metavar="HOST:PORT"),
-    ] = None,
-    database: Database = None,
-    api_only: Annotated[
-        bool, typer.Option("--api-only", help="Serve only the API for the CRM, and print no access link.")
-    ] = False,
-    metrics_listen: MetricsListen = None,
-) -> None:
-    """Serve pages that find a wrong change, preview its undo, and apply it.
-
-    Prints an access link, which is valid until the command ends. Keep it secret: it permits reading and changing the
-    database. The CRM uses the same process with a token. Where a log receives the output, use --api-only.
-
-    [bold]Example:[/] threefold records serve --database shop
-    """
-    execute(_serve(given, listen, database, metrics_listen, api_only=api_only), given.output, logs=True, ready=False)
+def serve(given: ServeOptions) -> None:
+    execute(_serve(given), given.output, logs=True, ready=False)
 
 
-async def _serve(
-    given: KeyOptions, listen: str | None, database: str | None, metrics_listen: str | None, *, api_only: bool
-) -> None:
+async def _serve(given: ServeOptions) -> None:
     from threefold.engine.undo.web import access, app, jobs, server  # noqa: PLC0415
 
-    settings = given.settings()
-    database = database or (database_name(settings.records.dsn) if settings.records.dsn else None)
+    settings, listen, api_only = given.settings, given.listen, given.api_only
+    database = given.database or (database_name(settings.records.dsn) if settings.records.dsn else None)
     page_path = None if api_only else secrets.token_hex(16)
     keys = access.AccessSecrets(page_path, _api_token(settings, database, given.output, required=api_only))
     service = _service(given, database)
-    runner = jobs.JobRunner(service, SystemClock(), telemetry.report, database)
+    runner = jobs.JobRunner(service, SystemClock(), log_event, database)
     operator = f"{psutil.Process().username()}@{socket.gethostname()} (pages)"
     name = settings.system.name
     application = app.create_app(runner, keys, system=name, operator=operator)
@@ -76,7 +55,7 @@ async def _serve(
         try:
             await service.get()  # reports invalid keys, and prompts for the passphrase, at the start
             announce = partial(_announce, given.output, url, page_path)
-            async with serve_metrics("records-serve", name, metrics_listen, telemetry.report) as endpoint:
+            async with serve_metrics("records-serve", name, given.metrics_listen, log_event) as endpoint:
                 with endpoint.publishing(runner.samples, lambda: "", system=name):
                     await server.run_server(application, runner, listener, announce)
         finally:
@@ -84,7 +63,7 @@ async def _serve(
 
 
 def _service(given: KeyOptions, database: str | None) -> OnDemandService:
-    opener, ask_once = given.opener(), cache(ask_opener)
+    opener, ask_once = given.opener, cache(ask_opener)
 
     @asynccontextmanager
     async def open_service() -> AsyncIterator[RecordsService]:

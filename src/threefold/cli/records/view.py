@@ -14,7 +14,6 @@ from rich.console import Console, ConsoleOptions, RenderableType
 from rich.segment import Segment
 from rich.style import Style
 
-from threefold.cli.shared.words import count
 from threefold.engine.undo.results import (
     LABELS,
     WRITES,
@@ -27,6 +26,7 @@ from threefold.engine.undo.results import (
     WriteReport,
 )
 from threefold.kernel.time_text import iso
+from threefold.kernel.words import plural
 
 _WIDTH: Final = 80
 _VALUE_WIDTH: Final = 60
@@ -67,7 +67,7 @@ def write_report(report: WriteReport, words: Sequence[str], options: str, limit:
         yield "To include rows that are left out, undo the transaction for their table, too."
     if any(table.created_kept for table in report.tables) and "--remove-created" not in words:
         yield "Created rows are kept. To remove them, add --remove-created."
-    rows = count(report.rows_written, "row")
+    rows = plural(report.rows_written, "row")
     if not report.rows_written:
         yield "There is nothing to write. Nothing was changed."
     elif report.applied:
@@ -102,7 +102,7 @@ def _table(table: TableReport, limit: int) -> Lines:
     for outcome, number in table.counts().items():
         examples = [row for row in table.examples if row.outcome is outcome][:limit]
         ending = "" if not examples else ":" if len(examples) == number else ", for example:"
-        yield _Line(f"  {count(number, 'row')} {LABELS[outcome]}{ending}", "green" if outcome in WRITES else "yellow")
+        yield _Line(f"  {plural(number, 'row')} {LABELS[outcome]}{ending}", "green" if outcome in WRITES else "yellow")
         for row in examples:
             yield from _example(row)
     if table.left_to_triggers:
@@ -119,7 +119,7 @@ def _left_out(tables: Sequence[LeftOut], limit: int) -> Lines:
             names = "; ".join(filter(None, (_row_name(row.key, row.label) for row in rows)))
             listed = f": {names}{'; ...' if len(rows) < number else ''}" if names else ""
             if number:
-                yield from _text(f"{table.table}, {count(number, 'row')} {change}{listed}", 2, "yellow", hanging=4)
+                yield from _text(f"{table.table}, {plural(number, 'row')} {change}{listed}", 2, "yellow", hanging=4)
 
 
 def _row_name(key: str, label: str) -> str:
@@ -135,14 +135,14 @@ def _example(row: ExampleRow) -> Lines:
             kept = " (kept)" if value.now == value.becomes != value.was else ""
             yield from _steps(value.column, [value.was, value.now, value.becomes], kept)
         if len(row.values) > _VALUES:
-            yield _Line(f"      and {count(len(row.values) - _VALUES, 'more column')}", "dim")
+            yield _Line(f"      and {plural(len(row.values) - _VALUES, 'more column')}", "dim")
     elif row.outcome is not Outcome.DELETED_SINCE or not row.key:
         values = ((value.column, value.was if row.existed else value.now) for value in row.values)
         yield from _text(_listed(values, row.key), 6)
 
 
 def search_result(found: SearchResult, options: str) -> Lines:
-    rows = f"{'The first ' if found.more else ''}{count(len(found.rows), 'row')}" if found.rows else "No row"
+    rows = f"{'The first ' if found.more else ''}{plural(len(found.rows), 'row')}" if found.rows else "No row"
     yield from _text(f'{rows} with "{found.text}" at {_time(found.at)}, database {found.database}', style="bold")
     for match in found.rows:
         yield from _text(f"{match.table}, key {match.key}" if match.key else f"{match.table}, without a key", 2)

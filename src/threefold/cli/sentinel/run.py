@@ -7,78 +7,36 @@ import re
 import socket
 from functools import partial
 from pathlib import Path
-from typing import Annotated
 
-import typer
-
-from threefold.assembly import telemetry
 from threefold.assembly.bootstrap.components import conninfo_of, open_parts
 from threefold.assembly.bootstrap.monitoring import Monitors
 from threefold.assembly.settings.sections import Settings
-from threefold.assembly.settings.values import duration
-from threefold.cli.shared.metrics_option import MetricsListen
-from threefold.cli.shared.options import CONFIG, AllSystems, Config, Json, Quiet
-from threefold.cli.shared.output import Output
+from threefold.cli.sentinel.options import SentinelOptions
+from threefold.cli.shared.common import seconds_of
 from threefold.cli.shared.systems import serve_systems
 from threefold.engine.failover.detection.monitor import Monitor, MonitoredSite, MonitorId
 from threefold.engine.failover.detection.sentinel import run_sentinel
 from threefold.kernel.errors import BadInput
+from threefold.kernel.report import log_event
 
 _NAME = re.compile(r"[a-z0-9][a-z0-9-]{0,62}")
 
 
-def sentinel(
-    name: Annotated[
-        str | None,
-        typer.Option(help="A unique name, which diagnoses show. Default: the name of this host.", metavar="NAME"),
-    ] = None,
-    site: Annotated[
-        str | None,
-        typer.Option(
-            help="The site where it runs. Default: the primary's site if the primary's data folder is on this machine, "
-            "otherwise a third site.",
-            metavar="SITE",
-        ),
-    ] = None,
-    every: Annotated[
-        str, typer.Option(help="The interval of its reports to the stores, from 200ms to 10s.", metavar="DURATION")
-    ] = "1s",
-    writes: Annotated[
-        str,
-        typer.Option(
-            help="The interval of empty test commits on the active primary; 0s disables them.", metavar="DURATION"
-        ),
-    ] = "10s",
-    all_systems: AllSystems = False,
-    metrics_listen: MetricsListen = None,
-    config: Config = CONFIG,
-    as_json: Json = False,
-    quiet: Quiet = False,
-) -> None:
-    """Monitor the primary, the DRaaS server and the stores from this machine, and report to the stores.
-
-    Runs until it receives SIGTERM or Ctrl-C. It decides nothing; its reports let the failure detector distinguish a
-    failed site from a broken connection. Run one at the primary's site and one at a third site.
-
-    With --all, one process monitors every system of this host. SIGHUP applies new, changed and removed settings files.
-
-    [bold]Example:[/] threefold sentinel --name office-door --site karachi-office
-    """
-    output = Output(as_json, quiet)
-    name = name or _host_name()
+def sentinel(given: SentinelOptions) -> None:
+    name = given.name or _host_name()
     if _NAME.fullmatch(name) is None:
         raise BadInput(
             f"invalid sentinel name {name!r}", hint="use lower-case letters, digits and hyphens: --name office-1"
         )
-    period, write_period = _seconds("--every", every), _seconds("--writes", writes)
+    period, write_period = seconds_of("--every", given.every), seconds_of("--writes", given.writes)
     if not 0.2 <= period <= 10:
         raise BadInput(
             "invalid --every: it must be from 200ms to 10s",
             hint="without a report for a few seconds, a sentinel counts as silent",
         )
-    work = partial(_sentinel, name=name, site=site, period=period, writes=write_period)
-    serve_systems("sentinel", work, None if all_systems else config, metrics_listen, output)
-    output.result({"stopped": True, "sentinel": name}, f"the sentinel {name} has stopped")
+    work = partial(_sentinel, name=name, site=given.site, period=period, writes=write_period)
+    serve_systems("sentinel", work, given)
+    given.output.result({"stopped": True, "sentinel": name}, f"the sentinel {name} has stopped")
 
 
 async def _sentinel(
@@ -111,7 +69,7 @@ async def _sentinel(
             period_s=period,
         )
         monitor.report_leader_to(feed)
-        await run_sentinel(monitor, telemetry.report, stop)
+        await run_sentinel(monitor, log_event, stop)
 
 
 def _local_site(found: Settings) -> str:
@@ -129,10 +87,3 @@ def _is_here(data_dir: Path | None) -> bool:
 
 def _host_name() -> str:
     return re.sub(r"[^a-z0-9-]+", "-", socket.gethostname().lower()).strip("-")[:63]
-
-
-def _seconds(option: str, text: str) -> float:
-    try:
-        return duration(text).total_seconds()
-    except ValueError as error:
-        raise BadInput(f"{option}: {error}") from None

@@ -5,10 +5,10 @@ from __future__ import annotations
 import re
 import sys
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
+from threefold.cli.service.options import UnitOptions
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
 from threefold.kernel.clock import SystemClock
@@ -21,42 +21,30 @@ from threefold.service.unit_folder import SYSTEM_UNITS
 from threefold.service.units import Runtime, Service
 
 
-@dataclass(frozen=True, slots=True)
-class InstallOptions:
-    user: str
-    state_dir: Path | None
-    log_format: str
-    unit_dir: Path | None
-    no_start: bool
-    dry_run: bool
-
-    def runtime(self) -> Runtime:
-        """Raises BadInput."""
-        if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_.-]{0,30}", self.user):
-            raise BadInput(f"invalid user name {self.user!r}", hint="use letters, digits and hyphens: --user threefold")
-        default = Path("/var/lib", "threefold" if self.user == "threefold" else f"threefold-{self.user}")
-        return Runtime(Path(sys.executable), self.user, (self.state_dir or default).resolve(), self.log_format)
-
-
-def install_services(
-    services: Sequence[Service], options: InstallOptions, output: Output, *, first: Sequence[str] = (), check: str
-) -> None:
+def install_services(services: Sequence[Service], given: UnitOptions, *, first: Sequence[str] = (), check: str) -> None:
     """``first``: a command that the user of the services runs before they start. ``check``: the next command."""
-    plan = install.plan_installation(services, options.runtime(), options.unit_dir or SYSTEM_UNITS)
+    output, plan = given.output, install.plan_installation(services, _runtime(given), given.unit_dir or SYSTEM_UNITS)
     started = False
-    if options.dry_run:
-        if not options.unit_dir and not install.check_installation(plan):
-            output.warn(f"the rights of the user {options.user} were not tested: that needs root and an existing user")
+    if given.dry_run:
+        if not given.unit_dir and not install.check_installation(plan):
+            output.warn(f"the rights of the user {given.user} were not tested: that needs root and an existing user")
         texts = [f"[bold]# {plan.folder / name}[/]\n{text}" for name, text in plan.files.items()]
         lines = [*texts, *_summary(plan, "would create", "would remove"), "Nothing was changed."]
-    elif options.unit_dir:
+    elif given.unit_dir:
         install.write_units(plan)
         lines = [*_summary(plan, "to create:", "to remove:"), f"Only the files in {plan.folder} were written."]
     else:
-        started = _install(plan, output, first, start=not options.no_start)
+        started = _install(plan, output, first, start=not given.no_start)
         end = f"The services run. Next:  {check}" if started else "The services start at the next boot."
         lines = [*_summary(plan, "created", "removed"), end]
-    output.result({**_facts(plan), "dry_run": options.dry_run, "started": started}, *lines)
+    output.result({**_facts(plan), "dry_run": given.dry_run, "started": started}, *lines)
+
+
+def _runtime(given: UnitOptions) -> Runtime:
+    if not re.fullmatch(r"[A-Za-z_][A-Za-z0-9_.-]{0,30}", given.user):
+        raise BadInput(f"invalid user name {given.user!r}", hint="use letters, digits and hyphens: --user threefold")
+    default = Path("/var/lib", "threefold" if given.user == "threefold" else f"threefold-{given.user}")
+    return Runtime(Path(sys.executable), given.user, (given.state_dir or default).resolve(), given.log.value)
 
 
 def _install(plan: Installation, output: Output, first: Sequence[str], *, start: bool) -> bool:

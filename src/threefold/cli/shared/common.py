@@ -1,23 +1,33 @@
-"""Functions that the verbs share: reading settings, prompting for keys, running a coroutine."""
+"""Functions that the verbs share: reading settings, prompting for keys, running a coroutine, signals."""
 
 from __future__ import annotations
 
 import asyncio
+import os
+import signal
+import socket
 import sys
 from collections.abc import Coroutine
-from getpass import getpass
+from contextlib import suppress
+from getpass import getpass, getuser
 from pathlib import Path
 from typing import Any, TypeVar
 
+from threefold.assembly import telemetry
 from threefold.assembly.settings.sections import Settings, load_without_invalid
+from threefold.assembly.settings.values import duration
 from threefold.cli.shared.find_settings import refuse_if_system_not_named
+from threefold.cli.shared.options import SystemOptions
 from threefold.cli.shared.output import Output
 from threefold.kernel import shares
 from threefold.kernel.errors import BadInput
+from threefold.kernel.event_loop import EventLoop
 from threefold.kernel.shares import RestoredSecret
 from threefold.kernel.wrapped_keys import Opener, Passphrase
+from threefold.service.notify import notify_ready
 
 T = TypeVar("T")
+_STOP_SIGNALS = (signal.SIGTERM, signal.SIGINT)
 
 
 def settings(config: Path, output: Output, unused: tuple[str, ...] = ()) -> Settings:
@@ -30,6 +40,28 @@ def settings(config: Path, output: Output, unused: tuple[str, ...] = ()) -> Sett
     ]:
         output.warn(warning)
     return found
+
+
+def settings_for_disaster(given: SystemOptions, *unused: str) -> Settings:
+    """For the plan and the calls: an error in a section that they do not use is a warning. Raises BadInput."""
+    return settings(given.config, given.output, ("alerts", "cost", "drill", "records", "retention", *unused))
+
+
+def seconds_of(option: str, text: str) -> float:
+    """The duration that an option gives. Raises BadInput."""
+    try:
+        return duration(text).total_seconds()
+    except ValueError as error:
+        raise BadInput(f"{option}: {error}") from None
+
+
+def user_at_host() -> str:
+    """The person who runs the command, for a record of what was done."""
+    try:
+        name = os.environ.get("SUDO_USER") or getuser()
+    except (KeyError, OSError):  # a container's user may have no name
+        name = str(os.getuid())
+    return f"{name}@{socket.gethostname()}"
 
 
 def opener_from(passphrase_file: Path | None, share_files: list[Path] | None) -> Opener | None:
@@ -78,13 +110,26 @@ def execute(work: Coroutine[Any, Any, T], output: Output, *, logs: bool = False,
     ``logs``: log at the normal level, for verbs that run as servers. Otherwise only warnings are logged.
     ``ready``: a server reports to systemd that it has started. False if it calls `notify_ready` itself when it listens.
     """
-    from threefold.assembly import telemetry  # noqa: PLC0415 - needed only when a verb runs
-    from threefold.kernel.event_loop import EventLoop  # noqa: PLC0415
-    from threefold.service.notify import notify_ready  # noqa: PLC0415
-
     telemetry.configure(quiet=output.quiet or not (logs or output.as_log))
 
     with asyncio.Runner(loop_factory=EventLoop) as runner:
         if logs and ready:
             runner.get_loop().call_soon(notify_ready)
         return runner.run(work)
+
+
+def on_signal(*numbers: signal.Signals) -> asyncio.Event:
+    """An event that is set when the process receives one of the signals; by default SIGTERM or Ctrl-C."""
+    received = asyncio.Event()
+    for number in numbers or _STOP_SIGNALS:
+        asyncio.get_running_loop().add_signal_handler(number, received.set)
+    return received
+
+
+async def until_signal(work: Coroutine[Any, Any, object]) -> None:
+    """Run ``work`` until it ends, or until SIGTERM or Ctrl-C cancels it."""
+    task = asyncio.create_task(work)
+    for number in _STOP_SIGNALS:
+        asyncio.get_running_loop().add_signal_handler(number, task.cancel)
+    with suppress(asyncio.CancelledError):
+        await task

@@ -5,16 +5,14 @@ from __future__ import annotations
 import difflib
 import os
 import shlex
-from functools import cache
 from pathlib import Path
-from typing import Annotated, Any, Final
+from typing import Final
 
 import typer
 
 from threefold.kernel.errors import BadInput
 
 NAME: Final = "threefold.toml"
-_SYSTEM: Final = "threefold.system"  # the key of the value of ``--system`` in the context
 _LISTED_NAMES: Final = 8
 
 
@@ -87,34 +85,6 @@ def _some_of(names: list[str]) -> str:
     return ", ".join(names[:_LISTED_NAMES]) + (f" and {more} more" if more > 0 else "")
 
 
-def _keep_system(context: typer.Context, name: str | None) -> None:
-    context.meta[_SYSTEM] = name
-
-
-def _with_system(
-    system: Annotated[
-        str | None,
-        typer.Option(
-            "--system",
-            help="Use the settings in /etc/threefold/NAME.toml.",
-            metavar="NAME",
-            is_eager=True,
-            expose_value=False,
-            callback=_keep_system,
-        ),
-    ] = None,
-) -> None:
-    """Only a signature: typer creates options from signatures."""
-
-
-@cache
-def system_option() -> Any:
-    """``--system``, which every verb with ``--config`` has. The verb receives the file as the value of ``--config``."""
-    app = typer.Typer(add_completion=False)
-    app.command()(_with_system)
-    return typer.main.get_command(app).params[0]
-
-
 def find_settings(folder: Path) -> Path:
     """``threefold.toml`` in ``folder``, else the only one in a folder below it.
 
@@ -138,7 +108,7 @@ def settings_file(context: typer.Context, option: typer.CallbackParam, value: Pa
     """Callback of ``--config``. ``--system`` and ``--all`` override THREEFOLD_CONFIG."""
     if context.resilient_parsing:
         return value
-    system, every = context.meta.get(_SYSTEM), context.params.get("all_systems")
+    system, every = context.params.get("system"), context.params.get("all_systems")
     given = {"--config": _source(context, option) == "COMMANDLINE", "--system": system is not None, "--all": every}
     if len(named := [name for name, is_given in given.items() if is_given]) > 1:
         raise BadInput(f"{' and '.join(named)} exclude each other", hint="give only one of them")

@@ -15,9 +15,6 @@ from typing import Any, Final
 import typer
 from typer.core import TyperCommand, TyperGroup
 
-from threefold.cli.shared.find_settings import system_option
-from threefold.cli.shared.signatures import WorkRequestedError, are_signatures_only
-
 _MAX_WIDTH: Final = 100
 _MIN_WIDTH: Final = 40
 _INDENT: Final = 2
@@ -25,42 +22,23 @@ _MARKUP: Final = re.compile(r"\[/?(?:bold)?\]")  # [bold], [/bold], [/]
 _EXAMPLES: Final = re.compile(r"(Examples?:)\s*(.*)", re.DOTALL)
 
 
-class VerbCommand(TyperCommand):
-    """A verb whose help this module prints. If it has ``--config``, it also has ``--system``."""
-
-    def __init__(self, *arguments: Any, **options: Any) -> None:
-        super().__init__(*arguments, **options)
-        place = next((place for place, each in enumerate(self.params) if "--config" in each.opts), None)
-        if place is not None:
-            self.params.insert(place + 1, system_option())
-
+class _PlainHelp:
     def format_help(self, ctx: Any, formatter: Any) -> None:
         formatter.write("\n".join(_help(self, ctx)))
 
     def get_help_option(self, ctx: Any) -> Any:
-        return _with_false_default(super().get_help_option(ctx))
-
-    def invoke(self, ctx: Any) -> Any:
-        if are_signatures_only():
-            raise WorkRequestedError
-        return super().invoke(ctx)
+        """Give the help option the default False. Without a default, typer imports pydantic, which takes 0.2 s."""
+        if (option := super().get_help_option(ctx)) is not None:  # type: ignore[misc]  # of the other base
+            option.default = False
+        return option
 
 
-class VerbGroup(TyperGroup):
+class VerbCommand(_PlainHelp, TyperCommand):
+    """A command whose help this module prints."""
+
+
+class VerbGroup(_PlainHelp, TyperGroup):
     """A verb with subcommands, or ``threefold`` itself, whose help this module prints."""
-
-    def format_help(self, ctx: Any, formatter: Any) -> None:
-        formatter.write("\n".join(_help(self, ctx)))
-
-    def get_help_option(self, ctx: Any) -> Any:
-        return _with_false_default(super().get_help_option(ctx))
-
-
-def _with_false_default(help_option: Any) -> Any:
-    """Give the help option the default False. Without a default, typer imports pydantic, which takes 0.2 s."""
-    if help_option is not None:
-        help_option.default = False
-    return help_option
 
 
 def plain(text: str) -> str:
@@ -73,7 +51,7 @@ def summary(text: str) -> str:
     return next(_paragraphs(text), "")
 
 
-def _help(command: TyperCommand | TyperGroup, ctx: Any) -> Iterator[str]:
+def _help(command: Any, ctx: Any) -> Iterator[str]:
     width = max(min(shutil.get_terminal_size().columns, _MAX_WIDTH), _MIN_WIDTH)
     usage = f"{ctx.command_path} {' '.join(command.collect_usage_pieces(ctx))}"
     yield from _wrap(f"Usage: {usage}", width, hanging=len("Usage: "))

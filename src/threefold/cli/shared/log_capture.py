@@ -19,10 +19,10 @@ from typing import Any, Final
 
 from threefold.assembly import telemetry
 from threefold.cli.shared.log_mode import LOG_MODE
+from threefold.kernel.report import log_event
 
 _DRAIN_TIMEOUT_S: Final = 0.5  # a child process that outlives this one keeps the pipe open
 _MAX_LINE_BYTES: Final = 16384
-_log = logging.getLogger("threefold")
 
 
 @contextmanager
@@ -34,7 +34,7 @@ def capture_output() -> Iterator[None]:
     LOG_MODE.set(True)
     telemetry.configure()
     logging.captureWarnings(True)
-    sys.excepthook = lambda *error: _log.error("uncaught exception", exc_info=error)
+    sys.excepthook = lambda *error: log_event("uncaught exception", level="error", exc_info=error)
     threading.excepthook = sys.unraisablehook = _log_uncaught
     faulthandler.enable(original)  # shows where a process hung when the watchdog aborts it
     reader = _redirect_descriptor()
@@ -63,7 +63,9 @@ def _unbuffered(descriptor: int) -> io.TextIOWrapper:
 
 def _log_uncaught(failure: Any) -> None:
     if failure.exc_type is not SystemExit:
-        _log.error("uncaught exception", exc_info=(failure.exc_type, failure.exc_value, failure.exc_traceback))
+        log_event(
+            "uncaught exception", level="error", exc_info=(failure.exc_type, failure.exc_value, failure.exc_traceback)
+        )
 
 
 def _redirect_descriptor() -> threading.Thread:
@@ -80,4 +82,4 @@ def _log_lines(descriptor: int) -> None:
     with os.fdopen(descriptor, "rb") as pipe:
         while line := pipe.readline(_MAX_LINE_BYTES):
             if text := line.decode(errors="replace").strip():
-                telemetry.report(text, level="warning", source="stderr")
+                log_event(text, level="warning", source="stderr")

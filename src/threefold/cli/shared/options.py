@@ -1,21 +1,25 @@
-"""Options that several verbs share, and the five options of every verb that opens the stores."""
+"""The base classes of the verbs' options, and the options that several verbs share.
 
-from __future__ import annotations
+The help imports this module and each verb's ``options.py``, so these import no work at their top level.
+"""
 
-import inspect
-from collections.abc import Callable
-from dataclasses import dataclass
-from functools import wraps
+from contextlib import AbstractAsyncContextManager
+from functools import cached_property
+from inspect import Parameter, get_annotations
 from pathlib import Path
-from typing import Annotated, Any, Concatenate
+from typing import TYPE_CHECKING, Annotated, Any
 
 import typer
 
-from threefold.assembly.settings.sections import Settings
-from threefold.cli.shared import common
 from threefold.cli.shared.find_settings import home_folder, settings_file
-from threefold.cli.shared.output import Output
-from threefold.kernel.wrapped_keys import Opener
+
+if TYPE_CHECKING:
+    from threefold.assembly.bootstrap.components import Components
+    from threefold.assembly.settings.sections import Settings
+    from threefold.cli.shared.output import Output
+    from threefold.kernel.wrapped_keys import Opener
+
+# ruff: noqa: PLC0415 - the methods import what they need when a verb runs
 
 Config = Annotated[
     Path,
@@ -29,10 +33,11 @@ Config = Annotated[
         callback=settings_file,
     ),
 ]
-# The parameter must be named ``all_systems``: the callback of ``--config`` reads it.
+# These two must be named ``system`` and ``all_systems``: the callback of ``--config`` reads them.
+System = Annotated[
+    str | None, typer.Option(help="Use the settings in /etc/threefold/NAME.toml.", metavar="NAME", is_eager=True)
+]
 AllSystems = Annotated[bool, typer.Option("--all", help="All systems in /etc/threefold.", is_eager=True)]
-Json = Annotated[bool, typer.Option("--json", help="Write JSON lines to stdout, and nothing else.")]
-Quiet = Annotated[bool, typer.Option("--quiet", "-q", help="Print only the result, warnings and errors.")]
 HomeFolder = Annotated[
     Path,
     typer.Argument(
@@ -45,7 +50,15 @@ HomeFolder = Annotated[
 ]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Show what would be done, and change nothing.")]
 Reason = Annotated[str, typer.Option(help="The reason, which is recorded in the journal.", metavar="TEXT")]
-
+MetricsListen = Annotated[
+    str | None,
+    typer.Option(
+        help="Serve /metrics, /livez and /readyz at HOST:PORT, or at HOST with the default port; off disables them. "
+        "Default: 127.0.0.1.",
+        envvar="THREEFOLD_METRICS_LISTEN",
+        metavar="ADDR",
+    ),
+]
 PassphraseFile = Annotated[
     Path | None,
     typer.Option(
@@ -67,49 +80,80 @@ CONFIG = Path("threefold.toml")
 CURRENT_FOLDER = Path()
 
 
-@dataclass(frozen=True, slots=True)
-class KeyOptions:
-    """The values of the five options. Files are read only when a method needs them."""
+class Options:
+    """The command line of one command. An instance has the given values.
 
-    output: Output
-    config: Path
-    passphrase_file: Path | None
-    share_files: list[Path] | None
+    The docstring of a subclass is the command's help, and its annotated attributes are the options. ``work`` names the
+    function that receives the instance, as "module:function" in the verb's folder. It is imported when it is run.
+    """
 
-    def settings(self) -> Settings:
-        """Raises BadInput."""
-        return common.settings(self.config, self.output)
+    as_json: Annotated[bool, typer.Option("--json", help="Write JSON lines to stdout, and nothing else.")] = False
+    quiet: Annotated[bool, typer.Option("--quiet", "-q", help="Print only the result, warnings and errors.")] = False
 
-    def settings_for_disaster(self, *unused: str) -> Settings:
-        """For the plan and the calls: an error in a section that they do not use is a warning. Raises BadInput."""
-        return common.settings(self.config, self.output, ("alerts", "cost", "drill", "records", "retention", *unused))
+    work = ""
 
-    def opener(self) -> Opener | None:
-        """The passphrase or shares for the wrapped key, if the options name them. Raises BadInput."""
-        return common.opener_from(self.passphrase_file, self.share_files)
+    def __init_subclass__(cls, work: str = "") -> None:
+        cls.work = work and f"{cls.__module__.rpartition('.')[0]}.{work}"
+
+    def __init__(self, **values: Any) -> None:
+        vars(self).update(values)
+
+    @classmethod
+    def parameters(cls) -> list[Parameter]:
+        """The options as typer reads them, in the order of the help: those of the base classes are last."""
+        found: dict[str, Parameter] = {}
+        for base in cls.__mro__:
+            for name, annotation in get_annotations(base).items():
+                default = getattr(cls, name, Parameter.empty)
+                found.setdefault(name, Parameter(name, Parameter.KEYWORD_ONLY, default=default, annotation=annotation))
+        return list(found.values())
+
+    @cached_property
+    def output(self) -> "Output":
+        from threefold.cli.shared.output import Output
+
+        return Output(self.as_json, self.quiet)
 
 
-def _given(
-    config: Config = CONFIG,
-    passphrase_file: PassphraseFile = None,
-    share_file: ShareFile = None,
-    as_json: Json = False,
-    quiet: Quiet = False,
-) -> KeyOptions:
-    return KeyOptions(Output(as_json, quiet), config, passphrase_file, share_file)
+class SystemOptions(Options):
+    """The options of a command that reads the settings."""
+
+    config: Config = CONFIG
+    system: System = None
+
+    @cached_property
+    def settings(self) -> "Settings":
+        """Read at the first use. Raises BadInput."""
+        from threefold.cli.shared.common import settings
+
+        return settings(self.config, self.output)
 
 
-_FIVE = inspect.signature(_given, eval_str=True).parameters
+class ServerOptions(SystemOptions):
+    """The options of a server that runs for one system or for all."""
+
+    all_systems: AllSystems = False
+    metrics_listen: MetricsListen = None
 
 
-def opens_the_stores(verb: Callable[Concatenate[KeyOptions, ...], None]) -> Callable[..., None]:
-    """Decorator: adds the five options to a verb, last in its ``--help``, and passes them as one `KeyOptions`."""
+class KeyOptions(SystemOptions):
+    """The options of a command that can open the stores without the key file."""
 
-    @wraps(verb)
-    def command(**options: Any) -> None:
-        given = _given(**{name: options.pop(name) for name in _FIVE if name in options})
-        verb(given, **options)
+    config: Config = CONFIG
+    system: System = None
+    passphrase_file: PassphraseFile = None
+    share_file: ShareFile = None
 
-    _, *own = inspect.signature(verb, eval_str=True).parameters.values()
-    command.__signature__ = inspect.Signature([*own, *_FIVE.values()])  # type: ignore[attr-defined]  # typer reads it
-    return command
+    @cached_property
+    def opener(self) -> "Opener | None":
+        """The passphrase or shares for the wrapped key, if the options name them. Read once. Raises BadInput."""
+        from threefold.cli.shared.common import opener_from
+
+        return opener_from(self.passphrase_file, self.share_file)
+
+    def open(self, verb: str) -> AbstractAsyncContextManager["Components"]:
+        """Open the stores; prompts for the passphrase if necessary. ``verb``: see `open_parts`."""
+        from threefold.assembly.bootstrap.components import open_parts
+        from threefold.cli.shared.common import ask_opener
+
+        return open_parts(self.settings, opener=self.opener, ask=ask_opener, verb=verb)

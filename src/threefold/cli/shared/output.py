@@ -13,7 +13,8 @@ import json
 import logging
 import re
 import sys
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
+from contextlib import contextmanager
 from dataclasses import dataclass, field
 from datetime import datetime
 from enum import Enum
@@ -28,7 +29,7 @@ from threefold.cli.shared.progress import BarProgress, JsonProgress
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress, Progress
-from threefold.kernel.report import Level
+from threefold.kernel.report import log_event
 
 _WIDE = 200
 _PADDING: Final = re.compile(r"(?<! ) +$", re.MULTILINE)  # of a table; in a narrower window, it adds empty lines
@@ -81,7 +82,7 @@ class Output:
         if self.as_json:
             self.line("note", {"text": text})
         elif self.as_log and not self.quiet:
-            _log(text, "info")
+            log_event(text, level="info")
         elif not self.quiet:
             Terminal(stderr=True).print(text, markup=False, soft_wrap=True)
 
@@ -89,7 +90,7 @@ class Output:
         if self.as_json:
             self.line("note", {"text": text, "warning": True})
         elif self.as_log:
-            _log(text, "warning")
+            log_event(text, level="warning")
         else:
             Terminal(stderr=True).print(f"[yellow]warning:[/] {text}", soft_wrap=True)
 
@@ -99,7 +100,7 @@ class Output:
             self.line("error", {"kind": error.kind, **facts})
             return
         if self.as_log:
-            _log(error.message, "error", hint=error.hint, kind=error.kind, exit_code=error.exit_code)
+            log_event(error.message, level="error", hint=error.hint, kind=error.kind, exit_code=error.exit_code)
             return
         console = Terminal(stderr=True, soft_wrap=True)
         console.print("[bold red]error:[/] ", end="")
@@ -108,18 +109,19 @@ class Output:
             console.print("[bold]hint:[/] ", end="")
             console.print(error.hint, markup=False)
 
-    def progress(self) -> Progress:
+    @contextmanager
+    def progress(self) -> Iterator[Progress]:
         """JSON lines with ``--json``, a bar on a terminal, plain lines otherwise, nothing with ``--quiet``."""
         if self.as_json:
-            return JsonProgress(self.line)
-        if self.quiet or self.as_log or not sys.stderr.isatty():
-            return NoProgress() if self.quiet else PlainNotes(self)
-        return BarProgress(Terminal(stderr=True))
-
-    def finish(self, progress: Progress) -> None:
-        """Close the progress bar. Call it in ``finally``: during an exception, the step is marked as failed."""
-        if isinstance(progress, BarProgress):
-            progress.close(failed=sys.exception() is not None)
+            yield JsonProgress(self.line)
+        elif self.quiet or self.as_log or not sys.stderr.isatty():
+            yield NoProgress() if self.quiet else PlainNotes(self)
+        else:
+            bar = BarProgress(Terminal(stderr=True))
+            try:
+                yield bar
+            finally:
+                bar.close(failed=sys.exception() is not None)
 
 
 class PlainNotes(NoProgress):
@@ -134,12 +136,6 @@ class PlainNotes(NoProgress):
 
     def note(self, text: str) -> None:
         self._output.note(text)
-
-
-def _log(text: str, level: Level, **facts: Any) -> None:
-    from threefold.assembly import telemetry  # noqa: PLC0415 - slow to import, and needed only in log mode
-
-    telemetry.report(text, level=level, **facts)
 
 
 def _log_result(parts: Iterable[RenderableType]) -> None:

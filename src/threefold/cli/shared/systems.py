@@ -13,9 +13,9 @@ from typing import Final
 from threefold.assembly.bootstrap.monitoring import Monitors, monitoring
 from threefold.assembly.bootstrap.systems import Supervisor
 from threefold.assembly.settings.sections import Settings
-from threefold.cli.shared.common import execute, settings
+from threefold.cli.shared.common import execute, on_signal
 from threefold.cli.shared.find_settings import all_systems
-from threefold.cli.shared.output import Output
+from threefold.cli.shared.options import ServerOptions
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.open_files import raise_open_file_limit
 
@@ -26,32 +26,23 @@ MonitoredWork = Callable[["Monitors", "Settings", Path, "asyncio.Event"], Awaita
 _GC_THRESHOLD: Final = 20_000
 
 
-def serve_systems(
-    verb: str, work: MonitoredWork, config: Path | None, metrics_listen: str | None, output: Output
-) -> None:
-    """Run ``work`` until SIGTERM or Ctrl-C. ``config``: the settings of the one system; None for all systems."""
-    if config is not None:
-        execute(_serve_one(verb, work, settings(config, output), config, metrics_listen), output, logs=True)
+def serve_systems(verb: str, work: MonitoredWork, given: ServerOptions) -> None:
+    """Run ``work`` until SIGTERM or Ctrl-C."""
+    if not given.all_systems:
+        execute(_serve_one(verb, work, given.settings, given.config, given.metrics_listen), given.output, logs=True)
         return
     all_systems()  # an empty folder is an error at the start, but not at a reload
     raise_open_file_limit()
     gc.set_threshold(_GC_THRESHOLD)
-    execute(_serve_all(verb, work, metrics_listen), output, logs=True)
+    execute(_serve_all(verb, work, given.metrics_listen), given.output, logs=True)
 
 
 async def _serve_one(verb: str, work: MonitoredWork, found: Settings, config: Path, listen: str | None) -> None:
     async with monitoring(verb, found.system.name, listen) as monitors:
-        await work(monitors, found, config, _on_signal(signal.SIGTERM, signal.SIGINT))
+        await work(monitors, found, config, on_signal())
 
 
 async def _serve_all(verb: str, work: MonitoredWork, listen: str | None) -> None:
     async with monitoring(verb, None, listen) as monitors:
         supervisor = Supervisor(all_systems, partial(work, monitors), monitors.system, SystemClock())
-        await supervisor.run(stop=_on_signal(signal.SIGTERM, signal.SIGINT), reload=_on_signal(signal.SIGHUP))
-
-
-def _on_signal(*numbers: signal.Signals) -> asyncio.Event:
-    received = asyncio.Event()
-    for number in numbers:
-        asyncio.get_running_loop().add_signal_handler(number, received.set)
-    return received
+        await supervisor.run(stop=on_signal(), reload=on_signal(signal.SIGHUP))

@@ -1,4 +1,4 @@
-"""Formats sizes, durations, times and tables for the terminal. Pure."""
+"""Formats moments and tables for the terminal. Pure."""
 
 from __future__ import annotations
 
@@ -8,9 +8,6 @@ from rich import box
 from rich.table import Table
 
 from threefold.cli.shared.fitting_table import FittingTable
-from threefold.kernel import words
-
-size, span, count = words.size, words.duration, words.plural
 
 
 def moment(at: datetime) -> str:

@@ -4,11 +4,8 @@ from __future__ import annotations
 
 from contextlib import AsyncExitStack
 from dataclasses import asdict
-from enum import StrEnum
 from functools import partial
-from typing import Annotated
 
-import typer
 from psycopg.conninfo import conninfo_to_dict
 from rich.markup import escape
 from rich.table import Table
@@ -16,10 +13,8 @@ from rich.table import Table
 from threefold.assembly.bootstrap.components import active_site_reader, check_membership, conninfo_of, open_parts
 from threefold.assembly.bootstrap.upkeep import renewal_of
 from threefold.assembly.settings.sections import Settings
-from threefold.cli.shared.common import execute, settings
-from threefold.cli.shared.options import CONFIG, Config, Json, Quiet
-from threefold.cli.shared.output import Output
-from threefold.cli.shared.words import facts_table, moment, size, span
+from threefold.cli.shared.words import facts_table, moment
+from threefold.cli.snapshot.options import SnapshotOptions, Source
 from threefold.engine.health.beacon import LeaderStatus, read_leader
 from threefold.engine.protect.comparison import same_wal
 from threefold.engine.snapshot.needed_log import snapshot_log
@@ -30,6 +25,7 @@ from threefold.engine.snapshot.settled import until_settled
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.malloc import keep_large_blocks
+from threefold.kernel.words import duration, size
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.wal.layout import parse_size
@@ -39,50 +35,10 @@ _CONNECT_TIMEOUT_S = 10.0
 _MAX_LAG_BYTES = 64 * 2**20  # with at most this lag, a standby soon reaches the snapshot's end
 
 
-class Source(StrEnum):
-    """The server that the database files are read from."""
-
-    AUTO = "auto"
-    PRIMARY = "primary"
-    STANDBY = "standby"
-
-
-def snapshot(
-    source: Annotated[
-        Source,
-        typer.Option(
-            "--from", help="The server to read. auto: the warm standby if it is up to date, otherwise the primary."
-        ),
-    ] = Source.AUTO,
-    full: Annotated[
-        bool, typer.Option("--full", help="Read the whole database, even if the server can send only the changes.")
-    ] = False,
-    allow_damaged_pages: Annotated[
-        bool,
-        typer.Option(
-            "--allow-damaged-pages", help="Store the snapshot even if pages have a wrong checksum, and mark it."
-        ),
-    ] = False,
-    config: Config = CONFIG,
-    as_json: Json = False,
-    quiet: Quiet = False,
-) -> None:
-    """Write a base backup of the database to the three stores.
-
-    It runs while the database is in use, and reads from a warm standby if there is one. Data that the stores already
-    have is not sent again. `threefold protect` must be running, because a recovery also needs the log.
-    From PostgreSQL 17 on, with summarize_wal, only the blocks that changed since the last snapshot are read.
-
-    [bold]Example:[/] threefold snapshot
-    """
+async def snapshot(given: SnapshotOptions) -> None:
     keep_large_blocks()
-    output = Output(as_json, quiet)
-    execute(_snapshot(settings(config, output), output, source, full=full, allow_damage=allow_damaged_pages), output)
-
-
-async def _snapshot(settings: Settings, output: Output, source: Source, *, full: bool, allow_damage: bool) -> None:
-    progress = output.progress()
-    async with open_parts(settings, verb="snapshot") as parts, AsyncExitStack() as links:
+    output = given.output
+    async with open_parts(given.settings, verb="snapshot") as parts, AsyncExitStack() as links:
         leader = await read_leader(parts.stores, parts.keyring)
         if leader is None:
             raise Unavailable(
@@ -97,16 +53,18 @@ async def _snapshot(settings: Settings, output: Output, source: Source, *, full:
             )
         dsn = active_site.primary.dsn
         link: ServerLink = await links.enter_async_context(await _connect(dsn))
-        if source is Source.STANDBY or (source is Source.AUTO and settings.recovery.standby == "warm"):
-            needed = source is Source.STANDBY
+        if given.source is Source.STANDBY or (
+            given.source is Source.AUTO and given.settings.recovery.standby == "warm"
+        ):
+            needed = given.source is Source.STANDBY
             standby = await _connect_to_standby(
-                settings, active_site.site, active_site.primary.dsn, leader, links, needed=needed
+                given.settings, active_site.site, active_site.primary.dsn, leader, links, needed=needed
             )
             if standby is not None:
                 link, dsn = ViaStandby(standby[0], link), standby[1]
         via = Source.STANDBY if isinstance(link, ViaStandby) else Source.PRIMARY
-        progress.note(f"reading the database from the {via}")
-        try:
+        with output.progress() as progress:
+            progress.note(f"reading the database from the {via}")
             identity = await link.identify()
             vault = Vault(parts.stores, parts.keyring, parts.clock, note=progress.note)
             taken = await take_snapshot(
@@ -117,15 +75,13 @@ async def _snapshot(settings: Settings, output: Output, source: Source, *, full:
                 clock=parts.clock,
                 progress=progress,
                 server=partial(record_server, active_site.primary.dsn),
-                incremental=None if full else Incremental(dsn, leader.part, parts.registry.gate),
+                incremental=None if given.full else Incremental(dsn, leader.part, parts.registry.gate),
                 dsn=dsn,
-                allow_damaged_pages=allow_damage,
+                allow_damaged_pages=given.allow_damaged_pages,
             )
             await check_membership(parts)
             renewal = renewal_of(parts)
             locked = await renewal.snapshot(vault, taken.summary.id) if renewal else None
-        finally:
-            output.finish(progress)
     for name, why in locked.why.items() if locked else ():
         output.warn(f"the snapshot is not locked on {name}: {why}")
     until = {"locked_until": locked.until, "locked_on": sorted(locked.locked)} if locked else {}
@@ -198,7 +154,7 @@ def facts(taken: SnapshotInfo) -> dict[str, object]:
 def table(taken: SnapshotInfo) -> Table:
     summary = taken.summary
     rows = facts_table(f"Snapshot {summary.id}")
-    rows.add_row("taken", f"{moment(summary.stopped)}, in {span(taken.seconds)}")
+    rows.add_row("taken", f"{moment(summary.stopped)}, in {duration(taken.seconds)}")
     rows.add_row("database", f"{size(summary.size)} in {summary.files} files")
     changes = f"{size(taken.read)}: the changes since {taken.parent}"
     rows.add_row("read", changes if taken.parent else escape(f"everything, because {taken.full_reason}"))

@@ -8,9 +8,10 @@ from typing import TYPE_CHECKING, Any
 from rich.console import RenderableType
 from rich.markup import escape
 
-from threefold.cli.shared.words import count, facts_table, moment, size, span, table
+from threefold.cli.shared.words import facts_table, moment, table
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.protection import Assessment, Protection
+from threefold.kernel.words import duration, plural, size
 
 if TYPE_CHECKING:  # `threefold status` loads these only with [source]
     from threefold.engine.source.assessment import CopyCondition
@@ -62,13 +63,15 @@ def status_lines(config: SourceConfig, condition: CopyCondition) -> list[Rendera
     rows = facts_table()
     rows.add_row("RPO now", _rpo(condition))
     if facts.lag_s is not None:
-        rows.add_row("lag", f"{span(facts.lag_s)}, {size(facts.lag_bytes or 0)}")
+        rows.add_row("lag", f"{duration(facts.lag_s)}, {size(facts.lag_bytes or 0)}")
     if complete_at := time_of(facts.complete_at):
         rows.add_row("confirmed up to", moment(complete_at))
     if facts.retained_bytes is not None:
         rows.add_row("slot", f"{facts.state.slot}, keeps {size(facts.retained_bytes)} on the source")
     rows.add_row("standby name", config.standby_name)
-    compared = "" if facts.compared_s is None or facts.pending else f", all compared within {span(facts.compared_s)}"
+    compared = (
+        "" if facts.compared_s is None or facts.pending else f", all compared within {duration(facts.compared_s)}"
+    )
     rows.add_row("tables", f"{len(facts.tables)}{compared}")
     return [*lines, rows]
 
@@ -83,7 +86,7 @@ def rpo_of_both_steps(condition: CopyCondition | None, assessment: Assessment, l
     ):
         return ""
     own_s = leader.rpo_seconds if leader.durability == "async" else 0.0
-    return f"{span(condition.rpo_s + own_s)}: the lag behind the source"
+    return f"{duration(condition.rpo_s + own_s)}: the lag behind the source"
 
 
 def _rpo(condition: CopyCondition) -> str:
@@ -91,7 +94,7 @@ def _rpo(condition: CopyCondition) -> str:
         return "unknown: see above"
     if condition.facts.synchronous:
         return "0: the source's commits wait for the copy"
-    return f"{span(condition.rpo_s)}: the copy's lag behind the source"
+    return f"{duration(condition.rpo_s)}: the copy's lag behind the source"
 
 
 def comparison_lines(results: list[TableComparison], skipped: list[str]) -> list[RenderableType]:
@@ -114,7 +117,7 @@ def promotion_lines(done: Promotion) -> list[str]:
     at = time_of(done.complete_at)
     return [
         *(f"[yellow]warning:[/] {escape(each)}" for each in done.warnings),
-        f"Database {escape(done.database)} accepts writes; {count(done.sequences, 'sequence')} moved ahead.",
+        f"Database {escape(done.database)} accepts writes; {plural(done.sequences, 'sequence')} moved ahead.",
         *([f"It has the source's commits at least up to {moment(at)}."] if at else []),
         f"Roles with a password from the settings: {escape(', '.join(done.roles)) or 'none'}.",
     ]

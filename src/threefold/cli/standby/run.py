@@ -3,76 +3,35 @@
 from __future__ import annotations
 
 import asyncio
-import signal
 from functools import partial
-from pathlib import Path
-from typing import Annotated
 
-import typer
-
-from threefold.assembly import telemetry
 from threefold.assembly.bootstrap.components import open_parts, store_configs
 from threefold.assembly.bootstrap.failover import agent_of, data_dir_of, lock_data_dir, site_of
 from threefold.assembly.bootstrap.monitoring import Monitors, monitoring
 from threefold.assembly.settings.sections import Settings, Site
-from threefold.cli.shared.common import execute, settings
-from threefold.cli.shared.metrics_option import MetricsListen
-from threefold.cli.shared.options import CONFIG, Config, Json, Quiet
-from threefold.cli.shared.output import Output
+from threefold.cli.shared.common import execute, on_signal
 from threefold.cli.shared.settings_reload import SettingsReload
+from threefold.cli.standby.options import StandbyOptions
 from threefold.engine.failover.agent import Agent
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.metrics import Sample
 from threefold.kernel.progress import NoProgress
+from threefold.kernel.report import log_event
 from threefold.operations.monitoring.system_metrics import STANDBY_READY
 
 
-def standby(
-    site: Annotated[
-        str | None, typer.Option(help="The agent's site. Default: the recovery site.", metavar="NAME")
-    ] = None,
-    rebuild: Annotated[
-        bool,
-        typer.Option(
-            "--rebuild",
-            help="Turn the existing data folder, such as an old primary's, into a standby. Only the differences are "
-            "fetched from the stores. No server may run on the folder.",
-        ),
-    ] = False,
-    metrics_listen: MetricsListen = None,
-    config: Config = CONFIG,
-    as_json: Json = False,
-    quiet: Quiet = False,
-) -> None:
-    """Keep a standby ready at a site, monitor the active site, and carry out switches to this site.
-
-    Runs until it receives SIGTERM or Ctrl-C. PostgreSQL keeps running, and the next agent manages it. [failover]
-    policy defines whether a switch needs an operator's decision. The settings are reloaded when their file changes.
-
-    [bold]Examples:[/]
-
-    threefold standby --config /etc/threefold.toml
-
-    threefold standby --site karachi-office --rebuild
-    """
-    output = Output(as_json, quiet)
-    found = settings(config, output)
-    own_site = site_of(found, site)
-
-    async def monitored() -> None:
-        async with monitoring("standby", found.system.name, metrics_listen) as monitors:
-            await _standby(found, config, output, own_site, monitors, rebuild=rebuild)
-
-    execute(monitored(), output, logs=True)
+def standby(given: StandbyOptions) -> None:
+    execute(_monitored(given, site_of(given.settings, given.site)), given.output, logs=True)
 
 
-async def _standby(
-    found: Settings, config: Path, output: Output, site: Site, monitors: Monitors, *, rebuild: bool
-) -> None:
-    stop = asyncio.Event()
-    for number in (signal.SIGTERM, signal.SIGINT):
-        asyncio.get_running_loop().add_signal_handler(number, stop.set)
+async def _monitored(given: StandbyOptions, site: Site) -> None:
+    async with monitoring("standby", given.settings.system.name, given.metrics_listen) as monitors:
+        await _standby(given, site, monitors)
+
+
+async def _standby(given: StandbyOptions, site: Site, monitors: Monitors) -> None:
+    found, rebuild, stop = given.settings, given.rebuild, on_signal()
 
     def check_usable(new: Settings) -> None:
         same = new.system.name == found.system.name
@@ -83,7 +42,7 @@ async def _standby(
             )
         store_configs(new)
 
-    reload = SettingsReload(config, check_usable, SystemClock(), telemetry.report)
+    reload = SettingsReload(given.config, check_usable, SystemClock(), log_event)
     before: Settings | None = None
     while not stop.is_set():
         run = _AgentRun(reload, stop, monitors)
@@ -104,7 +63,7 @@ async def _standby(
             break
         rebuild = rebuild and not run.had_copy
         found, before = new, found
-    output.result(
+    given.output.result(
         {"stopped": True, "site": site.name}, f"the agent of {site.name} has stopped; its PostgreSQL keeps running"
     )
 
@@ -133,7 +92,7 @@ class _AgentRun:
         async with self._monitors.observing(found, open_parts(found, verb="standby")) as (parts, feed):
             with lock_data_dir(data_dir_of(found, site)):
                 agent = self.agent = await agent_of(
-                    parts, site, NoProgress(), telemetry.report, rebuild=rebuild, goes_on=goes_on
+                    parts, site, NoProgress(), log_event, rebuild=rebuild, goes_on=goes_on
                 )
                 agent.monitor.report_leader_to(feed)
                 work = asyncio.create_task(agent.run())

@@ -9,10 +9,10 @@ from typing import Any, Final
 
 from rich.markup import escape
 
-from threefold.cli.shared.words import count, span
 from threefold.engine.undo.alerts.beacon import BEACON_INTERVAL_S, Alert, WatchState
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.machine_id import this_machine
+from threefold.kernel.words import duration, plural
 
 _SHOWN_FOR: Final = timedelta(hours=24)
 _MAX_SHOWN: Final = 3
@@ -39,7 +39,7 @@ def human(seen: WatchSeen, now: datetime) -> list[str]:
     if len(alerts) > _MAX_SHOWN:
         lines.append("There are more mass changes: threefold records changes --since 24h")
     if isinstance(seen, WatchState) and seen.webhook_trouble:
-        pending = count(sum(each.pending for each in seen.alerts), "alert")
+        pending = plural(sum(each.pending for each in seen.alerts), "alert")
         lines.append(f"[yellow]A receiver has not accepted {pending}:[/] {escape(seen.webhook_trouble)}")
     match _condition(seen, now):
         case "watching", _:
@@ -77,7 +77,7 @@ def _condition(seen: WatchSeen, now: datetime) -> tuple[str, str]:
     if seen.stopped or _has_ended(seen):
         return "stopped", "the watcher has ended"
     if (age := _age_s(seen.at, now)) > _MAX_AGE_INTERVALS * BEACON_INTERVAL_S:
-        return "stopped", f"the watcher last reported {span(age)} ago"
+        return "stopped", f"the watcher last reported {duration(age)} ago"
     if age < -_MAX_AGE_INTERVALS * BEACON_INTERVAL_S:
         return "unknown", "the watcher's clock is ahead of this machine's"
     if (

@@ -20,7 +20,7 @@ from threefold.assembly.bootstrap.systems import load_system
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.find_settings import all_systems
 from threefold.cli.shared.options import KeyOptions
-from threefold.cli.shared.words import count, table
+from threefold.cli.shared.words import table
 from threefold.cli.status import check as status_check
 from threefold.cli.status import drills as status_drills
 from threefold.cli.status.json_fields import protection_facts
@@ -29,6 +29,7 @@ from threefold.engine.health.protection import Assessment, Protection, Reason, S
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.open_files import raise_open_file_limit
+from threefold.kernel.words import plural
 from threefold.kernel.wrapped_keys import Opener
 from threefold.operations.monitoring.faults import Finding
 from threefold.storage.stores.clients import shared_clients
@@ -73,7 +74,7 @@ def _check(given: KeyOptions) -> int:
 
 def _rows(given: KeyOptions) -> list[_Row]:
     raise_open_file_limit()
-    rows = execute(_observe_all(all_systems(), given.opener()), given.output)
+    rows = execute(_observe_all(all_systems(), given.opener), given.output)
     return sorted(rows, key=lambda row: list(_COLOURS).index(row.assessment.protection))
 
 
@@ -117,7 +118,7 @@ def _facts(rows: list[_Row]) -> dict[str, Any]:
 
 def _lines(rows: list[_Row]) -> list[RenderableType]:
     states = Counter(row.assessment.protection for row in rows)
-    summary = f"{count(len(rows), 'system')}: " + ", ".join(f"{number} {state}" for state, number in states.items())
+    summary = f"{plural(len(rows), 'system')}: " + ", ".join(f"{number} {state}" for state, number in states.items())
     shown = table("system", "protection", "stores up", "active site", spare=("active site",))
     for row in rows:
         state = row.assessment.protection

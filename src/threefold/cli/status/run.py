@@ -7,7 +7,7 @@ from contextlib import redirect_stderr
 from dataclasses import asdict, replace
 from datetime import datetime
 from shlex import quote
-from typing import Annotated, Any
+from typing import Any
 
 import typer
 from rich.console import RenderableType
@@ -17,9 +17,8 @@ from threefold.assembly.local.up_lock import is_free
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.list.run import facts as points_facts
 from threefold.cli.shared.common import execute
-from threefold.cli.shared.options import AllSystems, KeyOptions, opens_the_stores
-from threefold.cli.shared.output import Output
-from threefold.cli.shared.words import moment, size
+from threefold.cli.shared.options import KeyOptions
+from threefold.cli.shared.words import moment
 from threefold.cli.source import view as source_view
 from threefold.cli.status import alerts as status_alerts
 from threefold.cli.status import check as status_check
@@ -30,39 +29,56 @@ from threefold.cli.status import view as status_view
 from threefold.cli.status.all_systems import status_of_all
 from threefold.cli.status.json_fields import protection_facts
 from threefold.cli.status.observe import Observed, StatusQueries, observing
+from threefold.cli.status.options import StatusOptions
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.protection import Assessment
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
+from threefold.kernel.words import size
 from threefold.kernel.wrapped_keys import Opener
 from threefold.storage.quorum.recovery_reader import Extent
 from threefold.storage.vault.chunk_store import Catalogue
 
-Check = Annotated[
-    bool,
-    typer.Option(
-        "--check",
-        help="For monitoring: one line, and the exit code 0 ok, 1 warning, 2 critical or 3 unknown.",
-    ),
-]
 
-
-@opens_the_stores
-def status(given: KeyOptions, check: Check = False, all_systems: AllSystems = False) -> None:
-    """Show whether each confirmed change is on two stores, the leader, the active site and the last snapshot.
-
-    This is measured now: whether the primary's commits wait for the stores, whether the DRaaS server runs, and whether
-    each store accepts writes. If an answer takes longer than two seconds, the state is shown as unknown.
-
-    With --all, one table shows every system of this host, the worst first.
-
-    [bold]Example:[/] watch threefold status
-    """
-    if all_systems:
-        raise typer.Exit(status_of_all(given, check=check))
-    if check:
+def status(given: StatusOptions) -> None:
+    if given.all_systems:
+        raise typer.Exit(status_of_all(given, check=given.check))
+    if given.check:
         raise typer.Exit(_check(given))
-    execute(_status(given.settings(), given.output, given.opener()), given.output)
+    execute(_status(given), given.output)
+
+
+async def _status(given: KeyOptions) -> None:
+    output = given.output
+    async with observing(given.settings, given.opener, ask=True) as observation:
+        observed = await observation.run(output)
+        assessment = observed.assessment()
+        now = SystemClock().now()
+        if not output.as_json:
+            output.result({}, *_protection_lines(given.settings, observed, assessment, now))
+        extent, catalogue, trouble = await _read_recovery_points(observation, observed)
+        watcher = await observation.watcher()
+    facts: dict[str, Any] = {
+        "system": given.settings.system.name,
+        "site": given.settings.system.site,
+        "leader": _leader_facts(observed),
+        "beacon_age_seconds": _beacon_age(observed),
+        **points_facts(extent, catalogue),
+        "trouble": trouble.message if trouble else "",
+        **status_sites.facts(observed.sites, assessment),
+        **protection_facts(observed.stores, assessment, now),
+        **status_alerts.facts(watcher, now),
+        **status_drills.facts(given.settings, observed, now),
+        **status_damage.facts(observed.damage),
+        **({"source": source_view.status_facts(observed.source)} if observed.source else {}),
+    }
+    output.result(
+        facts,
+        *_recovery_lines(extent, catalogue, trouble),
+        *status_drills.human(given.settings, observed, now),
+        *status_sites.human(observed.sites),
+        *status_alerts.human(watcher, now),
+    )
 
 
 def _check(given: KeyOptions) -> int:
@@ -72,8 +88,8 @@ def _check(given: KeyOptions) -> int:
     """
     with redirect_stderr(io.StringIO()):
         try:
-            settings = given.settings()
-            observed, assessment, now = execute(_observe_and_assess(settings, given.opener()), given.output)
+            settings = given.settings
+            observed, assessment, now = execute(_observe_and_assess(settings, given.opener), given.output)
         except ThreefoldError as error:
             text, code = status_check.failed(error.message), status_check.UNKNOWN
         except Exception as error:  # noqa: BLE001 - a monitoring system cannot show a traceback
@@ -93,38 +109,6 @@ async def _observe_and_assess(settings: Settings, opener: Opener | None) -> tupl
         observed = await observation.run()
     now = SystemClock().now()
     return observed, status_check.with_faults(observed.assessment(), status_drills.faults(settings, observed, now)), now
-
-
-async def _status(settings: Settings, output: Output, opener: Opener | None) -> None:
-    async with observing(settings, opener, ask=True) as observation:
-        observed = await observation.run(output)
-        assessment = observed.assessment()
-        now = SystemClock().now()
-        if not output.as_json:
-            output.result({}, *_protection_lines(settings, observed, assessment, now))
-        extent, catalogue, trouble = await _read_recovery_points(observation, observed)
-        watcher = await observation.watcher()
-    facts: dict[str, Any] = {
-        "system": settings.system.name,
-        "site": settings.system.site,
-        "leader": _leader_facts(observed),
-        "beacon_age_seconds": _beacon_age(observed),
-        **points_facts(extent, catalogue),
-        "trouble": trouble.message if trouble else "",
-        **status_sites.facts(observed.sites, assessment),
-        **protection_facts(observed.stores, assessment, now),
-        **status_alerts.facts(watcher, now),
-        **status_drills.facts(settings, observed, now),
-        **status_damage.facts(observed.damage),
-        **({"source": source_view.status_facts(observed.source)} if observed.source else {}),
-    }
-    output.result(
-        facts,
-        *_recovery_lines(extent, catalogue, trouble),
-        *status_drills.human(settings, observed, now),
-        *status_sites.human(observed.sites),
-        *status_alerts.human(watcher, now),
-    )
 
 
 async def _read_recovery_points(

@@ -12,12 +12,13 @@ from rich.table import Table
 
 from threefold.assembly.bootstrap.components import Components, journal_of
 from threefold.assembly.settings.sections import Site
-from threefold.cli.shared.words import span, table
+from threefold.cli.shared.words import table
 from threefold.engine.failover.agent_beacon import SILENCE_S, AgentStatus, read_agent
 from threefold.engine.failover.states import SystemState, state_after
 from threefold.engine.failover.switching.steps import Active, StepKind, Switch, Switches
 from threefold.engine.health.protection import Assessment, Protection
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.words import duration, plural
 
 _ROLE_TEXTS = {
     "active": "[green]active[/]",
@@ -159,7 +160,7 @@ def _switch_lines(sites: Sites) -> list[str]:
     step, since_order_s = newest.last.kind, sites.since_order_s or 0.0
     state = "is under way" if newest.under_way else "is not complete"
     line = f"[yellow]Switch {newest.number} from {newest.source} to {newest.target} {state}:[/] {step.value}, "
-    line += f"{span(max(since_order_s, 0.0))} after its order"
+    line += f"{duration(max(since_order_s, 0.0))} after its order"
     if step is StepKind.SERVING:
         line += "; not protected yet"
     return [line]
@@ -171,7 +172,7 @@ def _agents_table(sites: Sites) -> Table:
         age = sites.ages[name]
         role = _ROLE_TEXTS.get(agent.role, agent.role)
         if age >= SILENCE_S and agent.role != "stopped":
-            role = f"[red]silent for {span(age)}[/]"
+            role = f"[red]silent for {duration(age)}[/]"
         position = agent.position
         copy = agent.copy_why if agent.role != "active" and not agent.copy_ready else ""
         if "replayed" in position and agent.role == "standby":
@@ -179,7 +180,7 @@ def _agents_table(sites: Sites) -> Table:
             source = "streams" if position.get("streaming") else "fed from the stores"
             source = source if agent.copy_ready else "does not replay"
             copy = f"{position.get('replayed')}, {source}" + (
-                f", {span(replay_age_s)} old" if replay_age_s is not None else ""
+                f", {duration(replay_age_s)} old" if replay_age_s is not None else ""
             )
         rows.add_row(name, role, escape(copy), agent.sentence if age < SILENCE_S else "")
     return rows
@@ -189,7 +190,7 @@ def _deficiency_lines(sites: Sites) -> list[str]:
     deficiency = _reported_deficiency(sites)
     if not deficiency:
         return []
-    lacks = [f"{escape(lack['text'])} ({span(float(lack['since_s']))})" for lack in deficiency.get("lacks", ())]
+    lacks = [f"{escape(lack['text'])} ({duration(float(lack['since_s']))})" for lack in deficiency.get("lacks", ())]
     count, total = int(deficiency.get("count", 0)), float(deficiency.get("total_s", 0.0))
-    history = f"; {count} time{'s' if count != 1 else ''} so far, {span(total)} in total" if count else ""
+    history = f"; {plural(count, 'time')} so far, {duration(total)} in total" if count else ""
     return [f"[red]Deficient:[/] {'; '.join(lacks)}{history}"] if lacks else []

@@ -8,9 +8,10 @@ from typing import Final
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.cli.shared.words import facts_table, size, span, table
+from threefold.cli.shared.words import facts_table, table
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.protection import Assessment, LeaderSeen, Protection, Reason, StoreSeen
+from threefold.kernel.words import duration, size
 
 _COLOURS: Final = {"voting": "green", "behind": "yellow", "filling": "yellow", "silent": "red", "lost": "red"}
 _PROTECTED_TEXT: Final = "each confirmed change is on two of three stores"
@@ -50,12 +51,12 @@ def format_since(reason: Reason, now: datetime) -> str:
     if reason.since_s is None:
         return ""
     at = now - timedelta(seconds=reason.since_s)
-    return f"{at:%Y-%m-%d %H:%M:%S} UTC ({span(reason.since_s)})"
+    return f"{at:%Y-%m-%d %H:%M:%S} UTC ({duration(reason.since_s)})"
 
 
 def leader_table(leader: LeaderStatus, seen: LeaderSeen, assessment: Assessment, rpo: str = "") -> Table:
     rows = facts_table()
-    report_age = "at an unknown time" if seen.age_s is None else f"{span(seen.age_s)} ago"
+    report_age = "at an unknown time" if seen.age_s is None else f"{duration(seen.age_s)} ago"
     rows.add_row("leader", f"epoch {leader.epoch} on {leader.host}, process {leader.pid}, last report {report_age}")
     rows.add_row("durability", leader.durability)
     rows.add_row("on two stores", f"{leader.settled} on timeline {leader.timeline}")
@@ -69,7 +70,7 @@ def _rpo(leader: LeaderStatus, assessment: Assessment) -> str:
     if assessment.protected:
         return "0: no confirmed change would be lost"
     if assessment.protection is Protection.DEGRADED and leader.durability == "async":
-        return f"{span(leader.rpo_seconds)}; max_lag at most"
+        return f"{duration(leader.rpo_seconds)}; max_lag at most"
     return "unknown: see above"
 
 
@@ -86,7 +87,7 @@ def stores_table(leader: LeaderStatus, stores: tuple[StoreSeen, ...], *, lives: 
             state, colour = "answers", "yellow"
         elif store is not None and not store.takes_writes:
             state, colour = "no writes", "red"
-        wrote = "" if store is None or store.wrote_s is None else f"{span(store.wrote_s)} ago"
+        wrote = "" if store is None or store.wrote_s is None else f"{duration(store.wrote_s)} ago"
         rows.add_row(
             line.name,
             f"[{colour}]{state}[/]",

@@ -7,22 +7,16 @@ again at any time.
 from __future__ import annotations
 
 from dataclasses import dataclass
-from typing import Annotated, Any, Final
+from typing import Any, Final
 
-import typer
-
-from threefold.assembly.bootstrap.components import Components, named_stores, open_parts
-from threefold.assembly.settings.sections import Settings
-from threefold.cli.shared.common import ask_opener, execute
-from threefold.cli.shared.options import KeyOptions, opens_the_stores
-from threefold.cli.shared.output import Output
-from threefold.cli.shared.words import size, span
+from threefold.assembly.bootstrap.components import Components, named_stores
+from threefold.cli.store.options import ReplaceOptions
 from threefold.engine.health.beacon import SILENCE_S, LeaderStatus, StoreLine, read_leader
 from threefold.engine.protect.fill import AHEAD
 from threefold.engine.protect.store_replacement import change_membership, membership_in_log
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.progress import Progress
-from threefold.kernel.wrapped_keys import Opener
+from threefold.kernel.words import duration, size
 from threefold.operations.upkeep.listing import holdings
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import newest_announcement
@@ -35,37 +29,17 @@ _POLL_INTERVAL_S: Final = 2.0
 _POLLS_PER_COUNT: Final = 5
 
 
-@opens_the_stores
-def replace(
-    given: KeyOptions,
-    store: Annotated[str, typer.Argument(help="The store to replace.", metavar="STORE")],
-    dry_run: Annotated[
-        bool,
-        typer.Option("--dry-run", help="Test the new store, show how much must be copied, and change nothing."),
-    ] = False,
-    abandon: Annotated[
-        bool, typer.Option("--abandon", help="Cancel the replacement, if the new store has not taken over yet.")
-    ] = False,
-) -> None:
-    """Wait until a new store has replaced an old one, while commits continue.
-
-    First add the new store to the settings: a [[store]] with a new name and replaces = "S3". Then restart `threefold
-    protect`: it copies the data and switches to the new store. This command shows the progress. The old store may
-    already be lost.
-
-    [bold]Example:[/] threefold store replace S3 --dry-run
-    """
-    output, settings = given.output, given.settings()
-    named = named_stores(settings)
-    if not named.joining or named.leaving != store:
+async def replace(given: ReplaceOptions) -> None:
+    named = named_stores(given.settings)
+    if not named.joining or named.leaving != given.store:
         raise BadInput(
-            f"no store in these settings replaces {store}",
-            hint=f'add a [[store]] with a new name and replaces = "{store}", and restart `threefold protect`',
+            f"no store in these settings replaces {given.store}",
+            hint=f'add a [[store]] with a new name and replaces = "{given.store}", and restart `threefold protect`',
         )
-    if dry_run and abandon:
+    if given.dry_run and given.abandon:
         raise BadInput("--dry-run and --abandon cannot be combined", hint="use only one of them")
-    work = _dry_run if dry_run else _abandon if abandon else _follow
-    execute(work(settings, named, output, given.opener()), output)
+    work = _dry_run if given.dry_run else _abandon if given.abandon else _follow
+    await work(given, named)
 
 
 def stage(named: ConfiguredStores, membership: Membership) -> str:
@@ -77,14 +51,11 @@ def stage(named: ConfiguredStores, membership: Membership) -> str:
     return "abandoned" if membership.leaving == named.joining else "filling"
 
 
-async def _follow(settings: Settings, named: ConfiguredStores, output: Output, opener: Opener | None) -> None:
-    progress = output.progress()
-    async with open_parts(settings, opener=opener, ask=ask_opener, verb="store") as parts:
+async def _follow(given: ReplaceOptions, named: ConfiguredStores) -> None:
+    async with given.open("store") as parts:
         started = parts.clock.monotonic()
-        try:
+        with given.output.progress() as progress:
             membership = await _ReplacementMonitor(parts, named, progress).wait()
-        finally:
-            output.finish(progress)
         seconds = parts.clock.monotonic() - started
     facts = {
         "stage": "replaced",
@@ -92,9 +63,9 @@ async def _follow(settings: Settings, named: ConfiguredStores, output: Output, o
         "generation": membership.generation,
         "seconds": round(seconds, 1),
     }
-    output.result(
+    given.output.result(
         facts,
-        f"[green]{named.joining} has replaced {named.leaving}[/] (waited {span(seconds)}).",
+        f"[green]{named.joining} has replaced {named.leaving}[/] (waited {duration(seconds)}).",
         f"Now update the settings on every machine that uses these stores: remove {named.leaving} and `replaces`.",
     )
 
@@ -152,7 +123,7 @@ class _ReplacementMonitor:
         if self.first_count_bytes < copied < total:
             rate = (copied - self.first_count_bytes) / max(now - self.first_count_at, 0.001)
             self.progress.note(
-                f"{size(copied)} of {size(total)}, {size(int(rate))}/s, {span((total - copied) / rate)} left"
+                f"{size(copied)} of {size(total)}, {size(int(rate))}/s, {duration((total - copied) / rate)} left"
             )
 
     def _note_once(self, text: str) -> None:
@@ -188,8 +159,8 @@ async def _stored_bytes(parts: Components, named: ConfiguredStores) -> tuple[int
     return max(remaining), stored.get(named.joining, 0)
 
 
-async def _dry_run(settings: Settings, named: ConfiguredStores, output: Output, opener: Opener | None) -> None:
-    async with open_parts(settings, opener=opener, ask=ask_opener, verb="store") as parts:
+async def _dry_run(given: ReplaceOptions, named: ConfiguredStores) -> None:
+    async with given.open("store") as parts:
         joining = parts.all_stores[named.joining]
         probed = await probe(joining, parts.clock)
         format_object = await joining.read(object_keys.FORMAT)
@@ -211,7 +182,7 @@ async def _dry_run(settings: Settings, named: ConfiguredStores, output: Output, 
         "bytes_left": left,
         "create_p50_ms": round(probed.create_p50 * 1000, 1),
     }
-    output.result(
+    given.output.result(
         facts,
         f"{named.joining} passes all tests (a create takes {probed.create_p50 * 1000:.0f} ms). "
         f"{size(left)} must be copied.",
@@ -219,8 +190,8 @@ async def _dry_run(settings: Settings, named: ConfiguredStores, output: Output, 
     )
 
 
-async def _abandon(settings: Settings, named: ConfiguredStores, output: Output, opener: Opener | None) -> None:
-    async with open_parts(settings, opener=opener, ask=ask_opener, verb="store") as parts:
+async def _abandon(given: ReplaceOptions, named: ConfiguredStores) -> None:
+    async with given.open("store") as parts:
         # Read the log: if the writer of the last change failed early, the stores do not announce that change.
         membership = await membership_in_log(parts.stores, parts.keyring, parts.clock, parts.membership)
         match stage(named, membership):
@@ -230,7 +201,7 @@ async def _abandon(settings: Settings, named: ConfiguredStores, output: Output, 
                     hint=f"to go back, replace {named.joining} with an empty store that has a new name",
                 )
             case "filling":
-                output.result(
+                given.output.result(
                     {"stage": "filling", "leaving": named.leaving, "joining": named.joining},
                     f"The new store is still being filled. To cancel, remove {named.joining} from the settings and "
                     "restart `threefold protect`.",
@@ -246,7 +217,7 @@ async def _abandon(settings: Settings, named: ConfiguredStores, output: Output, 
                         "the replacement has progressed in the meantime",
                         hint="check `threefold store status`, and run the command again",
                     ) from None
-    output.result(
+    given.output.result(
         {"stage": "abandoned", "leaving": named.leaving, "joining": named.joining},
         f"The old stores stay in use. Remove {named.joining} from the settings, and start `threefold protect` again: "
         "the one that ran was fenced.",

@@ -5,38 +5,25 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping
 from dataclasses import asdict
-from typing import Annotated, Any, Final
+from typing import Any, Final
 
-import typer
 from rich.table import Table
 
-from threefold.assembly.bootstrap.components import Components, named_stores, open_parts
+from threefold.assembly.bootstrap.components import Components, named_stores
 from threefold.assembly.bootstrap.upkeep import renewal_of
-from threefold.assembly.settings.sections import Settings
-from threefold.cli.shared.common import ask_opener, execute
-from threefold.cli.shared.options import KeyOptions, opens_the_stores
-from threefold.cli.shared.output import Output
-from threefold.cli.shared.words import count, moment, size, span, table
-from threefold.cli.store.replace import replace
+from threefold.cli.shared.words import moment, table
+from threefold.cli.store.options import LockOptions, RepairOptions, ScrubOptions, StatusOptions
 from threefold.kernel.errors import BadInput, Damaged, Unavailable
-from threefold.kernel.wrapped_keys import Opener
+from threefold.kernel.words import duration, plural, size
 from threefold.operations.upkeep.inventory import Inventory, take_inventory
 from threefold.operations.upkeep.listing import StoreListing
 from threefold.operations.upkeep.renew import RenewalResult
 from threefold.operations.upkeep.score import FORMULA
 from threefold.operations.upkeep.scrub import Scrub, ScrubReport
 
-app = typer.Typer(no_args_is_help=True)
-app.command()(replace)
-
 _RATE: Final = re.compile(r"(\d+(?:\.\d+)?)\s*([kKMG]?)B?(?:/s)?")
 _UNITS: Final = {"": 1, "k": 10**3, "K": 10**3, "M": 10**6, "G": 10**9}
 _MAX_SHOWN: Final = 40
-
-Rate = Annotated[
-    str | None,
-    typer.Option(help="The maximum rate from and to each store. Default: no limit.", metavar="20MB/s"),
-]
 
 
 def rate_of(text: str | None) -> float | None:
@@ -49,77 +36,58 @@ def rate_of(text: str | None) -> float | None:
     return float(match[1]) * _UNITS[match[2]]
 
 
-@app.command()
-@opens_the_stores
-def scrub(
-    given: KeyOptions,
-    rate: Rate = None,
-    fresh: Annotated[
-        bool, typer.Option("--fresh", help="Start from the beginning, and do not continue an interrupted scrub.")
-    ] = False,
-) -> None:
-    """Read and verify every object on every store, and repair missing or damaged copies from the other stores.
-
-    It can run while a DRaaS server runs. An interrupted scrub continues where it stopped. Exit code 1 if no store has
-    an intact copy of an object.
-
-    [bold]Example:[/] threefold store scrub --rate 20MB/s
-    """
-    work = _scrub(given.settings(), given.output, given.opener(), rate_of(rate), None, fresh=fresh)
-    execute(work, given.output)
+async def scrub(given: ScrubOptions) -> None:
+    await _scrub(given, None, fresh=given.fresh)
 
 
-@app.command()
-@opens_the_stores
-def repair(
-    given: KeyOptions,
-    store: Annotated[str, typer.Argument(help="The store to repair.", metavar="STORE")],
-    rate: Rate = None,
-) -> None:
-    """Copy to one store the objects that it lacks, and those that the last scrub found damaged on it.
-
-    [bold]Example:[/] threefold store repair S2 --rate 50MB/s
-    """
-    work = _scrub(given.settings(), given.output, given.opener(), rate_of(rate), store, fresh=True)
-    execute(work, given.output)
+async def repair(given: RepairOptions) -> None:
+    await _scrub(given, given.store, fresh=True)
 
 
-@app.command()
-@opens_the_stores
-def lock(given: KeyOptions) -> None:
-    """Extend the retention locks of all needed objects now; `threefold protect` does this automatically.
-
-    Use it for objects that are older than the [locks] setting, or if no DRaaS server runs. Exit code 1 if an object
-    cannot be locked.
-
-    [bold]Example:[/] threefold store lock
-    """
-    execute(_lock(given.settings(), given.output, given.opener()), given.output)
-
-
-@app.command()
-@opens_the_stores
-def status(given: KeyOptions) -> None:
-    """Show each store's contents, the last scrub's findings, its response times, and a score for comparison.
-
-    [bold]Example:[/] threefold store status --json
-    """
-    execute(_status(given.settings(), given.output, given.opener()), given.output)
-
-
-async def _scrub(
-    found: Settings, output: Output, opener: Opener | None, rate: float | None, only: str | None, *, fresh: bool
-) -> None:
-    progress = output.progress()
-    async with open_parts(found, opener=opener, ask=ask_opener, verb="store") as parts:
-        work = Scrub(parts.stores, parts.keyring, parts.clock, parts.health, progress, bytes_per_second=rate)
-        try:
+async def _scrub(given: ScrubOptions | RepairOptions, only: str | None, *, fresh: bool) -> None:
+    rate = rate_of(given.rate)
+    async with given.open("store") as parts:
+        with given.output.progress() as progress:
+            work = Scrub(parts.stores, parts.keyring, parts.clock, parts.health, progress, bytes_per_second=rate)
             report = await (work.run_pass(fresh=fresh) if only is None else work.repair(only))
-        finally:
-            output.finish(progress)
-    output.result(_facts(report), *_human(report, only))
+    given.output.result(_facts(report), *_human(report, only))
     if report.lost:
         raise _loss(report)
+
+
+async def lock(given: LockOptions) -> None:
+    output = given.output
+    if not given.settings.locked_stores:
+        raise BadInput("no retention locks are configured", hint='set [locks] period = "30d" in threefold.toml')
+    async with given.open("store") as parts:
+        with output.progress() as progress:
+            renewal = renewal_of(parts, progress, once=True)
+            done = await renewal.run_pass() if renewal else RenewalResult(parts.clock.now())
+    rows = table("store", "locked", "extended now", "not locked", "")
+    for name in given.settings.locked_stores:
+        failed = done.failed.get(name, [])
+        numbers = (done.locked.get(name, 0), done.longer.get(name, 0), len(failed))
+        rows.add_row(name, *map(str, numbers), f"[red]{done.why[name]}[/]" if name in done.why else "")
+    output.result(asdict(done), *done.notes, rows, f"The extended locks end at {moment(done.until)}.")
+    if done.failed:
+        name, keys = next(iter(done.failed.items()))
+        raise Unavailable(
+            f"{name} did not lock {plural(len(keys), 'object')}, the first is {keys[0]}: {done.why[name]}",
+            hint="run `threefold check`: it tests a lock and reports the cause",
+        )
+
+
+async def status(given: StatusOptions) -> None:
+    async with given.open("look") as parts:
+        inventory = await take_inventory(parts.all_stores, parts.keyring, parts.clock, parts.health)
+        roles = _roles(parts)
+    scrub = inventory.scrub
+    facts = {
+        "stores": [{**asdict(each), "role": roles[each.name]} for each in inventory.stores],
+        "scrub": {"run": scrub.run, "started": scrub.started, "at": scrub.at, "finished": scrub.finished},
+        "score_formula": FORMULA,
+    }
+    given.output.result(facts, *_status_tables(inventory, roles))
 
 
 def _facts(report: ScrubReport) -> dict[str, Any]:
@@ -130,20 +98,15 @@ def _loss(report: ScrubReport) -> Damaged:
     named = ", ".join(report.lost[:3]) + (f" and {len(report.lost) - 3} more" if len(report.lost) > 3 else "")
     point = report.newest_point
     if all(key.startswith("documents/") for key in report.lost):
-        return Damaged(
-            f"no store has an intact copy of {named}",
-            hint="recovery is not affected; if this key file is up to date, delete the damaged documents by hand",
+        hint = "recovery is not affected; if this key file is up to date, delete the damaged documents by hand"
+    elif point is None:
+        hint = "if a store is unavailable, bring it back and run `threefold store scrub` again"
+    else:
+        hint = (
+            f"the newest point that can still be recovered is {point.lsn}, from snapshot {point.snapshot}: "
+            f"`threefold recover --to {point.lsn} --snapshot {point.snapshot}`; take a new snapshot now"
         )
-    if point is None:
-        return Damaged(
-            f"no store has an intact copy of {named}",
-            hint="if a store is unavailable, bring it back and run `threefold store scrub` again",
-        )
-    return Damaged(
-        f"no store has an intact copy of {named}",
-        hint=f"the newest point that can still be recovered is {point.lsn}, from snapshot {point.snapshot}: "
-        f"`threefold recover --to {point.lsn} --snapshot {point.snapshot}`; take a new snapshot now",
-    )
+    return Damaged(f"no store has an intact copy of {named}", hint=hint)
 
 
 def _human(report: ScrubReport, only: str | None) -> list[Table | str]:
@@ -152,7 +115,7 @@ def _human(report: ScrubReport, only: str | None) -> list[Table | str]:
         counts = report.counts.get(name, {})
         rows.add_row(
             name,
-            count(objects, "object"),
+            plural(objects, "object"),
             size(report.bytes[name]),
             *(str(counts.get(what, 0)) for what in ("missing", "damaged", "unknown", "mended")),
             f"[red]does not answer: {report.away[name]}[/]" if name in report.away else "",
@@ -161,50 +124,13 @@ def _human(report: ScrubReport, only: str | None) -> list[Table | str]:
     not_repaired = report.unmended
     if not not_repaired:
         text = "All objects are intact" if only is None else f"{only} has everything that the other stores have"
-        lines.append(f"[green]{text}[/] ({span(report.seconds)}).")
+        lines.append(f"[green]{text}[/] ({duration(report.seconds)}).")
         return lines
-    lines.append(f"[yellow]{count(len(not_repaired), 'object')} could not be repaired:[/]")
+    lines.append(f"[yellow]{plural(len(not_repaired), 'object')} could not be repaired:[/]")
     lines += [f"  {each.store} {each.key}: {each.what}; {each.why}" for each in not_repaired[:_MAX_SHOWN]]
     if len(not_repaired) > _MAX_SHOWN:
         lines.append(f"  and {len(not_repaired) - _MAX_SHOWN} more; --json lists all")
     return lines
-
-
-async def _lock(found: Settings, output: Output, opener: Opener | None) -> None:
-    if not found.locked_stores:
-        raise BadInput("no retention locks are configured", hint='set [locks] period = "30d" in threefold.toml')
-    progress = output.progress()
-    async with open_parts(found, opener=opener, ask=ask_opener, verb="store") as parts:
-        renewal = renewal_of(parts, progress, once=True)
-        try:
-            done = await renewal.run_pass() if renewal else RenewalResult(parts.clock.now())
-        finally:
-            output.finish(progress)
-    rows = table("store", "locked", "extended now", "not locked", "")
-    for name in found.locked_stores:
-        failed = done.failed.get(name, [])
-        numbers = (done.locked.get(name, 0), done.longer.get(name, 0), len(failed))
-        rows.add_row(name, *map(str, numbers), f"[red]{done.why[name]}[/]" if name in done.why else "")
-    output.result(asdict(done), *done.notes, rows, f"The extended locks end at {moment(done.until)}.")
-    if done.failed:
-        name, keys = next(iter(done.failed.items()))
-        raise Unavailable(
-            f"{name} did not lock {count(len(keys), 'object')}, the first is {keys[0]}: {done.why[name]}",
-            hint="run `threefold check`: it tests a lock and reports the cause",
-        )
-
-
-async def _status(found: Settings, output: Output, opener: Opener | None) -> None:
-    async with open_parts(found, opener=opener, ask=ask_opener, verb="look") as parts:
-        inventory = await take_inventory(parts.all_stores, parts.keyring, parts.clock, parts.health)
-        roles = _roles(parts)
-    scrub = inventory.scrub
-    facts = {
-        "stores": [{**asdict(each), "role": roles[each.name]} for each in inventory.stores],
-        "scrub": {"run": scrub.run, "started": scrub.started, "at": scrub.at, "finished": scrub.finished},
-        "score_formula": FORMULA,
-    }
-    output.result(facts, *_status_tables(inventory, roles))
 
 
 def _roles(parts: Components) -> dict[str, str]:

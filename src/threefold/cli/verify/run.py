@@ -3,55 +3,33 @@
 from __future__ import annotations
 
 from dataclasses import asdict
-from typing import Annotated
 
-import typer
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.assembly.bootstrap.components import open_parts
-from threefold.assembly.settings.sections import Settings
-from threefold.cli.shared.common import ask_opener, execute
-from threefold.cli.shared.options import KeyOptions, opens_the_stores
-from threefold.cli.shared.output import Output
-from threefold.cli.shared.words import count, facts_table, size
+from threefold.cli.shared.words import facts_table
+from threefold.cli.verify.options import VerifyOptions
 from threefold.engine.recover.log import OpenLog, open_quorum_log
 from threefold.engine.recover.verify import VerifyReport, verify_stored
 from threefold.kernel.errors import BadInput, Damaged, ThreefoldError
-from threefold.kernel.wrapped_keys import Opener
+from threefold.kernel.words import plural, size
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.page_damage import describe
 
 
-@opens_the_stores
-def verify(
-    given: KeyOptions,
-    deep: Annotated[bool, typer.Option("--deep", help="Read, decrypt and compare every byte of every copy.")] = False,
-) -> None:
-    """Verify that the stored data can be restored: snapshots, packs, and a log without a gap.
-
-    Exit code 1 if a recovery point is lost. A missing copy on one store is only reported.
-
-    [bold]Example:[/] threefold verify --deep
-    """
-    execute(_verify(given.settings(), given.output, given.opener(), deep=deep), given.output)
-
-
-async def _verify(settings: Settings, output: Output, opener: Opener | None, *, deep: bool) -> None:
-    progress = output.progress()
-    async with open_parts(settings, opener=opener, ask=ask_opener, verb="verify") as parts:
-        vault = Vault(parts.stores, parts.keyring, parts.clock, note=progress.note)
-        log: OpenLog | ThreefoldError
-        try:
-            log = await open_quorum_log(parts.stores, parts.keyring, parts.clock, progress.note)
-        except BadInput:
-            raise  # a wrong or outdated key file, which says nothing about the stored data
-        except ThreefoldError as error:
-            log = error
-        try:
-            report = await verify_stored(vault, log, progress, deep=deep)
-        finally:
-            output.finish(progress)
+async def verify(given: VerifyOptions) -> None:
+    output = given.output
+    async with given.open("verify") as parts:
+        with output.progress() as progress:
+            vault = Vault(parts.stores, parts.keyring, parts.clock, note=progress.note)
+            log: OpenLog | ThreefoldError
+            try:
+                log = await open_quorum_log(parts.stores, parts.keyring, parts.clock, progress.note)
+            except BadInput:
+                raise  # a wrong or outdated key file, which says nothing about the stored data
+            except ThreefoldError as error:
+                log = error
+            report = await verify_stored(vault, log, progress, deep=given.deep)
     output.result(
         {**asdict(report), "restorable": report.restorable}, _table(report), *_marked(report), _problems(report)
     )
@@ -83,7 +61,7 @@ def _problems(report: VerifyReport) -> str:
         return "Everything can be restored as it was read, with these damaged pages."
     if not report.problems:
         return "[green]Everything can be restored.[/]"
-    lines = [f"{count(len(report.problems), 'problem')}:"]
+    lines = [f"{plural(len(report.problems), 'problem')}:"]
     for problem in report.problems:
         severity = "[bold red]lost[/]" if problem.costs_recovery else "[yellow]copy[/]"
         where = f"{problem.store} " if problem.store else ""

@@ -1,0 +1,17 @@
+"""The options and the help of `threefold check`."""
+
+from threefold.cli.shared.options import (
+    SystemOptions,
+)
+
+
+class CheckOptions(SystemOptions, work="run:check"):
+    """Check that the primary, the three stores and the keys are ready for protection.
+
+    Each store is tested with concurrent creates of the same object: a store where two writers succeed is refused. If
+    retention locks are configured, a small locked object is written, which these credentials must not be able to
+    delete. Nothing on the primary is changed; the required changes are printed as commands. Exit code 3 if a
+    requirement is not met.
+
+    [bold]Example:[/] threefold check --config threefold.toml
+    """

@@ -1,0 +1,124 @@
+"""The options and the help of `threefold drill`."""
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from threefold.cli.shared.options import (
+    KeyOptions,
+)
+
+
+class RunOptions(KeyOptions, work="run:run"):
+    """Recover the newest state into an isolated copy, check it, clean up, and write a signed report.
+
+    The drill checks the tables and foreign keys, and lets the application log in, read and write. It does not connect
+    to production, and it stops when a real disaster begins.
+
+    Exit code 1 if it fails, 3 if it is refused or stopped.
+
+    [bold]Examples:[/]
+
+    threefold drill run --dry-run
+
+    threefold drill run --plan shop
+    """
+
+    plan: Annotated[
+        str | None,
+        typer.Option(help='The drill plan in the settings. Default: the one named "default".', metavar="NAME"),
+    ] = None
+    dry_run: Annotated[
+        bool, typer.Option("--dry-run", help="Only show what the drill would need in time, disk and money.")
+    ] = False
+    if_due: Annotated[bool, typer.Option("--if-due", help="Do nothing unless a drill is due. For a timer.")] = False
+
+
+class ScheduleOptions(KeyOptions, work="schedule:schedule"):
+    """Show or set how often drills are due, and show how they start without attention.
+
+    By default a drill is due twice a year. A daily `threefold drill run --if-due` starts it: the timer of `threefold
+    service install`, or a line for cron. The options change [drill] in the settings file.
+
+    [bold]Examples:[/]
+
+    threefold drill schedule
+
+    threefold drill schedule --every quarterly --next 2030-03-01
+    """
+
+    every: Annotated[
+        str | None,
+        typer.Option(help='Set the interval: 90d, monthly, quarterly, "6 months" or yearly.', metavar="TIME"),
+    ] = None
+    next_due: Annotated[
+        str | None,
+        typer.Option("--next", help="Set the day of the next drill. none: follow the interval.", metavar="DATE"),
+    ] = None
+
+
+class ListOptions(KeyOptions, work="listing:list_reports"):
+    """Show the drills with their results, the trend, and when the next one is due.
+
+    It shows the reports in the stores and those in this machine's folder.
+
+    [bold]Examples:[/]
+
+    threefold drill list
+
+    threefold drill list --into /tmp/audit
+    """
+
+    fetch: Annotated[
+        bool,
+        typer.Option("--fetch", help="Copy missing reports from the stores, and store those that only the folder has."),
+    ] = False
+    into: Annotated[
+        Path | None, typer.Option(help="Fetch all reports into this folder, for example for an auditor.", metavar="DIR")
+    ] = None
+
+
+class VerifyOptions(KeyOptions, work="verify:verify"):
+    """Check the signatures and the chain of the reports. Exit code 1 if one is changed, missing or foreign.
+
+    With the settings, the reports are also compared with those in the stores, which have to answer. An auditor needs
+    only the reports and the output of `threefold drill public-key`.
+
+    [bold]Examples:[/]
+
+    threefold drill verify
+
+    threefold drill verify reports --public-key drills.pem --expect 4
+    """
+
+    report: Annotated[
+        Path | None,
+        typer.Argument(
+            help="A report (its folder, or a file in it), or a folder of reports. Default: all reports of the system.",
+            metavar="REPORT",
+            show_default=False,
+        ),
+    ] = None
+    public_key: Annotated[
+        Path | None,
+        typer.Option(help="Trust the keys in this PEM file. No settings or stores are used.", metavar="FILE"),
+    ] = None
+    expect: Annotated[
+        str | None,
+        typer.Option(help="The number or the hash of the newest report. It must be present.", metavar="NUMBER|HASH"),
+    ] = None
+    alone: Annotated[
+        bool, typer.Option("--alone", help="Check only signatures, for a report without the ones before it.")
+    ] = False
+
+
+class PublicKeyOptions(KeyOptions, work="verify:public_key"):
+    """Print the public key with which an auditor verifies the reports, as PEM.
+
+    It is no secret. After a change of the master key there are several keys, and the newest is first.
+
+    [bold]Example:[/] threefold drill public-key --output drills.pem
+    """
+
+    file: Annotated[Path | None, typer.Option("--output", help="Write it to this new file.", metavar="FILE")] = None

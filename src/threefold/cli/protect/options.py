@@ -1,0 +1,36 @@
+"""The options and the help of `threefold protect`."""
+
+from typing import Annotated
+
+import typer
+
+from threefold.cli.shared.options import (
+    ServerOptions,
+)
+
+
+class ProtectOptions(ServerOptions, work="run:protect"):
+    """Receive every change of the primary and write it to two of three stores before it is confirmed.
+
+    Runs until it receives SIGTERM or Ctrl-C. A second DRaaS server waits, and takes over when the first is silent. If
+    the first one returns, it is fenced and exits with 4; with --wait it becomes the waiting one instead. After a
+    fail-over, the new active site is protected. To see what the primary needs: threefold check.
+
+    With --all, one process protects every system of this host. A system that fails is restarted alone. SIGHUP applies
+    new, changed and removed settings files.
+
+    [bold]Example:[/] threefold protect --system crm
+    """
+
+    take_over: Annotated[
+        bool,
+        typer.Option("--take-over", help="Take over immediately, even if another DRaaS server is still running."),
+    ] = False
+    wait: Annotated[
+        bool,
+        typer.Option(
+            "--wait",
+            help="Run as the second DRaaS server: take over when the leader is silent or cannot reach the primary, and "
+            "wait again when another one takes over.",
+        ),
+    ] = False

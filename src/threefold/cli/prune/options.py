@@ -1,0 +1,24 @@
+"""The options and the help of `threefold prune`."""
+
+from typing import Annotated
+
+import typer
+
+from threefold.cli.shared.options import (
+    KeyOptions,
+)
+
+
+class PruneOptions(KeyOptions, work="run:prune"):
+    """Mark objects that no recovery point needs, and delete those whose grace period has ended.
+
+    Packs that are mostly unused are repacked: the needed chunks are copied to new packs, so that the old ones can be
+    deleted. Run it once a day. [retention] in the settings defines which recovery points are kept.
+
+    [bold]Example:[/] threefold prune --dry-run
+    """
+
+    dry_run: Annotated[
+        bool,
+        typer.Option("--dry-run", help="Show what would be deleted and how much space that frees; change nothing."),
+    ] = False

@@ -1,0 +1,68 @@
+"""The options and the help of `threefold recover`."""
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from threefold.cli.shared.options import (
+    KeyOptions,
+)
+
+
+class RecoverOptions(KeyOptions, work="run:recover"):
+    """Restore the database from the stores: the last snapshot and every change after it.
+
+    Needs two of the three stores, or one with --from. Nothing in the stores is changed. To continue an interrupted
+    recovery, run the same command again.
+
+    While the protected server still works, the result is an isolated copy: its logical subscriptions, scheduled jobs
+    and archiving are disabled, and listed.
+
+    [bold]Examples:[/]
+
+    threefold recover --into /srv/crm --start
+
+    threefold recover --to 2026-11-22T10:15:00Z --into /srv/before-the-mistake --start --port 5433
+    """
+
+    into: Annotated[Path | None, typer.Option(help="A new or empty folder for the database.", metavar="DIR")] = None
+    to: Annotated[
+        str,
+        typer.Option(
+            help="Recover to: latest, a time with its zone, an LSN, name:RESTORE_POINT, or immediate (the "
+            "earliest point after the snapshot).",
+            metavar="TARGET",
+        ),
+    ] = "latest"
+    from_store: Annotated[str | None, typer.Option("--from", help="Read this store only.", metavar="STORE")] = None
+    snapshot: Annotated[str | None, typer.Option(help="Start from this snapshot instead of the best one.")] = None
+    start: Annotated[bool, typer.Option("--start", help="Start PostgreSQL and promote it.")] = False
+    port: Annotated[int, typer.Option(help="The port of the recovered server.")] = 5432
+    production: Annotated[
+        bool,
+        typer.Option(
+            "--production",
+            help="Replace the old server, even if it still answers: keep its subscriptions, scheduled jobs and "
+            "archiving enabled.",
+        ),
+    ] = False
+    tablespace: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="Put the tablespace with this OID, of the snapshot or the log, in another folder. Can be repeated.",
+            metavar="OID=DIR",
+        ),
+    ] = None
+    wal_dir: Annotated[
+        Path | None,
+        typer.Option(help="Put the WAL in this new or empty folder, and make pg_wal a link to it.", metavar="DIR"),
+    ] = None
+    setting: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--set",
+            help="With --start: override one of the primary's PostgreSQL settings. Can be repeated.",
+            metavar="NAME=VALUE",
+        ),
+    ] = None

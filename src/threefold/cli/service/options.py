@@ -1,0 +1,127 @@
+"""The options and the help of `threefold service`."""
+
+from enum import StrEnum
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from threefold.cli.shared.options import (
+    DryRun,
+    Options,
+)
+
+
+class LogFormat(StrEnum):
+    TEXT = "text"
+    JSON = "json"
+
+
+class UnitOptions(Options):
+    """The options of the commands that write units."""
+
+    user: Annotated[
+        str, typer.Option("--user", help="The user of the services, which is created if it is missing.", metavar="NAME")
+    ] = "threefold"
+    state_dir: Annotated[
+        Path | None,
+        typer.Option(
+            help="The folder that all services may write. Default: /var/lib/threefold, or /var/lib/threefold-USER.",
+            metavar="DIR",
+        ),
+    ] = None
+    log: Annotated[LogFormat, typer.Option(help="The format of the lines in the journal.")] = LogFormat.TEXT
+    unit_dir: Annotated[
+        Path | None,
+        typer.Option(
+            help="Only write the unit files, into this folder: create, test and start nothing.", metavar="DIR"
+        ),
+    ] = None
+    no_start: Annotated[
+        bool, typer.Option("--no-start", help="Enable the services, but start and restart none now.")
+    ] = False
+    dry_run: DryRun = False
+
+
+class InstallOptions(UnitOptions, work="run:install"):
+    """Write the systemd units of a system, and enable and start them.
+
+    By default these are the DRaaS server, timers for snapshot, prune, scrub and drill, and what the settings describe:
+    a warm standby, a managed source, the CRM, the plan. Variables for env: secrets come from /etc/threefold/NAME.env. A
+    second run restarts only the services whose units changed.
+
+    [bold]Examples:[/]
+
+    threefold service install crm
+
+    threefold service install crm --role sentinel --dry-run
+    """
+
+    name: Annotated[
+        str | None, typer.Argument(help="The system whose settings are /etc/threefold/NAME.toml.", metavar="NAME")
+    ] = None
+    every: Annotated[bool, typer.Option("--all", help="All systems, with one DRaaS server process for them.")] = False
+    role: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="Only these roles, separated by commas: protect, standby, sentinel, source, crm, records, watch, "
+            "plan, snapshot, prune, scrub, drill.",
+            metavar="ROLES",
+        ),
+    ] = None
+    site: Annotated[
+        str | None, typer.Option(help="This host's site, for the roles standby and sentinel.", metavar="NAME")
+    ] = None
+
+
+class InstallStorageOptions(UnitOptions, work="run:install_storage"):
+    """Write the systemd unit of a storage server, and enable and start it.
+
+    [bold]Example:[/] threefold service install-storage s1 --data /srv/s1 --bucket crm-dr --credentials s1.keys
+    """
+
+    name: Annotated[str, typer.Argument(help="A name for the service, such as s1.", metavar="NAME")]
+    data: Annotated[Path, typer.Option(help="The data folder, which is created if it is missing.", metavar="DIR")]
+    credentials: Annotated[
+        Path, typer.Option(help="A file with lines ACCESS_KEY_ID SECRET_ACCESS_KEY.", metavar="FILE")
+    ]
+    listen: Annotated[str, typer.Option(help="The address to listen at.", metavar="HOST:PORT")] = "127.0.0.1:9101"
+    bucket: Annotated[
+        list[str] | None, typer.Option(help="Create this bucket now. The service never creates one.", metavar="NAME")
+    ] = None
+    tls_cert: Annotated[Path | None, typer.Option(help="Certificate chain, PEM.", metavar="FILE")] = None
+    tls_key: Annotated[Path | None, typer.Option(help="The certificate's private key, PEM.", metavar="FILE")] = None
+    allow_http: Annotated[
+        bool, typer.Option("--allow-http", help="Allow other machines to connect without TLS, for example a proxy.")
+    ] = False
+    min_free: Annotated[
+        int | None, typer.Option(help="Refuse writes while fewer bytes are free on the disk.", metavar="BYTES")
+    ] = None
+
+
+class UninstallOptions(Options, work="run:uninstall"):
+    """Stop services and timers, and remove their units.
+
+    Settings, keys, data and the user are kept, and a PostgreSQL that a service started keeps running. Commits wait
+    while no DRaaS server runs.
+
+    [bold]Example:[/] threefold service uninstall crm --role sentinel
+    """
+
+    name: Annotated[str | None, typer.Argument(help="A system or a storage server.", metavar="NAME")] = None
+    every: Annotated[
+        bool, typer.Option("--all", help="The units of all systems. Storage servers only with --role storage.")
+    ] = False
+    role: Annotated[list[str] | None, typer.Option(help="Only these roles, separated by commas.", metavar="ROLES")] = (
+        None
+    )
+    dry_run: DryRun = False
+
+
+class ListOptions(Options, work="run:list_units"):
+    """Show the installed units, their state, and how often systemd has restarted them.
+
+    A running service does not prove that commits are protected: threefold status measures that.
+
+    [bold]Example:[/] threefold service list
+    """

@@ -1,0 +1,45 @@
+"""The options and the help of `threefold snapshot`."""
+
+from enum import StrEnum
+from typing import Annotated
+
+import typer
+
+from threefold.cli.shared.options import (
+    SystemOptions,
+)
+
+
+class Source(StrEnum):
+    """The server that the database files are read from."""
+
+    AUTO = "auto"
+    PRIMARY = "primary"
+    STANDBY = "standby"
+
+
+class SnapshotOptions(SystemOptions, work="run:snapshot"):
+    """Write a base backup of the database to the three stores.
+
+    It runs while the database is in use, and reads from a warm standby if there is one. Data that the stores already
+    have is not sent again. `threefold protect` must be running, because a recovery also needs the log.
+    From PostgreSQL 17 on, with summarize_wal, only the blocks that changed since the last snapshot are read.
+
+    [bold]Example:[/] threefold snapshot
+    """
+
+    source: Annotated[
+        Source,
+        typer.Option(
+            "--from", help="The server to read. auto: the warm standby if it is up to date, otherwise the primary."
+        ),
+    ] = Source.AUTO
+    full: Annotated[
+        bool, typer.Option("--full", help="Read the whole database, even if the server can send only the changes.")
+    ] = False
+    allow_damaged_pages: Annotated[
+        bool,
+        typer.Option(
+            "--allow-damaged-pages", help="Store the snapshot even if pages have a wrong checksum, and mark it."
+        ),
+    ] = False

@@ -1,0 +1,33 @@
+"""The options and the help of `threefold status`."""
+
+from typing import Annotated
+
+import typer
+
+from threefold.cli.shared.options import (
+    AllSystems,
+    KeyOptions,
+)
+
+Check = Annotated[
+    bool,
+    typer.Option(
+        "--check",
+        help="For monitoring: one line, and the exit code 0 ok, 1 warning, 2 critical or 3 unknown.",
+    ),
+]
+
+
+class StatusOptions(KeyOptions, work="run:status"):
+    """Show whether each confirmed change is on two stores, the leader, the active site and the last snapshot.
+
+    This is measured now: whether the primary's commits wait for the stores, whether the DRaaS server runs, and whether
+    each store accepts writes. If an answer takes longer than two seconds, the state is shown as unknown.
+
+    With --all, one table shows every system of this host, the worst first.
+
+    [bold]Example:[/] watch threefold status
+    """
+
+    check: Check = False
+    all_systems: AllSystems = False

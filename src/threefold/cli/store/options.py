@@ -1,0 +1,76 @@
+"""The options and the help of `threefold store`."""
+
+from typing import Annotated
+
+import typer
+
+from threefold.cli.shared.options import (
+    KeyOptions,
+)
+
+Rate = Annotated[
+    str | None,
+    typer.Option(help="The maximum rate from and to each store. Default: no limit.", metavar="20MB/s"),
+]
+
+
+class ReplaceOptions(KeyOptions, work="replace:replace"):
+    """Wait until a new store has replaced an old one, while commits continue.
+
+    First add the new store to the settings: a [[store]] with a new name and replaces = "S3". Then restart `threefold
+    protect`: it copies the data and switches to the new store. This command shows the progress. The old store may
+    already be lost.
+
+    [bold]Example:[/] threefold store replace S3 --dry-run
+    """
+
+    store: Annotated[str, typer.Argument(help="The store to replace.", metavar="STORE")]
+    dry_run: Annotated[
+        bool,
+        typer.Option("--dry-run", help="Test the new store, show how much must be copied, and change nothing."),
+    ] = False
+    abandon: Annotated[
+        bool, typer.Option("--abandon", help="Cancel the replacement, if the new store has not taken over yet.")
+    ] = False
+
+
+class ScrubOptions(KeyOptions, work="run:scrub"):
+    """Read and verify every object on every store, and repair missing or damaged copies from the other stores.
+
+    It can run while a DRaaS server runs. An interrupted scrub continues where it stopped. Exit code 1 if no store has
+    an intact copy of an object.
+
+    [bold]Example:[/] threefold store scrub --rate 20MB/s
+    """
+
+    rate: Rate = None
+    fresh: Annotated[
+        bool, typer.Option("--fresh", help="Start from the beginning, and do not continue an interrupted scrub.")
+    ] = False
+
+
+class RepairOptions(KeyOptions, work="run:repair"):
+    """Copy to one store the objects that it lacks, and those that the last scrub found damaged on it.
+
+    [bold]Example:[/] threefold store repair S2 --rate 50MB/s
+    """
+
+    store: Annotated[str, typer.Argument(help="The store to repair.", metavar="STORE")]
+    rate: Rate = None
+
+
+class LockOptions(KeyOptions, work="run:lock"):
+    """Extend the retention locks of all needed objects now; `threefold protect` does this automatically.
+
+    Use it for objects that are older than the [locks] setting, or if no DRaaS server runs. Exit code 1 if an object
+    cannot be locked.
+
+    [bold]Example:[/] threefold store lock
+    """
+
+
+class StatusOptions(KeyOptions, work="run:status"):
+    """Show each store's contents, the last scrub's findings, its response times, and a score for comparison.
+
+    [bold]Example:[/] threefold store status --json
+    """

@@ -1,0 +1,20 @@
+"""The options and the help of `threefold verify`."""
+
+from typing import Annotated
+
+import typer
+
+from threefold.cli.shared.options import (
+    KeyOptions,
+)
+
+
+class VerifyOptions(KeyOptions, work="run:verify"):
+    """Verify that the stored data can be restored: snapshots, packs, and a log without a gap.
+
+    Exit code 1 if a recovery point is lost. A missing copy on one store is only reported.
+
+    [bold]Example:[/] threefold verify --deep
+    """
+
+    deep: Annotated[bool, typer.Option("--deep", help="Read, decrypt and compare every byte of every copy.")] = False
