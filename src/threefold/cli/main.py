@@ -22,7 +22,6 @@ from typing import Annotated, Any, Final
 
 import typer
 
-from threefold import __version__
 from threefold.cli.shared.help import VerbCommand, VerbGroup
 from threefold.cli.shared.log_mode import LOG_MODE, log_mode
 from threefold.cli.shared.options import Options
@@ -116,7 +115,9 @@ def _import_work(name: str) -> Any:
 
 def _version(wanted: bool) -> None:
     if wanted:
-        typer.echo(f"threefold {__version__}")
+        from threefold.kernel.version import version  # noqa: PLC0415 - the help does not need it
+
+        typer.echo(f"threefold {version()}")
         raise typer.Exit
 
 

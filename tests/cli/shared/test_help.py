@@ -29,7 +29,7 @@ sys.stderr.write(" ".join(sys.modules))
 """
 _LARGE = {"asyncio", "cryptography", "fastapi", "httpx", "obstore", "psycopg", "pydantic", "rich", "structlog"}
 _LIGHT = re.compile(
-    r"threefold\.(_?version|kernel(\.(errors|report))?|cli(\.\w+(\.options)?|\.shared\.(find_settings|help|log_mode))?)"
+    r"threefold\.(kernel(\.(errors|report|version))?|cli(\.\w+(\.options)?|\.shared\.(find_settings|help|log_mode))?)"
 )
 
 

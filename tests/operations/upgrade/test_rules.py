@@ -9,8 +9,9 @@ from typing import Any
 import pytest
 
 from tests.support.postgres.cluster import binaries
-from threefold.cli import upgrade, upgrade_view
-from threefold.cli.output import Terminal
+from threefold.cli.shared.output import Terminal
+from threefold.cli.upgrade import run as upgrade
+from threefold.cli.upgrade import view as upgrade_view
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.features import Feature
 from threefold.kernel.lsn import Lsn

@@ -13,7 +13,7 @@ from threefold.cli.shared.options import (
 class DemoOptions(Options, work="run:demo"):
     """Protect a CRM's PostgreSQL, destroy it, recover it, and prove that nothing was lost.
 
-    Runs real processes in one folder, in six acts and about two minutes. The exit code is 0 only if every confirmed
+    Runs real processes in one folder, in six acts. The exit code is 0 only if every confirmed
     change was recovered exactly.
 
     With --failover: the first site is destroyed while customers send requests. A warm standby at a second site takes

@@ -11,9 +11,9 @@ from rich.console import RenderableType
 from rich.table import Table
 from rich.text import Text
 
-from threefold import __version__
 from threefold.cli.shared.words import facts_table, moment, table
 from threefold.kernel.features import Feature
+from threefold.kernel.version import version
 from threefold.operations.upgrade.processes import KnownProcess, lacking
 from threefold.operations.upgrade.situation import Situation, Stage
 from threefold.operations.upgrade.steps import UpgradeStep, postgresql_steps, threefold_steps
@@ -22,10 +22,10 @@ from threefold.operations.upgrade.steps import UpgradeStep, postgresql_steps, th
 def facts(seen: Situation, to_major: int, programs: Mapping[int, str | None]) -> dict[str, Any]:
     return {
         "threefold": {
-            "version": __version__,
+            "version": version(),
             "processes": [_process_facts(each) for each in seen.processes],
             "held_back": _held_back(seen.processes),
-            "steps": [asdict(step) for step in threefold_steps(seen.processes, __version__)],
+            "steps": [asdict(step) for step in threefold_steps(seen.processes, version())],
         },
         "postgresql": {
             "version": seen.primary and seen.primary.version,
@@ -51,7 +51,7 @@ def _held_back(processes: Sequence[KnownProcess]) -> dict[str, list[str]]:
 
 def report(seen: Situation, to_major: int, programs: Mapping[int, str | None]) -> Iterator[RenderableType]:
     yield _processes(seen.processes)
-    own = threefold_steps(seen.processes, __version__)
+    own = threefold_steps(seen.processes, version())
     if held := _held_back(seen.processes):
         yield Text.assemble(("Held back: ", "yellow"), ", ".join(held))
     if own:
@@ -70,7 +70,7 @@ def report(seen: Situation, to_major: int, programs: Mapping[int, str | None]) -
 
 
 def _processes(processes: Sequence[KnownProcess]) -> Table:
-    rows = table("process", "version", "last seen", title=f"Threefold {__version__}", spare=("last seen",))
+    rows = table("process", "version", "last seen", title=f"Threefold {version()}", spare=("last seen",))
     for each in processes:
         seen = "running" if each.running else _time(each.seen) if each.seen else "unknown"
         rows.add_row(each.name, each.version or "earlier", seen)
