@@ -19,9 +19,10 @@ from threefold.engine.recover.log import OpenLog
 from threefold.engine.recover.replay_plan import Plan
 from threefold.engine.recover.restore import restore
 from threefold.engine.recover.settings_files import conf_lines
+from threefold.engine.recover.temporary_copy import TemporaryCopy
 from threefold.engine.recover.wal_files import write_histories
 from threefold.engine.undo.images import WHOLE_RECOVERY_HINT
-from threefold.engine.undo.past.folder import WORK_DIR_HINT, PastFolder
+from threefold.engine.undo.past.folder import WORK_DIR_HINT
 from threefold.engine.undo.past.replay_log import ReplayLog
 from threefold.engine.undo.past.wal_feed import PastWal
 from threefold.engine.undo.session import Session, error_text
@@ -97,7 +98,7 @@ class Login:
 
 
 class PastCopy:
-    def __init__(self, folder: PastFolder, binaries: Binaries, plan: Plan, log: OpenLog, clock: Clock) -> None:
+    def __init__(self, folder: TemporaryCopy, binaries: Binaries, plan: Plan, log: OpenLog, clock: Clock) -> None:
         self.folder = folder
         self.log = log
         self._plan = plan

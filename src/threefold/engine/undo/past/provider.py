@@ -14,7 +14,7 @@ from threefold.engine.recover.replay_plan import Plan, choose
 from threefold.engine.recover.targets import Position, RestorePoint
 from threefold.engine.undo.log.scanner import LogScanner
 from threefold.engine.undo.past.copy import Login, PastCopy, SnapshotPending
-from threefold.engine.undo.past.folder import PastFolder, remove_abandoned
+from threefold.engine.undo.past.folder import create_folder, remove_abandoned
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, NotFound, Refused
 from threefold.kernel.keys import Keyring
@@ -135,7 +135,7 @@ class Past:
     def _new_copy(self, stored: Stored, plan: Plan) -> PastCopy:
         binaries = self._find_binaries(plan.snapshot.major)
         with disk_errors(self._work_dir):
-            return PastCopy(PastFolder.create(self._work_dir), binaries, plan, stored.log, self.clock)
+            return PastCopy(create_folder(self._work_dir), binaries, plan, stored.log, self.clock)
 
     async def release(self) -> None:
         copy, self._copy = self._copy, None
