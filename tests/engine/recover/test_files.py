@@ -18,8 +18,8 @@ from threefold.engine.recover.configure import configure
 from threefold.engine.recover.destination import MARKER, Destination, disk_errors
 from threefold.engine.recover.file_writer import create_files
 from threefold.engine.recover.overrides import SEVERED, appended
+from threefold.engine.recover.pg_wal import WalFiles
 from threefold.engine.recover.restore import _missing_chunks, restore
-from threefold.engine.recover.wal_files import WalFiles
 from threefold.kernel.errors import BadInput, Damaged, Refused, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn

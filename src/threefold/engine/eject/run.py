@@ -33,6 +33,7 @@ from threefold.engine.recover import local_settings
 from threefold.engine.recover.configure import write_files
 from threefold.engine.recover.destination import MARKER, Destination, disk_errors, write_durably
 from threefold.engine.recover.log import LogOpener, OpenLog, open_quorum_log
+from threefold.engine.recover.pg_wal import WalFiles, write_histories
 from threefold.engine.recover.recorded_settings import record_at
 from threefold.engine.recover.replay_control import limits_of
 from threefold.engine.recover.replay_plan import choose, segment_begin
@@ -40,7 +41,7 @@ from threefold.engine.recover.restore import restore
 from threefold.engine.recover.settings_files import effective
 from threefold.engine.recover.targets import Immediate, Latest
 from threefold.engine.recover.uncommitted import move_warnings
-from threefold.engine.recover.wal_files import WalFiles, prepared_wal, write_histories
+from threefold.engine.recover.wal_files import prepared_wal
 from threefold.engine.recover.wal_scan import WalScan, between, limits
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused

@@ -1,116 +1,27 @@
-"""Writes the log as PostgreSQL segment files into ``pg_wal``.
-
-All files have the full segment size: the last one is padded with zeros, which PostgreSQL takes for the end of the WAL.
-If the timeline changes within a segment, the file is named after the newer timeline and begins with the bytes of the
-older one. PostgreSQL does the same at a promotion, and it looks for the newest timeline's file first.
-"""
+"""Fetches the log for a recovery, prepares it for the replay, and places it in ``pg_wal``."""
 
 from __future__ import annotations
 
 import asyncio
-import os
-from collections.abc import AsyncIterator, Callable, Mapping
+from collections.abc import AsyncIterator, Callable
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import BinaryIO, Final, Self
+from typing import Self
 
-from threefold.engine.recover.destination import sync_folder
 from threefold.engine.recover.log import OpenLog
+from threefold.engine.recover.pg_wal import WalFiles, refuse_gap, sync_wal, write_histories
 from threefold.engine.recover.replay_plan import Plan, segment_begin
 from threefold.engine.recover.wal_scan import Piece, WalScan
-from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress, Progress
-from threefold.postgres.wal.layout import segment_name, segment_no
 from threefold.postgres.wal.record_search import WholeRecord
-from threefold.postgres.wal.timeline import history_name
 from threefold.storage.vault.manifest import Summary
-
-_ZEROS: Final = bytes(1024 * 1024)
-_SEGMENTS: Final = "[0-9A-F]" * 24
-UNNAMED: Final = "threefold-segment.new"
-
-
-class WalFiles:
-    """Writes the log's bytes in order, from the start of a segment on. Without ``sync``, `sync_wal` must follow."""
-
-    def __init__(self, pg_wal: Path, segment_size: int, start: Lsn, *, sync: bool = True) -> None:
-        if start % segment_size:
-            raise Damaged(f"the WAL to replay begins at {start}, which is not the start of a segment")
-        self._pg_wal = pg_wal
-        self._size = segment_size
-        self._at = start
-        self._sync = sync
-        self._timeline = 0
-        self._file: BinaryIO | None = None
-
-    def write(self, timeline: int, start: Lsn, data: bytes) -> None:
-        """Write the next bytes. Raises Damaged where there is a gap."""
-        if start != self._at:
-            raise Damaged(f"the log has a gap from {self._at} to {start}", hint="`threefold verify` shows the gap")
-        view = memoryview(data)
-        while view:
-            if self._file is None:
-                self._file = (self._pg_wal / UNNAMED).open("wb")
-            taken = view[: self._size - self._at % self._size]
-            self._file.write(taken)
-            self._at = Lsn(self._at + len(taken))
-            self._timeline = timeline
-            view = view[len(taken) :]
-            if self._at % self._size == 0:
-                self._rename_complete(self._at - 1)
-
-    def finish(self, end: Lsn) -> None:
-        """Pad the last segment. Raises Damaged where the bytes do not reach ``end``."""
-        if self._at != end:
-            raise Damaged(f"the log ends at {self._at}, before {end}", hint="`threefold verify` shows more")
-        if self._file is not None:
-            left = self._size - self._at % self._size
-            while left:
-                left -= self._file.write(_ZEROS[:left])
-            self._rename_complete(self._at)
-        if self._sync:
-            sync_folder(self._pg_wal)
-
-    def close(self) -> None:
-        """Close an incomplete segment, after an error."""
-        if self._file is not None:
-            self._file.close()
-
-    def _rename_complete(self, within: int) -> None:
-        if self._file is None:
-            return
-        if self._sync:
-            self._file.flush()
-            os.fsync(self._file.fileno())
-        self._file.close()
-        self._file = None
-        name = segment_name(self._timeline, segment_no(within, self._size), self._size)
-        (self._pg_wal / UNNAMED).rename(self._pg_wal / name)
-
-
-def sync_wal(pg_wal: Path) -> None:
-    """Sync the segments and their folder. Syncing each one when it is complete would stall the other writes."""
-    for path in pg_wal.glob(_SEGMENTS):
-        with path.open("rb") as file:
-            os.fsync(file.fileno())
-    sync_folder(pg_wal)
-
-
-def write_histories(pg_wal: Path, history_files: Mapping[int, bytes]) -> None:
-    """Write all known history files, also of abandoned timelines, so that a promotion chooses an unused number."""
-    for timeline, content in history_files.items():
-        with (pg_wal / history_name(timeline)).open("wb") as file:
-            file.write(content)
-            file.flush()
-            os.fsync(file.fileno())
 
 
 async def prepared_wal(log: OpenLog, scan: WalScan, end: Lsn) -> AsyncIterator[Piece]:
     """The log from the scan's start up to ``end``, prepared for a replay. Raises Damaged where there is a gap."""
     async for timeline, at, data in log.read(scan.end, end):
-        if at != scan.end:
-            raise Damaged(f"the log has a gap from {scan.end} to {at}", hint="`threefold verify` shows the gap")
+        refuse_gap(scan.end, at)
         if scan.add(timeline, data):
             for piece in await asyncio.to_thread(scan.take, last=False):
                 yield piece

@@ -19,7 +19,15 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from threefold.engine.recover.destination import sync_folder
-from threefold.engine.recover.wal_files import UNNAMED
+from threefold.engine.recover.pg_wal import (
+    create,
+    publish,
+    refuse_early_end,
+    refuse_gap,
+    split,
+    write_histories,
+    zero_rest,
+)
 from threefold.engine.standby.settings import first_difference, whole_until
 from threefold.engine.standby.tablespaces import with_forms
 from threefold.kernel.clock import Clock
@@ -40,7 +48,6 @@ from threefold.storage.quorum.slot_view import GRACE_S
 from threefold.storage.quorum.timelines import open_history
 from threefold.storage.stores.store import ABSENT, ObjectStore
 
-_ZEROS: Final = bytes(1024 * 1024)
 _READ_BYTES: Final = 16 * 1024 * 1024
 _COMPARE_BYTES: Final = 64 * 1024  # small buffers are reused; new ones of a segment's size cost page faults
 _RETRY_INTERVAL_S: Final = 0.5
@@ -65,7 +72,7 @@ class PgWal:
         self.folder = pg_wal
         self.size = segment_size
         self.history = history
-        self._owner = owner
+        self.owner = owner
         self._lineage = [history.timeline, *(switch.timeline for switch in reversed(history.switches))]
 
     def find(self, number: int) -> Path | None:
@@ -130,41 +137,18 @@ class PgWal:
         """Like `read`, with CREATE TABLESPACE as the primary wrote it."""
         return with_forms(self.read(start, end), start, self.tablespace_records(start, end), self.size, original=True)
 
-    def new(self) -> BinaryIO:
-        return _new(self.folder, self._owner)
-
 
 def put_histories(pg_wal: Path, files: Mapping[int, bytes], owner: Account) -> None:
     """Write missing ``.history`` files. Raises ForeignCopy where the standby has another history for a timeline."""
-    for timeline, content in files.items():
-        path = pg_wal / history_name(timeline)
-        if path.exists():
-            there = parse_history(timeline, path.read_bytes()).switches
-            wanted = parse_history(timeline, content).switches
-            if [(each.timeline, each.at) for each in there] != [(each.timeline, each.at) for each in wanted]:
-                raise ForeignCopy(
-                    f"timeline {timeline} has another history on the standby than in the log", hint=_REBUILD_HINT
-                )
-            continue
-        with _new(pg_wal, owner) as file:
-            file.write(content)
-            _rename_into_place(file, path)
-    sync_folder(pg_wal)
-
-
-def _new(pg_wal: Path, owner: Account) -> BinaryIO:
-    file = (pg_wal / UNNAMED).open("wb+")
-    os.fchmod(file.fileno(), 0o600)
-    if os.geteuid() == 0:
-        os.fchown(file.fileno(), owner.uid, owner.gid)
-    return file
-
-
-def _rename_into_place(file: BinaryIO, path: Path) -> None:
-    """Sync a complete new file and rename it to its final name."""
-    file.flush()
-    os.fsync(file.fileno())
-    path.with_name(UNNAMED).rename(path)
+    missing = {timeline: files[timeline] for timeline in files if not (pg_wal / history_name(timeline)).exists()}
+    for timeline in sorted(files.keys() - missing.keys()):
+        there = parse_history(timeline, (pg_wal / history_name(timeline)).read_bytes()).switches
+        wanted = parse_history(timeline, files[timeline]).switches
+        if [(each.timeline, each.at) for each in there] != [(each.timeline, each.at) for each in wanted]:
+            raise ForeignCopy(
+                f"timeline {timeline} has another history on the standby than in the log", hint=_REBUILD_HINT
+            )
+    write_histories(pg_wal, missing, owner)
 
 
 class WalWriter:
@@ -188,26 +172,19 @@ class WalWriter:
 
     def put(self, start: Lsn, data: bytes) -> None:
         """Write the next bytes. Raises ForeignCopy, and Damaged where there is a gap."""
-        if self._at not in {0, start}:
-            raise Damaged(f"the log has a gap from {self._at} to {start}", hint="`threefold verify` shows the gap")
-        view = memoryview(data)
-        at = start
-        while view:
+        refuse_gap(self._at or start, start)
+        for at, piece in split(start, data, _COMPARE_BYTES):  # a segment's size is a multiple of it
             number = segment_no(at, self._files.size)
             if number != self._number:
                 self._close(at)
                 self._open(number, at)
-            taken = view[: min(self._files.size - at % self._files.size, _COMPARE_BYTES)]
             if self._file is not None:
-                self._write(at, bytes(taken))
-            at = Lsn(at + len(taken))
-            view = view[len(taken) :]
-        self._at = at
+                self._write(at, bytes(piece))
+        self._at = Lsn(start + len(data))
 
     def finish(self) -> None:
         """Sync the files to disk. Raises Damaged where the bytes do not reach ``end``."""
-        if self._at not in {0, self._end}:
-            raise Damaged(f"the log ends at {self._at}, before {self._end}")
+        refuse_early_end(self._at or self._end, self._end)
         self._close(self._end)
         sync_folder(self._files.folder)
 
@@ -233,10 +210,7 @@ class WalWriter:
         self._base = there.open("rb", buffering=0) if there is not None else None
         if at % size and self._base is None:
             raise Damaged(f"the log begins at {at}, and the standby does not have the bytes of that segment before it")
-        self._file = self._files.new()
-        for _ in range(0, size, len(_ZEROS)):
-            self._file.write(_ZEROS)
-        self._file.seek(0)
+        self._file = create(self._files.folder, self._files.owner)
         if at % size and self._base is not None:
             self._file.write(self._base.read(at % size))
 
@@ -274,18 +248,15 @@ class WalWriter:
             self.abandon()
             return
         try:
-            if self._dirty and at % self._files.size and file is base:
+            if file is not base:
+                zero_rest(file, at, self._files.size)
+                publish(file, path)
+            elif self._dirty:
                 # Zero the rest, which has no complete record: PostgreSQL must not take old bytes for the next record.
                 file.seek(at % self._files.size)
-                rest = file.read(self._files.size)
+                rest = file.read(-at % self._files.size)
                 if rest != bytes(len(rest)):
-                    file.seek(at % self._files.size)
-                    left = self._files.size - at % self._files.size
-                    while left:
-                        left -= file.write(_ZEROS[:left])
-            if file is not base:
-                _rename_into_place(file, path)
-            elif self._dirty:
+                    zero_rest(file, at, self._files.size)
                 os.fsync(file.fileno())
         finally:
             self.abandon()

@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from pathlib import Path
 
 from threefold.engine.recover.log import OpenLog
-from threefold.engine.recover.wal_files import UNNAMED
+from threefold.engine.recover.pg_wal import create, publish, split
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import Progress
 from threefold.postgres.binaries import Account
@@ -51,26 +50,26 @@ class PastWal:
 
     def _write(self, until: int) -> int:
         began = self.end
-        while self.end < until:
-            number, offset = divmod(self.end, self._size)
-            count = min(until - self.end, self._size - offset)
-            with self._segment(number).open("r+b") as file:
-                file.seek(offset)
-                file.write(memoryview(self._buffer)[self.end - self._buffer_start :][:count])
-            self.end += count
+        if until > began:
+            self._append(memoryview(self._buffer)[began - self._buffer_start : until - self._buffer_start])
         page = self.end - self.end % PAGE_BYTES
         del self._buffer[: page - self._buffer_start]
         self._buffer_start = page
         return self.end - began
 
+    def _append(self, data: memoryview) -> None:
+        for at, piece in split(self.end, data, self._size):
+            with self._segment(at // self._size).open("r+b") as file:
+                file.seek(at % self._size)
+                file.write(piece)
+            self.end += len(piece)
+
     def _segment(self, number: int) -> Path:
-        """A segment in which the timeline changes has the newer timeline's name."""
+        """The server replays while the segment is written, so the file gets its name first. It is never synced."""
         timeline = timeline_at(self._history, (number + 1) * self._size - 1)
         path = self._folder / segment_name(timeline, number, self._size)
         if not path.exists():
-            with (self._folder / UNNAMED).open("wb") as file:
+            with create(self._folder, self._owner) as file:
                 file.truncate(self._size)
-                if os.geteuid() == 0:
-                    os.fchown(file.fileno(), self._owner.uid, self._owner.gid)
-            (self._folder / UNNAMED).rename(path)
+                publish(file, path, sync=False)
         return path

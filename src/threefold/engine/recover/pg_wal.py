@@ -1,0 +1,133 @@
+"""Creates the files of a ``pg_wal``: for a recovery, an export, a standby and a past copy.
+
+A new file has a temporary name until it has its full size, so PostgreSQL never opens a short one. The rest of the last
+segment is zeros, which PostgreSQL takes for the end of the WAL. If the timeline changes within a segment, the file is
+named after the newer timeline and begins with the bytes of the older one. PostgreSQL does the same at a promotion, and
+it looks for the newest timeline's file first.
+
+The caller prepares the bytes: CREATE TABLESPACE must be rewritten before a replay reads it (wal_scan.py).
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator, Mapping
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from threefold.engine.recover.destination import sync_folder
+from threefold.kernel.errors import Damaged
+from threefold.kernel.lsn import Lsn
+from threefold.postgres.binaries import Account
+from threefold.postgres.wal.layout import segment_name, segment_no
+from threefold.postgres.wal.timeline import history_name
+
+_ZEROS: Final = bytes(1024 * 1024)
+_SEGMENTS: Final = "[0-9A-F]" * 24
+_UNNAMED: Final = "threefold-segment.new"
+
+
+def create(pg_wal: Path, owner: Account | None = None) -> BinaryIO:
+    """An empty file for `publish`; one at a time. ``owner``: the user of a server that may be running."""
+    file = (pg_wal / _UNNAMED).open("wb")
+    if owner is not None:
+        os.fchmod(file.fileno(), 0o600)
+        if os.geteuid() == 0:
+            os.fchown(file.fileno(), owner.uid, owner.gid)
+    return file
+
+
+def publish(file: BinaryIO, path: Path, *, sync: bool = True) -> None:
+    """Close the file of `create` and give it its name. The caller syncs the folder."""
+    with file:
+        if sync:
+            file.flush()
+            os.fsync(file.fileno())
+    path.with_name(_UNNAMED).rename(path)
+
+
+def zero_rest(file: BinaryIO, end: int, segment_size: int) -> None:
+    """Fill a segment with zeros from the position ``end`` on. At the segment's end, nothing is left to fill."""
+    left = -end % segment_size
+    file.seek(segment_size - left)
+    while left:
+        left -= file.write(_ZEROS[:left])
+
+
+def split(start: int, data: bytes | memoryview, size: int) -> Iterator[tuple[Lsn, memoryview]]:
+    """The bytes with their positions, cut at each multiple of ``size``."""
+    view = memoryview(data)
+    while view:
+        piece = view[: size - start % size]
+        yield Lsn(start), piece
+        start, view = start + len(piece), view[len(piece) :]
+
+
+def refuse_gap(expected: Lsn, start: Lsn) -> None:
+    if start != expected:
+        raise Damaged(f"the log has a gap from {expected} to {start}", hint="`threefold verify` shows the gap")
+
+
+def refuse_early_end(reached: Lsn, end: Lsn) -> None:
+    if reached != end:
+        raise Damaged(f"the log ends at {reached}, before {end}", hint="`threefold verify` shows more")
+
+
+def write_histories(pg_wal: Path, history_files: Mapping[int, bytes], owner: Account | None = None) -> None:
+    """Write all known history files, also of abandoned timelines, so that a promotion chooses an unused number."""
+    for timeline, content in history_files.items():
+        with create(pg_wal, owner) as file:
+            file.write(content)
+            publish(file, pg_wal / history_name(timeline))
+    sync_folder(pg_wal)
+
+
+def sync_wal(pg_wal: Path) -> None:
+    """Sync the segments and their folder. Syncing each one when it is complete would stall the other writes."""
+    for path in pg_wal.glob(_SEGMENTS):
+        with path.open("rb") as file:
+            os.fsync(file.fileno())
+    sync_folder(pg_wal)
+
+
+class WalFiles:
+    """Writes whole segments in order, where no server runs. Without ``sync``, `sync_wal` must follow."""
+
+    def __init__(self, pg_wal: Path, segment_size: int, start: Lsn, *, sync: bool = True) -> None:
+        if start % segment_size:
+            raise Damaged(f"the WAL to replay begins at {start}, which is not the start of a segment")
+        self._pg_wal = pg_wal
+        self._size = segment_size
+        self._at = start
+        self._sync = sync
+        self._timeline = 0
+        self._file: BinaryIO | None = None
+
+    def write(self, timeline: int, start: Lsn, data: bytes) -> None:
+        """Write the next bytes. Raises Damaged where there is a gap."""
+        refuse_gap(self._at, start)
+        for at, piece in split(start, data, self._size):
+            self._file = self._file or create(self._pg_wal)
+            self._file.write(piece)
+            self._at, self._timeline = Lsn(at + len(piece)), timeline
+            if self._at % self._size == 0:
+                self._complete(self._file)
+
+    def finish(self, end: Lsn) -> None:
+        """Pad the last segment. Raises Damaged where the bytes do not reach ``end``."""
+        refuse_early_end(self._at, end)
+        if self._file is not None:
+            self._complete(self._file)
+        if self._sync:
+            sync_folder(self._pg_wal)
+
+    def close(self) -> None:
+        """Close an incomplete segment, after an error."""
+        if self._file is not None:
+            self._file.close()
+
+    def _complete(self, file: BinaryIO) -> None:
+        zero_rest(file, self._at, self._size)
+        name = segment_name(self._timeline, segment_no(self._at - 1, self._size), self._size)
+        publish(file, self._pg_wal / name, sync=self._sync)
+        self._file = None
