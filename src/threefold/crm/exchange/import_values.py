@@ -136,6 +136,12 @@ class RowReader:
             if target in values and len({import_cells.clean(cells[at]) for at in positions if cells[at]} - {""}) > 1:
                 self.notes[f"only one {_ONLY_ONE[target]} is kept; a further one is left out"] += 1
 
+    def _note_unread_opt_outs(self, cells: Sequence[str], values: Values) -> None:
+        for at in self._unread:
+            if cells[at] and not values.get("do_not_contact") and import_words.mentions_opt_out(cells[at]):
+                label = import_rules.column_label(self._reading.header, at)
+                self.notes[f"the column “{label}” mentions an opt-out and is not imported"] += 1
+
     def read(self, number: int, cells: Sequence[str]) -> tuple[Values, list[RowError]]:
         values: Values = {}
         faults: list[RowError] = []
@@ -156,10 +162,7 @@ class RowReader:
                 _note_permission(values, target, value)
             elif value is not None and value != "":
                 values[target] = value
-        for at in self._unread:
-            if cells[at] and not values.get("do_not_contact") and import_words.mentions_opt_out(cells[at]):
-                label = import_rules.column_label(self._reading.header, at)
-                self.notes[f"the column “{label}” mentions an opt-out and is not imported"] += 1
+        self._note_unread_opt_outs(cells, values)
         self._note_losses(cells, values)
         if self._owners:
             values["no_owner"] = not any(cells[at].strip() for at in self._owners)

@@ -8,7 +8,7 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -82,24 +82,27 @@ def parse(kind: RecordType, params: Sequence[tuple[str, str]]) -> ListQuery:
             problems[name[:60]] = str(error)
     if len(filters) > _MAX_FILTERS:
         problems[filters[-1].field] = f"more than {_MAX_FILTERS} filters"
-    sort = given.get("sort", "") or kind.sort
-    if problem := unsortable(kind, sort):
-        problems["sort"] = problem
-    limit = given.get("limit", str(DEFAULT_LIMIT))
-    if not (limit.isascii() and limit.isdigit() and len(limit) < 10 and 1 <= int(limit) <= MAX_LIMIT):
-        problems["limit"] = f"must be a whole number from 1 to {MAX_LIMIT}"
-    if given.get("deleted", "false") not in ("true", "false"):
-        problems["deleted"] = "must be true or false"
-    if len(given.get("q", "")) > 200:
-        problems["q"] = "is longer than 200 characters"
-    if given.get("q") and not kind.searched:
-        problems["q"] = f"{kind.name} have no full-text search"
+    sort, limit = given.get("sort", "") or kind.sort, given.get("limit", str(DEFAULT_LIMIT))
+    problems.update(_invalid_options(kind, given, sort, limit))
     if problems:
         raise Invalid("invalid parameters", problems, hint="see `fields` for each parameter")
     after, before = given.get("after") or None, given.get("before") or None
     page_request(after, before, sort)  # raises BadInput for an invalid cursor
     text = given.get("q", "").strip()
     return ListQuery(tuple(filters), sort, after, int(limit), given.get("deleted") == "true", text, before)
+
+
+def _invalid_options(kind: RecordType, given: dict[str, str], sort: str, limit: str) -> Iterator[tuple[str, str]]:
+    if problem := unsortable(kind, sort):
+        yield "sort", problem
+    if not (limit.isascii() and limit.isdigit() and len(limit) < 10 and 1 <= int(limit) <= MAX_LIMIT):
+        yield "limit", f"must be a whole number from 1 to {MAX_LIMIT}"
+    if given.get("deleted", "false") not in ("true", "false"):
+        yield "deleted", "must be true or false"
+    if given.get("q") and not kind.searched:
+        yield "q", f"{kind.name} have no full-text search"
+    elif len(given.get("q", "")) > 200:
+        yield "q", "is longer than 200 characters"
 
 
 def unsortable(kind: RecordType, sort: str) -> str:
@@ -121,22 +124,26 @@ def _filter(kind: RecordType, name: str, text: str) -> Filter:
         raise ValueError(f"unknown operator; must be one of {', '.join(_OPERATORS)}")
     if "\0" in text:
         raise ValueError("contains a control character")
+    return Filter(field_name, op, _operand(field, op, text))
+
+
+def _operand(field: Field, op: str, text: str) -> Any:
     if op == "empty":
         if text not in ("true", "false"):
             raise ValueError("must be true or false")
-        return Filter(field_name, op, text == "true")
+        return text == "true"
     if op in ("contains", "starts") and field.type in _TEXT_TYPES:
         if len(text) > 200:
             raise ValueError("is longer than 200 characters")
-        return Filter(field_name, op, text)
+        return text
     if not _supports(field, op):
-        raise ValueError(f"{field_name} does not support the operator {op}")
+        raise ValueError(f"{field.name} does not support the operator {op}")
     if op == "in":
         parts = text.split(",")
         if len(parts) > _MAX_IN_VALUES:
             raise ValueError(f"has more than {_MAX_IN_VALUES} entries")
-        return Filter(field_name, op, tuple(_parse_value(field, part) for part in parts))
-    return Filter(field_name, op, _parse_value(field, text))
+        return tuple(_parse_value(field, part) for part in parts)
+    return _parse_value(field, text)
 
 
 def _supports(field: Field, op: str) -> bool:

@@ -177,14 +177,12 @@ def _a_text(field: Field, value: object) -> str:
         raise InvalidValue("contains an invalid Unicode character") from None
     if field.required and not value.strip():
         raise InvalidValue("is required")
-    if field.name == "currency" and value and len(value) != 3:
-        raise InvalidValue("must be a code of three letters, such as EUR")
+    if field.name == "currency" and len(value) != 3:
+        raise InvalidValue("must be a code of three letters, such as EUR" if value else "is required")
     if len(value) > field.maximum:
         raise InvalidValue(f"is longer than {field.maximum} characters")
     if value and len(value) < field.minimum:
         raise InvalidValue(f"must have at least {field.minimum} characters")
-    if field.name == "currency" and not value:
-        raise InvalidValue("is required")
     return value.upper() if field.name in _UPPER_CASE_FIELDS else value
 
 

@@ -135,14 +135,19 @@ def _losses(facts: CopyFacts, config: SourceConfig) -> Iterator[tuple[str, str]]
             f"a new copy is being made ({loaded}){'; the previous one is kept' if facts.has_complete_copy else ''}",
             "",
         )
-        return
+    else:
+        yield from _delays(facts, facts.state.problem, config)
+
+
+def _delays(facts: CopyFacts, problem: str, config: SourceConfig) -> Iterator[tuple[str, str]]:
+    """Why a complete copy does not keep up with the source."""
     if not facts.error and facts.slot is None:
         yield "the source has lost the copy's replication slot", f"`{_RUN}` makes a new copy; see its log"
     elif not facts.streaming:
         yield "the copy receives no changes", _SEE_LOG
     if (facts.lag_s or 0.0) > config.max_lag_s:
         yield f"the copy is {facts.lag_s:.0f} s behind the source", "it also waits while `threefold protect` is down"
-    if not (facts.error or facts.schema_current or facts.state.problem):
+    if not (facts.error or facts.schema_current or problem):
         yield "the copy does not have the newest schema change yet", _SEE_LOG
     if names := list(facts.pending):
         more = f" and {len(names) - _MAX_NAMED} more" if len(names) > _MAX_NAMED else ""

@@ -164,7 +164,9 @@ class Follower:
             raise Refused(OTHER_SYSTEM, hint=OTHER_SYSTEM_HINT)
 
     def _keeper(self, source: Session, copy: Session, slot: str) -> StreamKeeper:
-        return StreamKeeper(source, copy, self._config, slot, self._received[slot], self._clock, self._report)
+        return StreamKeeper(
+            source, copy, self._config, slot, self._received[slot], clock=self._clock, report=self._report
+        )
 
     async def _work(self, databases: CopyDatabases, name: str, slot: str) -> None:
         config, clock, report = self._config, self._clock, self._report

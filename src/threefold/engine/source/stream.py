@@ -34,6 +34,7 @@ class StreamKeeper:
         config: SourceConfig,
         slot: str,
         received: Received,
+        *,
         clock: Clock,
         report: Report,
     ) -> None:

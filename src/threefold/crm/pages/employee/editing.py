@@ -155,7 +155,7 @@ async def change(request: Request, ctx: CurrentContext, kind: str, record: str) 
     except (Invalid, Conflict) as error:
         async with ctx.read() as connection:
             row = await records.get(connection, ctx.actor, of, id_)
-        return await _edit_form(request, ctx, of, {**row, "version": version}, typed, was, error=error, status=422)
+        return await _edit_form(request, ctx, of, {**row, "version": version}, typed, was, error=error)
     if reply.status >= 400:
         return to_response(reply)
     message = "Saved." if mine else "No changes."
@@ -185,7 +185,7 @@ async def _show_conflict(
         "now": now,
         "was": was,
     }
-    return await _edit_form(request, ctx, kind, row, texts, now, conflict=conflict, status=422)
+    return await _edit_form(request, ctx, kind, row, texts, now, conflict=conflict)
 
 
 async def _edit_form(
@@ -198,7 +198,6 @@ async def _edit_form(
     *,
     error: Invalid | Conflict | None = None,
     conflict: Mapping[str, Any] | None = None,
-    status: int = 200,
 ) -> Response:
     async with ctx.read() as connection:
         named = await related.titles_in(connection, kind, [row])
@@ -216,7 +215,7 @@ async def _edit_form(
         "errors": _errors(error),
         "conflict": conflict,
     }
-    return render(request, "employee/edit.html", context, status=status)
+    return render(request, "employee/edit.html", context, status=422 if error or conflict else 200)
 
 
 async def _titles_of(connection: Connection, kind: RecordType, texts: Mapping[str, str]) -> dict[str, str]:
