@@ -12,7 +12,6 @@ from pydantic import Field as Constraint
 from threefold.crm.api.models import (
     CHANGE,
     CREATE,
-    LINE,
     MAX_INTEGER,
     READ,
     WHOLE,
@@ -28,7 +27,6 @@ Version = Annotated[
 ]
 Next = Annotated[str | None, Constraint(description="The cursor for `after`; null on the last page.")]
 Prev = Annotated[str | None, Constraint(description="The cursor for `before`; null on the first page.")]
-Reason = Annotated[str, Constraint(max_length=200, pattern=LINE)]
 
 
 def list_of(model: Any) -> Any:

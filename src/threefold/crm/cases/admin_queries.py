@@ -19,7 +19,6 @@ from threefold.kernel.errors import BadInput
 
 COUNT_LIMIT: Final = 1000
 SEARCHED_ENTRIES: Final = 2000  # log entries that are searched for one page of changes
-DID: Final = ("create", "update", "binned", "restored", "delete")
 _MAX_TX_DELAY: Final = timedelta(hours=1)
 _BY_NAME: Final = "full_name"
 _BY_TIME: Final = "-at"
@@ -90,7 +89,9 @@ async def changes(
     before: str | None = None,
     limit: int = 50,
 ) -> tuple[list[Row], str | None]:
-    """Changes to all records, newest first, with the cursor of the next page. ``did``: one of `DID`.
+    """Changes to all records, newest first, with the cursor of the next page.
+
+    ``did``: create, update, binned, restored or delete.
 
     The log has no index for the filters, so each page searches `SEARCHED_ENTRIES` entries. A page may therefore be
     short or empty although more pages follow.

@@ -83,7 +83,6 @@ def colour_of(name: str | None) -> str:
 
 FILTERS: Final[dict[str, Any]] = {
     "money": money,
-    "amount": amount,
     "instant": instant,
     "plain_time": plain_time,
     "tone": tone,

@@ -144,12 +144,10 @@ def text_of(request: Request, template: str, context: Mapping[str, Any] | None =
     return source.render(variables)
 
 
-def page_reply(
-    request: Request, template: str, context: Mapping[str, Any], *, status: int = 200, block: str = ""
-) -> Reply:
+def page_reply(request: Request, template: str, context: Mapping[str, Any], *, block: str = "") -> Reply:
     """A rendered page as the reply to a change. It is stored with its Idempotency-Key like any other reply."""
     text = text_of(request, template, context, block=block)
-    return Reply(status, text.encode(), "text/html; charset=utf-8", {"Cache-Control": "no-store"})
+    return Reply(200, text.encode(), "text/html; charset=utf-8", {"Cache-Control": "no-store"})
 
 
 def redirect_reply(to: str, message: str = "", **more: Any) -> Reply:

@@ -17,7 +17,7 @@ from psycopg import sql
 
 from threefold.crm.model.actor import Actor
 from threefold.crm.model.list_query import Filter, ListQuery
-from threefold.crm.model.record_types import CASES, COMMON_FIELDS, LINKABLE, RECORD_TYPES, FieldType, RecordType
+from threefold.crm.model.record_types import COMMON_FIELDS, LINKABLE, RECORD_TYPES, FieldType, RecordType
 from threefold.crm.records import service as records
 from threefold.crm.request_context import Connection, Row
 from threefold.crm.sql.repository import flat, table
@@ -213,10 +213,6 @@ async def board_column(
     return BoardColumn(value, counted["number"] if counted else len(found.rows), found.rows)
 
 
-def is_case(kind: RecordType) -> bool:
-    return kind.name in CASES
-
-
 async def users(connection: Connection) -> list[Row]:
     """All employees and administrators, active or not, with the names of their teams."""
     query = (
@@ -225,12 +221,3 @@ async def users(connection: Connection) -> list[Row]:
         " ORDER BY u.full_name, u.id LIMIT 1000"
     )
     return await (await connection.execute(query)).fetchall()
-
-
-async def erasures(connection: Connection, limit: int = 200) -> list[Row]:
-    """The erasures of persons: contact id, time, reason, number of records and the user who did it."""
-    query = (
-        "SELECT e.contact_id, e.at, e.reason, e.records, u.full_name AS who FROM crm.erasures e"
-        " LEFT JOIN crm.users u ON u.id = e.by ORDER BY e.at DESC, e.contact_id LIMIT %s"
-    )
-    return await (await connection.execute(query, [limit])).fetchall()

@@ -75,19 +75,15 @@ class Database:
         clock: Clock,
         *,
         size: int = 10,
-        writable: bool = True,
         commit_timeout_s: float = _COMMIT_TIMEOUT_S,
         wait: float = _POOL_TIMEOUT_S,
     ) -> None:
-        """``writable=False`` accepts a standby: any host of the connection string can be used.
-
-        ``commit_timeout_s``: timeout of a commit in seconds. ``wait``: timeout for a free connection in seconds.
-        """
+        """``commit_timeout_s``: timeout of a commit in seconds. ``wait``: timeout for a free connection in seconds."""
         self.after_commit: list[Callable[[frozenset[Change]], None]] = []
         self.watch = ServerMonitor(conninfo_of(conninfo, writable=False), clock)
         self.watch.turned.append(self._on_server_change)
         self.watch.silent.append(self._abort_statements)
-        self._configured_conninfo = conninfo_of(conninfo, writable=writable)
+        self._configured_conninfo = conninfo_of(conninfo, writable=True)
         self._clock = clock
         self._size = size
         self._commit_timeout_s = commit_timeout_s

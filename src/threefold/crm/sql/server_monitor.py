@@ -106,18 +106,18 @@ def choose_servers(seen: list[ServerStatus], highest: int) -> ChosenServers:
 class ServerMonitor:
     """The monitor. `run` checks the servers periodically; `found` is None before the first check.
 
-    The callbacks in ``turned`` are called when the chosen servers change. ``also``: an additional query that is sent
+    The callbacks in ``turned`` are called when the chosen servers change. ``extra_query`` is sent
     with each check; the attribute `also` has the first row of its last result. A missing table counts as no row.
     """
 
-    def __init__(self, conninfo: str, clock: Clock, also: bytes = b"") -> None:
+    def __init__(self, conninfo: str, clock: Clock) -> None:
         self.places = split_conninfo(conninfo)
         self.found: ChosenServers | None = None
         self.also: Row | None = None
         self.turned: list[Callable[[ChosenServers], None]] = []
         # Called with the address of a server at each failed check, once it has been silent for `_MAX_SILENCE_S`.
         self.silent: list[Callable[[str], None]] = []
-        self.extra_query = also
+        self.extra_query = b""
         self._clock = clock
         self._connections: dict[str, Connection] = {}
         self._last: dict[str, tuple[ServerStatus, Row | None]] = {}  # the last response of each server

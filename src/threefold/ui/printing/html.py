@@ -3,8 +3,6 @@
 from __future__ import annotations
 
 import re
-from base64 import b64encode
-from hashlib import sha256
 from html import escape
 
 from threefold.ui.printing.document import Block, Document, Facts, Paragraph, Section, Table
@@ -52,8 +50,6 @@ footer { margin-top: 2.5rem; font-size: .85rem; }
 @page { margin: 18mm; @bottom-right { content: counter(page) " / " counter(pages); font: 8pt sans-serif; } }
 @media print { html { font-size: 10pt; } body { max-width: none; padding: 0; } nav { display: none; } }
 """
-# The value for `style-src` in the content security policy of a server that sends a page of `to_html`.
-STYLE_SOURCE = f"'sha256-{b64encode(sha256(STYLE.encode()).digest()).decode()}'"
 
 
 def to_html(document: Document) -> str:

@@ -37,8 +37,6 @@ async def run_change(  # noqa: PLR0917, RUF100 - the arguments of `record_respon
     change: _Change,
     part: str,
     message: str,
-    *,
-    focus: bool = False,
 ) -> Response:
     """Run a change and return the part of the page that shows its result."""
 
@@ -49,7 +47,7 @@ async def run_change(  # noqa: PLR0917, RUF100 - the arguments of `record_respon
     reply = await ctx.write(work)
     if reply.status >= 400:
         return to_response(reply)
-    response = with_message(await record_response(request, ctx, kind, id_, part=part, answered=focus), message)
+    response = with_message(await record_response(request, ctx, kind, id_, part=part), message)
     response.headers["HX-Trigger-After-Settle"] = "threefold:changed"
     return response
 
