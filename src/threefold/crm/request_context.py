@@ -65,6 +65,16 @@ class Reply:
 Work = Callable[[Tx], Awaitable[Reply]]
 
 
+def no_content(action: Callable[[Tx], Awaitable[object]]) -> Work:
+    """The work of a change that has no reply of its own."""
+
+    async def work(tx: Tx) -> Reply:
+        await action(tx)
+        return Reply(204)
+
+    return work
+
+
 class RequestContext(Protocol):
     """What a route may use: the actor, reads, writes and the audit log."""
 

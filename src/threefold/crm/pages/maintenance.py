@@ -27,7 +27,7 @@ from threefold.crm.pages.staff import (
     text_fields,
     with_message,
 )
-from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx
+from threefold.crm.request_context import CurrentContext, RequestContext, no_content
 from threefold.kernel.errors import BadInput
 from threefold.kernel.time_text import read_moment
 from threefold.kernel.words import sentence
@@ -53,12 +53,7 @@ async def _intake(request: Request, ctx: RequestContext) -> Response:
 async def handled(request: Request, ctx: CurrentContext, record: str) -> Response:
     require_staff(ctx.actor)
     id_ = id_of(record)
-
-    async def work(tx: Tx) -> Reply:
-        await request.app.state.intake.handle(tx, id_)
-        return Reply(204)
-
-    reply = await ctx.write(work)
+    reply = await ctx.write(no_content(lambda tx: request.app.state.intake.handle(tx, id_)))
     return (
         to_response(reply)
         if reply.status >= 400
@@ -103,12 +98,7 @@ async def set_read_only(request: Request, ctx: CurrentContext) -> Response:
     mode = request.app.state.read_only
     try:
         until = _until(texts) if on else None
-
-        async def work(tx: Tx) -> Reply:
-            await mode.set(tx, on=on, reason=typed["reason"], until=until)
-            return Reply(204)
-
-        reply = await ctx.write(work)
+        reply = await ctx.write(no_content(lambda tx: mode.set(tx, on=on, reason=typed["reason"], until=until)))
     except Invalid as error:
         return await _mode(request, error, typed)
     await mode.refresh()

@@ -23,7 +23,7 @@ from threefold.crm.pages.staff import (
 )
 from threefold.crm.records import related
 from threefold.crm.records import service as records
-from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx
+from threefold.crm.request_context import CurrentContext, RequestContext, no_content
 from threefold.kernel.words import sentence
 
 router = APIRouter(include_in_schema=False)
@@ -110,12 +110,9 @@ async def change(request: Request, ctx: CurrentContext, record: str) -> Response
             changes |= {"role": texts.get("role", row["role"]), "team_id": id_of(team) if team else None}
         if id_ == ctx.actor.user and (changes.get("role") != "administrator" or not changes["active"]):
             raise Conflict("you cannot remove your own administrator rights", hint="ask another administrator")
-
-        async def work(tx: Tx) -> Reply:
-            await records.update(tx, _USERS, id_, changes, version_of(texts.get("version", "")))
-            return Reply(204)
-
-        reply = await ctx.write(work)
+        reply = await ctx.write(
+            no_content(lambda tx: records.update(tx, _USERS, id_, changes, version_of(texts.get("version", ""))))
+        )
     except (Invalid, Conflict, Stale) as error:
         return await _person(request, ctx, id_, error=error, texts=texts)
     if reply.status >= 400:

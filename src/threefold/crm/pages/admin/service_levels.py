@@ -29,7 +29,7 @@ from threefold.crm.pages.staff import (
 )
 from threefold.crm.records import related
 from threefold.crm.records import service as records
-from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
+from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx, no_content
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.time_text import read_clock
 from threefold.kernel.words import exact_duration, sentence
@@ -165,12 +165,7 @@ async def back_to_default(request: Request, ctx: CurrentContext, kind: str, numb
     require_administrator(ctx.actor)
     kind, priority = _parse_policy_id(kind, number)
     policy = id_of(text_fields(await form_of(request)).get("policy", ""))
-
-    async def work(tx: Tx) -> Reply:
-        await records.delete(tx, _POLICIES, policy, None)
-        return Reply(204)
-
-    reply = await ctx.write(work)
+    reply = await ctx.write(no_content(lambda tx: records.delete(tx, _POLICIES, policy, None)))
     if reply.status >= 400:
         return to_response(reply)
     return with_message(await _one(request, ctx, kind, priority), "Reset to the default.")
@@ -203,12 +198,9 @@ async def office(request: Request, ctx: CurrentContext) -> Response:
     typed = {name: str(form.get(name, "")) for name in ("zone", "opens", "closes")} | {"days": days}
     try:
         hours = Office(str(typed["zone"]).strip(), _time(typed, "opens"), _time(typed, "closes"), tuple(days))
-
-        async def work(tx: Tx) -> Reply:
-            await policies.set_office(tx, hours, version_of(str(form.get("version", ""))))
-            return Reply(204)
-
-        reply = await ctx.write(work)
+        reply = await ctx.write(
+            no_content(lambda tx: policies.set_office(tx, hours, version_of(str(form.get("version", "")))))
+        )
     except (Invalid, Stale) as error:
         return await _page(request, ctx, error, typed)
     return to_response(reply) if reply.status >= 400 else with_message(await _page(request, ctx), "Office hours saved.")

@@ -12,7 +12,7 @@ from threefold.crm.model.written_numbers import read_whole
 from threefold.crm.pages.rendering import render, to_response
 from threefold.crm.pages.staff import error_alert, form_of, require_administrator, text_fields, version_of, with_message
 from threefold.crm.records import settings
-from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx
+from threefold.crm.request_context import CurrentContext, RequestContext, no_content
 from threefold.kernel.words import sentence
 
 router = APIRouter(include_in_schema=False)
@@ -50,12 +50,9 @@ async def change(request: Request, ctx: CurrentContext) -> Response:
     texts = text_fields(await form_of(request))
     try:
         values = _values(texts)
-
-        async def work(tx: Tx) -> Reply:
-            await settings.change(tx, values, version_of(texts.get("version", "")))
-            return Reply(204)
-
-        reply = await ctx.write(work)
+        reply = await ctx.write(
+            no_content(lambda tx: settings.change(tx, values, version_of(texts.get("version", ""))))
+        )
     except (Invalid, Stale) as error:
         return await _page(request, ctx, error, texts)
     return to_response(reply) if reply.status >= 400 else with_message(await _page(request, ctx), "Saved.")

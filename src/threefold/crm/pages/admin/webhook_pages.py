@@ -19,7 +19,7 @@ from threefold.crm.pages.query_parameters import one_of
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
 from threefold.crm.pages.staff import error_alert, form_of, id_of, require_administrator, text_fields, with_message
 from threefold.crm.records import related
-from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx
+from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx, no_content
 from threefold.kernel.words import plural, sentence
 
 router = APIRouter(include_in_schema=False)
@@ -187,12 +187,9 @@ async def switch(request: Request, ctx: CurrentContext, record: str, listed: _Li
     require_administrator(ctx.actor)
     id_ = id_of(record)
     active = text_fields(await form_of(request)).get("active") == "true"
-
-    async def work(tx: Tx) -> Reply:
-        await webhooks.change(tx, id_, {"active": active}, private=_private(request))
-        return Reply(204)
-
-    reply = await ctx.write(work)
+    reply = await ctx.write(
+        no_content(lambda tx: webhooks.change(tx, id_, {"active": active}, private=_private(request)))
+    )
     if reply.status >= 400:
         return to_response(reply)
     message = "Resumed: new changes are sent again." if active else "Paused: waiting deliveries are kept."

@@ -22,7 +22,7 @@ from threefold.crm.pages.staff import case_of, form_of, id_of, kind_of, require_
 from threefold.crm.records import attachments, related
 from threefold.crm.records import service as records
 from threefold.crm.records.attachments import NewFile
-from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Row, Tx
+from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Row, Tx, no_content
 from threefold.kernel.errors import NotFound
 
 router = APIRouter(include_in_schema=False)
@@ -39,12 +39,7 @@ async def run_change(  # noqa: PLR0917, RUF100 - the arguments of `record_respon
     message: str,
 ) -> Response:
     """Run a change and return the part of the page that shows its result."""
-
-    async def work(tx: Tx) -> Reply:
-        await change(tx)
-        return Reply(204)
-
-    reply = await ctx.write(work)
+    reply = await ctx.write(no_content(change))
     if reply.status >= 400:
         return to_response(reply)
     response = with_message(await record_response(request, ctx, kind, id_, part=part), message)

@@ -11,7 +11,7 @@ from threefold.crm.mail_in.filing import Outcome
 from threefold.crm.mail_in.mailbox import REPORT_INTERVAL_S
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
 from threefold.crm.pages.staff import form_of, id_of, require_staff, text_fields, with_message
-from threefold.crm.request_context import CurrentContext, Reply, Row, Tx
+from threefold.crm.request_context import CurrentContext, Reply, Row, Tx, no_content
 
 router = APIRouter(include_in_schema=False)
 
@@ -83,25 +83,17 @@ async def dismiss(request: Request, ctx: CurrentContext) -> Response:
     """``ids``: of the messages that the page shows. A message that arrived since then stays."""
     require_staff(ctx.actor)
     ids = [id_of(each) for each in text_fields(await form_of(request)).get("ids", "").split()[: stored.PAGE_SIZE]]
-
-    async def work(tx: Tx) -> Reply:
-        await set_aside.dismiss(tx, ids)
-        return Reply(204)
-
     days = set_aside.KEPT_AFTER_DISMISSAL.days
-    return with_message(to_response(await ctx.write(work)), f"Dismissed. For {days} days you can file it under All.")
+    reply = await ctx.write(no_content(lambda tx: set_aside.dismiss(tx, ids)))
+    return with_message(to_response(reply), f"Dismissed. For {days} days you can file it under All.")
 
 
 @router.post("/mail/incoming/senders/{contact}/confirm")
 async def confirm(ctx: CurrentContext, contact: str) -> Response:
     require_staff(ctx.actor)
     id_ = id_of(contact)
-
-    async def work(tx: Tx) -> Reply:
-        await senders.confirm(tx, id_)
-        return Reply(204)
-
-    return with_message(to_response(await ctx.write(work)), "Contact confirmed.")
+    reply = await ctx.write(no_content(lambda tx: senders.confirm(tx, id_)))
+    return with_message(to_response(reply), "Contact confirmed.")
 
 
 def _is_silent(mailbox: Row) -> bool:

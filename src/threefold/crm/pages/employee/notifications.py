@@ -16,7 +16,7 @@ from threefold.crm.notifications.event_types import EVENT_TYPES, Channels
 from threefold.crm.pages.query_parameters import id_or_none
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
 from threefold.crm.pages.staff import case_of, form_of, id_of, require_staff, text_fields, with_message
-from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx
+from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx, no_content
 
 router = APIRouter(include_in_schema=False)
 _IN_BELL: Final = 8
@@ -96,12 +96,7 @@ async def save_settings(request: Request, ctx: CurrentContext) -> Response:
     _user(ctx.actor)
     form = await form_of(request)
     chosen = {name: Channels(name in form.getlist("page"), name in form.getlist("mail")) for name in EVENT_TYPES}
-
-    async def work(tx: Tx) -> Reply:
-        await inbox.choose(tx, chosen)
-        return Reply(204)
-
-    reply = await ctx.write(work)
+    reply = await ctx.write(no_content(lambda tx: inbox.choose(tx, chosen)))
     return to_response(reply) if reply.status >= 400 else with_message(await _settings(request, ctx), "Settings saved.")
 
 

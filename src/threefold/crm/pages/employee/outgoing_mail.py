@@ -7,7 +7,7 @@ from fastapi import APIRouter, Request, Response
 from threefold.crm.mail_out import overview
 from threefold.crm.pages.rendering import render, to_response
 from threefold.crm.pages.staff import id_of, require_staff, with_message
-from threefold.crm.request_context import CurrentContext, Reply, Tx
+from threefold.crm.request_context import CurrentContext, no_content
 
 router = APIRouter(include_in_schema=False)
 
@@ -29,21 +29,13 @@ async def outgoing(
 async def send_again(ctx: CurrentContext, mail: str) -> Response:
     require_staff(ctx.actor)
     id_ = id_of(mail)
-
-    async def work(tx: Tx) -> Reply:
-        await overview.send_again(tx, id_)
-        return Reply(204)
-
-    return with_message(to_response(await ctx.write(work)), "The message is in the queue again.")
+    reply = await ctx.write(no_content(lambda tx: overview.send_again(tx, id_)))
+    return with_message(to_response(reply), "The message is in the queue again.")
 
 
 @router.post("/mail/outgoing/{mail}/cancel")
 async def cancel(ctx: CurrentContext, mail: str) -> Response:
     require_staff(ctx.actor)
     id_ = id_of(mail)
-
-    async def work(tx: Tx) -> Reply:
-        await overview.cancel(tx, id_)
-        return Reply(204)
-
-    return with_message(to_response(await ctx.write(work)), "The message will not be sent.")
+    reply = await ctx.write(no_content(lambda tx: overview.cancel(tx, id_)))
+    return with_message(to_response(reply), "The message will not be sent.")

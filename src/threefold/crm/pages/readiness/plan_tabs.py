@@ -10,7 +10,7 @@ from fastapi import Request, Response
 from threefold.crm.pages.rendering import render
 from threefold.crm.readiness.plan import contents, history, objectives, parts, placeholders
 from threefold.crm.readiness.plan.scenarios import SCENARIOS
-from threefold.crm.request_context import Reply, RequestContext, Tx
+from threefold.crm.request_context import RequestContext, Tx, no_content
 
 _HISTORY_PAGE_SIZE: Final = 50
 _COMMON: Final = {
@@ -30,12 +30,7 @@ def render_tab(request: Request, template: str, context: Mapping[str, Any], *, s
 
 async def change(ctx: RequestContext, action: Callable[[Tx], Awaitable[object]]) -> None:
     """Run a change that has no reply of its own. Returns after the commit."""
-
-    async def work(tx: Tx) -> Reply:
-        await action(tx)
-        return Reply(204)
-
-    await ctx.write(work)
+    await ctx.write(no_content(action))
 
 
 async def history_tab(request: Request, ctx: RequestContext, page: int = 1) -> Response:
