@@ -11,13 +11,15 @@ import pytest
 
 from threefold.engine.failover.switching.steps import Step, StepKind, encode, key_of
 from threefold.engine.health import beacon
-from threefold.engine.health.active_site import ActiveSite, PrimaryAddress, SiteChangedError, fixed_site
-from threefold.engine.protect import candidacy, leader_loop
+from threefold.engine.health.active_site import ActiveSite, PrimaryAddress, ReadActiveSite, SiteChangedError
+from threefold.engine.protect import candidacy, leader_loop, primary_connector, wal_receiver
 from threefold.engine.protect.candidacy import Candidate, Leadership
+from threefold.engine.protect.comparison import Comparison
 from threefold.engine.protect.continuity import NewPart
 from threefold.engine.protect.deployment import Deployment
 from threefold.engine.protect.election import TakeoverTimeouts
-from threefold.engine.protect.epoch_leader import Leader, MembershipChangeError, NewEpochError
+from threefold.engine.protect.epoch import Epoch, MembershipChangeError, NewEpochError
+from threefold.engine.protect.epoch_leader import Leader
 from threefold.engine.protect.leader_loop import LeaderLoop
 from threefold.engine.protect.log_init import Log
 from threefold.engine.protect.stream import Durability
@@ -43,6 +45,10 @@ _FORMAT = Format(7, _KEYRING.key_id, "first")
 _PRIMARY = PrimaryAddress("dsn", "threefold")
 _SITE = ActiveSite("office", _PRIMARY)
 _JOINT = Membership(1, ("S1", "S2"), "S3", "S4")
+
+
+async def _read_site() -> ActiveSite:
+    return _SITE
 
 
 class _Store(MemoryStore):
@@ -85,6 +91,11 @@ class _Setup:
             _SITE,
         )
 
+    def candidate(self, read_site: ReadActiveSite = _read_site) -> Candidate:
+        no_link = cast("ReplicationLink", None)
+        comparison = Comparison(self.stores, self.log, _KEYRING, self.deployment.clock, no_link, "dsn")
+        return Candidate(self.deployment, self.log, no_link, comparison, _SITE, read_site)
+
     def _report(self, event: str, **_: Any) -> None:
         self.events.append(event)
 
@@ -102,7 +113,7 @@ async def test_a_store_that_returns_is_filled_and_votes_from_the_next_epoch() ->
     setup.stores["S1"].objects[order] = encode(step, order, _KEYRING, bytes(12))
     setup.stores["S1"].objects[damaged] = setup.stores["S1"].objects[order]
     with pytest.raises(NewEpochError):
-        await setup.leader._admit("S3")
+        await setup.leader._voters._admit("S3")
     assert object_keys.epoch_key(1) in setup.third.objects
     assert order in setup.third.objects  # without it, the store would report that no switch was ordered
     assert damaged not in setup.third.objects
@@ -111,16 +122,16 @@ async def test_a_store_that_returns_is_filled_and_votes_from_the_next_epoch() ->
 async def test_a_completed_segment_is_announced_immediately_and_other_changes_periodically() -> None:
     """A snapshot waits for the segment that contains the end of its WAL."""
     setup = _Setup()
-    beacons = asyncio.create_task(setup.leader._beacons())
+    beacons = asyncio.create_task(setup.leader.beacon.run())
 
     async def settled() -> Lsn:
         leader = await beacon.read_leader(setup.stores, _KEYRING)
         return leader.settled if leader is not None else Lsn(0)
 
     async def offer(count: int, seconds: float) -> Lsn:
-        setup.leader.writer.offer(bytes(count))
+        setup.leader.epoch.writer.offer(bytes(count))
         async with asyncio.timeout(seconds):
-            while await settled() != setup.leader.appender.received:
+            while await settled() != setup.leader.epoch.appender.received:
                 await asyncio.sleep(0.01)
         return await settled()
 
@@ -129,8 +140,8 @@ async def test_a_completed_segment_is_announced_immediately_and_other_changes_pe
         with pytest.raises(TimeoutError):
             await offer(100, 0.6 * beacon.PERIOD_S)
         await offer(0, beacon.PERIOD_S)
-        await offer(setup.leader.wal_segment_bytes - 200, 0.95 * beacon.PERIOD_S)
-        assert await settled() == setup.leader.wal_segment_bytes
+        await offer(setup.leader.epoch.wal_segment_bytes - 200, 0.95 * beacon.PERIOD_S)
+        assert await settled() == setup.leader.epoch.wal_segment_bytes
     finally:
         beacons.cancel()
         await asyncio.gather(beacons, return_exceptions=True)
@@ -147,19 +158,19 @@ async def test_a_late_beacon_does_not_delay_the_following_ones(monkeypatch: pyte
             raise TimeoutError
 
     monkeypatch.setattr(setup.leader._deps.clock, "monotonic", lambda: now[0])
-    monkeypatch.setattr(setup.leader.stream, "wait_connected", lambda: asyncio.sleep(0))
-    monkeypatch.setattr(setup.leader, "_until_due", until_due)
+    monkeypatch.setattr(setup.leader.epoch.stream, "wait_connected", lambda: asyncio.sleep(0))
+    monkeypatch.setattr(setup.leader.beacon, "_until_due", until_due)
     with pytest.raises(TimeoutError):
-        await setup.leader._beacons()
+        await setup.leader.beacon.run()
     assert written == [0, 2.75, 4, 6]
 
 
 async def test_the_first_beacon_of_an_epoch_is_written_once_the_primary_is_connected() -> None:
     setup = _Setup()
-    beacons = asyncio.create_task(setup.leader._beacons())
+    beacons = asyncio.create_task(setup.leader.beacon.run())
     try:
         await asyncio.sleep(0.1)
-        setup.leader.stream._link = cast("ReplicationLink", SimpleNamespace())
+        setup.leader.epoch.stream._link = cast("ReplicationLink", SimpleNamespace())
         async with asyncio.timeout(10):
             while (leader := await beacon.read_leader(setup.stores, _KEYRING)) is None:
                 await asyncio.sleep(0.01)
@@ -181,13 +192,7 @@ async def test_the_absence_of_a_leader_needs_two_replies() -> None:
 async def test_every_candidacy_has_its_own_writer_id() -> None:
     """The header determines a payload's key. Two leaders that write different segments must not use the same key."""
     setup = _Setup()
-    no_link = cast("ReplicationLink", None)
-    one, other = (
-        Candidate(
-            setup.stores, setup.log, _KEYRING, SystemClock(), setup._report, no_link, "dsn", _SITE, fixed_site(_SITE)
-        )
-        for _ in range(2)
-    )
+    one, other = (setup.candidate() for _ in range(2))
     assert one.writer != other.writer
 
 
@@ -195,10 +200,10 @@ async def test_while_commits_wait_a_store_with_its_old_data_votes_before_it_is_f
     setup = _Setup()
     setup.third.objects[object_keys.FORMAT] = _FORMAT.encode()
     setup.stores["S2"].silent = True
-    await setup.leader._admit("S3")  # no commit waits, and S3 may lack objects that only S2 has
-    setup.leader.stream._arrivals.append((Lsn(8), SystemClock().monotonic() - 10))
+    await setup.leader._voters._admit("S3")  # no commit waits, and S3 may lack objects that only S2 has
+    setup.leader.epoch.stream._arrivals.append((Lsn(8), SystemClock().monotonic() - 10))
     with pytest.raises(NewEpochError):
-        await setup.leader._admit("S3")
+        await setup.leader._voters._admit("S3")
 
 
 @pytest.mark.parametrize("body", [b"damaged", replace(_FORMAT, log=8).encode()])
@@ -207,7 +212,7 @@ async def test_a_store_of_another_log_is_unchanged_and_does_not_end_the_epoch(bo
     setup.stores["S1"].objects[object_keys.epoch_key(1)] = b'{"writer": "other"}'
     setup.third.objects[object_keys.FORMAT] = body
     for _ in range(2):
-        await setup.leader._admit("S3")
+        await setup.leader._voters._admit("S3")
     assert setup.third.objects == {object_keys.FORMAT: body}
     assert setup.events == (["store may not vote"] if body != b"damaged" else [])  # a damaged object counts as no reply
 
@@ -215,7 +220,7 @@ async def test_a_store_of_another_log_is_unchanged_and_does_not_end_the_epoch(bo
 async def test_a_new_store_that_overwrites_objects_may_not_vote() -> None:
     setup = _Setup()
     setup.third.overwrites = True
-    await setup.leader._admit("S3")
+    await setup.leader._voters._admit("S3")
     assert object_keys.FORMAT not in setup.third.objects
     assert setup.events == ["store may not vote"]
 
@@ -223,7 +228,7 @@ async def test_a_new_store_that_overwrites_objects_may_not_vote() -> None:
 async def test_a_new_store_that_passes_the_probe_votes_from_the_next_epoch() -> None:
     setup = _Setup()
     with pytest.raises(NewEpochError):
-        await setup.leader._admit("S3")
+        await setup.leader._voters._admit("S3")
     assert Format.decode(setup.third.objects[object_keys.FORMAT]).incarnation != _FORMAT.incarnation
 
 
@@ -234,16 +239,16 @@ async def test_a_leader_without_a_quorum_does_not_end_another_stream(monkeypatch
         ended.append(slot)
         return True
 
-    monkeypatch.setattr(leader_loop, "end_stream", end_stream)
-    monkeypatch.setattr(leader_loop, "RECONNECT_S", 0.0)
-    server = LeaderLoop(setup.deployment, _SITE, _PRIMARY, fixed_site(_SITE), None)
-    await beacon.write_leader(setup.stores, setup.leader.status(), _KEYRING, SystemClock())
+    monkeypatch.setattr(wal_receiver, "end_stream", end_stream)
+    monkeypatch.setattr(primary_connector, "RECONNECT_S", 0.0)
+    server = LeaderLoop(setup.deployment, _SITE, _PRIMARY, _read_site, None)
+    await beacon.write_leader(setup.stores, setup.leader.beacon.status(), _KEYRING, SystemClock())
     for name in ("S2", "S3"):
         setup.stores[name].silent = True
-    await server._end_other_stream(setup.leader, SlotInUse("taken"))
+    await server.receiver._end_other_stream(setup.leader.epoch, SlotInUse("taken"))
     assert ended == []  # the two silent stores may have a newer leader
     setup.third.silent = False
-    await server._end_other_stream(setup.leader, SlotInUse("taken"))
+    await server.receiver._end_other_stream(setup.leader.epoch, SlotInUse("taken"))
     assert ended == ["threefold"]
 
 
@@ -254,11 +259,7 @@ async def test_a_take_over_without_a_quorum_ends_to_read_the_membership_again(
     setup = _Setup()
     setup.stores["S2"].silent = True
     monkeypatch.setattr(candidacy, "READ_TIMEOUT_S", 0.5, raising=False)
-    no_link = cast("ReplicationLink", None)
-    find_site = fixed_site(_SITE)
-    candidate = Candidate(
-        setup.stores, setup.log, _KEYRING, SystemClock(), setup._report, no_link, "dsn", _SITE, find_site
-    )
+    candidate = setup.candidate()
     async with asyncio.timeout(5):
         with pytest.raises(Unavailable, match="S2: silent"):
             await candidate.lead(Lsn(0))
@@ -276,16 +277,13 @@ async def test_an_epoch_is_abandoned_before_slot_0_if_a_switch_was_ordered(
     new_site: ActiveSite,
 ) -> None:
     setup = _Setup()
-    no_link = cast("ReplicationLink", None)
     calls: list[int] = []
 
     async def find_site() -> ActiveSite:
         calls.append(sum(key.startswith(object_keys.EPOCHS) for key in setup.stores["S1"].objects))
         return new_site
 
-    candidate = Candidate(
-        setup.stores, setup.log, _KEYRING, SystemClock(), setup._report, no_link, "dsn", _SITE, find_site
-    )
+    candidate = setup.candidate(find_site)
     with pytest.raises(SiteChangedError):
         await candidate.lead(Lsn(0))
     assert calls == [1]  # the site is read after the claim, or a switch could be missed
@@ -300,7 +298,7 @@ class _Link:
 class _Candidate:
     """Finds another membership in the log each time."""
 
-    def __init__(self, *_: Any) -> None: ...
+    def __init__(self, *_: Any, **__: Any) -> None: ...
 
     async def compare_with_log(self) -> None:
         raise MembershipChangedError(_JOINT)
@@ -338,7 +336,7 @@ async def test_a_membership_change_is_retried_after_a_store_failure(monkeypatch:
 
     monkeypatch.setattr(leader_loop, "Candidate", ElectedCandidate)
     monkeypatch.setattr(leader_loop, "Leader", lambda *_: None)
-    monkeypatch.setattr(server, "_slot", lambda *_: asyncio.sleep(0, Lsn(0)))
+    monkeypatch.setattr(server._connector, "ensure_slot", lambda *_: asyncio.sleep(0, Lsn(0)))
     monkeypatch.setattr(server, "_lead", lead)
     monkeypatch.setattr(leader_loop, "change_membership", change)
     with pytest.raises(StoreReplacedError):
@@ -353,17 +351,17 @@ def _loop_with_silent_store(setup: _Setup, monkeypatch: pytest.MonkeyPatch) -> L
     with_four_stores = replace(
         setup.deployment, named=ConfiguredStores(("S1", "S2", "S3", "S4"), "S3", "S4"), all_stores=setup.stores
     )
-    server = LeaderLoop(with_four_stores, _SITE, _PRIMARY, fixed_site(_SITE), None)
-    original = server._later
+    server = LeaderLoop(with_four_stores, _SITE, _PRIMARY, _read_site, None)
+    original = server._connector.pause_after
 
     async def back(error: Unavailable) -> None:
         await original(error)
         setup.stores["S2"].silent = False
 
-    for name, value in (("READ_TIMEOUT_S", 0.3), ("RECONNECT_S", 0.0)):
-        monkeypatch.setattr(leader_loop, name, value)
-    monkeypatch.setattr(server, "_later", back)
-    monkeypatch.setattr(server, "_connect", lambda: asyncio.sleep(0, _Link()))
+    monkeypatch.setattr(leader_loop, "READ_TIMEOUT_S", 0.3)
+    monkeypatch.setattr(primary_connector, "RECONNECT_S", 0.0)
+    monkeypatch.setattr(server._connector, "pause_after", back)
+    monkeypatch.setattr(server._connector, "connect", lambda: asyncio.sleep(0, _Link()))
     monkeypatch.setattr(server, "_log", lambda _: asyncio.sleep(0, setup.log))
     return server
 
@@ -378,19 +376,19 @@ async def test_commits_do_not_wait_for_the_report_of_a_new_part(monkeypatch: pyt
 
     monkeypatch.setattr(leader_loop, "report_new_part", report)
     before = EarlierPart((Span(1, 0, 1, Lsn(0), Lsn(0)),), 2, "", "")
-    setup.leader._leadership = replace(setup.leader.leadership, new_part=NewPart("", lacks=False), earlier=(before,))
-    server = LeaderLoop(setup.deployment, _SITE, _PRIMARY, fixed_site(_SITE), None)
-    await asyncio.wait_for(server._handle_new_part(setup.leader), 10)
+    epoch = setup.leader.epoch
+    epoch.leadership = replace(epoch.leadership, new_part=NewPart("", lacks=False), earlier=(before,))
+    server = LeaderLoop(setup.deployment, _SITE, _PRIMARY, _read_site, None)
+    await asyncio.wait_for(server._new_parts.handle(setup.leader), 10)
     await asyncio.wait_for(started.wait(), 10)
-    assert server._report_task is not None
-    await leader_loop.cancel_and_wait(server._report_task)
+    await server._new_parts.stop()
 
 
 async def test_an_idle_connection_is_closed_before_the_primary_drops_the_slot(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """The primary's checkpoint would wait for the WAL sender, which waits for the leader."""
-    server = LeaderLoop(_Setup().deployment, _SITE, _PRIMARY, fixed_site(_SITE), None)
+    server = LeaderLoop(_Setup().deployment, _SITE, _PRIMARY, _read_site, None)
     calls: list[str] = []
 
     class Stream:
@@ -405,9 +403,9 @@ async def test_an_idle_connection_is_closed_before_the_primary_drops_the_slot(
         calls.append(slot)
         return len(calls) > 1
 
-    monkeypatch.setattr(leader_loop, "_SLOT_POLL_S", 0.01)
-    monkeypatch.setattr(leader_loop, "is_running_out", runs_out)
-    leader = cast("Leader", SimpleNamespace(stream=Stream()))
+    monkeypatch.setattr(wal_receiver, "_SLOT_POLL_S", 0.01)
+    monkeypatch.setattr(wal_receiver, "is_running_out", runs_out)
+    epoch = cast("Epoch", SimpleNamespace(stream=Stream()))
     with pytest.raises(Unavailable, match="the stores accept no writes"):
-        await asyncio.wait_for(server._received(leader, cast("ReplicationLink", None)), 10)
+        await asyncio.wait_for(server.receiver._received(epoch, cast("ReplicationLink", None)), 10)
     assert calls == ["threefold", "threefold"]

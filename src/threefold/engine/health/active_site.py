@@ -48,12 +48,3 @@ ReadActiveSite = Callable[[], Awaitable[ActiveSite]]
 
 class SiteChangedError(Exception):
     """Another site is active, or a switch was ordered: the epoch must not begin, or has ended."""
-
-
-def fixed_site(where: ActiveSite) -> ReadActiveSite:
-    """A reader for an installation with a single site."""
-
-    async def ask() -> ActiveSite:
-        return where
-
-    return ask

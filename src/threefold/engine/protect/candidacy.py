@@ -31,21 +31,16 @@ receives nothing from the primary, brings them to two stores first.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
 
 from threefold.engine.health.active_site import ActiveSite, ReadActiveSite, SiteChangedError
 from threefold.engine.protect.comparison import Comparison, compare, history_file, same_lineage
 from threefold.engine.protect.continuity import Continuation, NewPart
+from threefold.engine.protect.deployment import Deployment
 from threefold.engine.protect.log_init import Log
-from threefold.engine.protect.spool_manager import SpoolManager
-from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, Unavailable
-from threefold.kernel.features import FeatureGate, allow_all
-from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.report import Report
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.wal.layout import segment_no, segment_start
 from threefold.postgres.wal.timeline import begins_at, parse_history
@@ -66,7 +61,6 @@ from threefold.storage.quorum.store_status import classify_stores
 from threefold.storage.quorum.timelines import open_history, seal_history
 from threefold.storage.stores.confirm import KeyTaken, Stored, create_confirmed
 from threefold.storage.stores.fan_out import answers_before_deadline
-from threefold.storage.stores.store import ObjectStore
 
 
 @dataclass(frozen=True, slots=True)
@@ -113,42 +107,35 @@ class Candidate:
 
     def __init__(
         self,
-        stores: Mapping[str, ObjectStore],
+        deps: Deployment,
         log: Log,
-        keyring: Keyring,
-        clock: Clock,
-        report: Report,
         link: ReplicationLink,
-        dsn: str,
+        comparison: Comparison,
         active: ActiveSite,
         read_active_site: ReadActiveSite,
-        spooling: SpoolManager | None = None,
+        *,
         own_end: tuple[int, int] | None = None,
         cache: EntryCache | None = None,
-        gate: FeatureGate = allow_all,
     ) -> None:
-        """``link`` is the connection to the primary of ``active``; ``dsn`` opens a second one that reads its WAL.
+        """``link`` is the connection to the primary of ``active``, which ``comparison`` compares with the log.
 
         ``own_end``: as in Scope. ``cache``: the entries that this process has read already.
         """
-        self._stores = stores
+        self._stores, self._keyring, self._clock, self._report = deps.stores, deps.keyring, deps.clock, deps.report
         self._log = log
-        self._keyring = keyring
-        self._clock = clock
-        self._report = report
         self._link = link
         self._active = active
         self._read_active_site = read_active_site
-        self._comparison = Comparison(stores, log, keyring, clock, link, dsn, spooling, gate)
-        self._driver = Driver(stores, clock)
+        self._comparison = comparison
+        self._driver = Driver(deps.stores, deps.clock)
         self._cache = cache or EntryCache()
         self._scope = Scope(
             log.members,
-            Codec(keyring, log.format.log),
-            clock.new_id(),
+            Codec(deps.keyring, log.format.log),
+            deps.clock.new_id(),
             QUORUM,
             log.format.segment_bytes,
-            settled=self._cache.entries(log.incarnations, clock.monotonic()),
+            settled=self._cache.entries(log.incarnations, deps.clock.monotonic()),
             membership=log.membership,
             own_end=own_end,
             primary_resends=True,

@@ -71,6 +71,7 @@ class Comparison:
         clock: Clock,
         link: ReplicationLink,
         dsn: str,
+        *,
         spooling: SpoolManager | None = None,
         gate: FeatureGate = allow_all,
     ) -> None:

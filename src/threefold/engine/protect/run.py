@@ -14,10 +14,12 @@ from threefold.engine.health import beacon
 from threefold.engine.health.active_site import ActiveSite, PrimaryAddress, ReadActiveSite, SiteChangedError
 from threefold.engine.protect.deployment import Deployment
 from threefold.engine.protect.election import TakeoverTimeouts
-from threefold.engine.protect.leader_loop import RECONNECT_S, LeaderLoop, cancel_and_wait
+from threefold.engine.protect.leader_loop import LeaderLoop
+from threefold.engine.protect.primary_connector import RECONNECT_S
 from threefold.engine.protect.read_ahead import ReadAhead
 from threefold.engine.protect.site_poll import SitePoll
 from threefold.kernel.errors import Fenced, Refused, Unavailable
+from threefold.kernel.tasks import cancel_and_wait
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.entry_cache import EntryCache
 from threefold.storage.quorum.store_status import read_store_statuses
@@ -56,9 +58,7 @@ async def protect(
         if work.done():
             await work
     finally:
-        stopping.cancel()
-        work.cancel()
-        await asyncio.gather(work, stopping, return_exceptions=True)
+        await cancel_and_wait(stopping, work)
 
 
 class _Server:
@@ -102,7 +102,7 @@ class _Server:
                 if not self._stays or isinstance(error, Refused):
                     raise
                 self._deps.report("another DRaaS server leads: waiting again", reason=error.message)
-                self._fenced = 0 if leading.has_streamed else self._fenced + 1
+                self._fenced = 0 if leading.receiver.has_streamed else self._fenced + 1
                 self._by_another = True
                 take_over = False
 

@@ -64,6 +64,7 @@ class SpoolManager:
         keyring: Keyring,
         clock: Clock,
         report: Report,
+        *,
         host: str,
         switch: int,
     ) -> None:

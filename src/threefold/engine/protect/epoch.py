@@ -1,0 +1,106 @@
+"""An epoch that this process leads: its commit path from the primary's stream to the stores, and how it ends."""
+
+from __future__ import annotations
+
+import asyncio
+from dataclasses import replace
+
+from threefold.engine.health import beacon
+from threefold.engine.protect.candidacy import Leadership
+from threefold.engine.protect.deployment import Deployment
+from threefold.engine.protect.log_init import Log
+from threefold.engine.protect.spool_manager import SpoolManager
+from threefold.engine.protect.stream import Stream
+from threefold.kernel.errors import BadInput, Fenced
+from threefold.kernel.lsn import Lsn
+from threefold.storage.quorum.appender import Appender
+from threefold.storage.quorum.constants import QUORUM
+from threefold.storage.quorum.driver import Driver
+from threefold.storage.quorum.leader_change import Resumed
+from threefold.storage.quorum.log_writer import LogWriter
+from threefold.storage.quorum.membership import Membership
+from threefold.storage.quorum.parts import timeline_of
+from threefold.storage.quorum.validation import EntryFilter, entry_filter
+
+# A change that waits longer than this for two stores is logged and shown by `threefold status`.
+WAITING_S = 2.0
+
+
+class NewEpochError(Exception):
+    """End this epoch cleanly and begin the next one: for a new timeline, or to let a store vote again."""
+
+
+class MembershipChangeError(NewEpochError):
+    """End this epoch cleanly and begin the next one under another membership."""
+
+    def __init__(self, after: Membership) -> None:
+        super().__init__()
+        self.after = after
+
+
+class Epoch:
+    """The commit path of one epoch: `stream` receives the WAL, `appender` decides, and `writer` creates the objects."""
+
+    def __init__(
+        self, deps: Deployment, log: Log, leadership: Leadership, spooling: SpoolManager | None = None
+    ) -> None:
+        self._deps = deps
+        self.log = log
+        self.spooling = spooling
+        # The appender holds the recent bytes now: drop the second reference to them.
+        self.leadership = replace(leadership, resumed=Resumed(leadership.resumed.begin, ()))
+        self.number = leadership.epoch
+        self.line = leadership.first.header.timeline  # the timeline together with the part of the log (quorum/parts.py)
+        self.timeline = timeline_of(self.line)
+        self.wal_segment_bytes = log.format.wal_segment_bytes
+        self.driver = Driver(deps.stores, deps.clock)
+        scope = leadership.scope
+        self.appender = Appender(scope, leadership.first, leadership.resumed.recent, leadership.resumed.begin)
+        self.writer = LogWriter(self.driver, self.appender, scope.codec, deps.clock, self._settled)
+        if spooling is not None:
+            spooling.adopt(self.appender, fits=leadership.spool_fits)
+        self.stream = Stream(self.writer, deps.clock, deps.durability, spooling, deps.feed.commit_wait)
+        self.reason = ""  # why the primary does not stream, for the beacon
+        self._segment = self.appender.settled // self.wal_segment_bytes  # the WAL segment that is being written
+        self.segment_ended = asyncio.Event()  # a WAL segment was completed since the last beacon
+
+    def _settled(self, lsn: Lsn) -> None:
+        self.stream.settled(lsn)
+        segment = lsn // self.wal_segment_bytes
+        if segment != self._segment:
+            self._segment = segment
+            self.segment_ended.set()
+
+    async def look_for_newer(self) -> bool:
+        """Whether two stores hold our own beacon. Raises Fenced if a beacon has a higher epoch."""
+        try:
+            beacons = await beacon.read_leaders(self._deps.stores, self._deps.keyring)
+        except BadInput as other:
+            raise Fenced(f"another DRaaS server leads: {other.message}", hint=other.hint) from None
+        newer = max(beacons, key=lambda each: each.epoch, default=None)
+        if newer is not None and newer.epoch > self.number:
+            raise Fenced(
+                f"epoch {newer.epoch} has begun on {newer.host}: this DRaaS server's epoch {self.number} is over",
+                hint="this server has stopped and acknowledges nothing more; the other one leads now",
+            )
+        return sum(each.epoch == self.number for each in beacons) >= QUORUM
+
+    async def settle_all(self) -> None:
+        """Wait until everything received is settled. Raises Fenced if another server has ended the epoch.
+
+        Returns immediately when the epoch is blocked: the next epoch settles the rest.
+        """
+        while self.appender.settled != self.appender.received and not self.appender.blocked:
+            if self.writer.fenced.is_set():
+                raise self.ended_by_another()
+            await self._deps.clock.sleep(0.02)
+
+    def ended_by_another(self) -> Fenced:
+        return Fenced(
+            f"epoch {self.number} was ended by another DRaaS server: {self.appender.fenced}",
+            hint="this server has stopped and acknowledges nothing more; the other one leads now",
+        )
+
+    def counted_entries(self) -> EntryFilter:
+        """Which entries may be copied to another store."""
+        return entry_filter(self.leadership.counted, self.number, lambda: self.appender.settled_slot)

@@ -1,0 +1,233 @@
+"""Keeps the stores of an epoch complete and voting.
+
+It drops a store that lost its data, fills one that was away, and ends the epoch when another store can vote.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+
+from threefold.engine.health.beacon import StoreLine
+from threefold.engine.health.store_writes import StoreWrites
+from threefold.engine.protect.candidacy import Leadership
+from threefold.engine.protect.deployment import Deployment
+from threefold.engine.protect.epoch import WAITING_S, Epoch, MembershipChangeError, NewEpochError
+from threefold.engine.protect.fill import fill_voter
+from threefold.engine.protect.log_init import Log, admit
+from threefold.engine.protect.store_replacement import JoiningStore
+from threefold.kernel.errors import Damaged, Unavailable
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.deferred_entries import first_deferred_key
+from threefold.storage.quorum.send_queue import SendQueue
+from threefold.storage.quorum.store_status import Format, read_store_statuses
+from threefold.storage.stores.health import StoreOperation
+from threefold.storage.stores.probe import probe
+from threefold.storage.stores.store import ABSENT
+
+_FILL_PERIOD_S = 2.0
+_MEMORY_PERIOD_S = 5.0
+_SWEEP_EVERY = 300  # every so many rounds each store is compared in full, even if nothing is known to be missing
+
+
+class Voters:
+    """What the leader of one epoch knows of its stores."""
+
+    def __init__(self, deps: Deployment, epoch: Epoch, joining: JoiningStore | None) -> None:
+        self._deps = deps
+        self._epoch = epoch
+        self._log, self._appender = epoch.log, epoch.appender
+        self._filled_missing = dict.fromkeys(epoch.leadership.scope.stores, 0)
+        self._filled_bytes = dict.fromkeys(epoch.leadership.scope.stores, 0)
+        self._filling = ""
+        self._away: set[str] = set()  # stores that did not answer for a while: may also lack objects of other writers
+        self._lost: dict[str, str] = {}
+        self._refused: set[str] = set()  # stores that this epoch does not try to admit again
+        self._joining = joining
+        # The store that has joined, until it has the entries that were deferred.
+        self._joined = {deps.named.joining} if deps.named else set()
+
+    async def drop_emptied(self) -> None:
+        """Remove a store that lost its data from the voters: what it accepts proves nothing (store_status.py)."""
+        while True:
+            for name in list(self._appender.queues):
+                answer = await self._deps.stores[name].read(object_keys.FORMAT)
+                why = ""
+                if answer is ABSENT:
+                    why = "the store answers without the log's format object: it was emptied"
+                elif isinstance(answer, bytes):
+                    try:
+                        incarnation = Format.decode(answer).incarnation
+                    except Damaged as damage:
+                        why = damage.message
+                    else:
+                        known = self._log.incarnations[name]
+                        why = "" if incarnation == known else "the store was emptied and filled again"
+                if why:
+                    self._appender.drop(name)
+                    self._lost[name] = why
+                    self._deps.report("store lost", level="error", store=name, reason=why)
+            await self._deps.clock.sleep(_MEMORY_PERIOD_S)
+
+    async def keep_filled(self, on_filled: Callable[[], None]) -> None:
+        """Fill stores that were away. Let a new or emptied store vote from the next epoch on."""
+        rounds = 0
+        while True:
+            await self._deps.clock.sleep(_FILL_PERIOD_S)
+            rounds += 1
+            for name in self._deps.stores:
+                queue = self._appender.queues.get(name)
+                if queue is None:
+                    await self._admit(name)
+                elif queue.failures:
+                    if queue.failures > 1:
+                        self._away.add(name)
+                elif (
+                    queue.missing > self._filled_missing[name]
+                    or name in self._away | self._joined
+                    or rounds == 1
+                    or rounds % _SWEEP_EVERY == 0
+                ):
+                    missing, dropped_bytes = queue.missing, queue.dropped_bytes
+                    if await self._fill(name):
+                        self._filled_missing[name], self._filled_bytes[name] = missing, dropped_bytes
+                        self._away.discard(name)
+                        self._joined.discard(name)
+                        on_filled()
+            if self._joining is not None:
+                await self._move(self._joining)
+
+    async def _move(self, joining: JoiningStore) -> None:
+        """Fill the store that joins. Waits while a store fails or commits wait.
+
+        Raises MembershipChangeError when the store is ready.
+        """
+        now, named = self._deps.membership, self._deps.named
+        after = named.following(now) if named else None
+        queues = [
+            self._appender.queues.get(name) for name in (after.stores if after and after.is_joint else now.stores)
+        ]
+        well = all(queue is not None and not queue.failures for queue in queues)
+        if after is None or not well or self._epoch.stream.spools or self._epoch.stream.oldest_waiting() > WAITING_S:
+            return
+        counts = self._epoch.counted_entries()
+        ready = joining.last(counts) if now.is_joint else joining.ahead(counts)
+        if await ready:
+            self._deps.report("moving to another store", leaving=after.leaving, joining=after.joining)
+            raise MembershipChangeError(after)
+
+    async def _admit(self, name: str) -> None:
+        """Admit a store that was silent when the epoch began, is new or was emptied. Raises NewEpochError then."""
+        if name in self._refused:
+            return
+        # The same query as at the start of an epoch: a store that is too slow for it would end one epoch after another.
+        seen = await self._epoch.driver.run(read_store_statuses(tuple(self._deps.stores)))
+        store, found = self._deps.stores[name], seen.members.get(name)
+        if found is not None:
+            if name in self._lost or not self._is_ours(name, found):
+                return
+            # The store has its data. If commits wait for a second store it is admitted now, and filled later.
+            if self._epoch.stream.oldest_waiting() <= WAITING_S and not await self._fill(name):
+                return
+        elif name not in seen.uninitialised or not await self._fill(name):
+            return
+        else:
+            proof = await probe(store, self._deps.clock)
+            if not proof.passed:
+                if proof.findings[0].passed:  # the store answers, so the failure is not a matter of reachability
+                    self._refuse(name, proof.refusal)
+                return
+            try:
+                await admit(store, self._log.format, self._deps.clock)
+            except Unavailable:
+                return
+        self._deps.report("store votes again from the next epoch on", store=name)
+        raise NewEpochError
+
+    def _is_ours(self, name: str, found: Format) -> bool:
+        ours = self._log.format
+        if (found.log, found.key_id) == (ours.log, ours.key_id):
+            return True
+        self._refuse(name, f"it holds the log of another database system, {found.log}")
+        return False
+
+    def _refuse(self, name: str, why: str) -> None:
+        self._refused.add(name)
+        self._lost[name] = why
+        self._deps.report("store may not vote", level="error", store=name, reason=why)
+
+    async def _fill(self, name: str) -> bool:
+        others = {other: queue for other, queue in self._appender.queues.items() if other != name}
+        sources = [self._deps.stores[other] for other, queue in others.items() if not queue.failures]
+        counts = self._epoch.counted_entries()
+        self._filling = name
+        try:
+            codec = self._epoch.leadership.scope.codec.fork()
+            done = await fill_voter(self._deps, name, sources, codec, counts, joined=name in self._joined)
+        finally:
+            self._filling = ""
+        if done.objects:
+            self._deps.report("store filled", store=name, objects=done.objects, bytes=done.bytes)
+        # Complete only if all other stores were read: one that was skipped may hold objects that the others lack.
+        return done.complete and bool(sources) and len(sources) == len(others)
+
+    # --- status ---
+
+    def behind_bytes(self) -> dict[str, int]:
+        """How much of this epoch's objects each voting store lacks."""
+        return {
+            name: queue.waiting_bytes + queue.flying_bytes + queue.dropped_bytes - self._filled_bytes[name]
+            for name, queue in self._appender.queues.items()
+        }
+
+    def lines(self, writes: StoreWrites, now: float) -> tuple[StoreLine, ...]:
+        """The state of each store, also of one that joins."""
+        lines = tuple(self._line(name, writes.refusal(name, now), now) for name in self._deps.stores)
+        if self._joining is None:
+            return lines
+        state = "joining" if self._deps.membership.is_joint else "learner"
+        return (*lines, StoreLine(self._joining.name, state, 0, 0, 0.0, 0.0, self._joining.reason))
+
+    def _line(self, name: str, refusal: str, now: float) -> StoreLine:
+        creates = self._deps.health.latency(name, StoreOperation.CREATE, now)
+        queue = self._appender.queues.get(name)
+        return StoreLine(
+            name=name,
+            state=self._state_of(name, queue, refusal),
+            waiting_bytes=queue.waiting_bytes if queue else 0,
+            missing=max(0, queue.missing - self._filled_missing[name]) if queue else 0,
+            p50_ms=round(creates.p50 * 1000, 2) if creates else 0.0,
+            p99_ms=round(creates.p99 * 1000, 2) if creates else 0.0,
+            reason=(queue.reason or refusal if queue else "")
+            or self._lost.get(name, "")
+            or self._log.silent.get(name, ""),
+        )
+
+    def _state_of(self, name: str, queue: SendQueue | None, refusal: str) -> str:
+        if queue is None:
+            return "filling" if name == self._filling else "lost" if name in self._lost else "not voting"
+        if queue.failures or refusal:
+            return "silent"
+        if queue.missing <= self._filled_missing[name]:
+            return "behind" if name in self._joined else "voting"
+        return "filling" if name == self._filling else "behind"
+
+
+def joining_store(deps: Deployment, log: Log, leadership: Leadership) -> JoiningStore | None:
+    """The store that joins to replace another one, if the settings ask for a replacement."""
+    after = deps.named.following(deps.membership) if deps.named else None
+    if after is None:
+        return None
+    joint, scope = deps.membership if deps.membership.is_joint else after, leadership.scope
+    return JoiningStore(
+        name=joint.joining,
+        target=deps.all_stores[joint.joining],
+        staying=[deps.all_stores[name] for name in joint.stores],
+        leaving=deps.all_stores.get(joint.leaving),
+        membership=joint,
+        log=log.format,
+        keyring=deps.keyring,
+        codec=scope.codec.fork(),
+        clock=deps.clock,
+        report=deps.report,
+        first_deferred=first_deferred_key(leadership.first.header, leadership.resumed.recent, scope.segment_bytes),
+    )
