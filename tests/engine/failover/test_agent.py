@@ -19,6 +19,9 @@ class _StandbyCopy:
 
     server = SimpleNamespace(pid=1, data_dir="x")
 
+    def __init__(self) -> None:
+        self.runner = self.settings = self
+
     async def prepare(self, *, rebuild: bool) -> SimpleNamespace:
         return SimpleNamespace(how="restored", snapshot="", bytes_fetched=0)
 
@@ -26,7 +29,7 @@ class _StandbyCopy:
 
     async def keep_replaying(self, position: object) -> None: ...
 
-    async def newer_settings(self) -> None: ...
+    async def read_newer(self) -> None: ...
 
     async def tidy(self, newer: None) -> None: ...
 
@@ -69,11 +72,12 @@ async def test_a_refusal_ends_a_new_agent_but_not_a_reloaded_one(goes_on: bool) 
         standby_manager=_OtherDatabase(),
         report=_silent,
         follow=lambda _: "host=elsewhere",
+        watch=None,
     )
     agent = Agent(dependencies, goes_on=goes_on)
     active: Any = SimpleNamespace(site="there", switch=None)
-    agent.sight.active = active
-    task = asyncio.create_task(agent._action_loop())
+    agent._journal.active = active
+    task = asyncio.create_task(agent._role.run())
     await asyncio.wait({task}, timeout=0.3)
     assert task.done() is not goes_on
     task.cancel()
@@ -81,7 +85,9 @@ async def test_a_refusal_ends_a_new_agent_but_not_a_reloaded_one(goes_on: bool) 
 
 
 async def test_an_order_that_arrives_during_an_action_ends_the_pause(monkeypatch: pytest.MonkeyPatch) -> None:
-    dependencies: Any = SimpleNamespace(clock=SystemClock(), others=(), stores={}, keyring=None)
+    dependencies: Any = SimpleNamespace(
+        clock=SystemClock(), others=(), stores={}, keyring=None, report=_silent, watch=None
+    )
     agent, actions = Agent(dependencies), 0
 
     async def act() -> None:
@@ -89,9 +95,9 @@ async def test_an_order_that_arrives_during_an_action_ends_the_pause(monkeypatch
         actions += 1
         if actions == 2:
             raise Refused("the second action")
-        agent._journal_changed.set()
+        agent._journal.changed.set()
 
-    monkeypatch.setattr("threefold.engine.failover.agent._ACT_INTERVAL_S", 3600)
-    monkeypatch.setattr(agent, "_act", act)
+    monkeypatch.setattr("threefold.engine.failover.site_role._ACT_INTERVAL_S", 3600)
+    monkeypatch.setattr(agent._role, "_act", act)
     with pytest.raises(Refused, match="the second action"):
-        await asyncio.wait_for(agent._action_loop(), 10)
+        await asyncio.wait_for(agent._role.run(), 10)

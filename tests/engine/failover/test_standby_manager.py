@@ -24,6 +24,7 @@ class _Standby:
 
     def __init__(self, clock: _Clock) -> None:
         self._clock = clock
+        self.runner = self.settings = self.feeder = self
         self.answers = self.streams = True
 
     async def prepare(self, *, rebuild: bool) -> SimpleNamespace:
@@ -33,7 +34,7 @@ class _Standby:
 
     async def keep_replaying(self, position: object) -> None: ...
 
-    async def newer_settings(self) -> None: ...
+    async def read_newer(self) -> None: ...
 
     async def tidy(self, newer: None) -> None: ...
 

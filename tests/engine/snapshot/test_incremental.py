@@ -377,14 +377,14 @@ async def test_a_snapshot_fails_if_an_inherited_patch_is_deleted_meanwhile(monke
 @pytest.mark.long
 async def test_changes_are_read_from_a_warm_standby_before_and_after_its_promotion() -> None:
     async with site(MAJOR, wal_segment_size=SEGMENT) as env, running_standby(env) as standby:
-        dsn = f"host=127.0.0.1 port={standby.port} user=admin dbname=postgres"
+        dsn = f"host=127.0.0.1 port={standby.runner.place.port} user=admin dbname=postgres"
         env.configure(more=f'[recovery]\nstandby = "warm"\ndsn = "{dsn}"\n')
         protect = await env.protect()
         await env.primary.set(**SETTINGS)
         await run(env.primary, f"CREATE TABLE t AS {rows(8000)}", "VACUUM FREEZE t")
         await env.done("snapshot")
         await standby.prepare()
-        await standby.start(env.primary.dsn())
+        await standby.runner.start(env.primary.dsn())
         await run(env.primary, "DELETE FROM t WHERE i > 7000", "VACUUM t", bulk_load("t", 1100), "CHECKPOINT")
         await wait_for_replay(standby, await flushed_lsn(env))
         taken = await env.done("snapshot")
@@ -392,8 +392,8 @@ async def test_changes_are_read_from_a_warm_standby_before_and_after_its_promoti
         expected = await env.primary.sql(CONTENT)
         protect.kill()
         env.destroy_primary()
-        await standby.complete(*await fence_log(env))
-        await standby.promote(settings={"synchronous_standby_names": ""})
+        await standby.promotion.complete(*await fence_log(env))
+        await standby.promotion.promote(settings={"synchronous_standby_names": ""})
         series = Series(cluster_of(standby))
         await series.after("UPDATE t SET n = 0 WHERE i = 1")
         assert (await series.after("UPDATE t SET n = 0 WHERE i = 2")).full_reason is None

@@ -73,8 +73,8 @@ async def main():
         standby = standby_manager(parts, Here, Path(data), int(port), open_log=opens)
         await standby.prepare()
         if doing == "feed":
-            await standby.start(None)
-            await standby.feed()
+            await standby.runner.start(None)
+            await standby.feeder.feed()
 asyncio.run(main())
 """
 
@@ -101,42 +101,42 @@ async def test_recycled_wal_is_read_from_the_log(major: int) -> None:
         await env.primary.sql("CREATE TABLE t (x int, y text)")
         await env.done("snapshot")
         # Kill the agent while it restores the first WAL, then let it finish.
-        await run_killed_agent(env, standby.data_dir, standby.port, "prepare", 1)
+        await run_killed_agent(env, standby.data_dir, standby.runner.place.port, "prepare", 1)
         assert (await standby.prepare()).how == "restored"
-        await standby.start(env.primary.dsn())
+        await standby.runner.start(env.primary.dsn())
         await wait_for_replay(standby, await flushed_lsn(env))
-        await standby.stop()
+        await standby.runner.stop()
 
         for _ in range(3):
             await env.primary.sql(FILL)
         await recycle_wal(env)
         oldest = min(path.name for path in (env.primary.server.data_dir / "pg_wal").glob("0000*"))
-        await standby.start(env.primary.dsn())
-        behind = await standby.position()
+        await standby.runner.start(env.primary.dsn())
+        behind = await standby.runner.position()
         assert oldest > segment_name(1, behind.replayed // (16 * MB), 16 * MB), "the primary still has it all"
         await until(lambda: "has already been removed" in standby.server.log_file.read_text(), "a refusal", 20)
-        await standby.follow(None)
+        await standby.runner.follow(None)
         for after in (1, 3):
-            await run_killed_agent(env, standby.data_dir, standby.port, "feed", after)
+            await run_killed_agent(env, standby.data_dir, standby.runner.place.port, "feed", after)
         standby.server.kill()  # PostgreSQL is killed, too
 
         async with env.parts() as parts:
-            again = standby_manager(parts, env, standby.data_dir, standby.port)
+            again = standby_manager(parts, env, standby.data_dir, standby.runner.place.port)
             assert (await again.prepare()).how == "kept"
-            await again.start(env.primary.dsn())
-            fed = await again.feed()
+            await again.runner.start(env.primary.dsn())
+            fed = await again.feeder.feed()
             assert fed.written > 10 * MB
             await wait_for_replay(again, await flushed_lsn(env))
             await until(lambda: _streams(again), "streaming")
-            assert (await again.feed()).written == 0
+            assert (await again.feeder.feed()).written == 0
             assert await query_standby(again, "SELECT count(*) FROM t") == await env.primary.sql(
                 "SELECT count(*) FROM t"
             )
-            await again.close()
+            await again.runner.close()
 
 
 async def _streams(standby: Standby) -> bool:
-    return (await standby.position()).streaming
+    return (await standby.runner.position()).streaming
 
 
 async def test_standby_without_streaming_receives_the_last_commit_from_the_log() -> None:
@@ -151,8 +151,8 @@ async def test_standby_without_streaming_receives_the_last_commit_from_the_log()
         env.primary.server.kill()
         end, timeline = await fence_log(env)
         assert end % (16 * MB)
-        await standby.complete(end, timeline)  # also starts the standby
-        await standby.promote(settings={"synchronous_standby_names": ""})
+        await standby.promotion.complete(end, timeline)  # also starts the standby
+        await standby.promotion.promote(settings={"synchronous_standby_names": ""})
         assert await query_standby(standby, "SELECT count(*) FROM t") == [(12001,)]
 
 

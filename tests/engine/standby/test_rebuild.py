@@ -39,14 +39,14 @@ async def test_old_primary_is_rebuilt_without_its_unconfirmed_changes(major: int
         await env.primary.sql(_FILL)
         await env.done("snapshot")
         await standby.prepare()
-        await standby.start(env.primary.dsn())
+        await standby.runner.start(env.primary.dsn())
         await wait_for_replay(standby, await flushed_lsn(env))
 
         old = env.primary
         env.processes[0].kill()
         end, timeline = await fence_log(env)
-        await standby.complete(end, timeline)
-        await standby.promote(settings={"synchronous_standby_names": SYNC})
+        await standby.promotion.complete(end, timeline)
+        await standby.promotion.promote(settings={"synchronous_standby_names": SYNC})
         # The old primary continues without protection. Its new changes are not confirmed.
         unprotected = "SET synchronous_commit = local;"
         await old.sql(f"{unprotected} INSERT INTO t VALUES (-1, 'never acknowledged')")
@@ -74,28 +74,28 @@ async def test_old_primary_is_rebuilt_without_its_unconfirmed_changes(major: int
             assert result.how == "rebuilt"
             assert "not shut down cleanly" in result.why
             assert 0 < result.bytes_fetched < result.bytes_needed / 3, result
-            await old_site.start(standby.conninfo)
-            at = (await standby.position()).replayed
+            await old_site.runner.start(standby.runner.conninfo)
+            at = (await standby.runner.position()).replayed
             await wait_for_replay(old_site, at)
-            assert (await old_site.position()).timeline == 2
+            assert (await old_site.runner.position()).timeline == 2
             rows = await query_standby(old_site, "SELECT x FROM t WHERE x < 0 ORDER BY x")
             assert rows == [(-3,), (-2,)]
             assert await query_standby(old_site, "SELECT count(*) FROM t WHERE y = 'diverged'") == [(0,)]
 
             # Planned switch back: the primary is shut down cleanly, and its files are kept.
-            await standby.stop()
+            await standby.runner.stop()
             end, timeline = await fence_log(env)
-            await old_site.complete(end, timeline)
-            promoted = await old_site.promote(settings={"synchronous_standby_names": ""})
+            await old_site.promotion.complete(end, timeline)
+            promoted = await old_site.promotion.promote(settings={"synchronous_standby_names": ""})
             assert promoted.timeline == 3
             result = await standby.demote()
             assert (result.how, result.why) == ("kept", "")
-            await standby.start(old_site.conninfo)
+            await standby.runner.start(old_site.runner.conninfo)
             await query_standby(old_site, "INSERT INTO t VALUES (-4, 'on the third timeline')")
-            await wait_for_replay(standby, (await old_site.position()).replayed)
+            await wait_for_replay(standby, (await old_site.runner.position()).replayed)
             assert await query_standby(standby, "SELECT x FROM t WHERE x = -4") == [(-4,)]
-            assert (await standby.position()).timeline == 3
-            await old_site.close()
+            assert (await standby.runner.position()).timeline == 3
+            await old_site.runner.close()
 
 
 async def test_diverged_standby_is_detected_and_rebuilt() -> None:
@@ -104,43 +104,43 @@ async def test_diverged_standby_is_detected_and_rebuilt() -> None:
         await env.primary.sql("CREATE TABLE t (x int, y text)")
         await env.done("snapshot")
         await standby.prepare()
-        await standby.start(env.primary.dsn())
+        await standby.runner.start(env.primary.dsn())
         await wait_for_replay(standby, await flushed_lsn(env))
-        await standby.follow(None)
-        await standby.stop()
+        await standby.runner.follow(None)
+        await standby.runner.stop()
         # The standby is started as an independent primary on the same timeline.
         signal = standby.data_dir / "standby.signal"
         signal.unlink()
         with pytest.raises(Refused, match="not the data folder of a standby"):
-            await standby.start(None)
+            await standby.runner.start(None)
         await standby.server.start()
         await query_standby(standby, "SET synchronous_commit = local; INSERT INTO t VALUES (1, 'diverged')")
-        await standby.stop()
+        await standby.runner.stop()
         signal.touch()
         await env.primary.sql("INSERT INTO t VALUES (2, 'protected')")
         env.primary.server.kill()
         end, timeline = await fence_log(env)
         with pytest.raises(ForeignCopy, match="differs from the log"):
-            await standby.complete(end, timeline)
+            await standby.promotion.complete(end, timeline)
         result = await standby.prepare()
         assert result.how == "rebuilt"
         assert result.bytes_fetched < result.bytes_needed / 2
-        await standby.complete(end, timeline)
+        await standby.promotion.complete(end, timeline)
         assert await query_standby(standby, "SELECT x FROM t") == [(2,)]
-        await standby.stop()
+        await standby.runner.stop()
         await wait_for_exit(standby)
 
 
 @pytest.mark.parametrize("major", BOTH_AT_NIGHT)
 async def test_snapshot_of_the_standby_can_be_restored(major: int) -> None:
     async with site(major) as env, running_standby(env) as standby:
-        _configure(env, standby.port)
+        _configure(env, standby.runner.place.port)
         await env.protect()
         await env.primary.sql("CREATE TABLE t (x int, y text)")
         first = await env.done("snapshot")  # without a standby yet
         assert first["from"] == "primary"
         await standby.prepare()
-        await standby.start(env.primary.dsn())
+        await standby.runner.start(env.primary.dsn())
         await env.primary.sql(_FILL)
         await env.primary.sql("CHECKPOINT")
         await wait_for_replay(standby, await flushed_lsn(env))
@@ -148,7 +148,7 @@ async def test_snapshot_of_the_standby_can_be_restored(major: int) -> None:
         assert taken["from"] == "standby"
         assert (await env.done("snapshot", "--from", "primary"))["from"] == "primary"
         await env.primary.sql("INSERT INTO t VALUES (-1, 'after it')")
-        await standby.stop()
+        await standby.runner.stop()
         failed = await env.refused("snapshot", "--from", "standby")
         assert failed["exit_code"] == 1
         env.destroy_primary()

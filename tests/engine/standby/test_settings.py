@@ -136,7 +136,7 @@ def test_the_own_server_is_reached_with_the_primarys_role() -> None:
         "host=db.example hostaddr=10.0.0.9 port=5432 user=threefold dbname=crm password=x target_session_attrs=primary"
     )
     for host, reached in (("0.0.0.0", "127.0.0.1"), ("10.0.0.5", "10.0.0.5"), ("", "127.0.0.1")):
-        own = conninfo_to_dict(own_conninfo(dsn, host=host, port=5433, socket_dir=None))
+        own = conninfo_to_dict(own_conninfo(dsn, host=host, port=5433))
         assert (own["host"], own["port"], own["user"], own["dbname"]) == (reached, "5433", "threefold", "crm")
         assert not {"hostaddr", "target_session_attrs"} & own.keys()
     assert 'host all "threefold" samehost md5\n' in hba_lines(dsn)
@@ -146,4 +146,4 @@ def test_the_own_server_is_reached_with_the_primarys_role() -> None:
 def test_libpq_accepts_the_own_connection_of_a_dsn_with_the_systems_authorities(tmp_path: Path) -> None:
     dsn = "host=db.example user=threefold sslmode=verify-full sslrootcert=system"
     with pytest.raises(psycopg.OperationalError, match="socket"):  # the options are valid, only the server is missing
-        psycopg.connect(own_conninfo(dsn, host="", port=5433, socket_dir=tmp_path))
+        psycopg.connect(own_conninfo(dsn, host=str(tmp_path), port=5433))

@@ -30,8 +30,8 @@ from threefold.storage.quorum.timelines import seal_history
 
 async def _feed_changes_no_settings(standby: Standby) -> bool:
     settings = standby.data_dir / "postgresql.auto.conf"
-    streaming, written_at = (await standby.position()).streaming, settings.stat().st_mtime_ns
-    await standby.feed()
+    streaming, written_at = (await standby.runner.position()).streaming, settings.stat().st_mtime_ns
+    await standby.feeder.feed()
     return not streaming and settings.stat().st_mtime_ns == written_at
 
 
@@ -43,17 +43,17 @@ async def test_standby_follows_and_is_promoted_without_loss(major: int) -> None:
         await env.done("snapshot")
         await env.primary.sql("INSERT INTO saved VALUES (99, 1, 'after the snapshot')")
         with pytest.raises(Unavailable):
-            await standby.position()
+            await standby.runner.position()
         prepared = await standby.prepare()
         assert prepared.how == "restored"
         assert prepared.bytes_fetched > 0
         assert (await standby.prepare()).how == "kept"
-        await standby.start(env.primary.dsn())
+        await standby.runner.start(env.primary.dsn())
         await wait_for_replay(standby, await flushed_lsn(env))
         await env.primary.sql("INSERT INTO saved VALUES (99, 2, 'streamed')")
         await wait_for_replay(standby, await flushed_lsn(env))
         assert await query_standby(standby, "SELECT count(*) FROM saved WHERE who = 99") == [(2,)]
-        position = await standby.position()
+        position = await standby.runner.position()
         assert position.streaming
         assert position.replay_age_s is not None
         assert position.replay_age_s < 2
@@ -69,9 +69,9 @@ async def test_standby_follows_and_is_promoted_without_loss(major: int) -> None:
         began = time.monotonic()
         end, timeline = await fence_log(env)
         at_fence = time.monotonic()
-        await standby.complete(end, timeline)
+        await standby.promotion.complete(end, timeline)
         completed = time.monotonic()
-        promoted = await standby.promote(settings={"synchronous_standby_names": ""})
+        promoted = await standby.promotion.promote(settings={"synchronous_standby_names": ""})
         took = time.monotonic() - at_fence
         print(f"fence {at_fence - began:.3f} s, complete {completed - at_fence:.3f} s, and promote {took:.3f} s")
         acked = set(clients.acked)
@@ -93,7 +93,7 @@ async def test_standby_ahead_of_the_log_is_promoted_to_an_unused_timeline() -> N
         await env.primary.sql(CommitClients.TABLE)
         await env.done("snapshot")
         await standby.prepare()
-        await standby.start(env.primary.dsn())
+        await standby.runner.start(env.primary.dsn())
         await env.primary.sql("INSERT INTO saved VALUES (1, 1, 'acknowledged')")
         env.processes[0].kill()
         unprotected = (
@@ -107,12 +107,12 @@ async def test_standby_ahead_of_the_log_is_promoted_to_an_unused_timeline() -> N
             for store in parts.stores.values():
                 await store.create(timeline_key(2), other_history)
         end, timeline = await fence_log(env)
-        await standby.complete(end, timeline)
-        assert (await standby.position()).replayed > end
-        promoted = await standby.promote(settings={"synchronous_standby_names": SYNC})
+        await standby.promotion.complete(end, timeline)
+        assert (await standby.runner.position()).replayed > end
+        promoted = await standby.promotion.promote(settings={"synchronous_standby_names": SYNC})
         assert promoted.timeline == 3
         assert promoted.at > end
-        again = await standby.promote(
+        again = await standby.promotion.promote(
             settings={"synchronous_standby_names": SYNC}
         )  # repeated, as after a crash of the agent
         assert (again.timeline, again.at) == (3, promoted.at)
@@ -137,17 +137,17 @@ async def test_running_standby_is_continued_by_the_next_agent() -> None:
         await env.primary.sql(CommitClients.TABLE)
         await env.done("snapshot")
         await standby.prepare()
-        await standby.start(env.primary.dsn())
+        await standby.runner.start(env.primary.dsn())
         pid = standby.server.pid
-        next_one = standby_manager(parts, env, standby.data_dir, standby.port)
+        next_one = standby_manager(parts, env, standby.data_dir, standby.runner.place.port)
         assert (await next_one.prepare()).how == "kept"
-        await next_one.start(env.primary.dsn())
+        await next_one.runner.start(env.primary.dsn())
         assert next_one.server.pid == pid
         await env.primary.sql("INSERT INTO saved VALUES (1, 1, 'x')")
         await wait_for_replay(next_one, await flushed_lsn(env))
         assert "password" not in (standby.data_dir / "postgresql.auto.conf").read_text()
         assert standby.data_dir.with_name("data.pgpass").stat().st_mode & 0o777 == 0o600
-        await next_one.close()
+        await next_one.runner.close()
 
 
 @pytest.mark.long
@@ -160,13 +160,13 @@ async def test_interrupted_restore_with_damaged_files_is_repeated() -> None:
         marker = standby.data_dir / MARKER
         marker.write_text(json.dumps({**json.loads(marker.read_text()), "finished": False}))
         (standby.data_dir / "PG_VERSION").write_bytes(bytes(3))
-        again = standby_manager(parts, env, standby.data_dir, standby.port)
-        await again.stop()
+        again = standby_manager(parts, env, standby.data_dir, standby.runner.place.port)
+        await again.runner.stop()
         assert (await again.prepare()).how == "restored"
-        await again.start(env.primary.dsn())
+        await again.runner.start(env.primary.dsn())
         await wait_for_replay(again, await flushed_lsn(env))
-        await again.stop()
-        await again.close()
+        await again.runner.stop()
+        await again.runner.close()
 
 
 @pytest.mark.parametrize(("content", "major"), [(b"18\n", 18), (b"", None), (b"\0\0\0", None), (b"\xff", None)])

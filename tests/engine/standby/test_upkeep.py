@@ -53,7 +53,7 @@ class Kept:
         target = await flushed_lsn(self.env)
 
         async def there() -> bool:
-            position = await self.standby.position()
+            position = await self.standby.runner.position()
             return position.replayed >= target and position.streaming == self.streams and self.manager.copy.ready
 
         await self.until(there, f"the replay of {target}")
@@ -92,8 +92,8 @@ async def test_new_tablespaces_stay_in_the_folders_of_the_standby(major: int) ->
         env.primary.server.kill()
         shutil.rmtree(built)
         shutil.rmtree(streamed)
-        await standby.complete(*await fence_log(env))
-        await standby.promote(settings={"synchronous_standby_names": ""})
+        await standby.promotion.complete(*await fence_log(env))
+        await standby.promotion.promote(settings={"synchronous_standby_names": ""})
         standby.server.kill()  # a crash recovery replays the records again
         await standby.server.start()
         counts = "SELECT (SELECT count(*) FROM in_built), (SELECT count(*) FROM in_streamed)"
@@ -119,7 +119,7 @@ async def test_stopped_replay_is_repaired(monkeypatch: pytest.MonkeyPatch) -> No
         await env.primary.server.start()
 
         async def paused_while_streaming() -> bool:
-            position = await standby.position()
+            position = await standby.runner.position()
             return position.paused and position.streaming
 
         await until(paused_while_streaming, "a pause", 30)
@@ -133,7 +133,7 @@ async def test_stopped_replay_is_repaired(monkeypatch: pytest.MonkeyPatch) -> No
         (standby.data_dir / "pg_logical" / "replorigin_checkpoint").write_text("every start fails now")
         await kept.follows()
 
-        await standby.stop()
+        await standby.runner.stop()
         for segment in (standby.data_dir / "pg_wal").glob("0*"):
             segment.unlink()
         kept = Kept(env, standby)  # an agent rebuilds only once an hour
@@ -153,7 +153,7 @@ async def test_a_reload_on_the_primary_neither_restarts_a_smaller_standby_nor_lo
         await env.primary.set(default_transaction_isolation="serializable")
 
         async def adopted() -> bool:
-            await standby.tidy(await standby.newer_settings())
+            await standby.tidy(await standby.settings.read_newer())
             return "serializable" in conf.read_text()
 
         await until(adopted, "the new setting", 30)

@@ -385,7 +385,8 @@ async def test_a_fence_takes_no_wal_from_the_standby_of_another_system() -> None
     """After going back, the standby of the upgraded cluster is ahead of the log, on a timeline of the same number."""
     async with two_sites(15) as sites, sites.here.parts() as parts:
         manager = standby_manager_of(parts, site_of(parts.settings, AWAY), NoProgress(), discard_event)
-        standby = await manager.ready()
+        await manager.ready()
+        standby = manager._standby.runner
         end, system = Lsn((await standby.position()).replayed - 8), system_identifier_of(standby.data_dir)
         assert await manager.surplus(end, 1, system)
         assert await manager.surplus(end, 1, system + 1) == b""

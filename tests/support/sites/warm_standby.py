@@ -2,7 +2,7 @@
 
 async with standby_of(here) as standby:
     await standby.prepare()
-    await standby.start(here.primary.dsn())
+    await standby.runner.start(here.primary.dsn())
 """
 
 from __future__ import annotations
@@ -18,6 +18,8 @@ from tests.support.postgres.cluster import Cluster, folder
 from tests.support.sites.protect_process import Site, until
 from tests.support.sites.recovery import RecordedProgress
 from threefold.assembly.bootstrap.components import Components
+from threefold.engine.standby.copy import CopyDeps
+from threefold.engine.standby.server import StandbyPlace
 from threefold.engine.standby.warm_standby import Standby
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.lsn import Lsn
@@ -34,20 +36,9 @@ QUICK = {"fsync": "off", "shared_buffers": "16MB", "logging_collector": "off"}
 
 def standby_manager(parts: Components, here: Site, data_dir: Path, port: int, **more: Any) -> Standby:
     """Returns a standby manager like that of an agent. Another one may use the same folder later."""
-    return Standby(
-        site="recovery",
-        stores=more.pop("stores", parts.stores),
-        keyring=parts.keyring,
-        clock=parts.clock,
-        progress=more.pop("progress", RecordedProgress()),
-        data_dir=data_dir,
-        host="127.0.0.1",
-        port=port,
-        login=here.primary.dsn(),
-        find_binaries=parts.binaries,
-        settings=QUICK,
-        **more,
-    )
+    place = StandbyPlace("recovery", data_dir, "127.0.0.1", port, here.primary.dsn(), QUICK)
+    stores, progress = more.pop("stores", parts.stores), more.pop("progress", RecordedProgress())
+    return Standby(place, CopyDeps(stores, parts.keyring, parts.clock, progress, parts.binaries, **more))
 
 
 @asynccontextmanager
@@ -58,7 +49,7 @@ async def running_standby(here: Site, **more: Any) -> AsyncIterator[Standby]:
         try:
             yield standby
         finally:
-            await standby.close()
+            await standby.runner.close()
             if (home / "data" / "PG_VERSION").exists():
                 standby.server.kill()
             shutil.rmtree(home, ignore_errors=True)
@@ -75,7 +66,7 @@ async def query_standby(standby: Standby, query: str) -> list[tuple[Any, ...]]:
 async def wait_for_replay(standby: Standby, lsn: Lsn, within: float = 20) -> None:
     async def there() -> bool:
         try:
-            return (await standby.position()).replayed >= lsn
+            return (await standby.runner.position()).replayed >= lsn
         except ThreefoldError:
             return False
 

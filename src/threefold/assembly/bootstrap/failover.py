@@ -14,8 +14,9 @@ import psycopg
 
 from threefold.assembly.bootstrap.components import Components, agent_lock, conninfo_of, journal_of
 from threefold.assembly.settings.sections import Settings, Site
-from threefold.engine.failover.agent import Agent, AgentDeps, AgentSite
+from threefold.engine.failover.agent import Agent
 from threefold.engine.failover.agent_beacon import wait_for_agent
+from threefold.engine.failover.agent_deps import AgentDeps, AgentSite
 from threefold.engine.failover.detection.diagnosis_rules import FailoverTimeouts
 from threefold.engine.failover.detection.monitor import Monitor, MonitoredSite, MonitorId
 from threefold.engine.failover.detection.monitor_report import REPORT_INTERVAL_S
@@ -32,8 +33,10 @@ from threefold.engine.snapshot.needed_log import snapshot_log
 from threefold.engine.snapshot.run import take_snapshot
 from threefold.engine.snapshot.server_record import record_server
 from threefold.engine.snapshot.settled import until_settled
+from threefold.engine.standby.copy import CopyDeps
+from threefold.engine.standby.server import StandbyPlace
 from threefold.engine.standby.warm_standby import Standby
-from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError, Unavailable
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.machine_id import this_machine
 from threefold.kernel.progress import Progress
 from threefold.kernel.report import Report
@@ -92,19 +95,10 @@ def standby_manager_of(
     """What restores that site's standby and keeps it up to date. Raises BadInput."""
     host, _, port = site.listen.rpartition(":")
     cache = EntryCache()
-    standby = Standby(
-        site=site.name,
-        stores=parts.stores,
-        keyring=parts.keyring,
-        clock=parts.clock,
-        progress=progress,
-        data_dir=data_dir_of(parts.settings, site),
-        host=host,
-        port=int(port),
-        login=conninfo_of(parts.settings, parts.settings.system.dsn),
-        find_binaries=parts.binaries,
-        open_log=partial(open_log_quickly, cache=cache),
-    )
+    data_dir, login = data_dir_of(parts.settings, site), conninfo_of(parts.settings, parts.settings.system.dsn)
+    open_log = partial(open_log_quickly, cache=cache)
+    deps = CopyDeps(parts.stores, parts.keyring, parts.clock, progress, parts.binaries, open_log)
+    standby = Standby(StandbyPlace(site.name, data_dir, host, int(port), login), deps)
     return StandbyManager(standby, parts.clock, report, rebuild=rebuild, cache=cache)
 
 
@@ -261,12 +255,3 @@ async def failover_readiness(parts: Components) -> FailoverReadiness:
         strict=limits.strict,
         without_quorum=limits.without_quorum,
     )
-
-
-def dsn_of_active(settings: Settings, active: Active) -> str:
-    """The connection string of the active site's PostgreSQL, without the password. Raises NotFound."""
-    known = {site.name: site.dsn for site in settings.sites()}
-    dsn = active.dsn or known.get(active.site)
-    if dsn is None:
-        raise NotFound(f"the address of site {active.site} is unknown", hint="add that site to threefold.toml")
-    return dsn

@@ -18,7 +18,7 @@ from typing import Any
 from threefold.engine.recover import overrides
 from threefold.engine.recover.configure import configure
 from threefold.engine.recover.destination import Destination, disk_errors, read_marker
-from threefold.engine.recover.log import LogExtent, LogOpener
+from threefold.engine.recover.log import LogExtent, LogOpener, OpenLog, open_fenced_log, open_log_quickly
 from threefold.engine.recover.recorded_settings import record_at
 from threefold.engine.recover.replay_plan import choose, segment_begin
 from threefold.engine.recover.restore import restore
@@ -37,6 +37,7 @@ from threefold.kernel.progress import Progress
 from threefold.postgres.binaries import Binaries, major_of
 from threefold.postgres.server.control import read_control
 from threefold.postgres.wal.timeline import parse_history
+from threefold.storage.quorum.recovery_reader import Extent
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.server_record import ServerRecord
@@ -59,14 +60,20 @@ class Prepared:
 
 @dataclass(frozen=True, slots=True)
 class CopyDeps:
-    """The components that `make_copy` uses."""
+    """The components with which a standby is made and fed from the stores."""
 
     stores: Mapping[str, ObjectStore]
     keyring: Keyring
     clock: Clock
     progress: Progress
     find_binaries: Callable[[int], Binaries]
-    open_log: LogOpener
+    open_log: LogOpener = open_log_quickly
+
+    async def log(self, fenced: Extent | None = None) -> OpenLog:
+        """Open the log. ``fenced``: as a take-over has left it."""
+        if fenced is not None:
+            return await open_fenced_log(self.stores, self.keyring, self.clock, self.progress.note, fenced)
+        return await self.open_log(self.stores, self.keyring, self.clock, self.progress.note)
 
 
 async def make_copy(deps: CopyDeps, into: Path, *, rebuild: bool) -> Prepared:

@@ -1,11 +1,11 @@
-"""Runs the PostgreSQL of a warm standby, and keeps it replaying. warm_standby.py adds what needs the stores."""
+"""Runs the PostgreSQL of a warm standby, and keeps it replaying. It does not use the stores."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
@@ -16,13 +16,7 @@ from threefold.engine.recover.configure import AUTO_CONF
 from threefold.engine.recover.destination import disk_errors, read_marker, write_durably
 from threefold.engine.recover.start import recovery_error, wait_until_open
 from threefold.engine.recover.uncommitted import statement
-from threefold.engine.standby.differences import (
-    SOCKETS,
-    differences,
-    fit_to_machine,
-    local_overrides,
-    primary_settings,
-)
+from threefold.engine.standby.differences import SOCKETS, differences, fit_to_machine, local_overrides, primary_settings
 from threefold.engine.standby.folder import missing_wal, port_of_running, repeated_copy, update_marker
 from threefold.engine.standby.position import StandbyPosition, StandbyQueries
 from threefold.engine.standby.replay import STALL_S, NotReplaying, RepeatsCopy, ReplayFails, ReplayWatch
@@ -51,35 +45,33 @@ class _Start:
     options_written_ns: int
 
 
-class StandbyServer:
-    """The server of one data folder. `Standby` describes the arguments."""
+@dataclass(frozen=True, slots=True)
+class StandbyPlace:
+    """Where a standby runs."""
+
+    site: str
+    data_dir: Path
+    host: str
+    port: int
+    login: str  # the connection string of [system] dsn with its password; that role queries the standby's position
+    settings: Mapping[str, str] = field(default_factory=dict)  # override the settings in all files
+
+
+class StandbyRunner:
+    """Starts and stops the server of one data folder, and chooses the primary that it follows."""
 
     def __init__(
-        self,
-        site: str,
-        data_dir: Path,
-        host: str,
-        port: int,
-        login: str,
-        find_binaries: Callable[[int], Binaries],
-        clock: Clock,
-        progress: Progress,
-        run_as: str | None,
-        socket_dir: Path | None,
-        settings: Mapping[str, str] | None,
+        self, place: StandbyPlace, find_binaries: Callable[[int], Binaries], clock: Clock, progress: Progress
     ) -> None:
-        self.site = site
-        self.data_dir = data_dir.absolute()
+        self.place = place
+        self.data_dir = place.data_dir.absolute()
         self._clock = clock
         self._progress = progress
         self._find_binaries = find_binaries
-        self.port = port
-        self._host, self._socket_dir, self._run_as = host, socket_dir, run_as
-        self._login = login
-        self._local_conninfo = own_conninfo(login, host=host, port=port, socket_dir=socket_dir)
-        self._queries = StandbyQueries(self._local_conninfo, clock)
+        self.conninfo = own_conninfo(place.login, host=place.host, port=place.port)  # contains the password
+        self.queries = StandbyQueries(self.conninfo, clock)
         # A data_directory in the restored postgresql.conf would make the server open another database.
-        self._settings = {"data_directory": str(self.data_dir), "external_pid_file": "", **(settings or {})}
+        self.settings = {"data_directory": str(self.data_dir), "external_pid_file": "", **place.settings}
         self._server: Server | None = None
         self._follow: str | None = None
         self._receiver_off = False  # no walreceiver runs, and PostgreSQL starts none
@@ -99,20 +91,13 @@ class StandbyServer:
             self._server = Server(
                 self._find_binaries(major),
                 self.data_dir,
-                self.port,
-                self._host,
-                socket_dir=self._socket_dir,
-                run_as=self._run_as,
-                settings=self._settings,
+                self.place.port,
+                self.place.host,
+                settings=self.settings,
                 clock=self._clock,
                 from_files=True,
             )
         return self._server
-
-    @property
-    def conninfo(self) -> str:
-        """The standby's connection string for this machine. It contains the password."""
-        return self._local_conninfo
 
     # --- running ---
 
@@ -131,10 +116,10 @@ class StandbyServer:
         self._receiver_off = False
         await self._write_settings()
         port = port_of_running(self.server)
-        if port is not None and port != self.port:
+        if port is not None and port != self.place.port:
             await self.stop()
         if self.server.pid is None:
-            await self._run()
+            await self.launch()
         else:
             self.server.reload()
             await wait_until_open(self.server, self._clock, _OPEN_TIMEOUT_S, POLL_S)
@@ -147,9 +132,25 @@ class StandbyServer:
         if self._server is not None and self.server.pid is not None:
             self.server.reload()
 
+    async def follow_again(self) -> None:
+        """Undo `stop_receiving`, if there is a primary to follow."""
+        if self._follow:
+            await self.follow(self._follow)
+
+    def forget_primary(self) -> bool:
+        """Follow no primary from the next start or `stop_receiving` on. Returns whether one was followed."""
+        followed, self._follow = self._follow is not None, None
+        return followed
+
+    async def detach(self) -> None:
+        """End the streaming for good, unless `stop_receiving` has ended it."""
+        if not self._receiver_off:
+            self._follow = None
+            await self.stop_receiving(cancel_queries=True)
+
     async def position(self) -> StandbyPosition:
         """The standby's position. Raises Unavailable where it does not run or does not accept connections yet."""
-        position = self.last_position = await self._queries.position()
+        position = self.last_position = await self.queries.position()
         self._watch.observe(position, self._clock.monotonic())
         return position
 
@@ -164,50 +165,50 @@ class StandbyServer:
                     f"the replay was paused at {position.replayed} with pg_wal_replay_pause()",
                     hint="on the standby: SELECT pg_wal_replay_resume()",
                 )
-            await self._ensure_replaying()
+            await self.ensure_replaying()
             return
         now = self._clock.monotonic()
         if min(self._watch.unmoved_s(now), now - self._resumed_at) > _RESUME_INTERVAL_S:
             self._resume_suspended()
         if fault := self._watch.fault(position, now):
-            raise self._not_replaying(fault)
+            raise self.not_replaying(fault)
 
     async def stop(self) -> None:
         """Stop the server. Does nothing where none runs."""
-        await self._queries.close()
+        await self.queries.close()
         self._started = None
         if major_of(self.data_dir) is not None:
             await self.server.stop()
 
     async def close(self) -> None:
         """Close the connection to the standby. PostgreSQL keeps running."""
-        await self._queries.close()
+        await self.queries.close()
 
     # --- steps ---
 
-    async def _ensure_replaying(self) -> StandbyPosition:
+    async def ensure_replaying(self) -> StandbyPosition:
         """Make sure that the standby runs and replays WAL; returns its position.
 
         PostgreSQL pauses the replay if a limit such as max_connections was raised on the primary. The control file has
         the new limits, so the standby is restarted with them. A restart also ends every other pause.
         """
         if self.server.pid is None:
-            await self._run()
+            await self.launch()
         position = await self.position()
         if position.primary:
             raise Refused(f"{self.data_dir} is not a standby: it was promoted", hint="it takes writes already")
         if position.paused:
             self._progress.note("restarting the standby, because its replay is paused")
             await self.stop()
-            await self._run()
+            await self.launch()
             position = await self.position()
         return position
 
     async def _limits_too_low(self) -> bool:
-        running = dict(await self._queries.rows("SELECT name, setting FROM pg_settings WHERE name LIKE 'max%'"))
+        running = dict(await self.queries.rows("SELECT name, setting FROM pg_settings WHERE name LIKE 'max%'"))
         return bool(local_settings.limits(running, read_limits(self.data_dir)))
 
-    async def _run(self, *, write: bool = True) -> None:
+    async def launch(self, *, write: bool = True) -> None:
         """Start the server. If it ends at WAL that needs a change of the folder, make that and start it again."""
         attempted = False
         while True:
@@ -246,22 +247,24 @@ class StandbyServer:
                 hint="the agent rebuilds it; if this recurs, take a snapshot",
             )
         newest, changed = await asyncio.to_thread(place_tablespaces, self.data_dir, size, self.server.account)
-        if newest > self._tablespace_at:
+        if newest > self.tablespace_at:
             update_marker(self.data_dir, tablespace_at=int(newest))
         return changed
 
     @property
-    def _tablespace_at(self) -> int:
+    def tablespace_at(self) -> int:
         return int((read_marker(self.data_dir) or {}).get("tablespace_at", 0))
 
-    async def _dropped_tablespaces(self) -> dict[int, Path]:
+    async def dropped_tablespaces(self) -> dict[int, Path]:
         """The links that the catalog lacks, and whose folders have no files."""
         empty = without_files(self.data_dir)
-        known = {oid for (oid,) in await self._queries.rows("SELECT oid FROM pg_tablespace")} if empty else set()
+        known = {oid for (oid,) in await self.queries.rows("SELECT oid FROM pg_tablespace")} if empty else set()
         return {oid: folder for oid, folder in empty.items() if oid not in known}
 
-    def _forget_replay(self) -> None:
-        """For a folder that was rebuilt or promoted."""
+    def forget_replay(self, *, new_files: bool = False) -> None:
+        """For a folder that was rebuilt or promoted. ``new_files`` may be those of another major version."""
+        if new_files:
+            self._server = None
         self._started, self._watch, self.last_position = None, ReplayWatch(), None
 
     def _why_ended(self, start: _Start) -> ThreefoldError:
@@ -285,22 +288,22 @@ class StandbyServer:
                     self._progress.note(f"process {child.pid} of the standby was suspended, and is continued")
                     child.resume()
 
-    def _not_replaying(self, why: str) -> NotReplaying:
+    def not_replaying(self, why: str) -> NotReplaying:
         return NotReplaying(why, hint=f"see the standby's log: {self.server.log_file}")
 
-    async def _wait_until_replayed(self, target: Lsn) -> None:
+    async def wait_until_replayed(self, target: Lsn) -> None:
         """Raises NotReplaying with the reason; the caller may wait again."""
         began = self._clock.monotonic()
-        while (position := await self._ensure_replaying()).replayed < target:
+        while (position := await self.ensure_replaying()).replayed < target:
             await self.keep_replaying(position)
             now = self._clock.monotonic()
             if min(self._watch.unmoved_s(now), now - began) > STALL_S:
-                raise self._not_replaying(
+                raise self.not_replaying(
                     f"the replay stays at {position.replayed}, before {target}: {self.server.log_tail()}"
                 )
             await self._clock.sleep(POLL_S)
 
-    async def _stop_receiving(self, *, cancel_queries: bool = False, followed: bool = True) -> None:
+    async def stop_receiving(self, *, cancel_queries: bool = False, followed: bool = True) -> None:
         """End the walreceiver, and keep PostgreSQL from starting another one.
 
         ``followed``: False if an earlier reload has removed the primary; the check then needs no new connection.
@@ -308,14 +311,14 @@ class StandbyServer:
         if self._receiver_off and not cancel_queries:
             return
         control = await read_control(self.server.binaries, self.data_dir)
-        self._write_overrides(
+        self.write_overrides(
             standby_overrides(control.limits, control.segment_size, follow="", cancel_queries=cancel_queries)
         )
         self.server.reload()
         until = self._clock.monotonic() + _RECEIVER_TIMEOUT_S
         absent = 0
         # Check twice: PostgreSQL may have been about to start one when it read the new settings.
-        while (absent := 0 if await self._queries.receiving(reconnect=followed and not absent) else absent + 1) < 2:
+        while (absent := 0 if await self.queries.receiving(reconnect=followed and not absent) else absent + 1) < 2:
             if self._clock.monotonic() > until:
                 self._resume_suspended()
                 raise Unavailable("the standby's walreceiver did not stop", hint="see the standby's log")
@@ -331,17 +334,19 @@ class StandbyServer:
         with disk_errors(self.data_dir):
             set_writable(self.data_dir, writable=False)
             if self._follow and not self._receiver_off:
-                follow = primary_conninfo(self._follow, site=self.site, passfile=passfile, owner=self.server.account)
+                follow = primary_conninfo(
+                    self._follow, site=self.place.site, passfile=passfile, owner=self.server.account
+                )
         for name, minimum in control.limits.items():
-            if int(self._settings.get(name, minimum)) < int(minimum):
+            if int(self.settings.get(name, minimum)) < int(minimum):
                 raise BadInput(
-                    f"{name} is {self._settings[name]} on the standby, but {minimum} on the primary: it must not be "
+                    f"{name} is {self.settings[name]} on the standby, but {minimum} on the primary: it must not be "
                     "lower",
                     hint=f"remove {name} from the standby's own settings",
                 )
-        self._write_overrides(standby_overrides(control.limits, control.segment_size, follow=follow))
+        self.write_overrides(standby_overrides(control.limits, control.segment_size, follow=follow))
 
-    def _write_overrides(self, settings: Mapping[str, str]) -> None:
+    def write_overrides(self, settings: Mapping[str, str]) -> None:
         path = self.data_dir / AUTO_CONF
         before = path.read_text(errors="surrogateescape") if path.exists() else ""
         address = {name: value for name, value in self.server.addresses.items() if name != SOCKETS}

@@ -58,14 +58,12 @@ def primary_conninfo(conninfo: str, *, site: str, passfile: Path, owner: Account
     return make_conninfo(**{"connect_timeout": "5", **kept, **more})
 
 
-def own_conninfo(login: str, *, host: str, port: int, socket_dir: Path | None) -> str:
+def own_conninfo(login: str, *, host: str, port: int) -> str:
     """The connection string of the standby itself, with the role and password of ``login``."""
     given = {
         name: value for name, value in _parts(checked_conninfo(login)).items() if name not in _NOT_FOR_OWN_CONNECTION
     }
-    address = (
-        str(socket_dir) if not host and socket_dir else "127.0.0.1" if not host or host in _WILDCARD_ADDRESSES else host
-    )
+    address = "127.0.0.1" if not host or host in _WILDCARD_ADDRESSES else host
     own = {"host": address, "port": str(port), "sslmode": "prefer", "application_name": "threefold standby"}
     own["options"] = f"{given.get('options', '')} {_OWN_OPTIONS}".lstrip()
     return make_conninfo(**{**given, **own, "connect_timeout": "5"})

@@ -11,9 +11,12 @@ from math import inf
 from typing import Any, Final
 
 from threefold.engine.failover.policy import StandbyReadiness
-from threefold.engine.standby.feed import PgWal
+from threefold.engine.standby.feed import ForeignCopy, PgWal
+from threefold.engine.standby.position import StandbyPosition
+from threefold.engine.standby.promotion import Promotion
 from threefold.engine.standby.replay import NotReplaying, RepeatsCopy, ReplayFails
-from threefold.engine.standby.warm_standby import ForeignCopy, NewerSettings, Standby, StandbyPosition
+from threefold.engine.standby.settings_follower import NewerSettings
+from threefold.engine.standby.warm_standby import Standby
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import NotFound, ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
@@ -94,10 +97,10 @@ class StandbyManager:
         if server.pid is None:
             await self._start(follow)
         elif follow != self._following:
-            await self._standby.follow(follow)
+            await self._standby.runner.follow(follow)
             self._following = follow
         position = self.position = await self._read_position()
-        await self._standby.keep_replaying(position)
+        await self._standby.runner.keep_replaying(position)
         now = self._clock.monotonic()
         if not position.streaming and (self._fed_at is None or now - self._fed_at > _FEED_INTERVAL_S):
             await self._feed()
@@ -110,7 +113,7 @@ class StandbyManager:
     async def _tidy(self, now: float) -> None:
         """The settings are read in the background, because a slow store must not delay the start of a switch."""
         if self._lookup is None and now - self._tidied_at > _TIDY_INTERVAL_S:
-            self._lookup, self._tidied_at = asyncio.create_task(self._standby.newer_settings()), now
+            self._lookup, self._tidied_at = asyncio.create_task(self._standby.settings.read_newer()), now
         elif self._lookup is not None and self._lookup.done():
             newer, self._lookup = self._lookup.result(), None
             await self._standby.tidy(newer)
@@ -120,14 +123,14 @@ class StandbyManager:
         if self.copy.ready or not self.copy.why:
             self.held_up("its PostgreSQL is starting")
         try:
-            await self._standby.start(follow)
+            await self._standby.runner.start(follow)
         except ReplayFails as error:
             helps = follow is None and isinstance(error, RepeatsCopy)  # a switch must not wait for the interval
             if not helps and self._clock.monotonic() - self._rebuilt_at < _REBUILD_INTERVAL_S:
                 raise
             await self._rebuild_after(error)
             self._rebuilt_at = self._clock.monotonic()
-            await self._standby.start(follow)
+            await self._standby.runner.start(follow)
         self.held_up("")
 
     async def _rebuild_after(self, error: ThreefoldError) -> None:
@@ -139,7 +142,7 @@ class StandbyManager:
     async def _read_position(self) -> StandbyPosition:
         sent_at = self._clock.monotonic()
         try:
-            position = await self._standby.position()
+            position = await self._standby.runner.position()
         except Unavailable:
             self._silent_since = sent_at if self._silent_since is None else self._silent_since
             raise
@@ -170,7 +173,7 @@ class StandbyManager:
 
     def facts(self) -> dict[str, Any]:
         """The standby's position for the beacon, also during a switch, and the hint for its fault."""
-        position = self._standby.last_position if self._prepared else None
+        position = self._standby.runner.last_position if self._prepared else None
         facts: dict[str, Any] = {"hint": self.copy.hint} if self.copy.hint else {}
         if position is None or position.primary:
             return facts
@@ -180,7 +183,7 @@ class StandbyManager:
             "timeline": position.timeline,
             "streaming": position.streaming,
             "replay_age_s": position.replay_age_s,
-            "differences": self._standby.differences,
+            "differences": self._standby.runner.differences,
         }
 
     def _not_ready(self, error: ThreefoldError) -> None:
@@ -195,7 +198,7 @@ class StandbyManager:
 
     # --- a switch to this site ---
 
-    async def ready(self) -> Standby:
+    async def ready(self) -> Promotion:
         """A running standby that streams from no server. Raises Unavailable, Refused."""
         async with self._lock:
             server = await self._prepare()
@@ -205,16 +208,16 @@ class StandbyManager:
             if not self._is_fresh:
                 await self._feed()
             self.held_up("")
-            return self._standby
+            return self._standby.promotion
 
     async def _feed(self) -> None:
         """Replay the log from the stores. Rebuild a standby of another history, or whose WAL the log no longer has."""
         try:
-            await self._standby.feed()
+            await self._standby.feeder.feed()
         except (ForeignCopy, NotFound) as error:
             await self._rebuild_after(error)
-            await self._standby.start(self._following)
-            await self._standby.feed()
+            await self._standby.runner.start(self._following)
+            await self._standby.feeder.feed()
         self._fed_at = self._clock.monotonic()
 
     @property
@@ -235,7 +238,7 @@ class StandbyManager:
             if server is None or server.pid is None or not self._prepared:
                 return b""
             await self._stop_streaming()
-            position = await self._standby.position()
+            position = await self._standby.runner.position()
             if position.primary:
                 return b""
             have = max(position.received or position.replayed, position.replayed)
@@ -247,13 +250,13 @@ class StandbyManager:
 
     async def _stop_streaming(self) -> None:
         if self._following is not None:
-            await self._standby.follow(None)
+            await self._standby.runner.follow(None)
             self._following = None
 
-    async def promoted(self) -> Standby:
+    async def promoted(self) -> Promotion:
         """The standby after ``promoting`` was decided. `promote` starts the server if it is not running."""
         async with self._lock:
-            return self._standby
+            return self._standby.promotion
 
     # --- while this site is active ---
 

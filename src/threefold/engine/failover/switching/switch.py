@@ -57,10 +57,10 @@ _LEADER_START_S: Final = 3.0
 
 
 class StandbyCopy(Protocol):
-    """The methods of the standby (standby/warm_standby.py) that a switch needs."""
+    """The methods of the standby (standby/promotion.py) that a switch needs."""
 
-    differences: list[str]
-
+    @property
+    def differences(self) -> list[str]: ...
     async def complete(self, end: Lsn, timeline: int, fenced: Extent | None = None) -> None: ...
     async def promote(self, *, settings: Mapping[str, str]) -> Promoted: ...
 

@@ -1,0 +1,67 @@
+"""What the parts of a site's agent work with."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+
+from threefold.engine.failover.detection.diagnosis_rules import FailoverTimeouts
+from threefold.engine.failover.detection.monitor import Monitor
+from threefold.engine.failover.policy import FailoverPolicy
+from threefold.engine.failover.switching.journal import SwitchJournal
+from threefold.engine.failover.switching.standby_manager import StandbyManager
+from threefold.engine.failover.switching.steps import Active
+from threefold.engine.failover.switching.switch import SwitchDeps
+from threefold.kernel.clock import Clock
+from threefold.kernel.keys import Keyring
+from threefold.kernel.report import Report
+from threefold.storage.stores.store import ObjectStore
+
+
+@dataclass(frozen=True, slots=True)
+class AgentSite:
+    """The agent's site, and the DSN by which other sites reach its PostgreSQL (without the password)."""
+
+    site: str
+    dsn: str
+    host: str
+    machine: str
+
+
+@dataclass(frozen=True, slots=True)
+class AgentDeps:
+    """The dependencies of an agent."""
+
+    place: AgentSite
+    stores: Mapping[str, ObjectStore]
+    keyring: Keyring
+    clock: Clock
+    report: Report
+    journal: SwitchJournal
+    standby_manager: StandbyManager
+    watch: Monitor
+    timeouts: FailoverTimeouts
+    policy: FailoverPolicy
+    hands: SwitchDeps  # the dependencies of a switch to this site
+    others: tuple[str, ...]  # the names of the other sites
+    follow: Callable[[Active], str | None]  # the DSN by which this site's standby streams from the active site
+
+
+class OnceLog:
+    """Logs what a loop meets in every round only when it changes."""
+
+    def __init__(self, report: Report) -> None:
+        self._report = report
+        self._last_logged: dict[str, str] = {}
+
+    def __call__(self, about: str, sentence: str, hint: str = "", *, waits: bool = False) -> None:
+        """Log ``sentence`` unless it is the last one logged for ``about``.
+
+        ``waits``: the agent waits for something expected, such as the first snapshot, so the level is info.
+        """
+        if self._last_logged.get(about) != sentence:
+            self._last_logged[about] = sentence
+            self._report(sentence, level="info" if waits else "warning", **({"hint": hint} if hint else {}))
+
+    def forget(self, about: str) -> None:
+        self._last_logged.pop(about, None)

@@ -1,0 +1,96 @@
+"""Evaluates the active site for the agent of another site, and orders a switch where the policy says so."""
+
+from __future__ import annotations
+
+from typing import Any, Final
+
+from threefold.engine.failover.agent_deps import AgentDeps, OnceLog
+from threefold.engine.failover.detection.diagnosis import Diagnosis
+from threefold.engine.failover.detection.diagnosis import DiagnosisKind as VerdictKind
+from threefold.engine.failover.detection.monitor import SiteDiagnoser
+from threefold.engine.failover.failure_times import failure_times
+from threefold.engine.failover.journal_view import JournalView
+from threefold.engine.failover.policy import Action, Advice, advise
+from threefold.engine.failover.states import SystemEvent, SystemState, is_allowed, next_state, state_after
+from threefold.engine.failover.upgrade_hold import UpgradeHold
+from threefold.kernel.errors import ThreefoldError
+
+_EVALUATION_INTERVAL_S: Final = 0.2
+
+
+class SiteEvaluator:
+    def __init__(self, deps: AgentDeps, journal: JournalView, hold: UpgradeHold) -> None:
+        self._deps = deps
+        self._journal = journal
+        self._hold = hold
+        self._log_once = OnceLog(deps.report)
+        self._failure: dict[str, Any] = {}  # for an order: when the present failure began, and was first diagnosed
+        self.verdict: Diagnosis | None = None
+        self.advice = Advice(Action.NOTHING, "no observation yet")
+        self.state = SystemState.PROTECTED
+
+    async def run(self) -> None:
+        """Create one `SiteDiagnoser` for each period in which another site is active."""
+        while True:
+            active = self._journal.active
+            if active is None or active.site == self._deps.place.site:
+                self.verdict = None
+                self._advise()
+                await self._deps.clock.sleep(_EVALUATION_INTERVAL_S)
+                continue
+            async with SiteDiagnoser(self._deps.watch, watched=active.site, timeouts=self._deps.timeouts) as judge:
+                while self._journal.active is None or self._journal.active.site == active.site:
+                    position = self._deps.standby_manager.position
+                    if position is not None and position.received is not None and position.streaming:
+                        judge.stream(position.received)
+                    self.verdict = judge.verdict()
+                    self._advise(await self._hold_for(self.verdict))
+                    if self.advice.action is Action.ORDER:
+                        await self._order(self.verdict)
+                    await self._deps.clock.sleep(_EVALUATION_INTERVAL_S)
+
+    async def _hold_for(self, verdict: Diagnosis) -> str:
+        """Why the agent must not react to this diagnosis. The stores are asked only if it would react."""
+        asked = self.advice.action is Action.ASK and self._deps.policy != "automatic"
+        return await self._hold.reason() if verdict.give_up and not asked else ""
+
+    def _advise(self, hold: str = "") -> None:
+        verdict = self.verdict or Diagnosis(VerdictKind.UNKNOWN, "no other site is active", (), 0.0)
+        self._failure = failure_times(self._failure, verdict, self._deps.clock.now())
+        before = self.advice
+        self.advice = advise(
+            policy=self._deps.policy,
+            site=self._deps.place.site,
+            switches=self._journal.switches,
+            active=self._journal.active,
+            verdict=verdict,
+            copy=self._deps.standby_manager.copy,
+            hold=hold,
+        )
+        if self.advice.action is Action.ASK and before.action is not Action.ASK:
+            self._deps.report(self.advice.sentence, level="error")
+        self._update_state(verdict)
+
+    def _update_state(self, verdict: Diagnosis) -> None:
+        if self._journal.switches is None and self._journal.read_at is None:
+            return  # the journal has not been read yet
+        base = state_after(self._journal.switches.all) if self._journal.switches is not None else self.state
+        if base in {SystemState.PROTECTED, SystemState.ABANDONED}:
+            ill = verdict.kind not in {VerdictKind.HEALTHY, VerdictKind.UNKNOWN, VerdictKind.STORE_FAILURE}
+            blind = self._journal.switches is None or verdict.kind is VerdictKind.CUT_OFF
+            event = SystemEvent.LOST_STORES if blind else SystemEvent.DOUBTED if ill else SystemEvent.CLEARED
+            base = next_state(base, event) if is_allowed(base, event) else base
+        if base is not self.state:
+            self._deps.report("state", before=self.state.value, now=base.value, sentence=verdict.sentence)
+            self.state = base
+
+    async def _order(self, verdict: Diagnosis) -> None:
+        try:
+            switch = await self._deps.journal.order(
+                to=self._deps.place.site, reason=verdict.sentence, evidence=verdict.evidence, **self._failure
+            )
+        except ThreefoldError as error:
+            self._log_once("order", f"cannot order a switch: {error.message}")
+            return
+        self._deps.report("switch: ordered", level="warning", switch=switch.number, reason=verdict.sentence)
+        await self._journal.read()

@@ -1,0 +1,158 @@
+"""Does what the journal asks of the agent's site: keep a standby, carry out a switch, serve, or stop for a switch."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import replace
+from typing import Final
+
+from threefold.engine.failover.agent_deps import AgentDeps, OnceLog
+from threefold.engine.failover.journal_view import JournalView
+from threefold.engine.failover.switching import switch as procedure
+from threefold.engine.failover.switching.steps import Active, StepKind, Switch
+from threefold.engine.failover.switching.switch import AbandonedError
+from threefold.engine.failover.upgrade_hold import UpgradeHold
+from threefold.kernel.errors import NotFound, Refused, ThreefoldError
+from threefold.kernel.lsn import Lsn
+from threefold.storage.quorum.recovery_reader import read_extent
+
+_ACT_INTERVAL_S: Final = 0.2
+_ACT_RETRY_S: Final = 2.0
+_SHUTDOWN_LOGGED_TIMEOUT_S: Final = 10.0
+
+
+class SiteRole:
+    def __init__(
+        self,
+        deps: AgentDeps,
+        journal: JournalView,
+        hold: UpgradeHold,
+        agent_alive: Callable[[str], bool],
+        *,
+        goes_on: bool,
+    ) -> None:
+        self._deps = deps
+        self._journal = journal
+        self._hold = hold
+        self._agent_alive = agent_alive
+        self._log_once = OnceLog(deps.report)
+        self._acted = goes_on
+        self._stopped_at: float | None = None
+        self.name = "preparing"  # the role in the beacon
+
+    async def run(self) -> None:
+        while True:
+            pause = _ACT_INTERVAL_S
+            self._journal.changed.clear()  # before acting: an order that arrives meanwhile must end the pause
+            try:
+                await self._act()
+            except ThreefoldError as error:  # retried, also while the first snapshot does not exist yet
+                if isinstance(error, Refused) and not self._acted:
+                    raise  # the data directory holds a database that the operator did not release: they must decide
+                self._deps.standby_manager.failed(error)
+                waits = isinstance(error, NotFound) and not self._acted
+                self._log_once("act", f"waiting: {error.message}" if waits else error.message, error.hint, waits=waits)
+                pause = _ACT_RETRY_S
+            else:
+                self._acted = self._acted or self._journal.active is not None
+                self._log_once.forget("act")
+            with suppress(TimeoutError):
+                async with asyncio.timeout(pause):
+                    await self._journal.changed.wait()
+
+    async def _act(self) -> None:
+        active, site = self._journal.active, self._deps.place.site
+        if active is None:
+            return  # fewer than two stores answer: leave the standby as it is
+        own_switch = self._switch_to_this_site()
+        if own_switch is not None:
+            await self._switch(own_switch)
+        elif active.site == site:
+            await self._act_as_active(active)
+        else:
+            await self._act_as_standby(active)
+
+    def _switch_to_this_site(self) -> Switch | None:
+        """The unfinished switch to this site, or None."""
+        switches = self._journal.switches
+        for switch in reversed(switches.all if switches else ()):
+            if switch.target == self._deps.place.site and not switch.concluded:
+                return switch
+            if switch.took_over:
+                return None
+        return None
+
+    async def _switch(self, switch: Switch) -> None:
+        self.name = "switching"
+        hands = replace(self._deps.hands, held_up=self._deps.standby_manager.held_up)
+        try:
+            if switch.step(StepKind.SERVING) is None:
+                switch = await procedure.to_serving(hands, switch)
+                await self._journal.read()
+            self.name = "active"
+            await self._deps.standby_manager.serve(start=True)
+            await procedure.to_protected(hands, switch)
+        except AbandonedError as abandoned:
+            self._deps.report("switch abandoned", level="warning", switch=switch.number, why=str(abandoned))
+        await self._journal.read()
+
+    async def _act_as_active(self, active: Active) -> None:
+        self.name = "active"
+        away, site = active.switch, self._deps.place.site
+        stops_here = away is not None and away.source == site and away.planned and bool(away.order.facts.get("agent"))
+        if away is not None and stops_here and away.under_way:
+            if away.step(StepKind.STOPPED) is None:
+                await self._stop_for(away)
+            elif self._target_timed_out(away):
+                await self._deps.journal.abandon(
+                    away.number, f"{away.target} has not continued the switch, and its agent is silent"
+                )
+                await self._journal.read()
+            return
+        self._stopped_at = None
+        # Start PostgreSQL only if a switch made this site active, or if this agent stopped it for an abandoned switch.
+        # Any other primary is managed by its operator, and so is every primary during an upgrade.
+        stopped = away is not None and stops_here and away.abandoned
+        runs = await self._deps.standby_manager.serve(start=False)
+        if not runs and (active.made_active > 0 or stopped) and not await self._hold.reason():
+            runs = await self._deps.standby_manager.serve(start=True)
+        if not runs:
+            self._log_once("active", "this site is active, but its PostgreSQL is not running")
+
+    def _target_timed_out(self, away: Switch) -> bool:
+        """Whether the target's agent died after this site stopped for a planned switch: then no site serves."""
+        now = self._deps.clock.monotonic()
+        if self._stopped_at is None:
+            self._stopped_at = now
+        return now - self._stopped_at > procedure.STOP_TIMEOUT_S and not self._agent_alive(away.target)
+
+    async def _stop_for(self, away: Switch) -> None:
+        self._deps.report("stopping for a planned switch", switch=away.number, to=away.target)
+        checkpoint = await self._deps.standby_manager.stop_source()
+        await self._wait_until_logged(checkpoint)
+        await self._deps.journal.propose(away, StepKind.STOPPED, lsn=checkpoint)
+        await self._journal.read()
+
+    async def _wait_until_logged(self, checkpoint: Lsn) -> None:
+        """Wait until the log contains the shutdown checkpoint: without it this data directory must be rebuilt."""
+        until = self._deps.clock.monotonic() + _SHUTDOWN_LOGGED_TIMEOUT_S
+        while self._deps.clock.monotonic() < until:
+            try:
+                extent = await read_extent(self._deps.stores, self._deps.keyring, self._deps.clock)
+                if extent.end > checkpoint:
+                    return
+            except ThreefoldError as error:
+                self._log_once("settle", error.message)
+            await self._deps.clock.sleep(_ACT_INTERVAL_S)
+        self._deps.report("the log lacks the end of the source's WAL", level="warning", checkpoint=str(checkpoint))
+
+    async def _act_as_standby(self, active: Active) -> None:
+        self.name = "standby" if self._deps.standby_manager.copy.ready else "preparing"
+        won = active.switch if active.switch is not None and active.switch.took_over else None
+        if won is not None and won.source == self._deps.place.site and won.step(StepKind.STOPPED) is not None:
+            await self._deps.standby_manager.demoted()
+        await self._deps.standby_manager.keep(self._deps.follow(active))
+        if self._deps.standby_manager.copy.ready:
+            self.name = "standby"

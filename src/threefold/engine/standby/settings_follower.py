@@ -1,0 +1,102 @@
+"""Keeps a standby's settings and access rules equal to the primary's, as far as its machine allows."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Final
+
+from threefold.engine.recover.destination import disk_errors, read_marker
+from threefold.engine.recover.log import OpenLog
+from threefold.engine.recover.recorded_settings import record_after
+from threefold.engine.recover.server_files import adapt_standby_files, carry_over
+from threefold.engine.recover.settings_files import effective
+from threefold.engine.standby.copy import CopyDeps
+from threefold.engine.standby.differences import (
+    SOCKETS,
+    differences,
+    keeping_notes,
+    own_paths_changed,
+    primary_settings,
+)
+from threefold.engine.standby.folder import allow_login, noting_reductions, reduce_again, update_marker
+from threefold.engine.standby.server import StandbyRunner
+from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.storage.quorum.recovery_reader import Extent
+from threefold.storage.vault.server_record import ServerRecord
+
+_SETTINGS_TIMEOUT_S: Final = 5.0
+
+NewerSettings = ServerRecord | ThreefoldError | None  # the error: unknown; None: the standby has the newest
+
+
+class SettingsFollower:
+    def __init__(self, runner: StandbyRunner, deps: CopyDeps) -> None:
+        self._runner = runner
+        self._deps = deps
+        self._data_dir = runner.data_dir
+
+    async def adapt(self) -> None:
+        """Adapt the files of the stopped standby to this machine."""
+        with disk_errors(self._data_dir):
+            with keeping_notes(self._data_dir, self._deps.progress) as notes, noting_reductions(self._data_dir):
+                await adapt_standby_files(self._data_dir, self._runner.server, notes, self._runner.settings)
+            allow_login(self._data_dir, self._runner.place.login)
+            update_marker(self._data_dir, adapted=True)
+
+    async def read_newer(self, log: OpenLog | None = None, fenced: Extent | None = None) -> NewerSettings:
+        """Read the primary's settings, with ``fenced`` only from the stores that answered then. Needs no lock."""
+        deps = self._deps
+        try:
+            async with asyncio.timeout(_SETTINGS_TIMEOUT_S):
+                extent = (log or await self._deps.log()).extent
+                stores = {name: deps.stores[name] for name in (fenced.stores if fenced else deps.stores)}
+                return await record_after(stores, deps.keyring, deps.clock, extent, self._settings_document)
+        except TimeoutError:
+            return Unavailable("the stores did not answer in time")
+        except ThreefoldError as error:
+            return error
+
+    @property
+    def _settings_document(self) -> str:
+        return str((read_marker(self._data_dir) or {}).get("settings", ""))
+
+    async def adopt(self, record: NewerSettings) -> bool:
+        """Put the primary's newer settings in force. Returns whether the server was restarted.
+
+        An error is listed among the `differences`: outdated settings must not prevent a switch.
+        """
+        trouble, restart = record if isinstance(record, ThreefoldError) else None, False
+        if isinstance(record, ServerRecord) and record.document > self._settings_document:
+            at_start = await self._runner.queries.rows(
+                "SELECT lower(name) FROM pg_settings WHERE context = 'postmaster'"
+            )
+            try:
+                restart = not (await self._carry_over(record)).isdisjoint(name for (name,) in at_start)
+            except ThreefoldError as error:
+                trouble = error
+        if restart:
+            self._deps.progress.note("restarting the standby with the primary's new settings")
+            update_marker(self._data_dir, adapted=False)
+            await self._runner.stop()
+            await self.adapt()
+            await self._runner.launch()
+        outdated = [f"its settings and access rules may be outdated: {trouble.message}"] if trouble else []
+        self._runner.differences = outdated + await asyncio.to_thread(differences, self._runner.server)
+        return restart
+
+    async def _carry_over(self, record: ServerRecord) -> set[str]:
+        """Returns the names of the settings that have changed."""
+        before, in_force = primary_settings(self._data_dir), effective(self._data_dir)
+        with disk_errors(self._data_dir):
+            try:
+                with keeping_notes(self._data_dir, self._deps.progress) as notes:
+                    await carry_over(self._data_dir, self._runner.server, notes, record, self._runner.settings)
+            finally:
+                allow_login(self._data_dir, self._runner.place.login)
+            reduce_again(self._data_dir)
+            changed = {name for name, _ in in_force.items() ^ effective(self._data_dir).items()}
+            update_marker(self._data_dir, settings=record.document, recorded=True)
+            if own_paths_changed(self._data_dir, before):
+                changed.add(SOCKETS)  # they are chosen at a start
+        self._runner.server.reload()
+        return changed
