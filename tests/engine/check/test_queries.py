@@ -4,10 +4,10 @@ import psycopg
 import pytest
 
 from tests.support.postgres.cluster import BOTH, cluster
-from threefold.engine.check.queries import Level, judge, query_primary, recovery_side, try_replication
+from threefold.engine.check.queries import Level, judge, query_primary, try_replication
 from threefold.engine.health.primary_facts import Override
 from threefold.kernel.errors import BadInput
-from threefold.postgres.binaries import features, find_binaries
+from threefold.postgres.binaries import features
 from threefold.postgres.replication.connection import ReplicationLink
 
 
@@ -34,13 +34,11 @@ async def test_replication_and_monitor_role_is_sufficient_and_changes_nothing(ma
         assert Override(None, "batch", "synchronous_commit", "off") in facts.overrides
         databases = {database.name: database for database in facts.databases}
         assert databases["crm"].unlogged == ("public.cache",)
-        assert databases["crm"].extensions == ("plpgsql",)
         assert "closed" in databases["closed"].unseen
         assert facts.size_bytes is not None
         assert (await try_replication(dsn)).level is Level.FINE
 
-        binaries = recovery_side(find_binaries, facts.major)
-        findings = judge(facts, sync=True, application_name="threefold", side=binaries)
+        findings = judge(facts, sync=True, application_name="threefold")
         assert [finding.name for finding in findings if finding.level is Level.FAILED] == []
         warned = {finding.name for finding in findings if finding.level is Level.WARNING}
         assert warned == {

@@ -7,7 +7,7 @@ import pytest
 
 from threefold.engine.check.rules import Level, PreflightFinding, judge
 from threefold.engine.health.commit_rules import our_ack_is_required, parse_standby_names
-from threefold.engine.health.primary_facts import DatabaseFacts, Facts, Override, RecoverySide, StandbyFacts
+from threefold.engine.health.primary_facts import DatabaseFacts, Facts, Override, StandbyFacts
 
 SETTINGS = {
     "archive_mode": "off",
@@ -40,14 +40,13 @@ GOOD = Facts(
     standbys=(DRAAS_SERVER,),
     wal_senders=1,
     slots=("threefold",),
-    databases=(DatabaseFacts("crm", "c", "en_US.UTF-8", "2.36", extensions=("plpgsql",)),),
+    databases=(DatabaseFacts("crm"),),
     size_bytes=10**9,
 )
-RECOVERY_MACHINE = RecoverySide("18.6", extensions=frozenset({"plpgsql"}), icu=True, libc_version="2.36")
 
 
-def bad(facts: Facts, *, sync: bool = True, side: RecoverySide = RECOVERY_MACHINE) -> list[PreflightFinding]:
-    findings = judge(facts, sync=sync, application_name="threefold", side=side)
+def bad(facts: Facts, *, sync: bool = True) -> list[PreflightFinding]:
+    findings = judge(facts, sync=sync, application_name="threefold")
     return [finding for finding in findings if finding.level is not Level.FINE]
 
 
@@ -186,30 +185,14 @@ def test_role_and_database_overrides_are_reported_with_their_reset() -> None:
         (replace(GOOD, standbys=(DRAAS_SERVER, DRAAS_SERVER)), "application_name", Level.FAILED),
         (replace(GOOD, pending_restart=("wal_level",)), "restart", Level.WARNING),
         (
-            replace(GOOD, databases=(DatabaseFacts("d", "b", "C", "1", unlogged=("t",)),)),
+            replace(GOOD, databases=(DatabaseFacts("d", unlogged=("t",)),)),
             "unlogged tables",
             Level.WARNING,
         ),
-        (replace(GOOD, databases=(DatabaseFacts("d", "b", "C", "1", unseen="no"),)), "databases", Level.WARNING),
-        (replace(GOOD, databases=(DatabaseFacts("d", "c", "de_DE", "2.31"),)), "collation", Level.WARNING),
-        (
-            replace(GOOD, databases=(DatabaseFacts("d", "b", "C", "1", extensions=("postgis",)),)),
-            "extensions",
-            Level.WARNING,
-        ),
-        (with_settings(shared_preload_libraries="timescaledb"), "shared_preload_libraries", Level.WARNING),
+        (replace(GOOD, databases=(DatabaseFacts("d", unseen="no"),)), "databases", Level.WARNING),
     ],
 )
 def test_other_problems_are_reported_with_a_remedy(facts: Facts, name: str, level: Level) -> None:
     (finding,) = bad(facts)
     assert (finding.name, finding.level) == (name, level)
     assert finding.remedy
-
-
-def test_the_recovery_machine_needs_the_same_major_version_and_icu() -> None:
-    (finding,) = bad(GOOD, side=RecoverySide(None, "no PostgreSQL 18", "install it"))
-    assert (finding.level, finding.remedy) == (Level.FAILED, "-- here: install it")
-    icu = replace(GOOD, databases=(DatabaseFacts("d", "i", "en_US.UTF-8", "153.1"),))
-    assert bad(icu) == []
-    (finding,) = bad(icu, side=replace(RECOVERY_MACHINE, icu=False))
-    assert (finding.name, finding.level) == ("collation", Level.FAILED)

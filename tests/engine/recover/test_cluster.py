@@ -21,7 +21,7 @@ from tests.support.sites.recovery import (
     snapshot,
     three_stores,
 )
-from threefold.engine.recover.database_check import verify_recovered
+from threefold.engine.recover.database_check import run_amcheck
 from threefold.engine.recover.targets import Latest
 from threefold.kernel.errors import Damaged
 
@@ -122,7 +122,7 @@ async def test_recovered_settings_do_not_refer_to_the_old_data_folder() -> None:
             assert sum(f"{old}" in note and "the line is now a comment" in note for note in notes.output) == 3
 
 
-async def test_verification_reads_the_whole_recovered_database() -> None:
+async def test_amcheck_finds_damage_in_a_recovered_database() -> None:
     stores = three_stores()
     async with cluster(18) as primary:
         await fill_table(primary, 3000)
@@ -131,18 +131,13 @@ async def test_verification_reads_the_whole_recovered_database() -> None:
         async with recover_server(stores, log, Latest()) as (done, sql):
             assert done.server
             dsn = make_conninfo(primary.dsn(), port=str(done.server.port))
-            proof = await verify_recovered(dsn, done.server.binaries)
-            assert proof.rows["postgres"]["public.customer"] == 3000
-            assert "amcheck" in proof.amcheck
-            assert (await verify_recovered(dsn, done.server.binaries, install_amcheck=True)).amcheck == "passed"
-            ((path,),) = await sql("SELECT pg_relation_filepath('customer')")
+            assert "extension amcheck" in await run_amcheck(dsn, done.server.binaries, install=False)
+            assert await run_amcheck(dsn, done.server.binaries, install=True) == "passed"
             ((index,),) = await sql("SELECT pg_relation_filepath('customer_pkey')")
             await done.server.stop()
-            for name, offset in ((index, 8192 * 3 + 4000), (path, 8192 * 7 + 4000)):
-                with (done.into / name).open("r+b") as file:
-                    file.seek(offset)
-                    file.write(b"rot" * 20)
-                await done.server.start()
-                with pytest.raises(Damaged, match="pg_amcheck found damage" if name == index else "public.customer"):
-                    await verify_recovered(dsn, done.server.binaries)
-                await done.server.stop("immediate")
+            with (done.into / index).open("r+b") as file:
+                file.seek(8192 * 3 + 4000)
+                file.write(b"rot" * 20)
+            await done.server.start()
+            with pytest.raises(Damaged, match="pg_amcheck found damage"):
+                await run_amcheck(dsn, done.server.binaries, install=False)

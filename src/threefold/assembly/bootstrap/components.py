@@ -176,13 +176,11 @@ def store_configs(settings: Settings) -> list[StoreConfig]:
     return configs
 
 
-def primary_conninfo(settings: Settings, **more: str) -> str:
-    """The primary's connection string. It contains the password: pass it to libpq, never to a log or a command line."""
-    return conninfo_of(settings, settings.system.dsn, **more)
-
-
 def conninfo_of(settings: Settings, dsn: str, **more: str) -> str:
-    """`primary_conninfo` for the PostgreSQL of any site: all sites have the primary's roles and passwords."""
+    """The connection string of any site's PostgreSQL: all sites have the primary's roles and passwords.
+
+    It contains the password: pass it to libpq, never to a log or a command line.
+    """
     system = settings.system
     secret = {"password": settings.secret(system.password)} if system.password else {}
     return checked_conninfo(dsn, **secret, **more)

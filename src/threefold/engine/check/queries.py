@@ -1,4 +1,4 @@
-"""Collects the facts for `threefold check`, from the primary and from this machine; rules.py judges them.
+"""Collects the facts for `threefold check` from the primary; rules.py judges them.
 
 Read-only. A role with REPLICATION and pg_monitor is enough. If the role may not run a query or may not connect to a
 database, that fact stays unknown and the check continues.
@@ -6,8 +6,6 @@ database, that fact stays unknown and the check continues.
 
 from __future__ import annotations
 
-import platform
-from collections.abc import Callable, Mapping
 from contextlib import suppress
 
 from threefold.engine.check.rules import Level, PreflightFinding, judge
@@ -17,25 +15,14 @@ from threefold.engine.health.primary_facts import (
     DatabaseFacts,
     Facts,
     Override,
-    RecoverySide,
     StandbyFacts,
     base_unit,
 )
 from threefold.kernel.errors import ThreefoldError
-from threefold.postgres.binaries import Binaries, features
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.sql import Row, SqlLink, read_only_session
 
-__all__ = [
-    "Facts",
-    "Level",
-    "PreflightFinding",
-    "RecoverySide",
-    "judge",
-    "query_primary",
-    "recovery_side",
-    "try_replication",
-]
+__all__ = ["Facts", "Level", "PreflightFinding", "judge", "query_primary", "try_replication"]
 
 
 async def query_primary(dsn: str, slot: str) -> Facts:
@@ -102,16 +89,6 @@ async def try_replication(dsn: str) -> PreflightFinding:
     return PreflightFinding("replication connection", Level.FINE, detail)
 
 
-def recovery_side(find_binaries: Callable[[int], Binaries], major: int) -> RecoverySide:
-    """The PostgreSQL programs that a recovery on this machine would use."""
-    try:
-        found = find_binaries(major)
-        has = features(found)
-    except ThreefoldError as error:
-        return RecoverySide(None, error.message, error.hint)
-    return RecoverySide(found.version, extensions=has.extensions, icu=has.icu, libc_version=platform.libc_ver()[1])
-
-
 async def _count(sql: SqlLink, query: str) -> int:
     (row,) = await sql.rows(query)
     return int(row["count"])
@@ -149,27 +126,18 @@ async def _size(sql: SqlLink) -> int | None:
 
 
 async def _databases(dsn: str, sql: SqlLink) -> tuple[DatabaseFacts, ...]:
-    """All databases that allow connections. Unlogged tables and extensions are only visible from within each one."""
-    found = await sql.rows(
-        "SELECT datname, datlocprovider, datcollate, datcollversion FROM pg_database WHERE datallowconn"
-        " AND NOT datistemplate ORDER BY datname"
-    )
-    return tuple([await _database(dsn, row["datname"], row) for row in found])
+    """All databases that allow connections. Unlogged tables are only visible from within each one."""
+    found = await sql.rows("SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate ORDER BY datname")
+    return tuple([await _database(dsn, row["datname"]) for row in found])
 
 
-async def _database(dsn: str, name: str, row: Mapping[str, str]) -> DatabaseFacts:
-    unlogged: tuple[str, ...] = ()
-    extensions: tuple[str, ...] = ()
-    unseen = ""
+async def _database(dsn: str, name: str) -> DatabaseFacts:
     try:
         async with read_only_session(dsn, dbname=name, timeout_s=10) as inside:
             tables = await inside.rows(
                 "SELECT oid::regclass::text AS name FROM pg_class"
                 " WHERE relpersistence = 'u' AND relkind IN ('r', 'm', 'p') ORDER BY 1"
             )
-            unlogged = tuple(table["name"] for table in tables)
-            extensions = tuple(r["extname"] for r in await inside.rows("SELECT extname FROM pg_extension ORDER BY 1"))
     except ThreefoldError as error:
-        unseen = error.message
-    provider, collation = row["datlocprovider"], row["datcollate"]
-    return DatabaseFacts(name, provider, collation, row["datcollversion"], unlogged, extensions, unseen)
+        return DatabaseFacts(name, unseen=error.message)
+    return DatabaseFacts(name, tuple(table["name"] for table in tables))

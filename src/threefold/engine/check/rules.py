@@ -20,7 +20,7 @@ from datetime import timedelta
 from enum import Enum
 
 from threefold.engine.health.commit_rules import canonical, our_ack_is_required, parse_standby_names
-from threefold.engine.health.primary_facts import Facts, Override, RecoverySide
+from threefold.engine.health.primary_facts import Facts, Override
 from threefold.kernel.postgres_versions import MAJORS
 from threefold.kernel.sql_text import identifier
 from threefold.storage.vault.server_record import grant_rules
@@ -32,8 +32,6 @@ _MIN_SLOT_KEEP_MB = 4 * 1024
 _MIN_WAL_SENDER_TIMEOUT_MS = 10_000
 _MIN_INCREMENTAL_BYTES = 10**9  # a smaller database is read in seconds
 _DAY = timedelta(days=1)
-_CODE_POINT_ORDER = {"C", "POSIX", "C.UTF-8", "C.utf8"}
-_CONTRIB_PRELOADS = {"pg_stat_statements", "auto_explain", "pg_prewarm", "passwordcheck", "auth_delay"}
 
 
 class Level(Enum):
@@ -53,12 +51,7 @@ class PreflightFinding:
 
 
 def judge(
-    facts: Facts,
-    *,
-    sync: bool,
-    application_name: str,
-    side: RecoverySide | None = None,
-    snapshot_interval: timedelta | None = None,
+    facts: Facts, *, sync: bool, application_name: str, snapshot_interval: timedelta | None = None
 ) -> list[PreflightFinding]:
     """Return all findings, in the order in which they are best solved."""
     return [
@@ -72,7 +65,6 @@ def judge(
         *_cut_commits(facts),
         *_contents(facts),
         *_wal_summaries(facts, snapshot_interval or _DAY),
-        *(_recovery(facts, side) if side else ()),
         *_pending(facts),
     ]
 
@@ -299,39 +291,6 @@ def _wal_summaries(facts: Facts, snapshot_interval: timedelta) -> Iterator[Prefl
     if minutes and timedelta(minutes=minutes) <= snapshot_interval:
         detail = f"{minutes} min: WAL summaries expire before the next snapshot, which then reads the whole database"
         yield _set(name, Level.WARNING, detail, f"{max(10, 2 * snapshot_interval.days + 2)}d")
-
-
-def _recovery(facts: Facts, side: RecoverySide) -> Iterator[PreflightFinding]:
-    if side.postgres is None:
-        yield PreflightFinding("programs for recovery", Level.FAILED, side.problem, f"-- here: {side.hint}")
-        return
-    yield PreflightFinding("programs for recovery", Level.FINE, f"PostgreSQL {side.postgres} is here")
-    used = {extension for database in facts.databases for extension in database.extensions}
-    preloads = {name.strip().strip('"') for name in facts.settings.get("shared_preload_libraries", "").split(",")}
-    install = f"-- here: install them for PostgreSQL {facts.major}"
-    if side.extensions is not None and (missing := used - side.extensions):
-        detail = f"in use on the primary, but not installed here: {_first_names(sorted(missing))}"
-        yield PreflightFinding("extensions", Level.WARNING, detail, install)
-    if foreign := preloads - _CONTRIB_PRELOADS - {""}:
-        detail = (
-            f"preloaded on the primary: a recovered copy does not start without them: {_first_names(sorted(foreign))}"
-        )
-        yield PreflightFinding("shared_preload_libraries", Level.WARNING, detail, install)
-    for database in facts.databases:
-        if database.provider == "i" and side.icu is False:
-            detail = (
-                f"database {database.name} sorts by ICU, but PostgreSQL here was built without it: it would not open"
-            )
-            remedy = f"-- here: another PostgreSQL {facts.major}, with ICU (apt install postgresql-{facts.major})"
-            yield PreflightFinding("collation", Level.FAILED, detail, remedy)
-        by_libc = database.provider == "c" and database.collation not in _CODE_POINT_ORDER
-        if by_libc and database.collation_version != side.libc_version:
-            detail = (
-                f"database {database.name} sorts by {database.collation} of C library {database.collation_version}, "
-                f"and {side.libc_version or 'another'} is here: a recovered copy's text indexes may be out of order"
-            )
-            remedy = f"-- after a recovery: REINDEX DATABASE {identifier(database.name)};"
-            yield PreflightFinding("collation", Level.WARNING, detail, remedy)
 
 
 # --- helpers ---

@@ -73,11 +73,7 @@ class Override:
 @dataclass(frozen=True, slots=True)
 class DatabaseFacts:
     name: str
-    provider: str  # c: the C library, i: ICU, b: built in
-    collation: str
-    collation_version: str | None
     unlogged: tuple[str, ...] = ()
-    extensions: tuple[str, ...] = ()
     unseen: str = ""  # why it could not be checked
 
 
@@ -110,15 +106,3 @@ class Facts:
     @property
     def major(self) -> int:
         return int(self.settings["server_version_num"]) // 10_000
-
-
-@dataclass(frozen=True, slots=True)
-class RecoverySide:
-    """The PostgreSQL that a recovery will use, on the machine where `threefold` runs."""
-
-    postgres: str | None  # the version found for the primary's major
-    problem: str = ""
-    hint: str = ""
-    extensions: frozenset[str] | None = None  # the extensions that can be created; None: unknown
-    icu: bool | None = None
-    libc_version: str = ""

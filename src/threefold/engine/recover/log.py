@@ -148,10 +148,4 @@ async def open_partial_log(
 ) -> OpenLog | None:
     """Open the intact part of a damaged log (partial_log.py)."""
     extent = await read_partial_log(stores, keyring, clock, snapshots, note)
-    if extent is None:
-        return None
-
-    def read(start: Lsn, end: Lsn) -> AsyncIterator[tuple[int, Lsn, bytes]]:
-        return read_wal(stores, keyring, clock, extent, start=start, end=end, note=note)
-
-    return _QuorumLog(extent, read)
+    return None if extent is None else opened_log(stores, keyring, clock, note, extent)

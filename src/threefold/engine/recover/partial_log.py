@@ -175,9 +175,8 @@ class _PartialLogReader:
             stop, held_from = begin, first.start
         if not spans or last is None:
             return None
-        hole = "its entries are lost: only complete segments are left"
         numbered = tuple(replace(span, epoch=number) for number, span in enumerate(spans, 1))
-        return LogState(numbered, newest, spans[-1].end, last, (), (), hole=hole)
+        return LogState(numbered, newest, spans[-1].end, last, (), ())  # its entries are lost: only segments are left
 
     async def _last_run(
         self, codec: Codec, timeline: int, numbers: Sequence[int], stop: Lsn | None, size: int

@@ -31,7 +31,7 @@ from threefold.operations.cost.traffic import (
     new_counts,
 )
 from threefold.storage.stores.beacons import BeaconCopies, list_beacons, read_beacon, write_beacon
-from threefold.storage.stores.health import HealthBook, HealthState
+from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.observed import ObservedStore
 from threefold.storage.stores.store import ObjectStore
 
@@ -77,9 +77,7 @@ class TrafficRecorder:
         now = cells(self._verb, (each for store in self._stores.values() for each in store.traffic()))
         new = new_counts(now, self._saved)
         health = self._health.snapshot(self._clock.monotonic())
-        answering = {
-            each.name for each in health if each.state is not HealthState.LOST and not each.consecutive_failures
-        }
+        answering = {each.name for each in health if not each.consecutive_failures}
         stores = {name: store for name, store in self._stores.items() if name in answering}
         if not new or not stores:
             return

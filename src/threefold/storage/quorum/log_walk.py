@@ -68,7 +68,6 @@ class LogState:
     ``tail``: the last of these entries, which are not known to be on two stores.
     ``damaged``: the damaged copies found, as (store, key).
     ``membership``: the membership of the newest epoch that has started.
-    ``hole``: if the log is cut off before a damaged object, the error message for it.
     ``earlier``: the parts of the log before this one.
     """
 
@@ -80,7 +79,6 @@ class LogState:
     tail: tuple[LogObject, ...]
     damaged: tuple[tuple[str, str], ...] = ()
     membership: Membership = INITIAL_MEMBERSHIP
-    hole: str = ""
     earlier: tuple[EarlierPart, ...] = ()
 
     @property
@@ -454,14 +452,5 @@ def _cut(history: History, head: LogObject, segment: SegmentAt | None, path: _Pa
     spans[-1] = replace(spans[-1], last_slot=slot, end=end)
     recent, damaged = tuple(path.recent), tuple(path.damaged)
     return LogState(
-        tuple(spans),
-        spans[-1].timeline,
-        end,
-        segment,
-        recent,
-        (),
-        damaged,
-        membership_of(head),
-        hole,
-        earlier_parts(head),
+        tuple(spans), spans[-1].timeline, end, segment, recent, (), damaged, membership_of(head), earlier_parts(head)
     )

@@ -24,7 +24,6 @@ T = TypeVar("T")
 
 DOCUMENT_KIND: Final = "settings"
 CONF: Final = "postgresql.conf"
-AUTO_CONF: Final = "postgresql.auto.conf"
 HBA: Final = "pg_hba.conf"
 IDENT: Final = "pg_ident.conf"
 _NOT_STORED: Final = frozenset({"wal_changed", "document", "replaces_files"})

@@ -20,8 +20,7 @@ MAX_STEP_S: Final = 0.5
 class AwakeClock:
     """Converts the times of a monotonic clock into awake time, which begins at 0."""
 
-    def __init__(self, step_s: float = MAX_STEP_S) -> None:
-        self._step = step_s
+    def __init__(self) -> None:
         self._last: float | None = None
         self._awake = 0.0
         self.missed = 0.0  # total seconds in which this process was not running
@@ -32,7 +31,7 @@ class AwakeClock:
             self._last = now
         passed = now - self._last
         if passed > 0:
-            counted = min(passed, self._step)
+            counted = min(passed, MAX_STEP_S)
             self._awake += counted
             self.missed += passed - counted
         self._last = now

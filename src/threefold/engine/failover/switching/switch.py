@@ -96,17 +96,11 @@ class AbandonedError(Exception):
         self.switch = switch
 
 
-async def run(deps: SwitchDeps, switch: Switch) -> Switch:
-    """Carry the switch out to ``protected``. Raises AbandonedError, and Refused if a later switch has taken over.
-
-    While the stores or PostgreSQL do not answer, it waits and retries.
-    """
-    switch = await to_serving(deps, switch)
-    return await to_protected(deps, switch)
-
-
 async def to_serving(deps: SwitchDeps, switch: Switch) -> Switch:
-    """From the order to a PostgreSQL that takes writes."""
+    """From the order to a PostgreSQL that takes writes. Waits and retries while the stores or PostgreSQL do not answer.
+
+    Raises AbandonedError, and Refused if a later switch has taken over.
+    """
     if not switch.took_over:
         preparing = asyncio.create_task(_prepare(deps))
         try:
