@@ -22,6 +22,7 @@ from threefold.engine.health.active_site import ActiveSite, PrimaryAddress, Read
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.keys import Keyring
+from threefold.kernel.tasks import cancel_and_wait
 from threefold.kernel.wrapped_keys import Opener
 from threefold.operations.cost.traffic_recorder import TrafficRecorder
 from threefold.operations.upgrade.registration import registered
@@ -95,8 +96,7 @@ async def open_parts(
             async with registered(verb, stores, keyring, clock):
                 yield Components(settings, clock, stores, health, keyring, recorder, membership, all_stores)
         finally:
-            keeping.cancel()
-            await asyncio.gather(keeping, return_exceptions=True)
+            await cancel_and_wait(keeping)
             await recorder.flush()
 
 

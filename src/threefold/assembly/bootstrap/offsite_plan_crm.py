@@ -20,6 +20,7 @@ from threefold.crm.request_context import Connection
 from threefold.crm.sql.database import Database
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.tasks import cancel_and_wait
 from threefold.operations.offsite_plan.copies import Json, Position
 from threefold.operations.offsite_plan.stored_plan import Reading
 
@@ -87,8 +88,7 @@ async def open_crm_database(dsn: str, password: str | None, clock: Clock) -> Asy
         try:
             yield CrmDatabase(database)
         finally:
-            monitor.cancel()
-            await asyncio.gather(monitor, return_exceptions=True)
+            await cancel_and_wait(monitor)
 
 
 async def _position(connection: Connection) -> Position:

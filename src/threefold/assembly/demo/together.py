@@ -3,6 +3,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable
 
+from threefold.kernel.tasks import cancel_and_wait
+
 
 async def together(*work: Awaitable[object]) -> None:
     """Run all at once. The first error cancels the others, and is raised as it is."""
@@ -10,6 +12,4 @@ async def together(*work: Awaitable[object]) -> None:
     try:
         await asyncio.gather(*tasks)
     finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks)

@@ -21,6 +21,7 @@ from threefold.assembly.demo.team import PictureUpdater, Team
 from threefold.assembly.local.home import CRM_USER, Home
 from threefold.assembly.local.stack import PRIMARY, PROTECT, Stack
 from threefold.kernel.clock import Clock
+from threefold.kernel.tasks import cancel_and_wait
 
 T = TypeVar("T")
 
@@ -70,8 +71,7 @@ class World:
         try:
             yield watch
         finally:
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
+            await cancel_and_wait(task)
 
     def database(self, port: int | None = None) -> psycopg.Connection[Any]:
         """Connect as the owner of the CRM's database; ``port``: to a recovered server instead of the primary."""

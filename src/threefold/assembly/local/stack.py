@@ -42,6 +42,7 @@ from threefold.engine.protect.agent_process import is_locked
 from threefold.engine.recover.destination import refuse_running
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, Fenced, NotFound, Refused, Unavailable
+from threefold.kernel.tasks import cancel_and_wait
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.process import Server
 from threefold.storage.server.serve import create_bucket
@@ -349,9 +350,7 @@ class Stack:
             await self.children[PROTECT].stop()
         if STANDBY in self.children:
             await self._stop_standby()
-        for task in self._restarts.values():  # only now: PostgreSQL's last changes needed two stores
-            task.cancel()
-        await asyncio.gather(*self._restarts.values(), return_exceptions=True)
+        await cancel_and_wait(*self._restarts.values())  # only now: PostgreSQL's last changes needed two stores
         await asyncio.gather(*(child.stop() for child in self.children.values()))
         for name in self._noted:
             self.home.pid_file(name).unlink(missing_ok=True)

@@ -12,6 +12,7 @@ from typing import Any, Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.report import Report
+from threefold.kernel.tasks import cancel_and_wait
 
 StartTask = Callable[[], Coroutine[Any, Any, None]]
 
@@ -25,9 +26,7 @@ async def background_tasks(work: Mapping[str, StartTask], clock: Clock, report: 
     try:
         yield
     finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks)
 
 
 async def _restart_on_error(name: str, start: StartTask, clock: Clock, report: Report) -> None:

@@ -20,6 +20,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.report import Report
+from threefold.kernel.tasks import cancel_and_wait
 from threefold.postgres.sql import read_only_session
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault
@@ -82,8 +83,7 @@ class PartSnapshot:
         """Stop a running snapshot. The next attempt does not send the same data again."""
         task, self._task, self._part = self._task, None, 0
         if task is not None:
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
+            await cancel_and_wait(task)
 
     async def _until_taken(self, part: int, begin: Lsn) -> None:
         pause, reported = _RETRY_S, ""

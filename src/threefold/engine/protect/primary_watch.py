@@ -34,6 +34,7 @@ from threefold.kernel.deadline import shut_down
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.report import Report
+from threefold.kernel.tasks import cancel_and_wait
 from threefold.postgres import server_errors
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.dns import with_addresses
@@ -265,8 +266,7 @@ class PrimaryWatch:
                 await self._deps.clock.sleep(PERIOD_S if answered else _RECONNECT_S)
         finally:
             self._link.close()
-            recorder.cancel()
-            await asyncio.gather(recorder, return_exceptions=True)
+            await cancel_and_wait(recorder)
 
     def _failed(self, error: str) -> None:
         if error != self._error:

@@ -10,6 +10,7 @@ from typing import Final
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.keys import Keyring
+from threefold.kernel.tasks import cancel_and_wait
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.entry_cache import EntryCache
 from threefold.storage.quorum.leader_change import prepare_resume
@@ -61,8 +62,7 @@ class ReadAhead:
     async def stop(self) -> None:
         task, self._task = self._task, None
         if task is not None:
-            task.cancel()
-            await asyncio.gather(task, return_exceptions=True)
+            await cancel_and_wait(task)
 
     async def _read(self) -> None:
         with suppress(ThreefoldError):  # the take-over reads the log itself, and reports the error

@@ -29,6 +29,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.sealed_document import nonce_from, open_object, seal_object
+from threefold.kernel.tasks import cancel_and_wait
 from threefold.storage.quorum.announcements import find_announcement
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.membership import StoreReplacedError
@@ -90,9 +91,7 @@ class StoreIntake:
 
         async def end() -> None:
             await asyncio.wait(tasks, timeout=_TIMEOUT_S)
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await cancel_and_wait(*tasks)
 
         if not all(task.done() for task in tasks):
             _BACKGROUND_TASKS.add(task := asyncio.create_task(end()))
@@ -172,9 +171,7 @@ class StoreIntake:
                         with suppress(Damaged):
                             return open_object(answer, PREFIX, key, self._keyring)
         finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await cancel_and_wait(*tasks)
         if answered < len(tasks):
             raise Unavailable(f"no store that answers has {key}", hint="wait for a store")
         return None

@@ -13,6 +13,7 @@ from math import inf
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.tasks import cancel_and_wait
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.appender import Appender, Encode, Encoded, Send
 from threefold.storage.quorum.driver import Driver
@@ -78,9 +79,7 @@ class LogWriter:
         for stream in self._streams.values():
             stream.close()
         tasks = list(self._tasks)
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks)
 
     def _start_all(self, sends: list[Send], now: float) -> None:
         for send in sends:

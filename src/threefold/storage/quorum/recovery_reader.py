@@ -16,6 +16,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.tasks import cancel_and_wait
 from threefold.storage.quorum import degraded, object_keys
 from threefold.storage.quorum.builder import SettledWal, effective_wal
 from threefold.storage.quorum.constants import QUORUM
@@ -322,9 +323,7 @@ async def read_wal(
             yield timeline_of(part.timeline), part.start, data
             position = part.end
     finally:
-        for task in under_way:
-            task.cancel()
-        await asyncio.gather(*under_way, return_exceptions=True)
+        await cancel_and_wait(*under_way)
     if position != end:
         raise Damaged(f"the log ends at {position}, before {end}")
 

@@ -23,6 +23,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
 from threefold.kernel.keys import Keyring
 from threefold.kernel.sealed_document import DocumentFormat, nonce_from
+from threefold.kernel.tasks import cancel_and_wait
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.stores.beacons import decode_copies, write_beacon
 from threefold.storage.stores.fan_out import answers_before_deadline
@@ -85,9 +86,7 @@ async def find_notice(
             if certain or not done or not pending:
                 return copies.newest(_order) or UpgradeNotice(), certain
     finally:
-        for task in pending:
-            task.cancel()
-        await asyncio.gather(*pending, return_exceptions=True)
+        await cancel_and_wait(*pending)
 
 
 async def read_notice(stores: Mapping[str, ObjectStore], keyring: Keyring) -> UpgradeNotice:

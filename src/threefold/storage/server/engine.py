@@ -22,6 +22,7 @@ from pathlib import Path
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, ThreefoldError
 from threefold.kernel.report import log_event
+from threefold.kernel.tasks import cancel_and_wait
 from threefold.storage.server.blobs import Blobs, BlobWriter
 from threefold.storage.server.catalog import Bucket, Catalog, Listing
 from threefold.storage.server.compaction import compact_oldest, is_due
@@ -98,8 +99,7 @@ class Engine:
         return [entry for bucket in self._catalog.buckets.values() for entry in bucket.objects.values()]
 
     async def close(self) -> None:
-        self._tender.cancel()
-        await asyncio.gather(self._tender, return_exceptions=True)
+        await cancel_and_wait(self._tender)
         await self.journal.close()
         self._lock.release()
 

@@ -19,6 +19,7 @@ from typing import Final, TypeVar
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, NotFound, Unavailable, UnknownMasterKey
+from threefold.kernel.tasks import cancel_and_wait
 from threefold.storage.stores.store import Gone, ObjectStore, Unknown
 
 T = TypeVar("T")
@@ -140,9 +141,7 @@ class Reader:
                     answers[name] = answer
             return None
         finally:
-            for task in requests:
-                task.cancel()
-            await asyncio.gather(*requests, return_exceptions=True)
+            await cancel_and_wait(*requests)
 
     async def _read_from(
         self,

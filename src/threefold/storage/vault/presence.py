@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final, TypeVar
 
+from threefold.kernel.tasks import cancel_and_wait
 from threefold.storage.stores.store import ObjectStore, Unknown
 
 T = TypeVar("T")
@@ -65,9 +66,7 @@ async def presence_of(
             if enough is not None and all(sum(found.values()) >= enough for found in answers.values()):
                 break
     finally:
-        for task in pending:
-            task.cancel()
-        await asyncio.gather(*pending, return_exceptions=True)
+        await cancel_and_wait(*pending)
     return {
         thing: Presence(
             on=frozenset(name for name, there in found.items() if there),

@@ -20,6 +20,7 @@ from typing import Final, Self
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.majority import QUORUM
+from threefold.kernel.tasks import cancel_and_wait
 from threefold.storage.stores.confirm import KeyTaken, Stored, create_confirmed
 from threefold.storage.stores.store import ObjectStore
 
@@ -70,9 +71,7 @@ class Uploads:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         tasks = [task for upload in self._open for task in upload.tasks.values()]
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks)
 
     async def put(self, key: str, body: bytes) -> None:
         """Start the upload of an object, as soon as there is room in memory.

@@ -35,6 +35,7 @@ from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.kernel.clock import Clock
 from threefold.kernel.keys import Keyring
 from threefold.kernel.sealed_document import nonce_from
+from threefold.kernel.tasks import cancel_and_wait
 from threefold.storage.stores.store import ObjectStore
 
 _CLOCK_INTERVAL_S: Final = 0.25  # half of the longest step that the awake clock counts
@@ -112,8 +113,7 @@ class Monitor:
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
         if self._work is not None:
-            self._work.cancel()
-            await asyncio.gather(self._work, return_exceptions=True)
+            await cancel_and_wait(self._work)
 
     async def run(self) -> None:
         """Monitor until it is cancelled."""
@@ -222,8 +222,7 @@ class SiteDiagnoser:
     ) -> None:
         self._watch.unlisten(self._observe)
         if self._work is not None:
-            self._work.cancel()
-            await asyncio.gather(self._work, return_exceptions=True)
+            await cancel_and_wait(self._work)
 
     def stream(self, position: int) -> None:
         """Record the WAL position that the local standby has *received* by streaming, not from the stores."""

@@ -32,6 +32,7 @@ from threefold.kernel.errors import Fenced, NotFound, ThreefoldError, Unavailabl
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.report import Report
+from threefold.kernel.tasks import cancel_and_wait
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.claim import highest_claim
 from threefold.storage.quorum.constants import QUORUM
@@ -108,8 +109,7 @@ async def to_serving(deps: SwitchDeps, switch: Switch) -> Switch:
             switch, log = await _fenced(deps, switch)
             copy = await preparing
         finally:
-            preparing.cancel()
-            await asyncio.gather(preparing, return_exceptions=True)
+            await cancel_and_wait(preparing)
         await _completed(deps, switch, copy, log)
         switch = await _step(deps, switch, StepKind.PROMOTING, dsn=deps.dsn)
     if switch.step(StepKind.SERVING) is None:
