@@ -24,7 +24,7 @@ from tests.support.storage.stored_data import (
     create_stored_data,
     flip_bit,
 )
-from threefold.engine.recover.run import recover
+from threefold.engine.recover.run import RecoveryRequest, recover
 from threefold.engine.recover.targets import Latest, Target, parse_target
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.keys import Keyring
@@ -102,15 +102,8 @@ async def recovered_wal(
     """Recover; return the restored WAL, its start position and the notes. Raises the errors of `recover`."""
     shutil.rmtree(into, ignore_errors=True)
     notes = RecordedNotes()
-    done = await recover(
-        stores=env.stores,
-        keyring=KEYRING,
-        clock=CLOCK,
-        progress=notes,
-        target=target,
-        into=into,
-        snapshot=snapshot,
-    )
+    request = RecoveryRequest(target, into, snapshot=snapshot)
+    done = await recover(request, stores=env.stores, keyring=KEYRING, clock=CLOCK, progress=notes)
     files = sorted(path for path in (into / "pg_wal").iterdir() if not path.name.endswith(".history"))
     wal = b"".join(path.read_bytes() for path in files)[: done.wal_end - done.wal_start]
     return wal, int(done.wal_start), notes

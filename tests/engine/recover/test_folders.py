@@ -24,7 +24,7 @@ from tests.support.sites.recovery import (
 )
 from threefold.engine.recover.destination import Destination
 from threefold.engine.recover.overrides import PROMOTED
-from threefold.engine.recover.run import recover
+from threefold.engine.recover.run import RecoveryRequest, recover
 from threefold.engine.recover.server_files import ServerFiles
 from threefold.engine.recover.targets import Latest
 from threefold.engine.recover.wal_files import BackgroundWal
@@ -50,7 +50,7 @@ def _files(tree):
 
 async def _unstarted(stores, log, into):
     parts = {"stores": stores, "keyring": KEYRING, "clock": CLOCK, "progress": NoProgress()}
-    return await recover(**parts, target=Latest(), into=into, open_log=log.opens())
+    return await recover(RecoveryRequest(Latest(), into), **parts, open_log=log.opens())
 
 
 async def _is_primary(server):

@@ -11,7 +11,7 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import BOTH, Cluster, cluster, folder
 from tests.support.processes import until
 from tests.support.sites.recovery import CLOCK, KEYRING, fill_table, read_file_log, snapshot, three_stores
-from threefold.engine.recover.run import recover
+from threefold.engine.recover.run import RecoveryRequest, recover
 from threefold.engine.recover.settings_files import effective
 from threefold.engine.recover.targets import Latest
 from threefold.kernel.progress import NoProgress
@@ -30,7 +30,7 @@ async def test_recovered_folder_promotes_itself_when_it_is_started(major: int) -
         assert read_limits(primary.server.data_dir) == (await read_control(binaries, primary.server.data_dir)).limits
         primary.server.kill()
         parts = {"stores": stores, "keyring": KEYRING, "clock": CLOCK, "progress": NoProgress()}
-        await recover(**parts, target=Latest(), into=home / "data", open_log=log.opens())
+        await recover(RecoveryRequest(Latest(), home / "data"), **parts, open_log=log.opens())
     server = Server(binaries, home / "data", free_port())
     try:
         await server.start(wait=False)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.sites.recovery import CLOCK
-from threefold.engine.protect.log_init import open_or_create_log
+from threefold.engine.protect.log_init import NewLog, open_or_create_log
 from threefold.engine.recover.partial_log import read_partial_log
 from threefold.kernel.errors import Damaged, Refused
 from threefold.kernel.keys import Keyring
@@ -96,14 +96,6 @@ async def test_no_new_log_is_created_over_locked_objects_of_another(remaining: s
     stores = {name: MemoryStore(name) for name in ("S1", "S2", "S3")}
     stores["S2"].objects[remaining] = b"locked"
     with pytest.raises(Refused, match=r"S2 holds \w+/ of a log, but no store holds its format") as refused:
-        await open_or_create_log(
-            stores,
-            Keyring(OLD),
-            CLOCK,
-            lambda *_, **__: None,
-            system_identifier=7,
-            wal_segment_bytes=16 * 2**20,
-            wrapped_key=None,
-        )
+        await open_or_create_log(stores, Keyring(OLD), CLOCK, lambda *_, **__: None, NewLog(7, 16 * 2**20, None))
     assert "threefold recover" in refused.value.hint
     assert {name: set(store.objects) for name, store in stores.items()} == {"S1": set(), "S2": {remaining}, "S3": set()}

@@ -18,7 +18,6 @@ from threefold.kernel.keys import Keyring
 from threefold.kernel.report import discard_event
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.replication.slots import invalidated
-from threefold.postgres.wal.layout import parse_size
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.membership import Membership, MembershipChangedError
@@ -97,21 +96,10 @@ async def _decide(
 ) -> Continuation | NewPart | None:
     driver = Driver(stores, clock)
     async with await ReplicationLink.connect(primary.dsn, application_name="threefold check", clock=clock) as link:
-        identity = await link.identify()
         statuses = await driver.run(read_store_statuses(tuple(stores)))
         if len(statuses.members) < QUORUM and not membership.generation and await is_uninitialised(stores, statuses):
             return None
-        log = await open_or_create_log(
-            stores,
-            keyring,
-            clock,
-            discard_event,
-            system_identifier=identity.system_id,
-            wal_segment_bytes=parse_size(await link.show("wal_segment_size")),
-            wrapped_key=None,
-            membership=membership,
-            found=False,
-        )
+        log = await open_or_create_log(stores, keyring, clock, discard_event, None, membership)
         codec = Codec(keyring, log.format.log)
         scope = Scope(
             log.members,

@@ -18,7 +18,7 @@ from threefold.engine.protect.election import TakeoverTimeouts
 from threefold.engine.protect.election_poll import wait_for_leadership
 from threefold.engine.protect.epoch import Epoch, MembershipChangeError, NewEpochError
 from threefold.engine.protect.epoch_leader import Leader
-from threefold.engine.protect.log_init import Log, open_or_create_log
+from threefold.engine.protect.log_init import Log, NewLog, open_or_create_log
 from threefold.engine.protect.part_report import report_new_part
 from threefold.engine.protect.part_snapshot import PartSnapshot
 from threefold.engine.protect.primary_connector import PrimaryConnector
@@ -202,18 +202,11 @@ class LeaderLoop:
         )
 
     async def _log(self, link: ReplicationLink) -> Log:
-        identity = await link.identify()
-        wal_segment_bytes = parse_size(await link.show("wal_segment_size"))
+        deps, identity = self._deps, await link.identify()
+        new = NewLog(identity.system_id, parse_size(await link.show("wal_segment_size")), self._wrapped_key)
+        may_found = deps.named is None and not deps.membership.generation
         return await open_or_create_log(
-            self._deps.stores,
-            self._deps.keyring,
-            self._deps.clock,
-            self._deps.report,
-            system_identifier=identity.system_id,
-            wal_segment_bytes=wal_segment_bytes,
-            wrapped_key=self._wrapped_key,
-            membership=self._deps.membership,
-            found=self._deps.named is None and not self._deps.membership.generation,
+            deps.stores, deps.keyring, deps.clock, deps.report, new if may_found else None, deps.membership
         )
 
 

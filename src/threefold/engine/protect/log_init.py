@@ -41,23 +41,28 @@ class Log:
     membership: Membership = INITIAL_MEMBERSHIP  # by which the stores were chosen
 
 
+@dataclass(frozen=True, slots=True)
+class NewLog:
+    """What a log is founded with."""
+
+    system_identifier: int
+    wal_segment_bytes: int
+    wrapped_key: bytes | None
+
+
 async def open_or_create_log(
     stores: Mapping[str, ObjectStore],
     keyring: Keyring,
     clock: Clock,
     report: Report,
-    *,
-    system_identifier: int,
-    wal_segment_bytes: int,
-    wrapped_key: bytes | None,
+    new: NewLog | None,
     membership: Membership = INITIAL_MEMBERSHIP,
-    found: bool = True,
 ) -> Log:
-    """Raises Refused, Unavailable, BadInput (another master key). ``found``: initialise the log if none exists."""
+    """Raises Refused, Unavailable, BadInput (another master key). ``new``: initialise the log if none exists."""
     driver = Driver(stores, clock)
     statuses = await driver.run(read_store_statuses(tuple(stores)))
-    if found and len(statuses.members) < QUORUM and await is_uninitialised(stores, statuses):
-        await _create_log(stores, statuses, keyring, clock, report, system_identifier, wal_segment_bytes, wrapped_key)
+    if new and len(statuses.members) < QUORUM and await is_uninitialised(stores, statuses):
+        await _create_log(stores, statuses, keyring, clock, report, new)
         statuses = await driver.run(read_store_statuses(tuple(stores)))
     agreed = agreed_format(statuses, keyring, QUORUM)
     await _key_can_be_recovered(stores, keyring)
@@ -142,9 +147,7 @@ async def _create_log(
     keyring: Keyring,
     clock: Clock,
     report: Report,
-    system_identifier: int,
-    wal_segment_bytes: int,
-    wrapped_key: bytes | None,
+    new: NewLog,
 ) -> None:
     proofs = await asyncio.gather(*(probe(stores[name], clock) for name in statuses.uninitialised))
     for name, proof in zip(statuses.uninitialised, proofs, strict=True):
@@ -154,10 +157,10 @@ async def _create_log(
         report("store probed", store=name, create_p50_ms=round(proof.create_p50 * 1000, 1))
     ours = next(
         iter(statuses.members.values()),
-        Format(system_identifier, keyring.founding, clock.new_id(), wal_segment_bytes=wal_segment_bytes),
+        Format(new.system_identifier, keyring.founding, clock.new_id(), wal_segment_bytes=new.wal_segment_bytes),
     )
     for name in statuses.uninitialised:
-        if wrapped_key is not None:
+        if (wrapped_key := new.wrapped_key) is not None:
             await create_confirmed(
                 stores[name], object_keys.wrapped_key(wrapped_keys.describe(wrapped_key).key_id), wrapped_key
             )

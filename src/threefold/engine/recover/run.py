@@ -75,6 +75,26 @@ class ServerOptions:
 
 
 @dataclass(frozen=True, slots=True)
+class RecoveryRequest:
+    """What to recover, and where to."""
+
+    target: Target
+    into: Path  # a new folder, or that of an interrupted recovery, which is continued
+    only: str | None = None  # read only this store; a note says what that cannot prove
+    snapshot: str | None = None
+    tablespaces: Mapping[int, Path] = field(default_factory=dict)
+    wal_dir: Path | None = None
+    start: ServerOptions | None = None  # also start the server and promote it
+    # Without ``start``: the programs to which the settings are adapted.
+    find_binaries: Callable[[int], Binaries] | None = None
+    # How to reach the original server. While that works, the result is an isolated copy (connections.py), unless
+    # ``production`` is set. That of a ``drill`` always is.
+    protected: ProtectedServer | None = None
+    production: bool = False
+    drill: bool = False
+
+
+@dataclass(frozen=True, slots=True)
 class RecoveryResult:
     """The result of a recovery."""
 
@@ -102,42 +122,27 @@ class RecoveryResult:
 
 
 async def recover(
+    request: RecoveryRequest | None = None,
     *,
     stores: Mapping[str, ObjectStore],
     keyring: Keyring,
     clock: Clock,
     progress: Progress,
-    target: Target,
-    into: Path,
-    only: str | None = None,
-    snapshot: str | None = None,
-    tablespaces: Mapping[int, Path] | None = None,
-    wal_dir: Path | None = None,
-    start: ServerOptions | None = None,
-    find_binaries: Callable[[int], Binaries] | None = None,
-    protected: ProtectedServer | None = None,
-    production: bool = False,
-    drill: bool = False,
     open_log: LogOpener = open_quorum_log,
+    **fields: Any,
 ) -> RecoveryResult:
-    """Recover to ``target`` in a new folder. With ``start``, also start the server and promote it.
-
-    ``only``: read only this store; a note says what that cannot prove. To continue an interrupted recovery, call this
-    again with the same ``into``. ``protected``: how to reach the original server. While that works, the result is an
-    isolated copy (connections.py), unless ``production`` is set. That of a ``drill`` always is.
-    ``find_binaries``: without ``start``, the programs to which the settings are adapted.
-
-    Raises BadInput, Refused, NotFound, Damaged, Unavailable.
-    """
-    selected = _only(stores, only)
+    """Carry out the request. Raises BadInput, Refused, NotFound, Damaged, Unavailable."""
+    request = request or RecoveryRequest(**fields)
+    target, into, start, protected = request.target, request.into, request.start, request.protected
+    selected = _only(stores, request.only)
     progress_log = RecordingProgress(progress, clock)
     check_first(into, start.listening if start else None, start.run_as if start else None)
-    connections = Connections.of(protected, clock, progress_log, production=production, drill=drill)
+    connections = Connections.of(protected, clock, progress_log, production=request.production, drill=request.drill)
     vault = Vault(selected, keyring, clock, note=progress_log.note)
     search = PointSearch(vault, stores, progress_log, open_log, target, protected)
     work = _Work(vault, search, progress_log, into, connections)
     try:
-        plan, destination, binaries = await work.plan(only, snapshot, start, tablespaces or {}, wal_dir)
+        plan, destination, binaries = await work.plan(request)
         fetched, replay = await work.place(plan, destination)
     except (Damaged, NotFound) as error:
         raise await search.with_newest_point(error, into) from error
@@ -153,7 +158,7 @@ async def recover(
                 promoted = await _replay(work, plan, replay, files, server)
         else:
             promoted = None
-            await _leave_to_user(work, destination, files, _installed(find_binaries, plan), owner)
+            await _leave_to_user(work, destination, files, _installed(request.find_binaries, plan), owner)
     except BaseException:
         if (destination.into / "recovery.signal").exists():  # PostgreSQL removes it when it has reached the target
             destination.withhold()
@@ -255,22 +260,16 @@ class _Work:
     manifest: Manifest | None = None
     record: ServerRecord | None = None  # of the old server
 
-    async def plan(
-        self,
-        only: str | None,
-        snapshot: str | None,
-        start: ServerOptions | None,
-        tablespaces: Mapping[int, Path],
-        wal_dir: Path | None,
-    ) -> tuple[Plan, Destination, Binaries | None]:
+    async def plan(self, request: RecoveryRequest) -> tuple[Plan, Destination, Binaries | None]:
+        only, start, wal_dir = request.only, request.start, request.wal_dir
         with self.progress_log.phase("plan"):
-            plan, log = await self.search.find(snapshot)
+            plan, log = await self.search.find(request.snapshot)
             self.log = log
             if only is not None:
                 self.progress_log.note(_single_store_note(only, log.extent.end))
             newest_major = max(self.search.snapshots, key=lambda each: each.part).major
             binaries = programs_for(plan.snapshot, newest_major, start.find_binaries) if start else None
-            destination = await self._destination(plan, log, tablespaces, wal_dir)
+            destination = await self._destination(plan, log, request.tablespaces, wal_dir)
             unfinished = destination.check()
             self.manifest = await self.vault.restorable(plan.snapshot.id)
             self.record = self.manifest.server

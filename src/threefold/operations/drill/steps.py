@@ -9,7 +9,7 @@ from dataclasses import replace
 from datetime import UTC, datetime
 from typing import Any, Final
 
-from threefold.engine.recover.run import RecoveryResult, recover
+from threefold.engine.recover.run import RecoveryRequest, RecoveryResult, recover
 from threefold.engine.recover.targets import Latest
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 from threefold.operations.drill import application, isolation, new_machine
@@ -135,15 +135,10 @@ class Steps:
         setup = self._setup
         if closed := Server(prepared.binaries, setup.workspace.data, 0).why_unreachable():
             raise BadInput(f"PostgreSQL's user cannot reach the copy: {closed}", hint=WORK_DIR_HINT)
+        start = server_options(setup.workspace, setup.sandbox, prepared.binaries, settings)
+        request = RecoveryRequest(Latest(), setup.workspace.data, start=start, drill=True)
         recovered = await recover(
-            stores=setup.stores,
-            keyring=setup.keyring,
-            clock=setup.clock,
-            progress=_WithoutAdvice(self._log),
-            target=Latest(),
-            into=setup.workspace.data,
-            start=server_options(setup.workspace, setup.sandbox, prepared.binaries, settings),
-            drill=True,
+            request, stores=setup.stores, keyring=setup.keyring, clock=setup.clock, progress=_WithoutAdvice(self._log)
         )
         for name, seconds in recovered.seconds.items():
             self._add_phase(name, seconds)

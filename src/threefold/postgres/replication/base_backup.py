@@ -14,11 +14,7 @@ from threefold.postgres.liveness import Work
 from threefold.postgres.replication import messages
 from threefold.postgres.replication.backup_events import BackupEnded, BackupEvent, BackupStarted, tablespace
 from threefold.postgres.replication.checksum_failures import failed_files
-from threefold.postgres.replication.messages import (
-    ArchiveData,
-    BackupProgress,
-    ManifestStarted,
-)
+from threefold.postgres.replication.messages import ArchiveData, BackupProgress, ManifestStarted
 from threefold.postgres.replication.results import sqlstate, text, tuples
 from threefold.postgres.replication.wire import Wire, broken, refusal
 
@@ -78,7 +74,7 @@ async def base_backup(wire: Wire, *, label: str, fast: bool, previous: bytes | N
         yield BackupEnded(Lsn.parse(text(ended[0])), int(text(ended[1])), failed)
 
 
-async def _copy_events(wire: Wire) -> AsyncIterator[BackupEvent]:
+async def _copy_events(wire: Wire) -> AsyncIterator[BackupEvent]:  # noqa: C901, RUF100 - one loop without calls, for speed
     """The events of the COPY stream. Full messages of an archive are joined, up to `_BATCH_BYTES`.
 
     A tar header is a short message and ends a batch. So the batches of a large file are exactly its chunks, and need no

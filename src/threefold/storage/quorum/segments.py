@@ -83,7 +83,7 @@ def _last_segment(scope: Scope, newest: SegmentAt) -> Procedure[SegmentAt]:
     return newest
 
 
-def _segment(scope: Scope, timeline: int, number: int) -> Procedure[SegmentAt | None]:
+def _segment(scope: Scope, timeline: int, number: int) -> Procedure[SegmentAt | None]:  # noqa: C901, RUF100 - a protocol step, easier to verify in one function
     """Read the header of a segment by key; None if enough stores say that it is absent."""
     key = object_keys.segment_key(timeline, number)
     requests = tuple(Read(store, key, HEADER_BYTES) for store in scope.stores)
