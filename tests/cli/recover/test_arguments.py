@@ -24,8 +24,8 @@ def received(monkeypatch: pytest.MonkeyPatch) -> dict[str, Any]:
     async def parts(*_: Any) -> Any:
         yield SimpleNamespace(stores={}, keyring=None, clock=None, binaries=None)
 
-    async def recover(**arguments: Any) -> None:
-        passed.update(arguments)
+    async def recover(request: Any, **_: Any) -> None:
+        passed["request"] = request
         raise NotFound("no snapshot")
 
     monkeypatch.setattr(KeyOptions, "settings", None)
@@ -41,7 +41,7 @@ async def test_given_settings_are_passed_to_the_recovered_server(received: dict[
         await command.recover(
             RecoverOptions(into=tmp_path, start=True, setting=["ssl=off", "shared_preload_libraries="], as_json=True)
         )
-    assert received["start"].settings == {"ssl": "off", "shared_preload_libraries": ""}
+    assert received["request"].start.settings == {"ssl": "off", "shared_preload_libraries": ""}
 
 
 @pytest.mark.parametrize(("start", "setting"), [(False, "ssl=off"), (True, "ssl"), (True, "=off")])

@@ -14,7 +14,7 @@ from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.shared import words
 from threefold.cli.shared.protected_server import protected_server
 from threefold.engine.recover.connections import Connections
-from threefold.engine.recover.run import RecoveryResult, ServerOptions
+from threefold.engine.recover.run import RecoveryRequest, RecoveryResult, ServerOptions
 from threefold.engine.recover.run import recover as recover_now
 from threefold.engine.recover.running_mark import present
 from threefold.engine.recover.targets import parse_target
@@ -48,11 +48,7 @@ async def recover(given: RecoverOptions) -> None:
     async with given.open("recover") as parts:
         # A drill on this machine gives way while the mark is present.
         with output.progress() as progress, present("recover", system_id(parts)):
-            recovery = await recover_now(
-                stores=parts.stores,
-                keyring=parts.keyring,
-                clock=parts.clock,
-                progress=progress,
+            request = RecoveryRequest(
                 target=target,
                 into=folder,
                 only=given.from_store,
@@ -63,6 +59,9 @@ async def recover(given: RecoverOptions) -> None:
                 find_binaries=parts.binaries,
                 protected=protected_server(parts),
                 production=given.production,
+            )
+            recovery = await recover_now(
+                request, stores=parts.stores, keyring=parts.keyring, clock=parts.clock, progress=progress
             )
             if recovery.promoted:
                 parts.recorder.recovered(sum(recovery.seconds.values()), recovery.bytes_fetched)
