@@ -138,4 +138,4 @@ def test_unavailable_stores_are_not_treated_as_empty() -> None:
 def test_a_database_that_is_active_at_another_site_is_not_recovered() -> None:
     with pytest.raises(Refused, match="runs at site there") as caught:
         _wants(FolderContents.NOTHING, {**_PROTECTED, "active_site": "there"}, requested=True)
-    assert "docs/howto/fail-back.md" in caught.value.hint
+    assert "docs/howto/fail-over.md#fail-back" in caught.value.hint

@@ -71,8 +71,21 @@ def test_modules_that_the_source_names_exist() -> None:
     assert [(name, by) for name, by in named if not any(path.endswith(f"/{name}") for path in paths)] == []
 
 
+def test_pages_that_the_source_names_exist() -> None:
+    """Hints of errors and the alert rules send users there."""
+    texts = (path.read_text() for path in (*SOURCES, *(ROOT / "src").rglob("*.yml")))
+    for page, anchor in {each for text in texts for each in re.findall(r"(docs/[\w/-]+\.md)(?:#([\w-]+))?", text)}:
+        headings = re.findall(r"(?m)^#+ (.*)", (ROOT / page).read_text().lower())
+        assert not anchor or anchor in {re.sub(r"[^\w -]", "", each).replace(" ", "-") for each in headings}, page
+
+
 def test_files_have_at_most_500_lines() -> None:
-    files = [*SOURCES, *(ROOT / "tests").rglob("*.py"), *(ROOT / "bench").rglob("*.py")]
+    files = [
+        *SOURCES,
+        *(ROOT / "tests").rglob("*.py"),
+        *(ROOT / "bench").rglob("*.py"),
+        *(ROOT / "tools").rglob("*.py"),
+    ]
     long = {str(path.relative_to(ROOT)): lines for path in files if (lines := len(path.read_text().splitlines())) > 500}
     assert long == {}
 
@@ -89,7 +102,7 @@ def test_links_in_the_documentation_are_valid(page: Path) -> None:
 def test_modules_and_make_targets_in_the_documentation_exist(page: Path) -> None:
     text = page.read_text()
     for module in re.findall(r"`([\w/]+/\w+\.py)`", text):
-        assert (ROOT / module).exists() or (ROOT / "src/threefold" / module).exists(), module
+        assert (ROOT / module).exists() or any(path.match(module) for path in SOURCES), module
     targets = re.findall(r"^([a-z-]+):", (ROOT / "Makefile").read_text(), re.MULTILINE)
     for target in re.findall(r"(?:`|^    )make ([a-z-]+)", text, re.MULTILINE):
         assert target in targets, target

@@ -28,7 +28,7 @@ _PASSPHRASE = "kept on paper in another town"
 
 
 async def test_to_cloud_survives_the_loss_of_the_office_and_a_store() -> None:
-    with page_testbed("docs/howto/to-cloud.md") as testbed:
+    with page_testbed("docs/howto/set-up-two-sites.md") as testbed:
         await _protect(testbed)
         await _begin_work(testbed)
 
@@ -48,7 +48,7 @@ async def test_to_cloud_survives_the_loss_of_the_office_and_a_store() -> None:
 
 
 async def test_in_the_cloud_survives_the_loss_of_a_provider_with_its_store() -> None:
-    with page_testbed("docs/howto/in-the-cloud.md") as testbed:
+    with page_testbed("docs/howto/set-up-two-sites.md") as testbed:
         await _protect(testbed)
         _copy_settings(testbed, "sentinel")
         sentinel = testbed.start("sentinel", testbed.next_command("threefold sentinel"))

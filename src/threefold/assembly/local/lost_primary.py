@@ -70,8 +70,8 @@ def wants_recovery(
     if status["active_site"] != site:
         raise Refused(
             f"{here}, and the system runs at site {status['active_site']}",
-            hint=f"fail back to this site (docs/howto/fail-back.md): threefold standby --site {shlex.quote(site)} "
-            "--rebuild, and then threefold failback",
+            hint=f"fail back to this site (docs/howto/fail-over.md#fail-back): "
+            f"threefold standby --site {shlex.quote(site)} --rebuild, and then threefold failback",
         )
     if status["log"] is None or not status["snapshots"]:
         lack = "no log" if status["log"] is None else "no readable snapshot" if status["damaged"] else "no snapshot"

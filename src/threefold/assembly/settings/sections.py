@@ -465,7 +465,7 @@ def _explain(path: Path, error: ValidationError) -> BadInput:
     if loc and loc[0] == "store" and problem["type"] in {"too_long", "too_short", "missing"} and len(loc) <= 2:
         return BadInput(
             f"{path}: exactly three [[store]] tables are needed",
-            hint="a commit is safe when two of three stores have it; see docs/explanation/why-two-of-three.md",
+            hint="a commit is safe when two of three stores have it; see docs/explanation/quorum-log.md",
         )
     if problem["type"] == "missing":
         return BadInput(f"{path}: {key} is missing", hint="docs/reference/configuration.md describes every key")
