@@ -62,6 +62,7 @@ class _OtherDatabase:
 
 
 @pytest.mark.parametrize("goes_on", [False, True])
+@pytest.mark.usefixtures("virtual_time")
 async def test_a_refusal_ends_a_new_agent_but_not_a_reloaded_one(goes_on: bool) -> None:
     dependencies: Any = SimpleNamespace(
         clock=SystemClock(),
@@ -84,6 +85,7 @@ async def test_a_refusal_ends_a_new_agent_but_not_a_reloaded_one(goes_on: bool) 
     await asyncio.gather(task, return_exceptions=True)
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_an_order_that_arrives_during_an_action_ends_the_pause(monkeypatch: pytest.MonkeyPatch) -> None:
     dependencies: Any = SimpleNamespace(
         clock=SystemClock(), others=(), stores={}, keyring=None, report=_silent, watch=None

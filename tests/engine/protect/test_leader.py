@@ -119,6 +119,7 @@ async def test_a_store_that_returns_is_filled_and_votes_from_the_next_epoch() ->
     assert damaged not in setup.third.objects
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_a_completed_segment_is_announced_immediately_and_other_changes_periodically() -> None:
     """A snapshot waits for the segment that contains the end of its WAL."""
     setup = _Setup()
@@ -165,6 +166,7 @@ async def test_a_late_beacon_does_not_delay_the_following_ones(monkeypatch: pyte
     assert written == [0, 2.75, 4, 6]
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_the_first_beacon_of_an_epoch_is_written_once_the_primary_is_connected() -> None:
     setup = _Setup()
     beacons = asyncio.create_task(setup.leader.beacon.run())
@@ -252,6 +254,7 @@ async def test_a_leader_without_a_quorum_does_not_end_another_stream(monkeypatch
     assert ended == ["threefold"]
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_a_take_over_without_a_quorum_ends_to_read_the_membership_again(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
@@ -366,6 +369,7 @@ def _loop_with_silent_store(setup: _Setup, monkeypatch: pytest.MonkeyPatch) -> L
     return server
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_commits_do_not_wait_for_the_report_of_a_new_part(monkeypatch: pytest.MonkeyPatch) -> None:
     """The report lists the snapshots, which takes long if there are many."""
     setup, started = _Setup(), asyncio.Event()
@@ -384,6 +388,7 @@ async def test_commits_do_not_wait_for_the_report_of_a_new_part(monkeypatch: pyt
     await server._new_parts.stop()
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_an_idle_connection_is_closed_before_the_primary_drops_the_slot(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:

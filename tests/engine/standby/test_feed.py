@@ -114,7 +114,7 @@ async def test_recycled_wal_is_read_from_the_log(major: int) -> None:
         await standby.runner.start(env.primary.dsn())
         behind = await standby.runner.position()
         assert oldest > segment_name(1, behind.replayed // (16 * MB), 16 * MB), "the primary still has it all"
-        await until(lambda: "has already been removed" in standby.server.log_file.read_text(), "a refusal", 20)
+        await until(lambda: "has already been removed" in standby.server.log_file.read_text(), "a refusal")
         await standby.runner.follow(None)
         for after in (1, 3):
             await run_killed_agent(env, standby.data_dir, standby.runner.place.port, "feed", after)

@@ -17,6 +17,7 @@ from tests.support.sites.warm_standby import (
     wait_for_exit,
     wait_for_replay,
 )
+from tests.support.waiting import HANG_S
 from threefold.engine.standby.feed import ForeignCopy
 from threefold.kernel.errors import Refused
 
@@ -55,11 +56,11 @@ async def test_old_primary_is_rebuilt_without_its_unconfirmed_changes(major: int
         # Commits of the new primary wait until it is protected.
         env.primary = Cluster(standby.server, standby.data_dir.parent)
         waiting = asyncio.create_task(query_standby(standby, "INSERT INTO t VALUES (-2, 'waits for protection')"))
-        await asyncio.wait({waiting}, timeout=1.0)
+        await env.primary.until_waiting("SyncRep")
         assert not waiting.done()
         env.configure()
         await env.protect()
-        await asyncio.wait_for(waiting, 20)
+        await asyncio.wait_for(waiting, HANG_S)
         await query_standby(standby, "INSERT INTO t VALUES (-3, 'protected')")
         await env.done("snapshot")
 

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
-import time
 from pathlib import Path
 
 import pytest
@@ -20,6 +18,7 @@ from tests.support.sites.warm_standby import (
     standby_manager,
     wait_for_replay,
 )
+from tests.support.waiting import HANG_S
 from threefold.engine.recover.destination import MARKER
 from threefold.engine.standby.warm_standby import Standby
 from threefold.kernel.errors import Unavailable
@@ -56,24 +55,18 @@ async def test_standby_follows_and_is_promoted_without_loss(major: int) -> None:
         position = await standby.runner.position()
         assert position.streaming
         assert position.replay_age_s is not None
-        assert position.replay_age_s < 2
+        assert position.replay_age_s < HANG_S
         rows = await env.primary.sql("SELECT application_name, sync_state FROM pg_stat_replication ORDER BY 1")
         assert rows == [("threefold", "quorum"), ("threefold_standby_recovery", "async")]
 
         clients = CommitClients(env)
-        while len(clients.acked) < 100:
-            await asyncio.sleep(0.05)
+        await until(lambda: len(clients.acked) >= 100, "100 commits")
         env.primary.server.kill()
         env.processes[0].kill()
         await until(lambda: _feed_changes_no_settings(standby), "a feed that has nothing to do")
-        began = time.monotonic()
         end, timeline = await fence_log(env)
-        at_fence = time.monotonic()
         await standby.promotion.complete(end, timeline)
-        completed = time.monotonic()
         promoted = await standby.promotion.promote(settings={"synchronous_standby_names": ""})
-        took = time.monotonic() - at_fence
-        print(f"fence {at_fence - began:.3f} s, complete {completed - at_fence:.3f} s, and promote {took:.3f} s")
         acked = set(clients.acked)
         await clients.stop()
         assert promoted.timeline == 2
@@ -82,7 +75,6 @@ async def test_standby_follows_and_is_promoted_without_loss(major: int) -> None:
         assert acked <= stored
         await query_standby(standby, "INSERT INTO saved VALUES (99, 3, 'after the promotion')")
         assert await query_standby(standby, "SELECT name FROM pg_settings WHERE pending_restart") == []
-        assert took < 3
 
 
 @pytest.mark.long

@@ -122,7 +122,7 @@ async def test_stopped_replay_is_repaired(monkeypatch: pytest.MonkeyPatch) -> No
             position = await standby.runner.position()
             return position.paused and position.streaming
 
-        await until(paused_while_streaming, "a pause", 30)
+        await until(paused_while_streaming, "a pause")
         await kept.follows()
 
         next(each for each in psutil.Process(standby.server.pid).children() if "startup" in each.cmdline()[0]).suspend()
@@ -156,7 +156,7 @@ async def test_a_reload_on_the_primary_neither_restarts_a_smaller_standby_nor_lo
             await standby.tidy(await standby.settings.read_newer())
             return "serializable" in conf.read_text()
 
-        await until(adopted, "the new setting", 30)
+        await until(adopted, "the new setting")
         await env.primary.sql("CREATE TABLE t AS SELECT 1 x")
         await Kept(env, standby).follows()
         assert standby.server.pid == pid

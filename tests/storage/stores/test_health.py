@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from tests.support.waiting import forever
 from threefold.kernel.clock import SystemClock
 from threefold.storage.stores.health import WINDOW, HealthBook, StoreOperation
 from threefold.storage.stores.memory import MemoryStore
@@ -77,13 +78,14 @@ async def test_traffic_is_counted_by_operation_and_purpose() -> None:
 
 class _Stuck(MemoryStore):
     async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
-        await asyncio.sleep(3600)
+        await forever()
         return b""
 
     async def create(self, key: str, body: bytes) -> Unknown:
         return Unknown("S1 answered 503")
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_failures_and_cancelled_reads_are_counted() -> None:
     book = HealthBook(["S1"])
     store = ObservedStore(_Stuck("S1"), SystemClock(), book)
@@ -93,7 +95,7 @@ async def test_failures_and_cancelled_reads_are_counted() -> None:
     (health,) = book.snapshot(SystemClock().monotonic())
     assert (health.requests, health.failures) == (2, 1)
     assert health.consecutive_failures == 1  # the cancelled read is neither a success nor a failure
-    assert health.latencies[0].p50 >= 0.05
+    assert health.latencies[0].p50 == pytest.approx(0.05, abs=0.001)
     assert {(one.operation, one.purpose, one.unknown) for one in store.traffic()} == {
         (CREATE, "log", 1),
         (READ, "wal", 0),

@@ -63,14 +63,14 @@ async def query_standby(standby: Standby, query: str) -> list[tuple[Any, ...]]:
     return await cluster_of(standby).sql(query)
 
 
-async def wait_for_replay(standby: Standby, lsn: Lsn, within: float = 20) -> None:
+async def wait_for_replay(standby: Standby, lsn: Lsn) -> None:
     async def there() -> bool:
         try:
             return (await standby.runner.position()).replayed >= lsn
         except ThreefoldError:
             return False
 
-    await until(there, f"replay of {lsn}", within, standby.server.log_tail)
+    await until(there, f"replay of {lsn}", output=standby.server.log_tail)
 
 
 async def flushed_lsn(here: Site) -> Lsn:
@@ -92,4 +92,4 @@ async def fence_log(here: Site) -> tuple[Lsn, int]:
 
 
 async def wait_for_exit(standby: Standby) -> None:
-    await until(lambda: standby.server.pid is None, "an end of the standby", 20)
+    await until(lambda: standby.server.pid is None, "an end of the standby")
