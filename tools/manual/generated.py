@@ -9,8 +9,8 @@ from typing import Any
 import typer
 from typer.core import TyperGroup
 
-from threefold.cli.help import plain
 from threefold.cli.main import make_app
+from threefold.cli.shared.help import plain
 from threefold.crm.api import document
 from threefold.crm.model.record_types import RECORD_TYPES
 
