@@ -21,6 +21,7 @@ from tests.support.crm.database import EMPLOYEE, Crm, crm, customer
 from tests.support.crm.statements import Answer, World, recorded, world
 from tests.support.postgres.pair import pair
 from tests.support.sites.incident_samples import entry, site_failure, write_plan
+from tests.support.waiting import outlast
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.errors import Conflict, Invalid
 from threefold.crm.pages.readiness import incident_changes, incident_review
@@ -297,7 +298,7 @@ async def test_the_export_is_equal_for_equal_data_and_names_no_customer(env: Crm
     async with env.database.read() as connection:
         first = await export(connection, estimates)
         quarter_hour = estimates[incident].key
-        await asyncio.sleep(1.1)
+        await outlast(1.1)
         uncached = await export(connection)
         with recorded() as statements:
             second = await export(connection, estimates)

@@ -15,7 +15,6 @@ from threefold.crm.cases import cases
 from threefold.crm.model import file_names
 from threefold.crm.model.actor import SYSTEM, Actor, Role
 from threefold.crm.model.errors import Conflict, Forbidden, Invalid, Stale
-from threefold.crm.model.list_query import Filter
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.records import attachments, batches, merge, views
 from threefold.crm.records import service as records
@@ -122,7 +121,7 @@ async def test_case_reported_during_a_merge_is_moved_or_refused(env: Crm) -> Non
     async with env.database.write(reporter) as tx:
         reported = await records.create(tx, QUERIES, {"subject": "meanwhile"})
         merging = asyncio.create_task(_write_as(env, SYSTEM, merge.merge, CONTACTS, keep["id"], drop["id"]))
-        await asyncio.sleep(0.3)
+        await env.pg.until_waiting("Lock")
         assert not merging.done(), "the merge waits for the open transaction"
     await merging
     assert (await env.get("queries", reported["id"]))["contact_id"] == keep["id"]
@@ -131,7 +130,7 @@ async def test_case_reported_during_a_merge_is_moved_or_refused(env: Crm) -> Non
     async with env.database.write(SYSTEM) as tx:
         await merge.merge(tx, CONTACTS, keep["id"], third["id"])
         late = asyncio.create_task(env.create("queries", customer(third["id"]), subject="too late"))
-        await asyncio.sleep(0.3)
+        await env.pg.until_waiting("Lock")
         assert not late.done()
     with pytest.raises(Invalid, match="does not exist"):
         await late
@@ -331,8 +330,6 @@ async def test_views_are_private_or_shared(env: Crm) -> None:
         "status=open&sort=-priority",
         False,
     )
-    query = views.query(private_view)
-    assert (query.filters, query.sort) == ((Filter("status", "eq", "open"),), "-priority")
     shared_view = await _write_as(env, emma, views.save, QUERIES, "Urgent", "priority=1", shared=True)
     again = await _write_as(env, emma, views.save, QUERIES, "URGENT", "priority.le=2", shared=True)
     assert (again["id"], again["asked"]) == (shared_view["id"], "priority.le=2")

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import json
+import math
 import shutil
 import subprocess
 import sys
@@ -24,6 +25,7 @@ from tests.support.sites.recovery import (
     snapshot,
     three_stores,
 )
+from tests.support.waiting import HANG_S, delay, next_poll
 from threefold.engine.recover.run import ServerOptions, recover
 from threefold.engine.recover.targets import Latest
 from threefold.engine.recover.verify import verify_stored
@@ -40,11 +42,9 @@ async def test_recovery_continues_when_one_store_fails_and_another_is_slow() -> 
         await snapshot(primary, stores)
         log = await read_file_log(primary)
         stores["S1"].reads_left = 2  # the summary and the manifest
-        stores["S3"].delay = 20
+        stores["S3"].delay = math.inf
         notes = RecordedProgress()
-        began = CLOCK.monotonic()
         async with recover_server(stores, log, Latest(), progress=notes) as (done, sql):
-            assert CLOCK.monotonic() - began < 18
             assert await sql(COUNT) == await primary.sql(COUNT)
             assert done.bytes_from["S2"] > 0
         assert stores["S1"].down
@@ -143,12 +143,12 @@ async def test_repeatedly_killed_recovery_is_completed() -> None:
             for seconds in (0.0, 0.1, 0.2, 0.3):
                 previous_marker = marker.stat().st_ino if marker.exists() else None
                 process = subprocess.Popen([sys.executable, "-c", KILLED, home, home / "data", facts])
-                async with asyncio.timeout(30):
+                async with asyncio.timeout(HANG_S):
                     while (
                         not marker.exists() or marker.stat().st_ino == previous_marker
                     ):  # each run replaces the marker
-                        await asyncio.sleep(0.01)
-                await asyncio.sleep(seconds)
+                        await next_poll(0.01)
+                await delay(seconds)
                 process.kill()
                 process.wait()
             assert json.loads(marker.read_text())["finished"] is False

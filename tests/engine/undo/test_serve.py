@@ -24,6 +24,7 @@ from tests.support.undo.server import (
     result_of,
     start_serve,
 )
+from tests.support.waiting import next_poll
 from threefold.assembly.bootstrap.undo import open_records
 from threefold.engine.undo.web.jobs import IDLE_TIMEOUT_S, MAX_RUNNING, RESULT_LIFETIME_S, JobRunner
 from threefold.engine.undo.web.on_demand import OnDemandService
@@ -155,16 +156,19 @@ async def test_running_jobs_are_limited_and_end_on_cancel_and_sigint(shop: Site)
 
 class ManualClock(SystemClock):
     seconds = 0.0
+    rounds = 0
 
     def monotonic(self) -> float:
         return self.seconds
 
     async def sleep(self, seconds: float) -> None:
-        await asyncio.sleep(0.01)
+        self.rounds += 1
+        await next_poll(0.01)
 
     async def move_to(self, seconds: float) -> None:
-        self.seconds = seconds
-        await asyncio.sleep(0.3)
+        """Returns when the cleanup has made a whole round at that time."""
+        self.seconds, rounds = seconds, self.rounds
+        await until(lambda: self.rounds > rounds + 1, "round of the cleanup")
 
 
 async def test_an_idle_past_copy_is_removed_and_a_preview_expires(shop: Site) -> None:
@@ -177,7 +181,7 @@ async def test_an_idle_past_copy_is_removed_and_a_preview_expires(shop: Site) ->
             await clock.move_to(IDLE_TIMEOUT_S - 1)
             assert past_copies(shop)
             await clock.move_to(IDLE_TIMEOUT_S)
-            await until(lambda: not past_copies(shop), "the removal", 30)
+            await until(lambda: not past_copies(shop), "the removal")
             await clock.move_to(RESULT_LIFETIME_S)
             with pytest.raises(NotFound, match="expired"):
                 await jobs.apply(preview["id"], ADA)

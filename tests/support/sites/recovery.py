@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import shutil
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
@@ -15,6 +14,7 @@ import psycopg
 
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import SUPERUSER, Cluster, folder
+from tests.support.waiting import delay
 from threefold.engine.recover.log import LogOpener, OpenLog
 from threefold.engine.recover.run import RecoveryResult, ServerOptions, recover
 from threefold.engine.recover.targets import Target
@@ -57,11 +57,11 @@ class FaultyStore(MemoryStore):
         self.reads_left: int | None = None
 
     async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
-        await asyncio.sleep(self.delay)
+        await delay(self.delay)
         return Unknown("down") if self.down else await super().create(key, body)
 
     async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
-        await asyncio.sleep(self.delay)
+        await delay(self.delay)
         if self.reads_left is not None:
             self.reads_left -= 1
             self.down = self.down or self.reads_left < 0
@@ -93,7 +93,7 @@ class FolderStore:
         raise NotImplementedError
 
     async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
-        await asyncio.sleep(self.delay)
+        await delay(self.delay)
         try:
             with (self.folder / key).open("rb") as file:
                 file.seek(start)

@@ -15,6 +15,7 @@ from typing import Any
 import psycopg
 
 from tests.support.sites.protect_process import HANG_S, Process, Site, site
+from tests.support.waiting import next_poll
 from threefold.crm.pages.admin.records_client import RecordsClient
 from threefold.ui.web.undo_backend import Json, RecordsBackend
 
@@ -61,7 +62,7 @@ async def commit(dsn: str, statements: str) -> str:
 async def finished(backend: RecordsBackend, job: Json, state: str = "done") -> Json:
     async with asyncio.timeout(HANG_S):
         while job["state"] == "running":
-            await asyncio.sleep(0.05)
+            await next_poll()
             job = await backend.job(job["id"])
     assert job["state"] == state, job
     return job

@@ -5,7 +5,6 @@ The role, pg_hba.conf, settings, commands and firewall come from the pages. Post
 
 from __future__ import annotations
 
-import asyncio
 import json
 import shutil
 import time
@@ -15,6 +14,7 @@ import pytest
 
 from tests.support.invariant import check_invariant
 from tests.support.postgres.cluster import PASSWORD, QUICK, SUPERUSER, binaries
+from tests.support.waiting import next_poll
 from tests.system.scenarios import clients
 from tests.system.scenarios.checker import Content, Ledger, check
 from tests.system.scenarios.netns import missing_requirement
@@ -153,7 +153,7 @@ async def _fail_back(testbed: PageTestbed) -> None:
         await testbed.until(lambda process=failback: process.code is not None, "end of the failback")
         if "is not ready" not in failback.output:
             break
-        await asyncio.sleep(2)
+        await next_poll(2)
     assert failback.code == 0, failback.output
     await _wait_for_commits(testbed, "db")
 
@@ -175,7 +175,7 @@ async def _wait_for_status(testbed: PageTestbed, text: str) -> dict[str, Any]:
         output = await testbed.run("dr", "threefold status --system crm --json", code=None)
         for line in output.splitlines():
             status.update(json.loads(line))
-        return text in json.dumps(status) or await asyncio.sleep(0.5, False)
+        return text in json.dumps(status) or bool(await next_poll(0.5))
 
     await testbed.until(shown, f"{text} in the status")
     return status
@@ -184,7 +184,7 @@ async def _wait_for_status(testbed: PageTestbed, text: str) -> dict[str, Any]:
 async def _wait_for_standby(testbed: PageTestbed, *, of: str) -> None:
     async def streams() -> bool:
         query = "SELECT FROM pg_stat_replication WHERE state = 'streaming' AND sync_state = 'async'"
-        return (await testbed.sql(of, f"SELECT EXISTS ({query})"))[0][0] or await asyncio.sleep(0.5, False)
+        return (await testbed.sql(of, f"SELECT EXISTS ({query})"))[0][0] or bool(await next_poll(0.5))
 
     await testbed.until(streams, f"standby of {of}")
 
