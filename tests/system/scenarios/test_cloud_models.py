@@ -1,4 +1,4 @@
-"""Follows the how-tos "to cloud" and "in the cloud", and loses the primary's site and a store under load.
+"""Follows the how-to for two sites, to and in the cloud, and loses the primary's site and a store under load.
 
 The role, pg_hba.conf, settings, commands and firewall come from the pages. PostgreSQL 15 is used because it has TLS.
 """
@@ -24,12 +24,15 @@ from threefold.postgres.server.process import Server
 
 _MISSING = missing_requirement()
 pytestmark = [pytest.mark.scenarios, pytest.mark.skipif(bool(_MISSING), reason=_MISSING)]
+_PAGE = "docs/howto/set-up-two-sites.md"
+_FIRST_STEPS = "docs/howto/protect-an-existing-postgresql.md"
 _PASSPHRASE = "kept on paper in another town"
 
 
 async def test_to_cloud_survives_the_loss_of_the_office_and_a_store() -> None:
-    with page_testbed("docs/howto/set-up-two-sites.md") as testbed:
+    with page_testbed(_PAGE) as testbed:
         await _protect(testbed)
+        testbed.next_command("threefold sentinel")  # only for the policy `automatic`
         await _begin_work(testbed)
 
         testbed.lose(*testbed.hosts_at("office"), "S3")
@@ -48,7 +51,8 @@ async def test_to_cloud_survives_the_loss_of_the_office_and_a_store() -> None:
 
 
 async def test_in_the_cloud_survives_the_loss_of_a_provider_with_its_store() -> None:
-    with page_testbed("docs/howto/set-up-two-sites.md") as testbed:
+    with page_testbed(_PAGE) as testbed:
+        testbed.policy = "automatic"
         await _protect(testbed)
         _copy_settings(testbed, "sentinel")
         sentinel = testbed.start("sentinel", testbed.next_command("threefold sentinel"))
@@ -57,18 +61,19 @@ async def test_in_the_cloud_survives_the_loss_of_a_provider_with_its_store() -> 
         await sentinel.wait_for_output("store S1: answers")
         logged = len(sentinel.output)
         testbed.lose(*testbed.hosts_at("provider A"))
+        testbed.next_command("threefold failover")  # only for the policy `confirm`
         await _check_protected_work(testbed, lost_store="S1")
 
         await _recover_from_the_stores(testbed)
         await _check_ledger(testbed, "dr")
-        assert "PostgreSQL at provider-a: is unreachable" in sentinel.output
+        assert "PostgreSQL at site-a: is unreachable" in sentinel.output
         assert sentinel.output[logged:].count("store S1") == 1, "one outage is one line"
         assert testbed.net.blocked() == set()
 
 
 async def _protect(testbed: PageTestbed) -> None:
     """Follows the page up to the first snapshot."""
-    testbed.net.allow_only(firewall_of(testbed.page, without="only the way back"))
+    testbed.net.allow_only(firewall_of(testbed.page, without="fail-back"))
     await _start_primary(testbed)
     await testbed.start_stores()
     _write_settings(testbed, "dr")
@@ -95,14 +100,14 @@ async def _start_primary(testbed: PageTestbed) -> None:
     with testbed.net.namespaces["db"].inside():
         run_without_waiting(server.start(wait=False))
     await testbed.until(server.ready, "primary")
-    await testbed.sql("db", first_block("docs/howto/protect-an-existing-postgresql.md", "sql").replace("...", PASSWORD))
+    await testbed.sql("db", first_block(_FIRST_STEPS, "sql").replace("...", PASSWORD))
     await testbed.sql("db", clients.SCHEMA)
     await testbed.sql("db", f"CREATE ROLE {USER} LOGIN PASSWORD '{PASSWORD}'")
     await testbed.sql("db", f"GRANT ALL ON ALL TABLES IN SCHEMA public TO {USER}")
 
 
 def _write_settings(testbed: PageTestbed, host: str) -> None:
-    testbed.write(host, "/etc/threefold/crm.toml", testbed.localize(host, first_block(testbed.page, "toml")))
+    testbed.write_settings(host)
     testbed.write(host, "/etc/ssl/crm-ca.pem", testbed.authority.read_text())
 
 
@@ -121,7 +126,7 @@ def _copy_settings(testbed: PageTestbed, host: str) -> None:
 
 async def _begin_work(testbed: PageTestbed) -> None:
     """Lets commits wait for the stores, and starts the application at both sites."""
-    for statement in first_block(testbed.page, "sql").splitlines():
+    for statement in first_block(f"{_FIRST_STEPS}#6-let-commits-wait-for-the-stores", "sql").splitlines():
         await testbed.sql("db", statement)
     await _wait_for_status(testbed, '"protection": "protected"')
     servers = f"{testbed.addresses['db']},{testbed.addresses['dr']}"
