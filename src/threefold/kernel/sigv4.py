@@ -27,7 +27,7 @@ def signature(key: bytes, text: str) -> str:
 
 
 def string_to_sign(
-    method: str, path: str, query: str, headers: Mapping[str, str], names: Sequence[str], payload: str, scope: str
+    method: str, path: str, query: str, headers: Mapping[str, str], names: Sequence[str], *, payload: str, scope: str
 ) -> str:
     """``path`` and ``query`` are canonical. ``names``: the signed headers, in lower case; their values are Latin-1."""
     lines = "".join([f"{name}:{_trim(headers.get(name, ''))}\n" for name in names])
@@ -56,7 +56,9 @@ class Signer:
             self._set_date(now)
         signed = {"host": self._host, **headers, "x-amz-content-sha256": payload, "x-amz-date": self._date}
         names = sorted(signed)
-        proof = signature(self.key, string_to_sign(method, path, query, signed, names, payload, self._scope))
+        proof = signature(
+            self.key, string_to_sign(method, path, query, signed, names, payload=payload, scope=self._scope)
+        )
         terms = f"Credential={self._access_key_id}/{self._scope}, SignedHeaders={';'.join(names)}"
         signed["authorization"] = f"{ALGORITHM} {terms}, Signature={proof}"
         return signed

@@ -17,6 +17,7 @@ from botocore.exceptions import ClientError
 
 from tests.support.storage.clients import open_boto
 from tests.support.storage.server_process import BUCKET, KEY, SECRET, Launch, StorageProcess
+from tests.support.waiting import HANG_S
 from threefold.kernel.sigv4 import signing_key
 from threefold.storage.server import checksums
 
@@ -99,7 +100,7 @@ def _put_in_chunks(server: StorageProcess, pieces: list[bytes], trailer: str, sp
     signature = sign("TRAILER", hashlib.sha256(f"{line}\n".encode()).hexdigest())
     signature = "0" * 64 if spoil == "trailer" else signature
     wire += f"{line}\r\nx-amz-trailer-signature:{signature}\r\n\r\n".encode()
-    connection = http.client.HTTPConnection("127.0.0.1", server.port, timeout=20)
+    connection = http.client.HTTPConnection("127.0.0.1", server.port, timeout=HANG_S)
     connection.request("PUT", f"/{BUCKET}/chunked", wire, dict(request.headers.items()))
     answer = connection.getresponse()
     answer.read()

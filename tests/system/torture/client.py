@@ -10,12 +10,12 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from urllib.parse import quote
 
+from tests.support.waiting import HANG_S
 from tests.system.torture.server import KEY, SECRET
 from threefold.kernel import frames
 from threefold.kernel.sigv4 import ALGORITHM, signing_key, string_to_sign
 
 REGION = "khi"
-TIMEOUT_S = 30.0
 
 
 class NotSent(Exception):
@@ -61,7 +61,7 @@ class Client:
                 raise NotSent from None
         reader, writer = self._stream
         try:
-            async with asyncio.timeout(TIMEOUT_S):
+            async with asyncio.timeout(HANG_S):
                 writer.write(self._request(method, path, query or {}, headers or {}, body))
                 await writer.drain()
                 return await self._answer(reader, method)
@@ -88,7 +88,7 @@ class Client:
         all_headers = {"host": f"127.0.0.1:{self._port}", "x-amz-date": now, "x-amz-content-sha256": digest, **headers}
         names = sorted(all_headers)
         scope = f"{now[:8]}/{REGION}/s3/aws4_request"
-        text = string_to_sign(method, target, query_string, all_headers, names, digest, scope)
+        text = string_to_sign(method, target, query_string, all_headers, names, payload=digest, scope=scope)
         signature = hmac.digest(signing_key(SECRET, now[:8], REGION, "s3"), text.encode(), "sha256").hex()
         all_headers["authorization"] = (
             f"{ALGORITHM} Credential={KEY}/{scope}, SignedHeaders={';'.join(names)}, Signature={signature}"
@@ -131,7 +131,7 @@ class FrameClient(Client):
             data += frames.HEAD.pack(len(body), len(key.encode()), tags[-1]) + key.encode() + body
             self._number += 1
         try:
-            async with asyncio.timeout(TIMEOUT_S):
+            async with asyncio.timeout(HANG_S):
                 writer.write(data)
                 answers = [await reader.readexactly(frames.ANSWER_BYTES) for _ in tags]
         except (OSError, EOFError):

@@ -123,7 +123,7 @@ class Verifier:
             )
         key = self._key(terms)
         path, query = canonical_path(path), canonical_query(query)
-        text = sigv4.string_to_sign(method, path, query, headers, terms.names, payload, terms.scope)
+        text = sigv4.string_to_sign(method, path, query, headers, terms.names, payload=payload, scope=terms.scope)
         if not compare_digest(sigv4.signature(key, text).encode(), signature.encode()):
             raise SignatureError("SignatureDoesNotMatch", "the signature does not match: check the secret access key")
         # Cache only authenticated requests, so that others cannot fill the memory, and only if the signature comes
