@@ -36,7 +36,7 @@ class PageHost:
 
     def page(self, name: str, status: int = 200, **context: object) -> Response:
         shared = {"base": self.base, "view": records_view, "job": None, "fields": {}}
-        return self.render(f"records/{name}.html", shared | context, status)
+        return self.render(f"undo/{name}.html", shared | context, status)
 
 
 _Handler = Callable[[Request, PageHost, RecordsBackend], Awaitable[Response]]

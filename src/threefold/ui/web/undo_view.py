@@ -101,5 +101,5 @@ def newest_first(versions: list[Json]) -> list[Json]:
 
 
 def utc(moment: str) -> str:
-    """A time for a browser without scripts. records.js replaces it with the local time."""
+    """A time for a browser without scripts. undo.js replaces it with the local time."""
     return datetime.fromisoformat(moment).astimezone(UTC).strftime("%Y-%m-%d %H:%M:%S UTC")
