@@ -2,7 +2,7 @@
 
 import pytest
 
-from threefold.kernel.words import duration, exact_duration, first_line, plural, size
+from threefold.kernel.words import duration, exact_duration, first_line, plural, sentence, size
 
 
 @pytest.mark.parametrize(
@@ -44,3 +44,7 @@ def test_plurals() -> None:
 def test_the_first_line_of_an_error_leaves_out_quoted_rows() -> None:
     assert first_line(ValueError("\nduplicate  key\nDETAIL: Key (email)=(a@example.org)")) == "duplicate key"
     assert first_line(TimeoutError()) == "TimeoutError"
+
+
+def test_a_message_becomes_a_sentence() -> None:
+    assert [sentence(text) for text in ("it is late", "is it?", "")] == ["It is late.", "Is it?", ""]

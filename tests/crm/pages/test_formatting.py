@@ -55,8 +55,6 @@ def test_money_times_and_names_are_formatted() -> None:
     assert formatting.instant(NOW) == "2026-11-24T12:00:00Z"
     assert formatting.plain_time(date(2026, 1, 2)) == "2 Jan 2026"
     assert [formatting.initials(name) for name in ("Ada Lovelace", "ada", "", "(x) Y")] == ["AL", "A", "?", "Y"]
-    assert [formatting.plural(n, "query", "queries") for n in (1, 2)] == ["1 query", "2 queries"]
-    assert formatting.sentence("it is late") == "It is late."
 
 
 def case(**more: Any) -> dict[str, Any]:

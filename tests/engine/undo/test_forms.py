@@ -8,10 +8,10 @@ from datetime import UTC, datetime
 import pytest
 
 from threefold.engine.undo.results import WRITES, Outcome, RestoreRequest, TableReport, UndoRequest
-from threefold.engine.undo.web.access import is_loopback
 from threefold.engine.undo.web.queries import parse_query
-from threefold.engine.undo.web.server import listen_on_loopback
 from threefold.kernel.errors import BadInput
+from threefold.ui.web.access import is_loopback
+from threefold.ui.web.server import listen_on_loopback
 from threefold.ui.web.undo_view import message_parts, outcome_groups
 
 NOW = datetime(2026, 3, 1, 12, 0, tzinfo=UTC)

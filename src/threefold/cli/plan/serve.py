@@ -25,7 +25,9 @@ from threefold.kernel.report import log_event
 from threefold.operations.monitoring.endpoint import serve_metrics
 from threefold.operations.offsite_plan.overview import NEEDS_CRM
 from threefold.operations.offsite_plan.service import PlanService
+from threefold.operations.offsite_plan.web import app
 from threefold.service.notify import notify_ready
+from threefold.ui.web import access, server
 
 _REOPEN_PAUSE_S: Final = 10.0
 
@@ -36,9 +38,6 @@ def serve(given: ServeOptions) -> None:
 
 
 async def _serve(given: ServeOptions) -> None:
-    from threefold.engine.undo.web import server  # noqa: PLC0415
-    from threefold.operations.offsite_plan.web import access, app  # noqa: PLC0415
-
     settings = settings_for_disaster(given)
     own, name = settings.plan, settings.system.name
     certificate = _certificate(settings)
@@ -123,11 +122,6 @@ class _Running:
 
 
 def _listener(settings: Settings, address: str) -> socket.socket:
-    from threefold.engine.undo.web import (  # noqa: PLC0415
-        access,
-        server,
-    )
-
     server.check_address(address)
     if not (access.is_loopback(address) or settings.plan.tls_certificate or settings.plan.behind_proxy):
         raise BadInput(

@@ -22,6 +22,7 @@ from threefold.cli.shared.common import ask_opener, execute
 from threefold.cli.shared.options import KeyOptions
 from threefold.cli.shared.output import Output
 from threefold.engine.undo.service import RecordsService
+from threefold.engine.undo.web import access, app, jobs
 from threefold.engine.undo.web.on_demand import OnDemandService
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
@@ -29,6 +30,7 @@ from threefold.kernel.report import log_event
 from threefold.operations.monitoring.endpoint import serve_metrics
 from threefold.postgres.conninfo import database_name
 from threefold.service.notify import notify_ready
+from threefold.ui.web import server
 
 _MIN_TOKEN_LENGTH: Final = 16
 
@@ -38,8 +40,6 @@ def serve(given: ServeOptions) -> None:
 
 
 async def _serve(given: ServeOptions) -> None:
-    from threefold.engine.undo.web import access, app, jobs, server  # noqa: PLC0415
-
     settings, listen, api_only = given.settings, given.listen, given.api_only
     database = given.database or (database_name(settings.records.dsn) if settings.records.dsn else None)
     page_path = None if api_only else secrets.token_hex(16)
@@ -57,8 +57,9 @@ async def _serve(given: ServeOptions) -> None:
             announce = partial(_announce, given.output, url, page_path)
             async with serve_metrics("records-serve", name, given.metrics_listen, log_event) as endpoint:
                 with endpoint.publishing(runner.samples, lambda: "", system=name):
-                    await server.run_server(application, runner, listener, announce)
+                    await server.serve_http(application, listener, announce, runner.run_cleanup)
         finally:
+            await runner.stop()
             await service.close()
 
 

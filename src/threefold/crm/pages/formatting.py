@@ -12,7 +12,7 @@ from typing import Any, Final
 from threefold.crm.model.money import money
 from threefold.crm.model.phone_numbers import dialled
 from threefold.crm.model.record_types import PRIORITIES
-from threefold.kernel.words import plural, sentence, size
+from threefold.kernel.words import size
 
 _TONES: Final = {
     "new": "blue",
@@ -90,7 +90,5 @@ FILTERS: Final[dict[str, Any]] = {
     "dialled": dialled,
     "initials": initials,
     "colour_of": colour_of,
-    "plural": plural,
     "bytes_size": size,
-    "sentence": sentence,
 }

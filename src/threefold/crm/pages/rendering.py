@@ -23,7 +23,7 @@ from urllib.parse import urlencode
 
 from fastapi import Request, Response
 from fastapi.responses import HTMLResponse
-from jinja2 import Environment, FileSystemLoader, StrictUndefined, pass_context
+from jinja2 import pass_context
 from jinja2.runtime import Context
 
 from threefold.crm.model import permissions
@@ -80,23 +80,10 @@ def here(context: Context, **changes: Any) -> str:
     return f"{request.url.path}?{urlencode(pairs)}" if pairs else request.url.path
 
 
-def _environment() -> Environment:
-    made = Environment(
-        loader=FileSystemLoader([_FOLDER / "templates", assets.TEMPLATES]),
-        autoescape=True,
-        undefined=StrictUndefined,
-        trim_blocks=True,
-        lstrip_blocks=True,
-        auto_reload=False,
-    )
-    made.filters.update(FILTERS)
-    made.globals.update(
-        static=static, here=here, htmx_config=HTMX, KINDS=RECORD_TYPES, rules=permissions, plain_title=False
-    )
-    return made
-
-
-ENVIRONMENT: Final = _environment()
+ENVIRONMENT: Final = assets.environment(_FOLDER / "templates", **FILTERS)
+ENVIRONMENT.globals.update(
+    static=static, here=here, htmx_config=HTMX, KINDS=RECORD_TYPES, rules=permissions, plain_title=False
+)
 
 
 def site_of(request: Request) -> ServingSite:

@@ -1,1 +1,1 @@
-"""What the CRM and `threefold records serve` share: the style sheets, and the pages that take back a change."""
+"""The base of all web servers: running one, checking a secret link, templates and styles; and the pages of an undo."""

@@ -2,22 +2,22 @@
 
 from __future__ import annotations
 
+from functools import partial
 from pathlib import Path
 
 from fastapi import FastAPI, Request, Response
 from fastapi.exceptions import RequestValidationError
 from fastapi.responses import HTMLResponse, JSONResponse
-from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from starlette.exceptions import HTTPException
 from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp
 
-from threefold.engine.undo.web.access import API_PREFIX, AccessMiddleware, AccessSecrets
+from threefold.engine.undo.web.access import API_PREFIX, AccessSecrets, deny
 from threefold.engine.undo.web.api import api_router
 from threefold.engine.undo.web.job import error_json
 from threefold.kernel.errors import BadInput, NotFound, ThreefoldError
-from threefold.kernel.words import plural, sentence
 from threefold.ui.web import assets
+from threefold.ui.web.access import guarded
 from threefold.ui.web.undo_backend import Json, RecordsBackend
 from threefold.ui.web.undo_routes import PageHost, records_router, status_of
 
@@ -33,19 +33,11 @@ def create_app(backend: RecordsBackend, secrets: AccessSecrets, *, system: str, 
         app.include_router(records_router(host.base, lambda _request: host))
         app.mount(f"{host.base}/static", StaticFiles(directory=assets.STATIC))
     _add_error_handlers(app, host)
-    return AccessMiddleware(app, secrets)
+    return guarded(app, partial(deny, secrets))
 
 
 def _page_host(base: str, backend: RecordsBackend, system: str, operator: str) -> PageHost:
-    templates = Environment(
-        loader=FileSystemLoader([Path(__file__).parent / "templates", assets.TEMPLATES]),
-        autoescape=True,
-        undefined=StrictUndefined,
-        trim_blocks=True,
-        lstrip_blocks=True,
-        auto_reload=False,
-    )
-    templates.filters.update(plural=plural, sentence=sentence)
+    templates = assets.environment(Path(__file__).parent / "templates")
 
     def render(template: str, context: Json, status: int) -> Response:
         return HTMLResponse(templates.get_template(template).render(context, system=system), status)

@@ -5,11 +5,11 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any, Final
 from urllib.parse import parse_qsl, quote, unquote
 
-from jinja2 import Environment, FileSystemLoader, StrictUndefined
 from starlette.applications import Starlette
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
@@ -19,7 +19,6 @@ from starlette.staticfiles import StaticFiles
 from starlette.types import ASGIApp
 
 from threefold.kernel.errors import BadInput, NotFound, ThreefoldError, Unavailable
-from threefold.kernel.words import plural, sentence
 from threefold.operations.calls.status import CallStatus
 from threefold.operations.offsite_plan import call_rules, documents
 from threefold.operations.offsite_plan.copies import PlanCopy
@@ -27,10 +26,11 @@ from threefold.operations.offsite_plan.overview import NEEDS_CRM, Overview, ago,
 from threefold.operations.offsite_plan.site import PlanSite
 from threefold.operations.offsite_plan.timeline import Entry
 from threefold.operations.offsite_plan.web import forms
-from threefold.operations.offsite_plan.web.access import Exposure, LinkMiddleware
+from threefold.operations.offsite_plan.web.access import deny
 from threefold.operations.offsite_plan.web.phone_links import with_phone_links
 from threefold.ui.printing.document import Document
 from threefold.ui.web import assets
+from threefold.ui.web.access import Exposure, guarded
 
 _HERE: Final = Path(__file__).parent
 _AUTHOR_COOKIE: Final = "threefold_plan_author"
@@ -38,15 +38,7 @@ _AUTHOR_KEPT_S: Final = 365 * 86400
 _CALL_STATUS_TIMEOUT_S: Final = 2.0
 _SAVE_TIMEOUT_S: Final = 15.0
 
-_templates = Environment(
-    loader=FileSystemLoader(_HERE / "templates"),
-    autoescape=True,
-    undefined=StrictUndefined,
-    trim_blocks=True,
-    lstrip_blocks=True,
-    auto_reload=False,
-)
-_templates.filters.update(plural=plural, sentence=sentence, moment=moment, ago=ago, phones=with_phone_links)
+_templates = assets.environment(_HERE / "templates", moment=moment, ago=ago, phones=with_phone_links)
 _templates.globals.update(limits=forms, centres=call_rules.CENTRES, describe=call_rules.describe, needs_crm=NEEDS_CRM)
 
 
@@ -67,7 +59,7 @@ def create_app(site: Callable[[], PlanSite], exposure: Exposure) -> ASGIApp:
     ]
     app = Starlette(routes=routes, exception_handlers={ThreefoldError: _problem, HTTPException: _problem})
     app.router.redirect_slashes = False
-    return LinkMiddleware(app, site, exposure)
+    return guarded(app, partial(deny, site, exposure))
 
 
 async def _plan(request: Request) -> Response:
