@@ -7,9 +7,11 @@ from types import SimpleNamespace
 import pytest
 from fastapi import FastAPI, Request
 
+from tests.support.crm.services import NO_EDGE
 from threefold.crm.model.actor import Actor, Role
 from threefold.crm.pages.assembly import problem_page
 from threefold.crm.pages.site import ServingSite
+from threefold.crm.services import provide
 
 
 @pytest.mark.parametrize("status", [500, 503])
@@ -18,7 +20,9 @@ def test_only_employees_see_the_details_of_a_server_error(role: Role | None, sta
     state = {"ctx": SimpleNamespace(actor=Actor(role))} if role else {}
     scope = {"type": "http", "method": "GET", "path": "/", "headers": [(b"accept", b"text/html")]}
     problem = {"status": status, "detail": "the standby does not answer", "incident": "0123abcd"}
-    page = problem_page(Request({**scope, "app": FastAPI(), "state": state}), problem)
+    app = FastAPI()
+    provide(app, None, NO_EDGE)
+    page = problem_page(Request({**scope, "app": app, "state": state}), problem)
     assert page is not None
     assert [text in bytes(page.body) for text in (b"standby", b"0123abcd")] == [role is Role.EMPLOYEE] * 2
 

@@ -13,7 +13,6 @@ import sys
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
-from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlencode
@@ -22,6 +21,7 @@ import psycopg
 import uvicorn
 
 from tests.support.crm.edge_client import Answer, Client
+from tests.support.crm.services import services
 from tests.support.forked import Forked
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster, cluster
@@ -32,9 +32,6 @@ from threefold.crm.edge import invitations
 from threefold.crm.edge.app import AppDeps, create_app, edge_migrations
 from threefold.crm.edge.components import Rates
 from threefold.crm.edge.limits import Rate
-from threefold.crm.erasing import erasure
-from threefold.crm.erasing.erasure_ledger import ErasureLedger
-from threefold.crm.exchange import imports
 from threefold.crm.sql.database import Database
 from threefold.crm.sql.migrate import crm_set, migrate
 from threefold.kernel.clock import SystemClock
@@ -149,9 +146,8 @@ def serve(dsn: str, port: int, origin: str, ledger: str) -> None:
     rates = Rates(begin=plenty, failures=plenty, session=plenty)
     database = Database(dsn, clock)
     live = ChangeHub(database, clock)
-    erase = partial(erasure.erase, ledger=ErasureLedger(Path(ledger)), hooks=(edge_erasure.erase_from_edge,))
-    state = {"live": live, "erase": erase, "run_import": partial(imports.run_in_own_transaction, database, clock)}
-    parts = AppDeps(database, clock, origin, rates=rates, title="Test", api=router, opens=(live,), state=state)
+    given = services(database, live, Path(ledger), (edge_erasure.erase_from_edge,))
+    parts = AppDeps(database, clock, origin, rates=rates, title="Test", api=router, opens=(live,), services=given)
     uvicorn.run(create_app(parts), host="127.0.0.1", port=port, log_level="warning", access_log=False)
 
 

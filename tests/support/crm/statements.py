@@ -16,7 +16,6 @@ from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from functools import partial
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
@@ -26,6 +25,7 @@ import psycopg
 from fastapi import FastAPI
 from starlette.types import Message, Receive, Scope, Send
 
+from tests.support.crm.services import NO_EDGE, services
 from threefold.crm import api, pages
 from threefold.crm.datalog.change_hub import ChangeHub
 from threefold.crm.edge import idempotency
@@ -36,10 +36,8 @@ from threefold.crm.edge.dpop import Proof
 from threefold.crm.edge.intake import DeferredRequests
 from threefold.crm.edge.request_body import RequestBody
 from threefold.crm.edge.request_context import EdgeRequestContext, RequestInfo
-from threefold.crm.erasing import erasure
-from threefold.crm.erasing.erasure_ledger import ErasureLedger
-from threefold.crm.exchange import imports
 from threefold.crm.model.actor import Actor
+from threefold.crm.services import provide
 from threefold.crm.sql.database import Database
 from threefold.kernel.clock import SystemClock
 
@@ -87,11 +85,7 @@ class World:
         self.actor = actor
         self._audit = AuditBuffer(database, clock)
         self._app = FastAPI()
-        state = self._app.state
-        state.live = live
-        state.erase = partial(erasure.erase, ledger=ErasureLedger(erasures), hooks=())
-        state.run_import = partial(imports.run_in_own_transaction, database, clock)
-        state.webhooks_private = False
+        provide(self._app, services(database, live, erasures), NO_EDGE)
         self._app.include_router(api.router)
         self._app.include_router(pages.router)
 

@@ -13,7 +13,6 @@ from dataclasses import replace
 from functools import partial
 
 import psycopg
-from fastapi import FastAPI
 from psycopg.conninfo import make_conninfo
 
 from threefold.assembly.bootstrap.crm_mail import accepts_changes, mail_tasks
@@ -26,6 +25,7 @@ from threefold.crm.edge import erasure as edge_erasure
 from threefold.crm.edge import read_only_state
 from threefold.crm.edge.app import AppDeps, Pages, create_app, edge_migrations
 from threefold.crm.edge.background import BackgroundTask
+from threefold.crm.edge.metrics import MeasuredApp
 from threefold.crm.edge.read_only_state import ReadOnlyState
 from threefold.crm.edge.site_status import SiteInfo
 from threefold.crm.erasing import erasure
@@ -39,6 +39,7 @@ from threefold.crm.pages.admin.records_client import RecordsClient
 from threefold.crm.pages.rendering import STATIC
 from threefold.crm.readiness.plan.reminders import reminding
 from threefold.crm.sample.company import Company, load_company
+from threefold.crm.services import Services
 from threefold.crm.sql.database import Database
 from threefold.crm.sql.database import conninfo_of as database_conninfo
 from threefold.crm.sql.migrate import Migration, crm_set, migrate
@@ -166,7 +167,7 @@ def application(
     *,
     read_only: bool = False,
     prepared: bool = True,
-) -> FastAPI:
+) -> MeasuredApp:
     """The CRM's web application. Raises BadInput for a public URL that browsers create no keys for.
 
     ``protection``: the stores, where they are configured; without them no write is deferred.
@@ -189,7 +190,16 @@ def application(
         partial(import_files.expire_regularly, database, clock),
         *mail_tasks(settings, database, clock, ledger_of(settings)),
     )
-    return create_app(
+    services = Services(
+        live=live,
+        erase=partial(erasure.erase, ledger=ledger_of(settings), hooks=(edge_erasure.erase_from_edge,)),
+        run_import=partial(imports.run_in_own_transaction, database, clock),
+        opt_out=partial(opt_out.by_link, database, lambda: not read_only and accepts_changes(database)),
+        mail_sender=crm.mail.name or crm.mail.address or "",
+        webhooks_private=crm.webhooks_to_private,
+        records=_records_client(settings),
+    )
+    app = create_app(
         AppDeps(
             database=database,
             clock=clock,
@@ -202,17 +212,10 @@ def application(
             stores=protection,
             about=about,
             read_only=ReadOnlyState(on=True, reason=_BY_FLAG, by_flag=True) if read_only else ReadOnlyState(),
-            state={
-                "live": live,
-                "erase": partial(erasure.erase, ledger=ledger_of(settings), hooks=(edge_erasure.erase_from_edge,)),
-                "run_import": partial(imports.run_in_own_transaction, database, clock),
-                "opt_out": partial(opt_out.by_link, database, lambda: not read_only and accepts_changes(database)),
-                "mail_sender": crm.mail.name or crm.mail.address,
-                "webhooks_private": crm.webhooks_to_private,
-                "records": _records_client(settings),
-            },
+            services=services,
         )
     )
+    return MeasuredApp(app, database, clock)
 
 
 def _records_client(settings: CrmSettings) -> RecordsClient | None:

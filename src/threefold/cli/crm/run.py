@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import AsyncIterator, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, asynccontextmanager
+from collections.abc import AsyncIterator, Mapping
+from contextlib import asynccontextmanager
 from datetime import UTC, datetime
 from functools import partial
 from pathlib import Path
-from socket import socket
-
-from fastapi import FastAPI
 
 from threefold.assembly import telemetry
 from threefold.assembly.bootstrap import components, crm, keys
@@ -31,31 +28,26 @@ from threefold.crm.datalog import verification
 from threefold.crm.edge import read_only_state
 from threefold.crm.edge.headers import origin_of
 from threefold.crm.edge.invitations import first_administrator, invite_contact
-from threefold.crm.edge.metrics import MeasuredApp
 from threefold.crm.model.actor import SYSTEM
 from threefold.kernel.clock import Clock, SystemClock
-from threefold.kernel.errors import BadInput, Damaged, Refused, ThreefoldError, Unavailable
+from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.malloc import return_large_blocks
 from threefold.kernel.report import log_event
 from threefold.kernel.time_text import read_moment, read_time_of_day
-from threefold.operations.monitoring.endpoint import Endpoint, serve_metrics
+from threefold.operations.monitoring.endpoint import serve_metrics
 from threefold.service.notify import notify_ready
 from threefold.storage.stores.store import ObjectStore
+from threefold.ui.web.server import check_address, run_public
 
 _DATABASE_TIMEOUT_S = 60.0
-# Longer than load balancers reuse an idle connection (AWS 60 s, Azure 240 s, Google Cloud 600 s). Otherwise one could
-# send a request on a connection that the server is closing.
-_KEEP_ALIVE_S = 620
-_SHUTDOWN_TIMEOUT_S = 5
 
 
 def serve(given: ServeOptions) -> None:
     output, settings = given.output, load_crm(given.config)
     if given.listen is not None:
-        settings = settings.model_copy(
-            update={"crm": settings.crm.model_copy(update={"listen": address(given.listen)})}
-        )
+        check_address(given.listen, "127.0.0.1:8080")
+        settings = settings.model_copy(update={"crm": settings.crm.model_copy(update={"listen": given.listen})})
     for warning in settings.warnings():
         output.warn(warning)
     clock = SystemClock()
@@ -70,13 +62,19 @@ def serve(given: ServeOptions) -> None:
 
     prepared = given.read_only or execute(prepare(), output, logs=True, ready=False)
     telemetry.configure(quiet=output.quiet)
-    _serve(
-        settings,
-        lambda: crm.application(settings, protection, sites, read_only=given.read_only, prepared=prepared),
-        output,
-        metrics,
-        system,
-    )
+    return_large_blocks()  # uploaded files use large blocks
+    app = crm.application(settings, protection, sites, read_only=given.read_only, prepared=prepared)
+
+    @asynccontextmanager
+    async def serving() -> AsyncIterator[None]:
+        notify_ready()
+        facts = {"url": settings.crm.public_url, "listening": settings.crm.listen}
+        output.result(facts, f"the CRM is at {settings.crm.public_url}")
+        async with metrics() as endpoint:
+            with endpoint.publishing(app.samples, app.not_ready, system=system):
+                yield
+
+    run_public(app, settings.crm.listen, serving, "the CRM")
 
 
 def _has_protection(config: Path) -> bool:
@@ -128,57 +126,6 @@ async def _prepare(settings: CrmSettings, output: Output, *, allow_standby: bool
         if interrupted := await crm.fail_interrupted_imports(database):
             log_event("interrupted imports marked as failed", imports=interrupted)
     return True
-
-
-def _serve(
-    settings: CrmSettings,
-    application: Callable[[], FastAPI],
-    output: Output,
-    metrics: Callable[[], AbstractAsyncContextManager[Endpoint]],
-    system: str,
-) -> None:
-    """Run uvicorn with its own event loop. It handles signals, and lets running requests finish before it stops."""
-    import uvicorn  # noqa: PLC0415 - the other commands do not use it
-
-    return_large_blocks()  # uploaded files use large blocks
-    web = application()
-    measured = MeasuredApp(web, web.state.edge.database, SystemClock())
-
-    class CrmServer(uvicorn.Server):
-        async def main_loop(self) -> None:
-            async with metrics() as endpoint:
-                with endpoint.publishing(measured.samples, measured.not_ready, system=system):
-                    await super().main_loop()
-
-        async def startup(self, sockets: list[socket] | None = None) -> None:
-            await super().startup(sockets)
-            if self.started:
-                notify_ready()
-                facts = {"url": settings.crm.public_url, "listening": settings.crm.listen}
-                output.result(facts, f"the CRM is at {settings.crm.public_url}")
-
-    host, _, port = settings.crm.listen.rpartition(":")
-    config = uvicorn.Config(
-        measured,
-        host=host.strip("[]"),
-        port=int(port),
-        loop="uvloop",
-        http="httptools",
-        log_config=None,
-        access_log=False,
-        server_header=False,
-        proxy_headers=False,
-        timeout_keep_alive=_KEEP_ALIVE_S,
-        timeout_graceful_shutdown=_SHUTDOWN_TIMEOUT_S,
-    )
-    server = CrmServer(config)
-    try:
-        server.run()
-    except SystemExit:  # uvicorn exits if it cannot start, and logs the reason
-        raise Refused(
-            f"the CRM cannot start at {settings.crm.listen}",
-            hint="the log has the reason; another program may already listen there",
-        ) from None
 
 
 async def invite(given: InviteOptions) -> None:
@@ -252,10 +199,3 @@ def join_link(settings: CrmSettings, token: str) -> str:
     """The link that enrols a device. The token is in the fragment, which browsers do not send: no server can log it."""
     origin = origin_of(settings.crm.public_url)
     return f"{origin.url if origin else settings.crm.public_url.rstrip('/')}/join#{token}"
-
-
-def address(listen: str) -> str:
-    host, _, port = listen.rpartition(":")
-    if not host or not port.isdecimal():
-        raise BadInput(f"invalid address {listen!r}: it must be HOST:PORT", hint="for example 127.0.0.1:8080")
-    return listen

@@ -16,12 +16,12 @@ from threefold.crm.api import params, replies
 from threefold.crm.api.models import KIND, ResponseModel
 from threefold.crm.api.operations import Call, Operation, Param, SuccessResponse, add
 from threefold.crm.datalog import feed
-from threefold.crm.datalog.change_hub import ChangeHub
 from threefold.crm.model import permissions
 from threefold.crm.model.actor import Role
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.records import service as records
 from threefold.crm.request_context import Row
+from threefold.crm.services import services_of
 
 
 class Me(ResponseModel):
@@ -112,7 +112,7 @@ async def _changes(call: Call) -> Response:
     rows, cursor = await _changes_since(call, after)
     if rows or not call.query["wait"]:
         return _changes_page(rows, cursor)
-    live: ChangeHub = call.request.app.state.live
+    live = services_of(call.request).live
     notifications = live.subscribe(call.ctx.actor)
     try:
         for _ in range(call.query["wait"]):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from datetime import datetime
-from typing import Annotated, Any
+from typing import Annotated
 from uuid import UUID
 
 from fastapi import Response
@@ -14,6 +14,7 @@ from threefold.crm.api.models import LINE, RequestModel, ResponseModel
 from threefold.crm.api.operations import Body, Call, Operation, SuccessResponse, add
 from threefold.crm.model import permissions
 from threefold.crm.request_context import Reply, Tx
+from threefold.crm.services import services_of
 
 
 class Erase(RequestModel):
@@ -37,11 +38,10 @@ class Erasure(ResponseModel):
 
 
 async def _erase_contact(call: Call) -> Response:
-    erase: Any = call.request.app.state.erase
     reason = call.body.reason if call.body is not None else ""
 
     async def work(tx: Tx) -> Reply:
-        return replies.value(await erase(tx, call.id, reason))
+        return replies.value(await services_of(call.request).erase(tx, call.id, reason))
 
     reply = await call.ctx.write(work)
     call.ctx.audit_action("erased", "contacts", call.id)

@@ -24,6 +24,7 @@ from threefold.crm.model import permissions
 from threefold.crm.model.errors import Invalid
 from threefold.crm.model.record_types import RECORD_TYPES, RecordType
 from threefold.crm.request_context import Reply, Row, Tx
+from threefold.crm.services import services_of
 from threefold.kernel.errors import NotFound
 
 MAX_FILE_BYTES: Final = csv_reading.MAX_BYTES
@@ -219,11 +220,10 @@ async def _check_import(call: Call) -> Response:
 
 
 async def _start_import(call: Call) -> Response:
-    run: Any = call.request.app.state.run_import
     async with call.ctx.read() as connection:
         row = await imports.get(connection, call.ctx.actor, call.id)
     permissions.check(call.ctx.actor, permissions.Permission.BULK, row["kind"])
-    imports.start(run, call.ctx.actor, call.id)
+    imports.start(services_of(call.request).run_import, call.ctx.actor, call.id)
     return replies.response(replies.value(row, status=202))
 
 
@@ -236,7 +236,7 @@ async def _undo_import(call: Call) -> Response:
 
     await call.ctx.write(work)
     if started:  # otherwise the request is a repetition with the same Idempotency-Key
-        task = imports.start(call.request.app.state.run_import, call.ctx.actor, call.id, "undo")
+        task = imports.start(services_of(call.request).run_import, call.ctx.actor, call.id, "undo")
         if (await asyncio.wait({task}, timeout=_UNDO_WAIT_S))[0]:
             return replies.response(replies.value(task.result()))
     async with call.ctx.read() as connection:

@@ -1,6 +1,6 @@
 """Deferred requests, which were accepted while the database was not available, and the read-only mode.
 
-The edge implements both; the application provides them as `intake` and `read_only` in ``app.state``.
+The edge implements both (`EdgeServices`).
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ from threefold.crm.api.operations import OPERATIONS, Body, Call, Operation, Para
 from threefold.crm.model import permissions
 from threefold.crm.model.record_types import LINKABLE
 from threefold.crm.request_context import Reply, Tx
+from threefold.crm.services import edge_services_of
 
 DEFERRED: Final = frozenset(
     {"/queries", "/requests", "/interactions", "/queries/{id}/answers", "/requests/{id}/answers"}
@@ -74,28 +75,28 @@ class Mode(ResponseModel):
 
 
 async def _one(call: Call) -> Response:
-    found = await call.request.app.state.intake.one(call.ctx.actor, call.id)
+    found = await edge_services_of(call.request).intake.one(call.ctx.actor, call.id)
     return replies.response(replies.value(found))
 
 
 async def _all(call: Call) -> Response:
-    items = await call.request.app.state.intake.listed(call.ctx.actor, mine=call.query["mine"])
+    items = await edge_services_of(call.request).intake.listed(call.ctx.actor, mine=call.query["mine"])
     return replies.response(replies.value({"items": items}))
 
 
 async def _handled(call: Call) -> Response:
     async def work(tx: Tx) -> Reply:
-        return replies.value(await call.request.app.state.intake.handle(tx, call.id))
+        return replies.value(await edge_services_of(call.request).intake.handle(tx, call.id))
 
     return replies.response(await call.ctx.write(work))
 
 
 async def _mode(call: Call) -> Response:
-    return replies.response(replies.value(await call.request.app.state.read_only.get()))
+    return replies.response(replies.value(await edge_services_of(call.request).read_only.get()))
 
 
 async def _set_mode(call: Call) -> Response:
-    mode, sent = call.request.app.state.read_only, call.body
+    mode, sent = edge_services_of(call.request).read_only, call.body
 
     async def work(tx: Tx) -> Reply:
         return replies.value(await mode.set(tx, on=sent.read_only, reason=sent.reason, until=sent.until))

@@ -20,6 +20,7 @@ from threefold.crm.exchange.webhook_rules import MAX_URL_LENGTH
 from threefold.crm.model import permissions
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.request_context import Reply, Tx
+from threefold.crm.services import services_of
 
 _URL_AFTER_SCHEME: Final = (
     r"[A-Za-z0-9]([A-Za-z0-9.-]{0,200}[A-Za-z0-9])?(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}))?([/?][!-~]*)?$"
@@ -118,11 +119,6 @@ class Deliveries(ResponseModel):
     prev: Prev
 
 
-def _allows_private_networks(call: Call) -> bool:
-    """Whether the settings allow webhook receivers in private networks. The default is no."""
-    return bool(getattr(call.request.app.state, "webhooks_private", False))
-
-
 async def _list_webhooks(call: Call) -> Response:
     async with call.ctx.read() as connection:
         rows = await webhooks.subscriptions(connection)
@@ -130,7 +126,7 @@ async def _list_webhooks(call: Call) -> Response:
 
 
 async def _create_webhook(call: Call) -> Response:
-    sent, private = call.body, _allows_private_networks(call)
+    sent, private = call.body, services_of(call.request).webhooks_private
 
     async def work(tx: Tx) -> Reply:
         row = await webhooks.subscribe(
@@ -154,7 +150,7 @@ async def _version(tx: Tx, webhook: UUID) -> int:
 
 async def _update_webhook(call: Call) -> Response:
     expected = preconditions.require_if_match(call.request)
-    changes, private = models.provided_fields(call.body), _allows_private_networks(call)
+    changes, private = models.provided_fields(call.body), services_of(call.request).webhooks_private
 
     async def work(tx: Tx) -> Reply:
         version = await expected.version(partial(_version, tx, call.id))

@@ -30,6 +30,7 @@ from threefold.crm.edge.responses import json_response
 from threefold.crm.edge.sessions import Lifetimes
 from threefold.crm.edge.site_status import ReadOnlyMode, SiteInfo
 from threefold.crm.model.errors import ConnectionLost
+from threefold.crm.services import EdgeServices, Services, provide
 from threefold.crm.sql.database import Database
 from threefold.crm.sql.migrate import Migration, read_set
 from threefold.kernel.clock import Clock
@@ -87,7 +88,7 @@ class AppDeps:
     stores: IntakeStores | None = None
     about: SiteInfo = field(default_factory=SiteInfo)
     read_only: read_only_state.ReadOnlyState = read_only_state.WRITABLE
-    state: Mapping[str, Any] = field(default_factory=dict)  # put on app.state
+    services: Services | None = None  # for the routes of ``api`` and ``pages``
 
 
 def edge_migrations() -> list[Migration]:
@@ -131,11 +132,9 @@ def create_app(parts: AppDeps) -> FastAPI:
                 await part.close()
 
     app = FastAPI(title=parts.title, lifespan=lifespan, openapi_url=None, docs_url=None, redoc_url=None)
-    state = {"site": edge.standing.site, "intake": edge.deferral, "read_only": ReadOnlyMode(edge.database, edge)}
-    for name, value in {**state, **parts.state}.items():
-        setattr(app.state, name, value)
-    app.state.edge = edge
-    app.state.invite = partial(account_routes.invitation_link, edge)
+    read_only, invite = ReadOnlyMode(edge.database, edge), partial(account_routes.invitation_link, edge)
+    provide(app, parts.services, EdgeServices(edge.standing.site, edge.deferral, read_only, invite))
+    app.state.edge = edge  # for the edge's own routes: signin_routes.edge_of
     _add_error_handlers(app, edge)
     # Mounts first: a mount matches one prefix, an included router tries each of its routes.
     if parts.api is not None:

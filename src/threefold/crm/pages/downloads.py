@@ -15,6 +15,7 @@ from fastapi import APIRouter, Request, Response
 from threefold.crm.pages.forms import id_in_path
 from threefold.crm.records import attachments, previews
 from threefold.crm.request_context import CurrentContext, Row
+from threefold.crm.services import edge_services_of
 from threefold.kernel.errors import NotFound
 
 router = APIRouter(include_in_schema=False)
@@ -54,7 +55,7 @@ async def preview(ctx: CurrentContext, attachment: str, size: str = "") -> Respo
 @router.get("/intake/files/{file}")
 async def download_rejected(request: Request, ctx: CurrentContext, file: str) -> Response:
     """A file that was received while the database was down, and could not be filed."""
-    row = await request.app.state.intake.file(ctx.actor, id_in_path(file))
+    row = await edge_services_of(request).intake.file(ctx.actor, id_in_path(file))
     return _as_download(row, row["bytes"])
 
 

@@ -24,8 +24,8 @@ from threefold.crm.datalog.change_hub import EVERYTHING, ChangeHub
 from threefold.crm.datalog.presence import REPEAT_INTERVAL_S, Visit
 from threefold.crm.model.actor import Actor
 from threefold.crm.pages.query_parameters import id_or_none
-from threefold.crm.pages.rendering import site_of
 from threefold.crm.request_context import RequestContext, request_context
+from threefold.crm.services import edge_services_of, services_of
 
 router = APIRouter()
 
@@ -82,8 +82,8 @@ async def _events(request: Request, ctx: RequestContext, case: UUID | None) -> A
     last_sent = _site(request, ctx)
     yield _RETRY + _event(last_sent)
     quiet_seconds = 0.0
-    changes = request.app.state.live.subscribe(ctx.actor)
-    viewer = _Viewer(request.app.state.live, ctx.actor, case)
+    changes = services_of(request).live.subscribe(ctx.actor)
+    viewer = _Viewer(services_of(request).live, ctx.actor, case)
     next_change: asyncio.Task[Any] | None = None
     try:
         while True:
@@ -117,7 +117,7 @@ async def _events(request: Request, ctx: RequestContext, case: UUID | None) -> A
 
 
 def _site(request: Request, ctx: RequestContext) -> dict[str, Any]:
-    return site_of(request).as_event(customer=ctx.actor.is_customer)
+    return edge_services_of(request).site().as_event(customer=ctx.actor.is_customer)
 
 
 def _event(site: dict[str, Any]) -> bytes:

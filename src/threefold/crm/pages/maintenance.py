@@ -1,6 +1,6 @@
 """Operating pages: messages received while the database was down, and read-only mode.
 
-The edge stores both (``app.state.intake``, ``app.state.read_only``). These pages show and change them.
+The edge stores both (`EdgeServices`). These pages show and change them.
 """
 
 from __future__ import annotations
@@ -28,6 +28,7 @@ from threefold.crm.pages.staff import (
     with_message,
 )
 from threefold.crm.request_context import CurrentContext, RequestContext, no_content
+from threefold.crm.services import edge_services_of
 from threefold.kernel.errors import BadInput
 from threefold.kernel.time_text import read_moment
 from threefold.kernel.words import sentence
@@ -43,7 +44,7 @@ async def intake(request: Request, ctx: CurrentContext) -> Response:
 
 
 async def _intake(request: Request, ctx: RequestContext) -> Response:
-    items = await request.app.state.intake.listed(ctx.actor, mine=False)
+    items = await edge_services_of(request).intake.listed(ctx.actor, mine=False)
     rejected = [{**each, "said": _sent_fields(each["sent"])} for each in items if each["state"] == "rejected"]
     waiting = [each for each in items if each["state"] == "waiting"]
     return render(request, "employee/intake.html", {"waiting": waiting, "rejected": rejected})
@@ -53,7 +54,7 @@ async def _intake(request: Request, ctx: RequestContext) -> Response:
 async def handled(request: Request, ctx: CurrentContext, record: str) -> Response:
     require_staff(ctx.actor)
     id_ = id_of(record)
-    reply = await ctx.write(no_content(lambda tx: request.app.state.intake.handle(tx, id_)))
+    reply = await ctx.write(no_content(lambda tx: edge_services_of(request).intake.handle(tx, id_)))
     return (
         to_response(reply)
         if reply.status >= 400
@@ -83,7 +84,7 @@ async def read_only(request: Request, ctx: CurrentContext) -> Response:
 
 
 async def _mode(request: Request, error: Exception | None = None, typed: dict[str, str] | None = None) -> Response:
-    mode = await request.app.state.read_only.get()
+    mode = await edge_services_of(request).read_only.get()
     typed = typed or {"reason": mode["reason"] or "Maintenance", "until": ""}
     context = {"mode": mode, "typed": typed, "wrong": error_alert(error) if error else None}
     return render(request, "admin/read_only.html", {**context, "errors": getattr(error, "fields", {})})
@@ -95,7 +96,7 @@ async def set_read_only(request: Request, ctx: CurrentContext) -> Response:
     texts = text_fields(await form_of(request))
     on = texts.get("read_only") == "true"
     typed = {"reason": texts.get("reason", ""), "until": texts.get("until", "")}
-    mode = request.app.state.read_only
+    mode = edge_services_of(request).read_only
     try:
         until = _until(texts) if on else None
         reply = await ctx.write(no_content(lambda tx: mode.set(tx, on=on, reason=typed["reason"], until=until)))

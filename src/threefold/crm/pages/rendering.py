@@ -31,8 +31,8 @@ from threefold.crm.model.actor import Actor, Role
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.pages.formatting import FILTERS
 from threefold.crm.pages.navigation import menu_groups
-from threefold.crm.pages.site import ServingSite
 from threefold.crm.request_context import Reply, RequestContext
+from threefold.crm.services import edge_services_of
 from threefold.ui.web import assets
 
 _FOLDER: Final = Path(__file__).parent
@@ -86,12 +86,6 @@ ENVIRONMENT.globals.update(
 )
 
 
-def site_of(request: Request) -> ServingSite:
-    get_site = getattr(request.app.state, "site", None)
-    site = get_site() if get_site is not None else None
-    return site if isinstance(site, ServingSite) else ServingSite()
-
-
 def render(
     request: Request,
     template: str,
@@ -117,7 +111,7 @@ def text_of(request: Request, template: str, context: Mapping[str, Any] | None =
         "request": request,
         "path": request.url.path,
         "actor": actor,
-        "site": site_of(request),
+        "site": edge_services_of(request).site(),
         "place_groups": groups,
         "places": groups[0][1],
         **(context or {}),

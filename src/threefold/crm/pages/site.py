@@ -1,9 +1,4 @@
-"""The site that serves a page: its name, its epoch, the age of its data, and whether it accepts changes.
-
-The server sets a function on ``app.state.site`` that returns the current `ServingSite`. Without one, the default is a
-live site named "this machine".
- Pure.
-"""
+"""The site that serves a page: its name, its epoch, the age of its data, and whether it accepts changes. Pure."""
 
 from __future__ import annotations
 

@@ -11,6 +11,7 @@ from threefold.crm.pages.rendering import render
 from threefold.crm.pages.staff import require_administrator
 from threefold.crm.records import settings
 from threefold.crm.request_context import CurrentContext
+from threefold.crm.services import services_of
 
 router = APIRouter(include_in_schema=False)
 
@@ -24,6 +25,7 @@ async def overview(request: Request, ctx: CurrentContext) -> Response:
             "office": await policies.office_of(connection),
             "settings": await settings.read(connection),
             "levels": len(CASES) * len(PRIORITIES),
+            "has_records_service": services_of(request).records is not None,
             "many": admin_queries.COUNT_LIMIT,
         }
     return render(request, "admin/overview.html", context)

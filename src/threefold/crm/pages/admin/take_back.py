@@ -16,6 +16,7 @@ from threefold.crm.pages.staff import require_administrator
 from threefold.crm.pages.visibility import author_without_name
 from threefold.crm.records import related
 from threefold.crm.request_context import RequestContext
+from threefold.crm.services import services_of
 from threefold.ui.web.undo_backend import Json
 from threefold.ui.web.undo_routes import PageHost, records_router
 
@@ -28,7 +29,7 @@ def _host(request: Request) -> PageHost:
     require_administrator(actor)
     return PageHost(
         base=_BASE,
-        backend=getattr(request.app.state, "records", None),
+        backend=services_of(request).records,
         author={"name": actor.name, "user": str(actor.user or ""), "device": str(actor.device or "")},
         render=lambda template, context, status: render(request, template, context, status=status),
         before_result=partial(_audit_and_name, ctx),

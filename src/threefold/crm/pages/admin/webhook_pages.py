@@ -20,6 +20,7 @@ from threefold.crm.pages.rendering import redirect_reply, render, to_response
 from threefold.crm.pages.staff import error_alert, form_of, id_of, require_administrator, text_fields, with_message
 from threefold.crm.records import related
 from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx, no_content
+from threefold.crm.services import services_of
 from threefold.kernel.words import plural, sentence
 
 router = APIRouter(include_in_schema=False)
@@ -54,8 +55,7 @@ _Listed = Annotated[_Deliveries, Query()]
 
 
 def _private(request: Request) -> bool:
-    """Whether the settings allow receivers in private networks."""
-    return bool(getattr(request.app.state, "webhooks_private", False))
+    return services_of(request).webhooks_private
 
 
 def _errors(error: Invalid | Conflict | None) -> dict[str, Any]:

@@ -32,6 +32,7 @@ from threefold.crm.pages.staff import (
 from threefold.crm.records import related
 from threefold.crm.records import service as records
 from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
+from threefold.crm.services import services_of
 from threefold.kernel.words import sentence
 
 router = APIRouter(include_in_schema=False)
@@ -273,7 +274,7 @@ async def erase(request: Request, ctx: CurrentContext, record: str) -> Response:
         )
 
     async def work(tx: Tx) -> Reply:
-        await request.app.state.erase(tx, id_, texts.get("reason", "").strip()[:200])
+        await services_of(request).erase(tx, id_, texts.get("reason", "").strip()[:200])
         return redirect_reply("/records/contacts", "All personal data was erased.")
 
     reply = await ctx.write(work)

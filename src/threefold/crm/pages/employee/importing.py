@@ -18,6 +18,7 @@ from threefold.crm.pages.rendering import redirect_reply, render, to_response
 from threefold.crm.pages.staff import error_alert, form_of, id_of, require_staff, text_fields
 from threefold.crm.records import related
 from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Row, Tx
+from threefold.crm.services import services_of
 from threefold.kernel.errors import ThreefoldError
 
 router = APIRouter(include_in_schema=False)
@@ -104,7 +105,7 @@ async def _upload(request: Request, ctx: RequestContext, file: UploadFile, texts
 
 
 async def _begin(request: Request, ctx: RequestContext, id_: UUID, action: str) -> None:
-    await asyncio.wait({imports.start(request.app.state.run_import, ctx.actor, id_, action)}, timeout=_WAIT_S)
+    await asyncio.wait({imports.start(services_of(request).run_import, ctx.actor, id_, action)}, timeout=_WAIT_S)
 
 
 @router.get("/import/{record}")

@@ -17,6 +17,7 @@ from threefold.crm.pages.query_parameters import id_or_none
 from threefold.crm.pages.rendering import redirect_reply, render, to_response
 from threefold.crm.pages.staff import case_of, form_of, id_of, require_staff, text_fields, with_message
 from threefold.crm.request_context import CurrentContext, Reply, RequestContext, Tx, no_content
+from threefold.crm.services import services_of
 
 router = APIRouter(include_in_schema=False)
 _IN_BELL: Final = 8
@@ -149,7 +150,7 @@ async def writing(request: Request, ctx: CurrentContext, kind: str, record: str)
     user = _user(ctx.actor)
     case_of(kind)
     is_writing = text_fields(await form_of(request)).get("writing") == "true"
-    request.app.state.live.announce(Visit(id_of(record), user, ctx.actor.name, WRITING), present=is_writing)
+    services_of(request).live.announce(Visit(id_of(record), user, ctx.actor.name, WRITING), present=is_writing)
     return Response(status_code=204)
 
 

@@ -11,6 +11,7 @@ from fastapi.responses import HTMLResponse
 from threefold.crm.mail_out import opt_out
 from threefold.crm.pages.rendering import ENVIRONMENT
 from threefold.crm.pages.site import ServingSite
+from threefold.crm.services import services_of
 from threefold.kernel.errors import Unavailable
 
 router = APIRouter(include_in_schema=False)
@@ -24,7 +25,7 @@ async def question(request: Request, token: str) -> Response:
 @router.post(opt_out.PATH + "{token}")
 async def confirm(request: Request, token: str) -> Response:
     try:
-        step, status = ("done", 200) if await request.app.state.opt_out(token) else ("unknown", 404)
+        step, status = ("done", 200) if await services_of(request).opt_out(token) else ("unknown", 404)
     except Unavailable:
         step, status = "later", 503
     is_htmx = request.headers.get("hx-request")  # htmx shows no page of an error
@@ -33,6 +34,6 @@ async def confirm(request: Request, token: str) -> Response:
 
 def _page(request: Request, token: str, step: str, status: int) -> Response:
     body = ENVIRONMENT.get_template("readiness/outreach_opt_out.html").render(
-        site=ServingSite(), step=step, address=opt_out.PATH + token, sender=request.app.state.mail_sender
+        site=ServingSite(), step=step, address=opt_out.PATH + token, sender=services_of(request).mail_sender
     )
     return HTMLResponse(body, status, {"Cache-Control": "no-store"})

@@ -19,6 +19,7 @@ from threefold.crm.readiness.incidents import incidents
 from threefold.crm.readiness.plan import reading, seats, tables
 from threefold.crm.readiness.plan.parts import AGREEMENTS
 from threefold.crm.request_context import CurrentContext, RequestContext, Tx
+from threefold.crm.services import edge_services_of
 from threefold.kernel.errors import NotFound
 
 router = APIRouter(include_in_schema=False)
@@ -59,7 +60,7 @@ async def unlock(request: Request, ctx: CurrentContext, incident: str) -> Respon
 
     async def action(tx: Tx) -> None:
         for seat in await seats.unlock_seats(tx, incident_id, only):
-            links[seat["id"]] = await request.app.state.invite(tx, seat["user_id"])
+            links[seat["id"]] = await edge_services_of(request).invite(tx, seat["user_id"])
 
     await change(ctx, action)
     return await _tab(request, ctx, incident_id, links)
@@ -74,7 +75,7 @@ async def invite(request: Request, ctx: CurrentContext, incident: str) -> Respon
 
     async def action(tx: Tx) -> None:
         for seat in await seats.unlocked_seats(tx, incident_id, only):
-            links[seat["id"]] = await request.app.state.invite(tx, seat["user_id"])
+            links[seat["id"]] = await edge_services_of(request).invite(tx, seat["user_id"])
         if not links:
             raise NotFound("the seat is not unlocked for this incident", hint="reload the page and unlock it")
 
