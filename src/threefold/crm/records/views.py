@@ -13,7 +13,7 @@ from psycopg.errors import UniqueViolation
 from threefold.crm.model import list_query, permissions
 from threefold.crm.model.actor import Actor
 from threefold.crm.model.errors import Conflict, Forbidden, Invalid
-from threefold.crm.model.record_types import RECORD_TYPES, RecordType
+from threefold.crm.model.record_types import RecordType
 from threefold.crm.request_context import Change, Connection, Row, Tx
 from threefold.kernel.errors import NotFound
 
@@ -111,11 +111,6 @@ async def remove(tx: Tx, view: UUID) -> None:
     if not _may_change(tx.actor, row["user_id"], row["created_by"]):
         raise Forbidden("another user created this shared view", hint="ask that user or an administrator to remove it")
     await tx.connection.execute("DELETE FROM crm.views WHERE id = %s", [view])
-
-
-def query(row: Row) -> list_query.ListQuery:
-    """The list query of a saved view, for `records.page`."""
-    return list_query.parse(RECORD_TYPES[row["kind"]], parse_qsl(row["asked"], keep_blank_values=True))
 
 
 def _may_change(actor: Actor, owner: UUID | None, creator: UUID | None) -> bool:
