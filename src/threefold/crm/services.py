@@ -15,9 +15,9 @@ from fastapi import FastAPI, Request
 
 from threefold.crm.datalog.change_hub import ChangeHub
 from threefold.crm.model.actor import Actor
-from threefold.crm.pages.site import ServingSite
+from threefold.crm.model.serving_site import ServingSite
 from threefold.crm.request_context import Row, Tx
-from threefold.ui.web.undo_backend import RecordsBackend
+from threefold.ui.web.undo.backend import RecordsBackend
 
 
 class Intake(Protocol):

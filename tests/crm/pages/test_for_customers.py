@@ -9,8 +9,8 @@ from fastapi import FastAPI, Request
 
 from tests.support.crm.services import NO_EDGE
 from threefold.crm.model.actor import Actor, Role
+from threefold.crm.model.serving_site import ServingSite
 from threefold.crm.pages.assembly import problem_page
-from threefold.crm.pages.site import ServingSite
 from threefold.crm.services import provide
 
 

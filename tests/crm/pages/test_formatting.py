@@ -10,11 +10,11 @@ import pytest
 from threefold.crm.model.actor import Actor, Role
 from threefold.crm.model.errors import InvalidValue
 from threefold.crm.model.record_types import QUERY_STATES, REQUEST_STATES
+from threefold.crm.model.serving_site import ServingSite
 from threefold.crm.model.written_numbers import read_amount
 from threefold.crm.pages import formatting
 from threefold.crm.pages.navigation import menu_groups
 from threefold.crm.pages.next_steps import next_step
-from threefold.crm.pages.site import ServingSite
 
 NOW = datetime(2026, 11, 24, 12, tzinfo=UTC)
 

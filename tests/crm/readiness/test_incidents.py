@@ -24,10 +24,10 @@ from tests.support.sites.incident_samples import entry, site_failure, write_plan
 from tests.support.waiting import outlast
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.errors import Conflict, Invalid
+from threefold.crm.model.serving_site import OPEN_INCIDENTS, ServingSite, open_incidents
 from threefold.crm.pages.readiness import incident_changes, incident_review
 from threefold.crm.pages.readiness import incidents as incident_pages
 from threefold.crm.pages.rendering import ENVIRONMENT
-from threefold.crm.pages.site import OPEN_INCIDENTS, ServingSite, open_incidents
 from threefold.crm.readiness.export import Estimates, export
 from threefold.crm.readiness.incidents import timeline
 from threefold.crm.readiness.outreach import messages, waves

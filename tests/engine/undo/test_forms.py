@@ -12,7 +12,7 @@ from threefold.engine.undo.web.queries import parse_query
 from threefold.kernel.errors import BadInput
 from threefold.ui.web.access import is_loopback
 from threefold.ui.web.server import listen_on_loopback
-from threefold.ui.web.undo_view import message_parts, outcome_groups
+from threefold.ui.web.undo.view import message_parts, outcome_groups
 
 NOW = datetime(2026, 3, 1, 12, 0, tzinfo=UTC)
 

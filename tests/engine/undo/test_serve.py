@@ -30,7 +30,7 @@ from threefold.engine.undo.web.jobs import IDLE_TIMEOUT_S, MAX_RUNNING, RESULT_L
 from threefold.engine.undo.web.on_demand import OnDemandService
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound, Refused, Unavailable
-from threefold.ui.web.undo_backend import RecordsBackend
+from threefold.ui.web.undo.backend import RecordsBackend
 
 pytestmark = [pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 ONE_DATABASE = ("--database", "postgres")

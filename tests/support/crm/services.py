@@ -12,7 +12,7 @@ from threefold.crm.erasing import erasure
 from threefold.crm.erasing.erasure_ledger import ErasureLedger
 from threefold.crm.exchange import imports
 from threefold.crm.mail_out import opt_out
-from threefold.crm.pages.site import ServingSite
+from threefold.crm.model.serving_site import ServingSite
 from threefold.crm.services import EdgeServices, Services
 from threefold.crm.sql.database import Database
 from threefold.kernel.clock import SystemClock

@@ -17,7 +17,7 @@ import psycopg
 from tests.support.sites.protect_process import HANG_S, Process, Site, site
 from tests.support.waiting import next_poll
 from threefold.crm.pages.admin.records_client import RecordsClient
-from threefold.ui.web.undo_backend import Json, RecordsBackend
+from threefold.ui.web.undo.backend import Json, RecordsBackend
 
 TOKEN = "the-token-of-the-tests"
 ADA = {"name": "Ada"}

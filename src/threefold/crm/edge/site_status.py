@@ -14,7 +14,7 @@ from typing import Any, Final, Protocol
 from threefold.crm.edge import read_only_state
 from threefold.crm.edge.intake import DeferredRequests
 from threefold.crm.edge.read_only_state import ReadOnlyState
-from threefold.crm.pages.site import OPEN_INCIDENTS, ServingSite, open_incidents
+from threefold.crm.model.serving_site import OPEN_INCIDENTS, ServingSite, open_incidents
 from threefold.crm.request_context import Tx
 from threefold.crm.sql.database import Database
 from threefold.crm.sql.server_monitor import ServerMonitor

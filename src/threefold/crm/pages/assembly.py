@@ -12,9 +12,9 @@ from typing import Any
 
 from fastapi import APIRouter, Request, Response
 
+from threefold.crm.model.serving_site import ServingSite
 from threefold.crm.pages import admin, customer, employee, live, maintenance, personal, public, readiness
 from threefold.crm.pages.rendering import ENVIRONMENT, render
-from threefold.crm.pages.site import ServingSite
 
 router = APIRouter(include_in_schema=False)
 for part in (public, live, personal, customer, maintenance, readiness, employee, admin):

@@ -14,8 +14,8 @@ from typing import Final
 from fastapi import APIRouter, Response
 from fastapi.responses import FileResponse, RedirectResponse
 
+from threefold.crm.model.serving_site import ServingSite
 from threefold.crm.pages.rendering import ENVIRONMENT, STATIC, static
-from threefold.crm.pages.site import ServingSite
 
 router = APIRouter()
 

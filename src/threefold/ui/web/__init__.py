@@ -1,1 +1,1 @@
-"""The base of all web servers: running one, checking a secret link, templates and styles; and the pages of an undo."""
+"""The base of the web servers: running one, the checks of a secret link, the templates and the style sheets."""

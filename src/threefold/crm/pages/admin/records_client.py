@@ -12,7 +12,7 @@ from urllib.parse import quote
 
 from threefold.kernel.errors import BadInput, NotFound, Refused, Unavailable
 from threefold.kernel.http_client import Request, send
-from threefold.ui.web.undo_backend import Json, Texts
+from threefold.ui.web.undo.backend import Json, Texts
 
 _TIMEOUT_S: Final = 20.0
 _MAX_RESPONSE_BYTES: Final = 256 << 20

@@ -17,8 +17,8 @@ from threefold.crm.pages.visibility import author_without_name
 from threefold.crm.records import related
 from threefold.crm.request_context import RequestContext
 from threefold.crm.services import services_of
-from threefold.ui.web.undo_backend import Json
-from threefold.ui.web.undo_routes import PageHost, records_router
+from threefold.ui.web.undo.backend import Json
+from threefold.ui.web.undo.routes import PageHost, records_router
 
 _BASE: Final = "/admin/take-back"
 

@@ -9,8 +9,8 @@ from fastapi import APIRouter, Request, Response
 from fastapi.responses import HTMLResponse
 
 from threefold.crm.mail_out import opt_out
+from threefold.crm.model.serving_site import ServingSite
 from threefold.crm.pages.rendering import ENVIRONMENT
-from threefold.crm.pages.site import ServingSite
 from threefold.crm.services import services_of
 from threefold.kernel.errors import Unavailable
 

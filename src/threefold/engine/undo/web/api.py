@@ -7,7 +7,7 @@ from pydantic import BaseModel, ConfigDict, Field
 
 from threefold.engine.undo.web.access import API_PREFIX
 from threefold.engine.undo.web.queries import JobKind
-from threefold.ui.web.undo_backend import Json, RecordsBackend
+from threefold.ui.web.undo.backend import Json, RecordsBackend
 
 _OPTIONAL_UUID = r"^([0-9a-f]{8}(-[0-9a-f]{4}){3}-[0-9a-f]{12})?$"
 

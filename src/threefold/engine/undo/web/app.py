@@ -18,8 +18,8 @@ from threefold.engine.undo.web.job import error_json
 from threefold.kernel.errors import BadInput, NotFound, ThreefoldError
 from threefold.ui.web import assets
 from threefold.ui.web.access import guarded
-from threefold.ui.web.undo_backend import Json, RecordsBackend
-from threefold.ui.web.undo_routes import PageHost, records_router, status_of
+from threefold.ui.web.undo.backend import Json, RecordsBackend
+from threefold.ui.web.undo.routes import PageHost, records_router, status_of
 
 _API_HINT = "see docs/reference/records-api.md"
 

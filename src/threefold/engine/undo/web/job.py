@@ -9,7 +9,7 @@ from typing import Any, Literal
 from threefold.engine.undo.results import Author
 from threefold.engine.undo.web.queries import Query, QueryResult
 from threefold.kernel.errors import ThreefoldError
-from threefold.ui.web.undo_backend import Json
+from threefold.ui.web.undo.backend import Json
 
 
 @dataclass(slots=True)

@@ -19,7 +19,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, ThreefoldError
 from threefold.kernel.metrics import Metric, Sample
 from threefold.kernel.report import Report
-from threefold.ui.web.undo_backend import Json, Texts
+from threefold.ui.web.undo.backend import Json, Texts
 
 IDLE_TIMEOUT_S: Final = 600.0
 RESULT_LIFETIME_S: Final = 1800.0

@@ -26,7 +26,7 @@ from threefold.engine.undo.service import RecordsService
 from threefold.kernel.errors import BadInput
 from threefold.kernel.progress import Progress
 from threefold.kernel.zones import check_not_repeated
-from threefold.ui.web.undo_view import MAX_ROWS
+from threefold.ui.web.undo.view import MAX_ROWS
 
 JobKind = Literal["changes", "find", "history", "undo", "restore"]
 _FIELDS: Final = {

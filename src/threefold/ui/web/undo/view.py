@@ -7,7 +7,7 @@ from datetime import UTC, datetime
 from typing import Final, NamedTuple
 
 from threefold.kernel.words import sentence
-from threefold.ui.web.undo_backend import Json
+from threefold.ui.web.undo.backend import Json
 
 
 class OutcomeText(NamedTuple):

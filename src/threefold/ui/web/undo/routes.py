@@ -16,8 +16,8 @@ from fastapi.responses import JSONResponse, RedirectResponse
 
 from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError
 from threefold.kernel.words import sentence
-from threefold.ui.web import undo_view as records_view
-from threefold.ui.web.undo_backend import Json, RecordsBackend, Texts
+from threefold.ui.web.undo import view
+from threefold.ui.web.undo.backend import Json, RecordsBackend, Texts
 
 _MAX_FIELDS: Final = 20
 _STATUSES: Final = {BadInput: 400, NotFound: 404, Refused: 409}
@@ -35,7 +35,7 @@ class PageHost:
     before_result: Callable[[Json], Awaitable[Texts]] | None = None  # audits the view; returns record titles by key
 
     def page(self, name: str, status: int = 200, **context: object) -> Response:
-        shared = {"base": self.base, "view": records_view, "job": None, "fields": {}}
+        shared = {"base": self.base, "view": view, "job": None, "fields": {}}
         return self.render(f"undo/{name}.html", shared | context, status)
 
 
