@@ -32,7 +32,7 @@ from threefold.engine.eject.readme import SETTINGS, EjectedData, readme, sibling
 from threefold.engine.recover import local_settings
 from threefold.engine.recover.configure import write_files
 from threefold.engine.recover.destination import MARKER, Destination, disk_errors, write_durably
-from threefold.engine.recover.log import LogOpener, OpenLog, open_quorum_log
+from threefold.engine.recover.log import LogExtent, LogOpener, OpenLog, open_quorum_log
 from threefold.engine.recover.pg_wal import WalFiles, write_histories
 from threefold.engine.recover.recorded_settings import record_at
 from threefold.engine.recover.replay_control import limits_of
@@ -52,7 +52,7 @@ from threefold.postgres.wal.layout import PAGE_BYTES, Record
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timeline import parse_history
 from threefold.storage.stores.store import ObjectStore
-from threefold.storage.vault.chunk_store import Vault
+from threefold.storage.vault.chunk_store import Catalogue, Vault
 from threefold.storage.vault.chunker import CHUNK_BYTES
 from threefold.storage.vault.manifest import Manifest, Summary
 from threefold.storage.vault.postgres_manifest import postgres_manifest
@@ -138,6 +138,19 @@ class _Sources:
     programs: Callable[[int], Path | None]
 
 
+def _usable(catalogue: Catalogue, extent: LogExtent, part: int) -> tuple[list[Summary], dict[str, str]]:
+    """The snapshots of a part that its log continues, and the reason for each other one."""
+    skipped = dict.fromkeys(catalogue.damaged, "its manifest is not readable")
+    usable: list[Summary] = []
+    for summary in (each for each in catalogue.summaries if each.part == part):
+        try:
+            choose(catalogue.summaries, extent, Immediate(), snapshot=summary.id)
+            usable.append(summary)
+        except (NotFound, BadInput) as error:
+            skipped[summary.id] = error.message
+    return usable, skipped
+
+
 async def _export_part(sources: _Sources, to: Path, part: int) -> EjectResult:
     """Export one part of the log, with its snapshots."""
     store, keyring, clock, progress = sources.store, sources.keyring, sources.clock, sources.progress
@@ -158,14 +171,7 @@ async def _export_part(sources: _Sources, to: Path, part: int) -> EjectResult:
             hint="name a new or an empty folder: all parts are exported there",
         )
     state.system_identifier, state.part = extent.system_identifier, part
-    skipped = dict.fromkeys(catalogue.damaged, "its manifest is not readable")
-    usable: list[Summary] = []
-    for summary in (each for each in catalogue.summaries if each.part == part):
-        try:
-            choose(catalogue.summaries, extent, Immediate(), snapshot=summary.id)
-            usable.append(summary)
-        except (NotFound, BadInput) as error:
-            skipped[summary.id] = error.message
+    usable, skipped = _usable(catalogue, extent, part)
     if not usable:
         raise NotFound(f"{store.name} has no snapshot to export", hint="another store may have one")
     with disk_errors(to):
