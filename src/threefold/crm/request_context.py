@@ -1,6 +1,6 @@
 """The context of one request: the actor, a read-only connection, and a single way to write.
 
-The CRM's routes do not handle sessions, devices, proofs or idempotency keys. The edge (connectivity/) checks those and
+The CRM's routes do not handle sessions, devices, proofs or idempotency keys. The edge (edge/) checks those and
 then sets a `RequestContext` on the request. A route passes each change to `RequestContext.write` as a function. The
 edge runs it in one transaction with its own records (the idempotency key and the stored reply), so that a repeated
 request finds either all of them or none.

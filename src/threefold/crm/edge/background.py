@@ -10,6 +10,7 @@ from typing import Final
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.report import log_event
+from threefold.kernel.tasks import cancel_and_wait
 
 BackgroundTask = Callable[[], Awaitable[None]]
 
@@ -23,9 +24,7 @@ async def running_tasks(loops: Sequence[BackgroundTask], clock: Clock) -> AsyncI
     try:
         yield
     finally:
-        for task in tasks:
-            task.cancel()
-        await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(*tasks)
 
 
 async def _restart_forever(loop: BackgroundTask, clock: Clock) -> None:

@@ -35,6 +35,7 @@ from threefold.crm.sql.database import Database
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import NotFound, ThreefoldError
 from threefold.kernel.report import log_event
+from threefold.kernel.tasks import cancel_and_wait
 
 _running: set[asyncio.Task[Row]] = set()  # the event loop holds only weak references to tasks
 _LISTED_COLUMNS: Final = (
@@ -330,8 +331,7 @@ async def run_in_own_transaction(
                     return await undo(tx, import_id, progress)
                 return await (dry_run if action == "check" else run)(tx, import_id, None, progress)
             finally:
-                reporter.cancel()
-                await asyncio.gather(reporter, return_exceptions=True)
+                await cancel_and_wait(reporter)
     except Exception as error:
         if not isinstance(error, _Busy):
             await _mark_failed(database, actor, import_id, error)

@@ -24,6 +24,7 @@ from threefold.crm.sql.database import Database
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.report import log_event
+from threefold.kernel.tasks import cancel_and_wait
 
 _MAX_CHANGES: Final = 500  # changes in one transaction
 _MAX_CLAIMED: Final = 20  # deliveries of one webhook, which are sent one after the other
@@ -97,9 +98,7 @@ class DeliveryWorker:
                 if not more:
                     await self._clock.sleep(every)
         finally:
-            for task in self._tasks.values():
-                task.cancel()
-            await asyncio.gather(*self._tasks.values(), return_exceptions=True)
+            await cancel_and_wait(*self._tasks.values())
 
     async def step(self) -> bool:
         """Create deliveries once, and start a task for each webhook that has due ones.

@@ -1,7 +1,7 @@
 """The router of all pages, the shell page, and the error page.
 
 The router holds public routes (signing in, joining, the service worker) and routes that need a RequestContext. The edge
-(connectivity/) decides which routes are public.
+(edge/) decides which routes are public.
 """
 
 from __future__ import annotations

@@ -29,6 +29,7 @@ from psycopg.rows import dict_row
 from threefold.crm.request_context import Connection, Row
 from threefold.kernel.clock import Clock
 from threefold.kernel.deadline import deadline
+from threefold.kernel.tasks import cancel_and_wait
 
 _CHECK_INTERVAL_S: Final = 1.0
 _CHECK_INTERVAL_WITHOUT_PRIMARY_S: Final = 0.25
@@ -158,8 +159,7 @@ class ServerMonitor:
 
     async def close(self) -> None:
         if self._current_check is not None:
-            self._current_check.cancel()
-            await asyncio.gather(self._current_check, return_exceptions=True)
+            await cancel_and_wait(self._current_check)
         for address in list(self._connections):
             await self._drop(address)
 

@@ -14,6 +14,7 @@ from threefold.engine.recover.replay_plan import Plan, segment_begin
 from threefold.engine.recover.wal_scan import Piece, WalScan
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress, Progress
+from threefold.kernel.tasks import cancel_and_wait
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.storage.vault.manifest import Summary
 
@@ -38,16 +39,13 @@ async def scan_log(log: OpenLog, snapshot: Summary, end: Lsn, progress: Progress
     return scan.found
 
 
-async def place_wal(
-    log: OpenLog, snapshot: Summary, into: Path, progress: Progress, *, end: Lsn, newest: int | None = None
-) -> list[WholeRecord]:
+async def place_wal(log: OpenLog, snapshot: Summary, into: Path, progress: Progress, *, end: Lsn) -> list[WholeRecord]:
     """Write the log into ``pg_wal``, from the position that the snapshot needs up to ``end``. No server may run there.
 
-    ``newest``: the timeline to replay. The history files of later timelines are left out, because PostgreSQL would
-    follow them (timelines.py). Returns the records of wal_scan.py; new tablespaces need links (`Destination.extended`).
+    Returns the records of wal_scan.py; new tablespaces need links (`Destination.extended`).
     """
     _announce(progress, snapshot, end)
-    found = await _place(log, snapshot, into, progress.advance, end=end, newest=newest)
+    found = await _place(log, snapshot, into, progress.advance, end=end, newest=None)
     await asyncio.to_thread(sync_wal, into / "pg_wal")
     return found
 
@@ -59,6 +57,7 @@ def _announce(progress: Progress, snapshot: Summary, end: Lsn) -> None:
 async def _place(
     log: OpenLog, snapshot: Summary, into: Path, advance: Callable[[int], None], *, end: Lsn, newest: int | None
 ) -> list[WholeRecord]:
+    """``newest``: the timeline to replay. PostgreSQL would follow the history files of later ones (timelines.py)."""
     pg_wal, start = into / "pg_wal", segment_begin(snapshot)
     pg_wal.mkdir(mode=0o700, exist_ok=True)
     files, scan = WalFiles(pg_wal, snapshot.segment_size, start, sync=False), WalScan(start, snapshot.segment_size)
@@ -92,8 +91,7 @@ class BackgroundWal:
         return self
 
     async def __aexit__(self, *error: object) -> None:
-        self._task.cancel()
-        await asyncio.gather(self._task, return_exceptions=True)
+        await cancel_and_wait(self._task)
 
     def start(self) -> None:
         self._started.set()

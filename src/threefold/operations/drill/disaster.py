@@ -23,6 +23,7 @@ from threefold.engine.recover.running_mark import is_present, watching
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.keys import Keyring
+from threefold.kernel.tasks import cancel_and_wait
 from threefold.storage.stores.store import ObjectStore
 
 _POLL_S: Final = 0.5
@@ -71,9 +72,7 @@ class DisasterWatch:
         try:
             return await next(iter(asyncio.as_completed(loops)))
         finally:
-            for each in loops:
-                each.cancel()
-            await asyncio.gather(*loops, return_exceptions=True)
+            await cancel_and_wait(*loops)
 
     async def _poll(self, sign: Sign) -> str:
         while True:

@@ -12,6 +12,7 @@ import psycopg
 
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.progress import Progress
+from threefold.kernel.tasks import cancel_and_wait
 from threefold.kernel.words import first_line
 from threefold.operations.drill.costs import cost_of
 from threefold.operations.drill.criteria import concluded
@@ -119,9 +120,7 @@ class Drill:
             # This blocks the loop on purpose: a step must not start another process in the meantime. Threads that wait
             # for a process end with it.
             self._setup.workspace.end_processes()
-            for task in (work, disaster, low_disk):
-                task.cancel()
-            await asyncio.gather(work, disaster, low_disk, return_exceptions=True)
+            await cancel_and_wait(work, disaster, low_disk)
 
     async def _low_disk(self) -> str:
         await self._steps.has_room.wait()  # a disk that is too full from the start refuses the drill

@@ -32,6 +32,7 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.majority import QUORUM, STORES
 from threefold.kernel.progress import Progress
 from threefold.kernel.sealed_document import nonce_from
+from threefold.kernel.tasks import cancel_and_wait
 from threefold.operations.upkeep.listing import union
 from threefold.operations.upkeep.reachability import FORK_BYTES, Survey, deletable_now
 from threefold.operations.upkeep.repack import Repack, RepackReport
@@ -347,9 +348,7 @@ class Prune:
                 done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
                 on += sum(isinstance(each.result(), bytes) for each in done)
         finally:
-            for each in pending:
-                each.cancel()
-            await asyncio.gather(*pending, return_exceptions=True)
+            await cancel_and_wait(*pending)
         return on >= QUORUM
 
     # --- repacking ---

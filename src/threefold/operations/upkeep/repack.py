@@ -31,6 +31,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, NotFound, ThreefoldError, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.progress import Progress
+from threefold.kernel.tasks import cancel_and_wait
 from threefold.operations.upkeep.sparse import RepackPlan
 from threefold.storage.stores.store import ObjectStore, Unknown
 from threefold.storage.vault import manifest as manifests
@@ -108,9 +109,7 @@ class Repack:
         except (Unavailable, Damaged, NotFound) as error:
             self._done.stopped = error.message
         finally:
-            for task in self._uploads:
-                task.cancel()
-            await asyncio.gather(*self._uploads, return_exceptions=True)
+            await cancel_and_wait(*self._uploads)
         return self._done
 
     # --- the chunks ---
