@@ -26,7 +26,7 @@ from tests.support.sites.recovery import (
     three_stores,
 )
 from tests.support.waiting import HANG_S, delay, next_poll
-from threefold.engine.recover.run import ServerOptions, recover
+from threefold.engine.recover.run import RecoveryRequest, ServerOptions, recover
 from threefold.engine.recover.targets import Latest
 from threefold.engine.recover.verify import verify_stored
 from threefold.kernel.errors import BadInput, Damaged, Refused
@@ -124,8 +124,8 @@ from threefold.engine.recover.targets import Latest
 mark = Destination.mark  # on a fast machine, the recovery would finish before the kill
 Destination.mark = lambda self, record: time.sleep(60) if record["finished"] else mark(self, record)
 stores = {name: FolderStore(Path(sys.argv[1]) / name, delay=0.1) for name in ("S1", "S2", "S3")}
-asyncio.run(recover(stores=stores, keyring=KEYRING, clock=CLOCK, progress=NoProgress(), target=Latest(),
-                    into=Path(sys.argv[2]), open_log=FileLog(*eval(sys.argv[3])).opens()))
+asyncio.run(recover(RecoveryRequest(Latest(), Path(sys.argv[2])), stores=stores, keyring=KEYRING, clock=CLOCK,
+                    progress=NoProgress(), open_log=FileLog(*eval(sys.argv[3])).opens()))
 """
 
 
@@ -171,8 +171,8 @@ async def test_recovery_that_failed_after_the_restore_continues_with_its_files()
             broken = ServerOptions(find_binaries, free_port(), settings={"wal_level": "minimal"})
             with pytest.raises(BadInput, match="does not start"):
                 await recover(
-                    stores=stores, keyring=KEYRING, clock=CLOCK, progress=NoProgress(), target=Latest(),
-                    into=home / "data", start=broken, open_log=log.opens(),
+                    RecoveryRequest(Latest(), home / "data", start=broken),
+                    stores=stores, keyring=KEYRING, clock=CLOCK, progress=NoProgress(), open_log=log.opens(),
                 )  # fmt: skip
             assert not (home / "data" / "global" / "pg_control").exists()  # so that no server starts
             (home / "data" / "base" / "stray").write_text("left over")

@@ -16,7 +16,7 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import SUPERUSER, Cluster, folder
 from tests.support.waiting import delay
 from threefold.engine.recover.log import LogOpener, OpenLog
-from threefold.engine.recover.run import RecoveryResult, ServerOptions, recover
+from threefold.engine.recover.run import RecoveryRequest, RecoveryResult, ServerOptions, recover
 from threefold.engine.recover.targets import Target
 from threefold.engine.snapshot.parent import Incremental
 from threefold.engine.snapshot.run import SnapshotInfo, take_snapshot
@@ -233,16 +233,14 @@ async def recover_server(
     serving = ServerOptions(find_binaries, free_port(), settings={"fsync": "off", "shared_buffers": "16MB"})
     recovery = None
     try:
+        request = RecoveryRequest(target, into or home / "data", start=serving, **more)
         recovery = await recover(
+            request,
             stores=stores,
             keyring=KEYRING,
             clock=CLOCK,
             progress=progress or NoProgress(),
-            target=target,
-            into=into or home / "data",
-            start=serving,
             open_log=log.opens(),
-            **more,
         )
 
         async def sql(query: str, dbname: str = "postgres") -> list[tuple[object, ...]]:

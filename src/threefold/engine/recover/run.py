@@ -122,17 +122,15 @@ class RecoveryResult:
 
 
 async def recover(
-    request: RecoveryRequest | None = None,
+    request: RecoveryRequest,
     *,
     stores: Mapping[str, ObjectStore],
     keyring: Keyring,
     clock: Clock,
     progress: Progress,
     open_log: LogOpener = open_quorum_log,
-    **fields: Any,
 ) -> RecoveryResult:
     """Carry out the request. Raises BadInput, Refused, NotFound, Damaged, Unavailable."""
-    request = request or RecoveryRequest(**fields)
     target, into, start, protected = request.target, request.into, request.start, request.protected
     selected = _only(stores, request.only)
     progress_log = RecordingProgress(progress, clock)
