@@ -85,7 +85,7 @@ class Cluster:
         """Runs a query in its own transaction, or without one if PostgreSQL requires that."""
         async with await psycopg.AsyncConnection.connect(self.dsn(dbname=dbname), autocommit=True) as connection:
             cursor = await connection.execute(query, params)
-            return await cursor.fetchall() if cursor.description else []
+            return await cursor.fetchall() if cursor.description is not None else []
 
     async def set(self, **settings: str) -> None:
         """ALTER SYSTEM and reload. Waits for the checkpointer, which announces synchronous standbys."""
