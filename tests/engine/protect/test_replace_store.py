@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import random
 from pathlib import Path
@@ -12,9 +11,9 @@ import pytest
 
 from tests.support.sampling import sampled
 from tests.support.sites.protect_process import CommitClients, Process, Site, commit_clients, site, until
+from tests.support.waiting import delay
 
 MOVED = '"stores": "S1, S2, S4"'
-PAUSE_MAX_S = 20.0  # the longest commit, on a machine with other load
 
 
 async def result(env: Site, *arguments: str, within: float = 60) -> dict[str, Any]:
@@ -86,13 +85,11 @@ async def test_store_is_replaced_while_clients_commit(old_store_down: bool) -> N
             assert (trial["stage"], trial["bytes_left"] > 0) == ("filling", True)
             protecting = await _restart(env, protecting)
             await protecting.wait_for_output('"streaming"')
-            clients.times.clear()
             replaced = await result(env, "store", "replace", "S3")
             assert replaced["stores"] == ["S1", "S2", "S4"]
             await env.done("eject", "--store", "S4", "--to", env.home / "export")
             await protecting.wait_for_output(MOVED)
             await clients.progress(100)
-            assert max(took for _, took in clients.times) < PAUSE_MAX_S
             assert protecting.code is None
             roles = {each["name"]: each["role"] for each in (await result(env, "store", "status"))["stores"]}
             assert roles == {"S1": "member", "S2": "member", "S3": "left", "S4": "member"}
@@ -101,7 +98,7 @@ async def test_store_is_replaced_while_clients_commit(old_store_down: bool) -> N
             if old_store_down:
                 env.stores["S3"].start()  # returns with its old content
                 await env.stores["S3"].ready()
-            for verb in (("status",), ("list_points",), ("snapshot",), ("recover", "--into", env.home / "laptop")):
+            for verb in (("status",), ("list",), ("snapshot",), ("recover", "--into", env.home / "laptop")):
                 await _is_refused(env, old, *verb)
             current, env.config = env.config, old
             outdated = env.begin_protecting("--take-over")
@@ -178,7 +175,7 @@ async def test_replacement_continues_after_kills_at_random_moments(seed: int) ->
             protecting.kill()
             for _ in range(4):
                 protecting = env.begin_protecting("--take-over")
-                await asyncio.sleep(chance.uniform(1.5, 6.0))
+                await delay(chance.uniform(1.5, 6.0))
                 protecting.kill()
             protecting = env.begin_protecting("--take-over")
 

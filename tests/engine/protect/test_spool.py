@@ -10,6 +10,7 @@ import pytest
 
 from tests.support.postgres.cluster import small_disk
 from tests.support.sites.protect_process import Site, commit_clients, site, until
+from tests.support.waiting import HANG_S, delay, observe
 from threefold.storage.quorum import degraded
 from threefold.storage.stores.store import Page
 
@@ -52,9 +53,9 @@ async def test_commits_continue_and_the_spool_is_declared_and_drained() -> None:
             await clients.progress(30)
             await env.done("snapshot")
             await _stop_two_stores(env)
-            await protecting.wait_for_output("RPO > 0", within=30)
+            await protecting.wait_for_output("RPO > 0")
             await clients.progress(100)
-            await until(lambda: _is_spooling(env), "a beacon with the state spooling", 10)
+            await until(lambda: _is_spooling(env), "a beacon with the state spooling")
             (declared,) = await _degraded_markers(env, "S1")
             listed = env.run("recover", "--from", "S1", "--into", env.home / "one", "--json")
             assert await listed.ended() == 0
@@ -84,10 +85,10 @@ async def test_spool_exceeds_memory_and_commits_wait_when_it_is_full() -> None:
         protecting = await env.protect()
         await _stop_two_stores(env)
         first = asyncio.create_task(env.primary.sql(f"CREATE TABLE one AS {twenty_megabytes}"))
-        await protecting.wait_for_output("RPO > 0", within=30)
-        await asyncio.wait_for(first, 30)
+        await protecting.wait_for_output("RPO > 0")
+        await asyncio.wait_for(first, HANG_S)
         second = asyncio.create_task(env.primary.sql(f"CREATE TABLE other AS {twenty_megabytes}"))
-        await protecting.wait_for_output("the spool takes no more: commits wait", within=30)
+        await protecting.wait_for_output("the spool takes no more: commits wait")
         assert not second.done()
         await _restart_two_stores(env)
         await asyncio.wait_for(second, 60)
@@ -108,7 +109,7 @@ async def _fill_disk(small: Path) -> None:
             await clients.progress(20)
             await env.done("snapshot")
             await _stop_two_stores(env)
-            await protecting.wait_for_output("RPO > 0", within=30)
+            await protecting.wait_for_output("RPO > 0")
             await clients.progress(20)
             filling = asyncio.create_task(
                 env.primary.sql(
@@ -116,7 +117,7 @@ async def _fill_disk(small: Path) -> None:
                     " FROM generate_series(1, 32) k) AS filler FROM generate_series(1, 20000) n"
                 )
             )
-            await protecting.wait_for_output("the spool takes no more: commits wait", within=30)
+            await protecting.wait_for_output("the spool takes no more: commits wait")
             assert not filling.done()
             assert protecting.code is None
             await _restart_two_stores(env)
@@ -139,14 +140,14 @@ async def test_spool_of_a_killed_server_is_drained_by_the_next() -> None:
             await clients.progress(30)
             await env.done("snapshot")
             await _stop_two_stores(env)
-            await protecting.wait_for_output("RPO > 0", within=30)
+            await protecting.wait_for_output("RPO > 0")
             await clients.progress(50)
             for _ in range(5):  # the primary removes WAL that the spool confirmed
                 await env.primary.sql("SELECT pg_switch_wal()")
                 await clients.progress(20)
             await env.primary.sql("CHECKPOINT")
             protecting.kill()
-            await asyncio.sleep(0.5)
+            await delay(0.5)
             again = env.begin_protecting()
             await _restart_two_stores(env)
             await again.wait_for_output("draining the spool")
@@ -169,7 +170,7 @@ async def test_spool_is_set_aside_after_a_recovery_without_it() -> None:
             await clients.progress(30)
             await env.done("snapshot")
             await _stop_two_stores(env)
-            await protecting.wait_for_output("RPO > 0", within=30)
+            await protecting.wait_for_output("RPO > 0")
             await clients.progress(50)
             clients.pause()
             await clients.stop()
@@ -190,21 +191,21 @@ async def test_spool_is_set_aside_after_a_recovery_without_it() -> None:
 
 
 async def _listed(env: Site) -> str:
-    process = env.run("list_points", "--json")
+    process = env.run("list", "--json")
     assert await process.ended() == 0
     return process.output
 
 
 async def test_commits_wait_without_a_quorum_by_default() -> None:
     async with site() as env:
-        await env.protect()
+        protecting = await env.protect()
         async with commit_clients(env) as clients:
             await clients.progress(30)
             await _stop_two_stores(env)
-            await asyncio.sleep(7)
-            acked = len(clients.acked)
-            await asyncio.sleep(2)
-            assert len(clients.acked) == acked
+            tried = set(clients.tried)
+            await protecting.wait_for_output("commits wait: too few stores answer")
+            await observe(6)  # a spool would have taken over
+            assert clients.acked <= tried
             await _restart_two_stores(env)
             await clients.progress(30)
-            await until(lambda: not (env.home / "spool").exists(), "no spool", 1)
+            assert not (env.home / "spool").exists()

@@ -18,6 +18,7 @@ import pytest
 
 from tests.support.postgres.cluster import folder
 from tests.support.sites.protect_process import MASTER, PASSPHRASE, Failed, Process, Site, commit_clients, site
+from tests.support.waiting import next_poll
 from threefold.kernel import keyfile
 from threefold.kernel.keys import Keyring
 from threefold.kernel.wrapped_keys import Passphrase, unwrap, wrap
@@ -92,7 +93,7 @@ async def test_rotated_key_and_recovery_from_stores_with_shares_or_passphrase() 
             await clients.progress(20)
             new_file = (env.home / "master.key").read_bytes()
             (env.home / "master.key").write_bytes(old_file)
-            await env.done("list_points")
+            await env.done("list")
             (env.home / "master.key").write_bytes(new_file)
 
             await run_keys(env, "rotate", "--activate")
@@ -108,7 +109,7 @@ async def test_rotated_key_and_recovery_from_stores_with_shares_or_passphrase() 
 
             # A host with only the old key file gets a clear error, reports no damage and fences no leader.
             (env.home / "master.key").write_bytes(old_file)
-            for verb in (["list_points"], ["status"], ["verify"], ["snapshot"], ["recover", "--into", env.home / "x"]):
+            for verb in (["list"], ["status"], ["verify"], ["snapshot"], ["recover", "--into", env.home / "x"]):
                 error = await env.refused(*verb)
                 assert "continues with master key" in error["error"], error
                 assert "keys export" in error["hint"]
@@ -123,8 +124,8 @@ async def test_rotated_key_and_recovery_from_stores_with_shares_or_passphrase() 
             assert keyring_of(env).ids == Keyring(*keyfile.decode(new_file).masters()).ids
             assert (env.home / "master.key").stat().st_mode & 0o777 == 0o600
             await clients.progress(20)
-            clients.pause()
-            await asyncio.sleep(0.5)
+            await clients.quiet()
+            await env.caught_up()
             await env.same_as_primary()
         protecting.kill()
         env.destroy_primary()
@@ -269,7 +270,7 @@ async def _check_secrets() -> None:
             secrets += [master.hex() for master in keyring_of(env).masters()]
             (env.home / "master.key").unlink()
             await run_keys(env, "verify", *two_shares)
-            await env.refused("list_points", env={"THREEFOLD_PASSPHRASE": "not this one"})
+            await env.refused("list", env={"THREEFOLD_PASSPHRASE": "not this one"})
         output = "".join(path.read_text(errors="replace") for path in env.home.glob("*.log")) + "".join(seen)
         assert len(seen) > 3
         assert PASSPHRASE.encode() not in b"".join(Path(f"/proc/{protecting.pid}/cmdline").read_bytes().split(b"\0"))
@@ -291,7 +292,7 @@ def recorded_arguments() -> Iterator[set[str]]:
                     seen.add(" ".join(process.cmdline()))
                 except psutil.Error:
                     continue
-            await asyncio.sleep(0.05)
+            await next_poll()
 
     watcher = asyncio.get_running_loop().create_task(look())
     try:
@@ -301,6 +302,7 @@ def recorded_arguments() -> Iterator[set[str]]:
 
 
 @pytest.mark.parametrize("damaged", [b"{", b'"digest"'])
+@pytest.mark.long
 async def test_damaged_wrapped_key_is_distinguished_from_a_wrong_passphrase(damaged: bytes) -> None:
     async with site_with_wrapped_key() as env:
         await stop(await env.protect())

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import random
 from pathlib import Path
@@ -11,6 +10,7 @@ from typing import Any
 import pytest
 
 from tests.support.sites.protect_process import Process, Site, commit_clients, site
+from tests.support.waiting import delay
 
 
 def command(env: Site, *arguments: str) -> Process:
@@ -73,6 +73,7 @@ async def store_status(env: Site) -> dict[str, Any]:
     return found
 
 
+@pytest.mark.long
 async def test_missing_objects_of_one_store_are_repaired_with_a_rate_limit() -> None:
     async with site() as env:
         protecting = await env.protect()
@@ -112,7 +113,7 @@ async def test_mostly_unused_packs_are_repacked_while_prunes_are_killed() -> Non
             assert planned["repack"]["put_off"] == ""
             for _ in range(5):
                 pruning = command(env, "prune")
-                await asyncio.sleep(chance.uniform(0.3, 1.8))
+                await delay(chance.uniform(0.3, 1.8))
                 pruning.kill()
                 assert (await env.done("verify"))["restorable"]
             reports = []
@@ -121,7 +122,7 @@ async def test_mostly_unused_packs_are_repacked_while_prunes_are_killed() -> Non
                 assert len(reports) < 8, reports[-1]
             await clients.progress(20)
             assert (await env.done("snapshot"))["chunks_reused"] > 0
-            points = await env.done("list_points")
+            points = await env.done("list")
             assert all("." not in each["id"] for each in points["snapshots"])
             held = await env.objects("S1")
             assert any("." in key for key in held if key.startswith("snapshots/"))

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 import psycopg
 
 from tests.support.invariant import check_invariant
-from tests.support.processes import Failed, until
+from tests.support.waiting import HANG_S, Failed, delay, until
 
 if TYPE_CHECKING:
     from tests.support.sites.protect_process import Site
@@ -60,17 +60,22 @@ class CommitClients:
                         if not warned:
                             self.acked.add((who, number))
                             self.times.append((loop.time(), loop.time() - began))
-                        await asyncio.sleep(self._pause)
+                        await delay(self._pause)
             self._busy[who] = False
-            await asyncio.sleep(0.1)
+            await delay(0.1)
 
     def pause(self) -> None:
         self._may.clear()
 
+    async def quiet(self) -> None:
+        """Pauses, and waits for the commits that are under way."""
+        self.pause()
+        await until(lambda: not any(self._busy.values()), "end of the running commits")
+
     def resume(self) -> None:
         self._may.set()
 
-    async def progress(self, more: int = 20, within: float = 90) -> None:
+    async def progress(self, more: int = 20, within: float = HANG_S) -> None:
         """Waits until that many more commits are acknowledged."""
         before = len(self.acked)
         said = self._site.processes

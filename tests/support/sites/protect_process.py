@@ -12,7 +12,6 @@ acknowledged.
 
 from __future__ import annotations
 
-import asyncio
 import json
 import os
 import shutil
@@ -26,7 +25,8 @@ from typing import Any
 from tests.support.invariant import check_invariant
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster, folder
 from tests.support.postgres.commit_clients import CommitClients, commit_clients
-from tests.support.processes import HANG_S, VERB, Failed, Process, Storage, TimedOut, until
+from tests.support.processes import VERB, Process, Storage
+from tests.support.waiting import HANG_S, Failed, TimedOut, delay, next_poll, until
 from threefold.assembly.bootstrap.components import Components, open_parts
 from threefold.assembly.settings.sections import load
 from threefold.engine.health.beacon import LeaderStatus, read_leader
@@ -197,7 +197,7 @@ provider = "own-{name}"
         for _ in range(20):
             if await self.leader() is not None:
                 break
-            await asyncio.sleep(0.25)
+            await next_poll(0.25)
         return process
 
     # --- observations ---
@@ -228,6 +228,12 @@ provider = "own-{name}"
         async with self.parts() as parts:
             extent = await read_extent(parts.stores, parts.keyring, parts.clock)
             return extent.end, extent.timeline, extent.epoch
+
+    async def caught_up(self) -> None:
+        """Waits until the DRaaS server has reported all flushed WAL of the primary as stored."""
+        ((flushed,),) = await self.primary.sql("SELECT pg_current_wal_flush_lsn()::text")
+        stored = "SELECT FROM pg_stat_replication WHERE application_name = 'threefold' AND flush_lsn >= %s::pg_lsn"
+        await until(lambda: self.primary.sql(stored, (flushed,)), f"log up to {flushed}")
 
     async def same_as_primary(self) -> None:
         """Compares the log with the flushed WAL of the primary, which must have its whole pg_wal."""
@@ -290,7 +296,7 @@ provider = "own-{name}"
         self.servers.append(server)
         if kill_after is not None:
             process = self.run(*arguments, "--json", log="recover")
-            await asyncio.sleep(kill_after)
+            await delay(kill_after)
             process.kill()
             server.kill()
             marker = into / MARKER
