@@ -7,11 +7,11 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from threefold.assembly.settings.alerts import Alerts
-from threefold.cli.status import alerts as status_alerts
 from threefold.engine.undo.alerts.beacon import WatchState
 from threefold.engine.undo.alerts.rules import AlertRules
 from threefold.engine.undo.results import TableCounts
 from threefold.kernel.errors import Unavailable
+from threefold.operations.status import watcher as status_alerts
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 

@@ -11,10 +11,10 @@ from rich.markup import escape
 from rich.table import Table
 
 from threefold.assembly.bootstrap.components import Components
+from threefold.assembly.bootstrap.recovery import protected_server
 from threefold.cli.list.log_parts import earlier_facts, earlier_lines
 from threefold.cli.list.options import ListOptions
 from threefold.cli.shared.output import Output
-from threefold.cli.shared.protected_server import protected_server
 from threefold.cli.shared.words import moment, table
 from threefold.engine.recover.log import opened_log
 from threefold.engine.recover.log_end import last_moment

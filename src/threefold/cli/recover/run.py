@@ -10,9 +10,9 @@ from typing import Any
 from rich.table import Table
 
 from threefold.assembly.bootstrap.drill_identity import system_id
+from threefold.assembly.bootstrap.recovery import protected_server
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.shared import words
-from threefold.cli.shared.protected_server import protected_server
 from threefold.engine.recover.connections import Connections
 from threefold.engine.recover.run import RecoveryRequest, RecoveryResult, ServerOptions
 from threefold.engine.recover.run import recover as recover_now

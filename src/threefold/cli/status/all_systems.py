@@ -16,6 +16,7 @@ import typer
 from rich.console import RenderableType
 from rich.markup import escape
 
+from threefold.assembly.bootstrap.status import observing
 from threefold.assembly.bootstrap.systems import load_system
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.find_settings import all_systems
@@ -23,8 +24,6 @@ from threefold.cli.shared.options import KeyOptions
 from threefold.cli.shared.words import table
 from threefold.cli.status import check as status_check
 from threefold.cli.status import drills as status_drills
-from threefold.cli.status.json_fields import protection_facts
-from threefold.cli.status.observe import observing
 from threefold.engine.health.protection import Assessment, Protection, Reason, StoreSeen
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
@@ -32,6 +31,7 @@ from threefold.kernel.open_files import raise_open_file_limit
 from threefold.kernel.words import plural
 from threefold.kernel.wrapped_keys import Opener
 from threefold.operations.monitoring.faults import Finding
+from threefold.operations.status.json_form import protection_facts
 from threefold.storage.stores.clients import shared_clients
 
 _AT_ONCE: Final = 20  # more would use up each other's time limits

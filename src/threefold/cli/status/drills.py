@@ -8,8 +8,8 @@ from typing import Any
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.reports import schedule_of
+from threefold.assembly.bootstrap.status import Observed
 from threefold.assembly.settings.sections import Settings
-from threefold.cli.status.observe import Observed
 from threefold.operations.drill.reports.schedule import day_of
 from threefold.operations.drill.reports.wording import reservation
 from threefold.operations.monitoring.faults import Finding, of_failed_drill, of_tasks

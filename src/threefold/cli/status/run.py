@@ -13,6 +13,7 @@ import typer
 from rich.console import RenderableType
 from rich.markup import escape
 
+from threefold.assembly.bootstrap.status import Observed, StatusQueries, observing
 from threefold.assembly.local.up_lock import is_free
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.list.run import facts as points_facts
@@ -20,15 +21,11 @@ from threefold.cli.shared.common import execute
 from threefold.cli.shared.options import KeyOptions
 from threefold.cli.shared.words import moment
 from threefold.cli.source import view as source_view
-from threefold.cli.status import alerts as status_alerts
 from threefold.cli.status import check as status_check
-from threefold.cli.status import damage as status_damage
 from threefold.cli.status import drills as status_drills
 from threefold.cli.status import sites as status_sites
 from threefold.cli.status import view as status_view
 from threefold.cli.status.all_systems import status_of_all
-from threefold.cli.status.json_fields import protection_facts
-from threefold.cli.status.observe import Observed, StatusQueries, observing
 from threefold.cli.status.options import StatusOptions
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.protection import Assessment
@@ -36,6 +33,9 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
 from threefold.kernel.words import size
 from threefold.kernel.wrapped_keys import Opener
+from threefold.operations.status import system_status as status_damage
+from threefold.operations.status import watcher as status_alerts
+from threefold.operations.status.json_form import protection_facts
 from threefold.storage.quorum.recovery_reader import Extent
 from threefold.storage.vault.chunk_store import Catalogue
 

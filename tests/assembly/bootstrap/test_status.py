@@ -12,11 +12,11 @@ from typing import Any
 
 import pytest
 
+from threefold.assembly.bootstrap.status import Observed
 from threefold.assembly.local.create import create_home
 from threefold.cli.shared.options import KeyOptions
 from threefold.cli.shared.output import Output
 from threefold.cli.status import run as status
-from threefold.cli.status.observe import Observed
 from threefold.cli.status.sites import Sites
 from threefold.engine.failover.switching.steps import Switches
 from threefold.engine.health.protection import Commits

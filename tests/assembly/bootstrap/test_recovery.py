@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from threefold.cli.shared import protected_server
-from threefold.cli.shared.protected_server import _each_host, _of_host
+from threefold.assembly.bootstrap import recovery as protected_server
+from threefold.assembly.bootstrap.recovery import _each_host, _of_host
 
 
 async def test_a_host_without_an_address_does_not_hide_the_others(monkeypatch: pytest.MonkeyPatch) -> None:

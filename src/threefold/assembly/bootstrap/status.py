@@ -16,10 +16,7 @@ from threefold.assembly.settings.sections import Settings
 from threefold.cli.list.run import recovery_points
 from threefold.cli.shared.common import ask_opener
 from threefold.cli.shared.output import Output
-from threefold.cli.status import damage as status_damage
 from threefold.cli.status import sites as status_sites
-from threefold.cli.status.alerts import WatchSeen
-from threefold.cli.status.facts import commits_seen, leader_seen, stores_seen
 from threefold.cli.status.sites import Sites
 from threefold.engine.failover.switching.steps import Switches
 from threefold.engine.health.beacon import LEADER, LeaderStatus, decode_each
@@ -34,6 +31,9 @@ from threefold.operations.cost.traffic_recorder import TrafficRecorder
 from threefold.operations.monitoring.faults import Finding
 from threefold.operations.monitoring.site_faults import of_archiver, of_standbys
 from threefold.operations.monitoring.stored_facts import Drills, StoreAccess, read_drills
+from threefold.operations.status import system_status as status_damage
+from threefold.operations.status.seen import commits_seen, leader_seen, stores_seen
+from threefold.operations.status.watcher import WatchSeen
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
