@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
+from unittest.mock import Mock
+
 import pytest
 
 from threefold.cli.check.run import _table
 from threefold.cli.shared.output import Terminal
-from threefold.cli.status.all_systems import _reasons, _Row
-from threefold.cli.status.run import _recovery_lines
+from threefold.cli.status.all_systems import _reasons
+from threefold.cli.status.view import _recovery_lines
 from threefold.engine.check.rules import Level, PreflightFinding
 from threefold.engine.health.protection import Assessment, Protection, Reason
 from threefold.kernel.errors import Unavailable
-from threefold.storage.vault.chunk_store import Catalogue
 
 
 def test_check_prints_a_long_path_whole_at_80_columns(capsys: pytest.CaptureFixture[str]) -> None:
@@ -22,7 +23,7 @@ def test_check_prints_a_long_path_whole_at_80_columns(capsys: pytest.CaptureFixt
 
 @pytest.mark.parametrize(("hint", "shown"), [("run `threefold list`", "list"), ("", "verify")])
 def test_unknown_recovery_points_have_a_hint(hint: str, shown: str) -> None:
-    lines = _recovery_lines(None, Catalogue((), {}, (), ()), Unavailable("too slow", hint=hint))
+    lines = _recovery_lines(Unavailable("too slow", hint=hint))
     assert lines[-1] == f"  hint: run `threefold {shown}`"
 
 
@@ -32,5 +33,7 @@ def test_the_table_of_all_systems_names_each_serious_reason() -> None:
         Reason(Protection.UNKNOWN, "password authentication failed"),
         Reason(Protection.DEGRADED, "no snapshot yet"),
     )
-    lines = _reasons([_Row("beta", Assessment(Protection.UNPROTECTED, False, reasons))])
+    lines = _reasons(
+        [Mock(system="beta", assessment=Assessment(Protection.UNPROTECTED, False, reasons), drill_faults=())]
+    )
     assert [each.text in "".join(lines) for each in reasons] == [True, True, False]

@@ -1,45 +1,51 @@
-"""`threefold status` reports an unreadable log as a problem, and not as a missing log."""
+"""The status of a system can be read without the command line, and shows what is unknown as unknown."""
 
 from __future__ import annotations
 
-import asyncio
 import json
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+import subprocess
+import sys
+from dataclasses import replace
 from pathlib import Path
-from types import SimpleNamespace
 from typing import Any
+from unittest.mock import AsyncMock
 
 import pytest
 
-from threefold.assembly.bootstrap.status import Observed
+from threefold.assembly.bootstrap import status
 from threefold.assembly.local.create import create_home
-from threefold.cli.shared.options import KeyOptions
-from threefold.cli.shared.output import Output
-from threefold.cli.status import run as status
-from threefold.cli.status.sites import Sites
-from threefold.engine.failover.switching.steps import Switches
-from threefold.engine.health.protection import Commits
+from threefold.assembly.local.home import Home
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
+from threefold.operations.status.json_form import status_json
+from threefold.storage.stores.memory import MemoryStore
+
+
+async def _json_with_empty_stores(folder: Path) -> dict[str, Any]:
+    create_home(folder)
+    async with status.open_for_status(Home.at(folder).settings, None) as parts:
+        stores: Any = {name: MemoryStore(name) for name in parts.stores}
+        found = await status.read_status(replace(parts, stores=stores, all_stores=stores))
+    return json.loads(json.dumps(status_json(found)))
+
+
+async def test_a_system_that_never_ran_is_not_protected(tmp_path: Path) -> None:
+    answer = await _json_with_empty_stores(tmp_path)
+    assert (answer["protected"], answer["leader"], answer["log"], answer["trouble"]) == (False, None, None, "")
+    assert [each["answers"] for each in answer["stores"]] == [True, True, True]
+    assert answer["watcher"]["state"] == "never started"
 
 
 @pytest.mark.parametrize("error", [Damaged("the log has a hole"), Unavailable("the log has a hole")])
-def test_an_unreadable_log_is_reported_as_trouble(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], error: ThreefoldError
+async def test_an_unreadable_log_is_reported_as_trouble(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, error: ThreefoldError
 ) -> None:
-    async def look(_: Output) -> Observed:
-        return Observed(None, None, Commits(None, "silent"), (), Sites(None, Switches(), {}, {}, ""), None)
+    monkeypatch.setattr(status, "read_recovery_points", AsyncMock(side_effect=error))
+    answer = await _json_with_empty_stores(tmp_path)
+    assert (answer["protected"], answer["log"], answer["trouble"]) == (False, None, "the log has a hole")
 
-    async def fails(**_: Any) -> None:
-        raise error
 
-    @asynccontextmanager
-    async def observing(*_: Any, **__: Any) -> AsyncIterator[Any]:
-        yield SimpleNamespace(run=look, recovery_points=fails, watcher=lambda: asyncio.sleep(0))
-
-    monkeypatch.setattr(status, "observing", observing)
-    create_home(tmp_path / "crm")
-    asyncio.run(status._status(KeyOptions(config=tmp_path / "crm/threefold.toml", as_json=True)))
-    answer = json.loads(capsys.readouterr().out)
-    assert (answer["log"], answer["trouble"]) == (None, "the log has a hole")
-    assert (answer["protected"], answer["protection"]) == (False, "unknown")
+def test_it_needs_nothing_of_the_command_line() -> None:
+    modules = "threefold.assembly.bootstrap.status, threefold.assembly.bootstrap.recovery, " + status_json.__module__
+    script = f"import sys, {modules}; print(*sys.modules)"
+    imported = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True).stdout.split()
+    assert {"typer", "threefold.cli"}.isdisjoint(imported)

@@ -10,7 +10,10 @@ import pytest
 
 from threefold.assembly.settings.sections import Settings, load
 from threefold.cli.shared.settings_reload import SettingsReload
+from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
+
+pytestmark = pytest.mark.usefixtures("virtual_time")
 
 STORE = """
 [[store]]
@@ -32,13 +35,6 @@ def text(host: str) -> str:
     return FILE.format(host=host) + "".join(STORE.format(name=name) for name in ("S1", "S2", "S3"))
 
 
-class FastClock:
-    """A clock on which a second takes a millisecond."""
-
-    async def sleep(self, seconds: float) -> None:
-        await asyncio.sleep(seconds / 1000)
-
-
 class Process:
     def __init__(self, folder: Path) -> None:
         self.path = folder / "threefold.toml"
@@ -46,7 +42,7 @@ class Process:
         self.first = load(self.path)
         self.logged: list[tuple[str, dict[str, Any]]] = []
         self.idle = True
-        self.reload = SettingsReload(self.path, self.usable, FastClock(), self.report)  # type: ignore[arg-type]
+        self.reload = SettingsReload(self.path, self.usable, SystemClock(), self.report)
 
     def usable(self, found: Settings) -> None:
         if "host=unusable" in found.system.dsn:
@@ -55,18 +51,18 @@ class Process:
     def report(self, event: str, *, level: str = "info", **facts: Any) -> None:
         self.logged.append((level, {"event": event, **facts}))
 
-    async def changed(self, within: float = 1.0) -> Settings:
-        return await asyncio.wait_for(self.reload.wait(self.first, lambda: self.idle), within)
+    async def changed(self) -> Settings:
+        return await asyncio.wait_for(self.reload.wait(self.first, lambda: self.idle), 60)
 
 
 async def test_changed_settings_are_used_when_the_process_is_idle(tmp_path: Path) -> None:
     process = Process(tmp_path)
     with pytest.raises(TimeoutError):
-        await process.changed(0.05)
+        await process.changed()
     process.path.write_text(text("two"))
     process.idle = False
     with pytest.raises(TimeoutError):
-        await process.changed(0.05)
+        await process.changed()
     process.idle = True
     assert "host=two" in (await process.changed()).system.dsn
 
@@ -85,13 +81,13 @@ async def test_an_invalid_file_is_logged_once_and_the_next_one_is_used(
     process = Process(tmp_path)
     process.path.write_text(broken)
     with pytest.raises(TimeoutError):
-        await process.changed(0.1)
+        await process.changed()
     ((level, facts),) = process.logged
     assert level == "error"
     assert reason in facts["reason"]
     process.path.unlink()
     with pytest.raises(TimeoutError):  # a briefly missing file is not a change
-        await process.changed(0.05)
+        await process.changed()
     process.path.write_text(text("two"))
     assert "host=two" in (await process.changed()).system.dsn
     assert len(process.logged) == 2
@@ -101,5 +97,5 @@ async def test_a_new_comment_is_not_a_change(tmp_path: Path) -> None:
     process = Process(tmp_path)
     process.path.write_text(f"# as before\n{text('one')}")
     with pytest.raises(TimeoutError):
-        await process.changed(0.1)
+        await process.changed()
     assert process.logged == []

@@ -19,8 +19,8 @@ import pytest
 from tests.support.fault_proxy import Fault, FaultProxy
 from tests.support.postgres.cluster import PASSWORD
 from tests.support.sites.protect_process import SYNC, Process, Site, site, until
-from threefold.cli.shared.options import KeyOptions
 from threefold.cli.status import run as status
+from threefold.cli.status.options import StatusOptions
 
 # (statement that ends protection, statement that restores it, user whose commits then do not wait for the stores)
 SETTINGS = [
@@ -47,7 +47,7 @@ class StatusCommand:
 
     async def facts(self) -> dict[str, Any]:
         self._capsys.readouterr()
-        await status._status(KeyOptions(config=self._env.config, as_json=True))
+        await status._status(StatusOptions(config=self._env.config, as_json=True))
         answer: dict[str, Any] = json.loads(self._capsys.readouterr().out.splitlines()[-1])
         assert answer["protected"] == (answer["state"] == "protected"), answer
         assert not answer["protected"] or answer["protection"] in {"protected", "degraded"}, answer
@@ -60,7 +60,7 @@ class StatusCommand:
         """Neither output claims protection. Returns the reasons."""
         answer = await self.facts()
         assert not answer["protected"], answer
-        await status._status(KeyOptions(config=self._env.config))
+        await status._status(StatusOptions(config=self._env.config))
         text = self._capsys.readouterr().out
         assert text.startswith(("crm: unprotected", "crm: unknown", "crm: degraded")), text
         assert "each confirmed change is on two" not in text

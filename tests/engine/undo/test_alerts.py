@@ -7,11 +7,12 @@ from datetime import UTC, datetime, timedelta
 import pytest
 
 from threefold.assembly.settings.alerts import Alerts
+from threefold.cli.status.view import _watcher_lines
 from threefold.engine.undo.alerts.beacon import WatchState
 from threefold.engine.undo.alerts.rules import AlertRules
 from threefold.engine.undo.results import TableCounts
 from threefold.kernel.errors import Unavailable
-from threefold.operations.status import watcher as status_alerts
+from threefold.operations.status.watcher import watcher_of
 
 NOW = datetime(2026, 1, 1, tzinfo=UTC)
 
@@ -55,5 +56,5 @@ def _state(reported_s: int, checked_s: int, **more) -> WatchState:
     ],
 )
 def test_status_says_no_alert_only_while_the_watcher_works(seen, state) -> None:
-    assert status_alerts.facts(seen, NOW)["watcher"]["state"] == state
-    assert ("no alert" in "".join(status_alerts.human(seen, NOW))) == (state == "watching")
+    assert watcher_of(seen, NOW).state == state
+    assert ("no alert" in "".join(_watcher_lines(watcher_of(seen, NOW)))) == (state == "watching")

@@ -7,6 +7,7 @@ import socket
 import subprocess
 import sys
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
@@ -102,8 +103,10 @@ def test_a_recovery_that_has_ended_is_still_noticed() -> None:
 
 
 def test_a_system_with_an_overdue_drill_is_a_warning_and_still_counts_as_protected() -> None:
-    systems = dict.fromkeys(("crm", "shop"), Assessment(Protection.PROTECTED, protected=True, reasons=()))
-    assert of_all(systems, [])[1] == 0
-    line, code = of_all(systems, ["shop"])
+    protected = Assessment(Protection.PROTECTED, protected=True, reasons=())
+    systems = [Mock(system=name, assessment=protected, drill_faults=()) for name in ("crm", "shop")]
+    assert of_all(systems)[1] == 0
+    systems[1].drill_faults = ("overdue",)
+    line, code = of_all(systems)
     assert (code, "protected=2;" in line) == (1, True)
     assert line.startswith("THREEFOLD WARNING - shop has an overdue or failed drill, 2 of 2 systems protected")

@@ -1,8 +1,10 @@
-"""Checks for a recovery whether the protected server still runs: by the leader's beacon and by a connection to it."""
+"""What a recovery asks first: which moments can be recovered, and whether the protected server still runs."""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Callable
+from dataclasses import replace
 from datetime import datetime
 from typing import Final
 
@@ -13,15 +15,33 @@ from threefold.engine.failover.detection.monitor_report import ProbeResult
 from threefold.engine.failover.detection.postgres_probe import PostgresProbe
 from threefold.engine.health.beacon import read_leader
 from threefold.engine.health.commit_wait import CommitReport
+from threefold.engine.recover.log import opened_log
+from threefold.engine.recover.log_end import last_moment
 from threefold.engine.recover.protected_server import LeaderReport, ProtectedServer
+from threefold.engine.recover.replay_plan import choose, usable_snapshots
+from threefold.engine.recover.targets import Latest
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.lsn import Lsn
+from threefold.operations.status.recovery_points import RecoveryPoints, read_recovery_points
 from threefold.postgres.dns import with_addresses
 
 _TIMEOUT_S: Final = 3.0
 
 
+async def recovery_points_of(parts: Components, note: Callable[[str], None] = lambda _: None) -> RecoveryPoints:
+    """The recovery points, with the last moment. Raises Damaged, Unavailable."""
+    now, report = parts.clock.now(), await protected_server(parts).last_report()
+    points = await read_recovery_points(parts.stores, parts.keyring, parts.clock, note)
+    extent, summaries = points.extent, points.catalogue.summaries
+    if extent is None or not usable_snapshots(summaries, extent):
+        return points
+    log = opened_log(parts.stores, parts.keyring, parts.clock, note, extent)
+    return replace(points, until=await last_moment(choose(summaries, extent, Latest()), log, summaries, report, now))
+
+
 def protected_server(parts: Components) -> ProtectedServer:
+    """Checks the server by the leader's beacon, and by a connection to it."""
+
     async def last_report() -> LeaderReport | None:
         try:
             leader = await read_leader(parts.stores, parts.keyring)

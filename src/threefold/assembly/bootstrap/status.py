@@ -1,139 +1,143 @@
-"""Queries the stores, the primary and the journal for `threefold status`: concurrently, and with a deadline."""
+"""Collects the status of a system (operations/status/) from the stores and the primary, concurrently and in time."""
 
 from __future__ import annotations
 
 import asyncio
-import time
-from collections.abc import AsyncIterator, Coroutine, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
 from contextlib import asynccontextmanager
-from dataclasses import dataclass, replace
+from dataclasses import replace
+from datetime import datetime
 from functools import partial
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 
-from threefold.assembly.bootstrap.components import Components, named_stores, open_stores, primary_of, warm_site
+from threefold.assembly.bootstrap.components import (
+    Components,
+    journal_of,
+    named_stores,
+    open_stores,
+    primary_of,
+    warm_site,
+)
 from threefold.assembly.bootstrap.keys import load_keyring
-from threefold.assembly.settings.sections import Settings
-from threefold.cli.list.run import recovery_points
-from threefold.cli.shared.common import ask_opener
-from threefold.cli.shared.output import Output
-from threefold.cli.status import sites as status_sites
-from threefold.cli.status.sites import Sites
-from threefold.engine.failover.switching.steps import Switches
+from threefold.assembly.bootstrap.reports import schedule_of
+from threefold.assembly.bootstrap.systems import load_system
+from threefold.assembly.settings.sections import Settings, Site
+from threefold.engine.failover.agent_beacon import AgentStatus, read_agent
+from threefold.engine.failover.switching.steps import Active, Switches
 from threefold.engine.health.beacon import LEADER, LeaderStatus, decode_each
-from threefold.engine.health.protection import Assessment, Commits, LeaderSeen, Protection, Reason, StoreSeen, assess
+from threefold.engine.health.protection import Assessment, Protection, Reason, assess
 from threefold.engine.protect.primary_watch import PrimaryAnswer, PrimaryLink
-from threefold.engine.snapshot.damaged_pages import KnownDamage, read_damage
+from threefold.engine.snapshot.damaged_pages import read_damage
 from threefold.engine.undo.alerts.beacon import read_state
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
 from threefold.kernel.wrapped_keys import Opener
 from threefold.operations.cost.traffic_recorder import TrafficRecorder
 from threefold.operations.monitoring.faults import Finding
 from threefold.operations.monitoring.site_faults import of_archiver, of_standbys
-from threefold.operations.monitoring.stored_facts import Drills, StoreAccess, read_drills
-from threefold.operations.status import system_status as status_damage
+from threefold.operations.monitoring.stored_facts import StoreAccess, read_drills
+from threefold.operations.status.drills import DrillStatus, drill_status
+from threefold.operations.status.recovery_points import RecoveryPoints, read_recovery_points
 from threefold.operations.status.seen import commits_seen, leader_seen, stores_seen
-from threefold.operations.status.watcher import WatchSeen
+from threefold.operations.status.system_status import ProtectionStatus, Sites, SystemStatus, damage_reasons, degraded
+from threefold.operations.status.watcher import WatchSeen, watcher_of
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
-from threefold.storage.quorum.recovery_reader import Extent
 from threefold.storage.quorum.upgrade_notice import find_notice
+from threefold.storage.stores.clients import shared_clients
 from threefold.storage.stores.store import Page, Unknown
-from threefold.storage.vault.chunk_store import Catalogue
 from threefold.storage.vault.manifest import PREFIX as SNAPSHOTS
 
 if TYPE_CHECKING:
     from threefold.engine.source.assessment import CopyCondition
 
-_TOTAL_TIMEOUT_S: Final = 1.8  # for the whole process: the processor time that its start has taken is subtracted
+_TOTAL_TIMEOUT_S: Final = 1.8  # includes ``used_s``, the time that the start of a command has taken
 _MIN_TIMEOUT_S: Final = 0.8
 _COPY_TIMEOUT_S: Final = 1.5  # for the copy of a managed database and its source
 _GRACE_S: Final = 0.3  # for the other stores, once two have answered
 _JOURNAL_TIMEOUT_S: Final = 5.0  # for the journal of switches, if two stores answer
 _LOG_TIMEOUT_S: Final = 10.0  # for a long log, if all stores answer
+_AT_ONCE: Final = 20  # systems; more would use up each other's time limits
+_WORST_FIRST: Final = (Protection.UNPROTECTED, Protection.UNKNOWN, Protection.DEGRADED, Protection.PROTECTED)
 
 T = TypeVar("T")
 U = TypeVar("U")
 
 
-@dataclass(frozen=True, slots=True)
-class Observed:
-    """The results of all queries. ``snapshots``: a lower bound of their number; None: unknown."""
+async def read_status(
+    parts: Components,
+    *,
+    used_s: float = 0.0,
+    note: Callable[[str], None] = lambda _: None,
+    early: Callable[[ProtectionStatus], None] = lambda _: None,
+) -> SystemStatus:
+    """All that `threefold status` shows. Raises BadInput if the keys are those of another log.
 
-    leader: LeaderStatus | None
-    leader_seen: LeaderSeen | None
-    commits: Commits
-    stores: tuple[StoreSeen, ...]
-    sites: Sites
-    snapshots: int | None
-    upgrade: str = ""  # see `assess`
-    source: CopyCondition | None = None
-    held_back: Reason | None = None  # why no DRaaS server can lead
-    drills: Drills | None = None
-    damage: KnownDamage | None = None
-    faults: tuple[Finding, ...] = ()  # of the standbys and the archiver
+    ``early`` receives the protection as soon as it is measured: a long log takes more time.
+    """
+    queries = _Queries(parts, used_s)
+    status = await queries.run(note)
+    early(status)
+    points = await queries.recovery_points(extend_deadline=all(store.answers for store in status.stores))
+    return SystemStatus(status, points, watcher_of(await queries.watcher(), status.at))
 
-    def assessment(self) -> Assessment:
-        pending = self.leader is not None and self.leader.snapshot_pending
-        of_server = assess(
-            self.commits,
-            self.leader_seen,
-            self.stores,
-            snapshots=self.snapshots,
-            snapshot_pending=pending,
-            upgrade=self.upgrade,
-        )
-        if self.held_back is not None:
-            of_server = Assessment(Protection.UNPROTECTED, False, (self.held_back, *of_server.reasons))
-        of_server = status_damage.added_to(of_server, self.damage, SystemClock().now())
-        if self.faults:  # commits still wait for the stores
-            reasons = (Reason(Protection.DEGRADED, each.text, each.hint) for each in self.faults)
-            state = Protection.DEGRADED if of_server.protection is Protection.PROTECTED else of_server.protection
-            of_server = Assessment(state, of_server.protected, (*of_server.reasons, *reasons))
-        return self.source.added_to(of_server) if self.source else of_server
+
+async def read_protection(parts: Components, *, used_s: float = 0.0) -> ProtectionStatus:
+    """`read_status` without the recovery points and the watcher."""
+    return await _Queries(parts, used_s).run()
+
+
+async def read_systems(files: Mapping[str, Path], opener: Opener | None) -> list[ProtectionStatus]:
+    """The protection of each system, the worst first. After any error, that of the system is unknown."""
+    places = asyncio.Semaphore(_AT_ONCE)
+
+    async def read(name: str, file: Path) -> ProtectionStatus:
+        try:
+            async with places, open_for_status(load_system(name, file), opener) as parts:
+                return await read_protection(parts)
+        except ThreefoldError as error:
+            reason = Reason(Protection.UNKNOWN, error.message, error.hint)
+        except Exception as error:  # noqa: BLE001 - one system must not hide the others
+            reason = Reason(Protection.UNKNOWN, f"{type(error).__name__}: {error}")
+        unknown = Assessment(Protection.UNKNOWN, protected=False, reasons=(reason,))
+        return ProtectionStatus(name, "", SystemClock().now(), unknown, Sites(None, Switches(), {}, {}, reason.text))
+
+    with shared_clients():
+        systems = await asyncio.gather(*(read(name, file) for name, file in files.items()))
+    return sorted(systems, key=lambda each: _WORST_FIRST.index(each.assessment.protection))
 
 
 @asynccontextmanager
-async def observing(
-    settings: Settings, opener: Opener | None, *, ask: bool, one_of_many: bool = False
-) -> AsyncIterator[StatusQueries]:
-    """``ask``: prompt for the passphrase or the shares if necessary. Raises what `load_keyring` raises.
-
-    ``one_of_many``: the time limit begins now, and not at the start of the process.
-    """
+async def open_for_status(
+    settings: Settings, opener: Opener | None, ask: Callable[[], Opener | None] = lambda: None
+) -> AsyncIterator[Components]:
+    """`open_parts` without a write, and without a wait for the membership. Raises what `load_keyring` raises."""
     async with open_stores(settings) as (all_stores, health, clock):
         named = named_stores(settings)
         without_joining = {name: store for name, store in all_stores.items() if name != named.joining}
-        keyring = await load_keyring(
-            settings, without_joining, clock, opener=opener, ask=ask_opener if ask else lambda: None
-        )
+        keyring = await load_keyring(settings, without_joining, clock, opener=opener, ask=ask)
         recorder = TrafficRecorder("status", all_stores, health, keyring, clock)
-        yield StatusQueries(
-            Components(settings, clock, all_stores, health, keyring, recorder, INITIAL_MEMBERSHIP, all_stores),
-            used_s=0.0 if one_of_many else time.process_time(),
-        )
+        yield Components(settings, clock, all_stores, health, keyring, recorder, INITIAL_MEMBERSHIP, all_stores)
 
 
-class StatusQueries:
-    """The queries of one `threefold status`. They share a deadline."""
+class _Queries:
+    """The queries for one status. They share a deadline."""
 
-    def __init__(self, parts: Components, *, used_s: float) -> None:
+    def __init__(self, parts: Components, used_s: float) -> None:
         self._parts = parts
         self._all_stores = parts.all_stores
         self._settings = parts.settings
         self._clock = parts.clock
-        self._points_task: asyncio.Task[tuple[Extent | None, Catalogue]] | None = None
+        self._points_task: asyncio.Task[RecoveryPoints | ThreefoldError] | None = None
         self._watcher_task: asyncio.Task[WatchSeen] | None = None
         self._silent: list[str] = []  # the stores that did not answer, with the reasons
         self._deadline = parts.clock.monotonic() + max(_MIN_TIMEOUT_S, _TOTAL_TIMEOUT_S - used_s)
 
-    async def run(self, output: Output | None = None) -> Observed:
-        """Run the queries. Raises BadInput if the keys are those of another log.
-
-        With ``output``, this also starts to read what `recovery_points` and `watcher` return.
-        """
+    async def run(self, note: Callable[[str], None] | None = None) -> ProtectionStatus:
+        """With ``note``, this also starts to read what `recovery_points` and `watcher` return."""
         configured_dsn = self._settings.system.dsn
         queries = {configured_dsn: asyncio.create_task(self._query_primary(configured_dsn))}
         source = asyncio.create_task(self._query_source(configured_dsn))
@@ -147,18 +151,19 @@ class StatusQueries:
             name: answer for name, answer in answers.items() if name in voters and isinstance(answer, Unknown)
         }
         self._silent = [f"{name}: {answer.reason or 'no answer'}" for name, answer in unanswered.items()]
-        if output is not None and len(voters) - len(self._silent) >= QUORUM:
-            self._points_task = asyncio.create_task(recovery_points(self._parts, output))
+        has_quorum = len(voters) - len(self._silent) >= QUORUM
+        if note is not None and has_quorum:
+            self._points_task = asyncio.create_task(self._read_points(note))
             self._watcher_task = asyncio.create_task(self._read_watcher())
         snapshots = asyncio.create_task(self._before_deadline(self._count_snapshots(), None))
         upgrade = asyncio.create_task(self._read_upgrade())
-        drills = asyncio.create_task(self._read_drills()) if len(voters) - len(self._silent) >= QUORUM else None
+        drills = asyncio.create_task(self._read_drills()) if has_quorum else None
         damage = asyncio.create_task(read_damage(self._parts.stores, self._parts.keyring))
         unknown_sites = Sites(None, Switches(), {}, {}, "too few stores answer")
         # The journal is read only from stores that have just answered. A longer deadline helps slow machines.
-        if len(voters) - len(self._silent) >= QUORUM:
+        if has_quorum:
             self._deadline = max(self._deadline, self._clock.monotonic() + _JOURNAL_TIMEOUT_S)
-        sites = await self._before_deadline(status_sites.sites_of(self._parts), unknown_sites)
+        sites = await self._before_deadline(_read_sites(self._parts), unknown_sites)
         dsn = self._active_dsn(sites, leader) or configured_dsn
         if dsn not in queries:
             queries[dsn] = asyncio.create_task(self._query_primary(dsn))
@@ -167,41 +172,50 @@ class StatusQueries:
         primary = await queries[dsn]
         archiver = await self._before_deadline(self._query_archiver(dsn, primary), list[Finding]())
         seen = leader_seen(leader, primary, self._clock.now())
-        leads = seen is not None and seen.lives and seen.state != "between-epochs"
-        could_lead = (
-            leader is not None and not leads and sites.active is not None and isinstance(primary, PrimaryAnswer)
-        )
-        return Observed(
-            leader,
-            seen,
+        stores = stores_seen(voters, answers, beacons, leader, seen.age_s if seen else None)
+        assessment = assess(
             commits_seen(primary, leader, seen, sync=self._settings.system.durability == "sync"),
-            stores_seen(voters, answers, beacons, leader, seen.age_s if seen else None),
-            sites,
-            await snapshots,
-            await self._before_deadline(upgrade, ""),
-            source=await source,
-            held_back=await self._before_deadline(self._held_back(dsn), None) if could_lead else None,
-            drills=await self._before_deadline(drills, None) if drills else None,
-            damage=await self._before_deadline(damage, None),
-            faults=tuple(each for each in (*self._of_standbys(sites), *archiver) if each.present),
+            seen,
+            stores,
+            snapshots=await snapshots,
+            snapshot_pending=leader is not None and leader.snapshot_pending,
+            upgrade=await self._before_deadline(upgrade, ""),
+        )
+        copy = await source
+        leaderless = seen is not None and (not seen.lives or seen.state == "between-epochs")
+        could_lead = leaderless and sites.active is not None and isinstance(primary, PrimaryAnswer)
+        if could_lead and (held_back := await self._before_deadline(self._held_back(dsn), None)):
+            assessment = Assessment(Protection.UNPROTECTED, False, (held_back, *assessment.reasons))
+        drilled = await self._before_deadline(drills, None) if drills else None
+        damaged, now = await self._before_deadline(damage, None), self._clock.now()
+        faults = (*self._of_standbys(sites), *archiver)
+        reasons = [Reason(Protection.DEGRADED, each.text, each.hint) for each in faults if each.present]
+        assessment = degraded(assessment, damage_reasons(damaged, now) + reasons)
+        assessment, system = copy.added_to(assessment) if copy else assessment, self._settings.system
+        return ProtectionStatus(
+            system.name, system.site, now, assessment, sites, stores, leader, seen, copy, drilled, damaged
         )
 
-    async def recovery_points(self, *, extend_deadline: bool) -> tuple[Extent | None, Catalogue]:
-        """``extend_deadline``: allow more time for a long log, as all stores answer. Raises Damaged, Unavailable."""
+    async def recovery_points(self, *, extend_deadline: bool) -> RecoveryPoints | ThreefoldError:
+        """``extend_deadline``: allow more time for a long log, as all stores answer."""
         if extend_deadline:
             self._deadline = self._clock.monotonic() + _LOG_TIMEOUT_S
-        points = await self._before_deadline(self._points_task, None) if self._points_task is not None else None
         if self._points_task is None:
             reason = "; ".join(self._silent)
-            raise Unavailable(f"too few stores answer: 2 of 3 must ({reason})", hint="run `threefold store status`")
-        if points is None:
-            raise Unavailable("the stores did not list them in time", hint="run `threefold list`")
-        return points
+            return Unavailable(f"too few stores answer: 2 of 3 must ({reason})", hint="run `threefold store status`")
+        late = Unavailable("the stores did not list them in time", hint="run `threefold list`")
+        return await self._before_deadline(self._points_task, late)
 
     async def watcher(self) -> WatchSeen:
         """The beacon of `threefold records watch`."""
         unknown = Unavailable("too few stores answer")
         return unknown if self._watcher_task is None else await self._before_deadline(self._watcher_task, unknown)
+
+    async def _read_points(self, note: Callable[[str], None]) -> RecoveryPoints | ThreefoldError:
+        try:
+            return await read_recovery_points(self._parts.stores, self._parts.keyring, self._clock, note)
+        except (Damaged, Unavailable) as error:  # the rest of the status is still valid
+            return error
 
     async def _read_watcher(self) -> WatchSeen:
         try:
@@ -246,12 +260,13 @@ class StatusQueries:
         notice, _ = await find_notice(self._parts.stores, self._parts.keyring)
         return notice.sentence if notice.in_progress else ""
 
-    async def _read_drills(self) -> Drills | None:
+    async def _read_drills(self) -> DrillStatus | None:
         parts = self._parts
         try:
-            return await read_drills(StoreAccess(parts.stores, parts.keyring, parts.health, parts.clock))
+            drills = await read_drills(StoreAccess(parts.stores, parts.keyring, parts.health, parts.clock))
         except ThreefoldError:
             return None
+        return drill_status(drills, schedule_of(self._settings), parts.clock.now()) if drills else None
 
     async def _held_back(self, dsn: str) -> Reason | None:
         """A DRaaS server that waits for older processes has no epoch, and so no beacon that could say it."""
@@ -313,3 +328,44 @@ class StatusQueries:
             return task.result()
         task.cancel()
         return default
+
+
+async def _read_sites(parts: Components) -> Sites:
+    """Read the journal of switches and the agents' beacons."""
+    trouble, active, switches = "", None, Switches()
+    agents: dict[str, AgentStatus] = {}
+    sites: tuple[Site, ...] = ()
+    try:
+        sites = parts.settings.sites()
+        journal = journal_of(parts)
+        switches = await journal.read()
+        active = switches.active(sites[0].name)
+    except ThreefoldError as error:
+        trouble = error.message
+    names = [site.name for site in sites]
+    names += [active.site] if active is not None and active.site not in names else []
+    for name in names:
+        agent = await read_agent(parts.stores, name, parts.keyring)
+        if agent is not None:
+            agents[name] = agent
+    now = parts.clock.now()
+    ages = {name: (now - datetime.fromisoformat(agent.at)).total_seconds() for name, agent in agents.items()}
+    newest = switches.newest
+    since = (now - datetime.fromisoformat(newest.order.at)).total_seconds() if newest is not None else None
+    return Sites(active, switches, agents, ages, trouble, _find_former_primary(sites, active), since)
+
+
+def _find_former_primary(sites: tuple[Site, ...], active: Active | None) -> tuple[str, str] | None:
+    """The site and the data directory of a former primary on this machine.
+
+    That is a data directory of an inactive site that is not a standby: its site failed and has come back.
+    """
+    if active is None or not active.made_active:
+        return None
+    for site in sites:
+        data_dir = site.data_dir
+        if site.name == active.site or data_dir is None or not (data_dir / "PG_VERSION").exists():
+            continue
+        if not (data_dir / "standby.signal").exists():
+            return site.name, str(data_dir)
+    return None

@@ -105,7 +105,13 @@ async def _log(parts: Components, primary: PrimaryAddress) -> PreflightFinding:
     """Check whether `threefold protect` would continue the log in the stores."""
     gate = partial(parts.registry.gate, takes_over=True)
     return await check_log(
-        parts.stores, parts.keyring, parts.clock, primary, parts.membership, _leftover_spool(parts.settings), gate
+        parts.stores,
+        parts.keyring,
+        parts.clock,
+        primary,
+        parts.membership,
+        spool=_leftover_spool(parts.settings),
+        gate=gate,
     )
 
 

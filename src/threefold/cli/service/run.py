@@ -40,7 +40,9 @@ def install_storage(given: InstallStorageOptions) -> None:
     if given.bucket and given.unit_dir:
         raise BadInput("--unit-dir creates no bucket", hint="omit --bucket, and see threefold storage init --help")
     data, tls = given.data.resolve(), (given.tls_cert, given.tls_key)
-    service = storage_service(given.name, data, given.listen, given.credentials, *tls, given.allow_http, given.min_free)
+    service = storage_service(
+        given.name, data, given.listen, given.credentials, *tls, allow_http=given.allow_http, min_free=given.min_free
+    )
     buckets = [f"--bucket={each}" for each in given.bucket or ()]
     first = ["storage", "init", "--data", str(data), *buckets] if buckets else []
     install_services([service], given, first=first, check="threefold service list")

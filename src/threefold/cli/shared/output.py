@@ -16,9 +16,6 @@ import sys
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from datetime import datetime
-from enum import Enum
-from pathlib import Path
 from typing import Any, Final
 
 from rich.console import Console, RenderableType
@@ -27,7 +24,7 @@ from rich.text import Text
 from threefold.cli.shared.log_mode import LOG_MODE, stdout_is_log
 from threefold.cli.shared.progress import BarProgress, JsonProgress
 from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.lsn import Lsn
+from threefold.kernel.json_value import json_value
 from threefold.kernel.progress import NoProgress, Progress
 from threefold.kernel.report import log_event
 
@@ -74,7 +71,7 @@ class Output:
         sys.stdout.flush()
 
     def line(self, kind: str, facts: Mapping[str, Any]) -> None:
-        sys.stdout.write(json.dumps(_plain({"type": kind, **facts})) + "\n")
+        sys.stdout.write(json.dumps(json_value({"type": kind, **facts})) + "\n")
         sys.stdout.flush()
 
     def note(self, text: str) -> None:
@@ -148,22 +145,3 @@ def _log_result(parts: Iterable[RenderableType]) -> None:
             console.print(part, soft_wrap=isinstance(part, str))
     for line in filter(str.strip, Text.from_ansi(captured.get()).plain.splitlines()):
         handler.handle(logging.makeLogRecord({"msg": line.strip(), "levelname": "INFO", "levelno": logging.INFO}))
-
-
-def _plain(value: Any) -> Any:
-    """Convert a value for JSON. An LSN is an int in Python, and is written in PostgreSQL's notation."""
-    match value:
-        case Mapping():
-            return {str(key): _plain(each) for key, each in value.items()}
-        case Lsn() | Path():
-            return str(value)
-        case str() | int() | float() | None:
-            return value
-        case Iterable() if not isinstance(value, bytes):
-            return [_plain(each) for each in value]
-        case datetime():
-            return value.isoformat()
-        case Enum():
-            return value.value
-        case _:
-            raise TypeError(f"no JSON form for {type(value).__name__}")

@@ -34,6 +34,7 @@ from threefold.kernel.progress import NoProgress
 from threefold.kernel.report import log_event
 from threefold.kernel.words import plural
 from threefold.operations.monitoring.endpoint import serve_metrics
+from threefold.operations.status.copy_form import copy_json, time_of
 from threefold.postgres.conninfo import checked_conninfo
 
 _STATUS_TIMEOUT_S: Final = 5.0
@@ -91,7 +92,7 @@ async def _run(follower: Follower, system: str, listen: str | None) -> None:
 def status(given: StatusOptions) -> None:
     output, source = given.output, source_config(given.settings, purpose="observe")
     condition = assess_copy(execute(observe(source, SystemClock(), _STATUS_TIMEOUT_S), output), source)
-    facts = {**source_view.status_facts(condition), "standby_name": source.standby_name}
+    facts = {**copy_json(condition), "standby_name": source.standby_name}
     output.result(facts, *source_view.status_lines(source, condition))
     raise typer.Exit(1 if condition.faults else 0)
 
@@ -114,7 +115,7 @@ def promote(given: PromoteOptions) -> None:
     dsn = checked_conninfo(found.system.dsn, **address, **({"port": str(given.port)} if given.port else {}))
     source = source_config(found, dsn=dsn, purpose="follow" if given.planned else "promote")
     done = _execute(promotion.promote(source, SystemClock(), planned=given.planned, force=given.force), output)
-    facts = {**asdict(done), "complete_at": source_view.time_of(done.complete_at)}
+    facts = {**asdict(done), "complete_at": time_of(done.complete_at)}
     output.result(facts, *source_view.promotion_lines(done))
 
 

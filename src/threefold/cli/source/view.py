@@ -1,9 +1,8 @@
-"""The text and the JSON of `threefold source`."""
+"""The text of `threefold source`."""
 
 from __future__ import annotations
 
-from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from rich.console import RenderableType
 from rich.markup import escape
@@ -12,6 +11,7 @@ from threefold.cli.shared.words import facts_table, moment, table
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.protection import Assessment, Protection
 from threefold.kernel.words import duration, plural, size
+from threefold.operations.status.copy_form import copy_state, time_of
 
 if TYPE_CHECKING:  # `threefold status` loads these only with [source]
     from threefold.engine.source.assessment import CopyCondition
@@ -29,28 +29,8 @@ def finding_lines(findings: list[SourceFinding]) -> list[str]:
     return lines
 
 
-def status_facts(condition: CopyCondition) -> dict[str, Any]:
-    facts = condition.facts
-    return {
-        "state": _state(condition),
-        "reasons": [{"text": each.text, "hint": each.hint} for each in condition.faults],
-        "synchronous": facts.synchronous,
-        "rpo_seconds": condition.rpo_s,
-        "lag_seconds": facts.lag_s,
-        "lag_bytes": facts.lag_bytes,
-        "complete_at": time_of(facts.complete_at),
-        "slot": facts.state.slot if facts.state else None,
-        "failover_slot": bool(facts.slot.failover) if facts.slot else None,
-        "slot_retained_bytes": facts.retained_bytes,
-        "tables": len(facts.tables),
-        "pending_tables": facts.pending,
-        "compared_seconds": facts.compared_s,
-        "statement": facts.state.statement if facts.state else "",
-    }
-
-
 def status_lines(config: SourceConfig, condition: CopyCondition) -> list[RenderableType]:
-    facts, state = condition.facts, _state(condition)
+    facts, state = condition.facts, copy_state(condition)
     colour = "red" if state == Protection.UNPROTECTED else "yellow" if condition.faults else "green"
     lines: list[RenderableType] = [f"[bold]{config.system}[/]: [{colour}]{state}[/]"]
     for hint in dict.fromkeys(each.hint for each in condition.faults):
@@ -121,13 +101,3 @@ def promotion_lines(done: Promotion) -> list[str]:
         *([f"It has the source's commits at least up to {moment(at)}."] if at else []),
         f"Roles with a password from the settings: {escape(', '.join(done.roles)) or 'none'}.",
     ]
-
-
-def time_of(seconds: float | None) -> datetime | None:
-    return None if seconds is None else datetime.fromtimestamp(seconds, UTC)
-
-
-def _state(condition: CopyCondition) -> str:
-    if condition.faults:
-        return condition.faults[0].protection.value
-    return "promoted" if condition.promoted else "following"

@@ -1,28 +1,65 @@
-"""The text output of `threefold status`: the protection with its reasons, the leader and the stores. Pure."""
+"""The text output of `threefold status`: the protection with its reasons, the leader, the stores and the rest."""
 
 from __future__ import annotations
 
 from datetime import datetime, timedelta
+from pathlib import Path
+from shlex import quote
 from typing import Final
 
+from rich.console import RenderableType
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.cli.shared.words import facts_table, table
+from threefold.cli.shared.words import facts_table, moment, table
+from threefold.cli.source.view import rpo_of_both_steps
+from threefold.cli.status.sites import sites_lines
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.protection import Assessment, LeaderSeen, Protection, Reason, StoreSeen
-from threefold.kernel.words import duration, size
+from threefold.engine.undo.alerts.beacon import Alert
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.words import duration, plural, size
+from threefold.operations.drill.reports.schedule import day_of
+from threefold.operations.drill.reports.wording import reservation
+from threefold.operations.status.drills import DrillStatus
+from threefold.operations.status.recovery_points import RecoveryPoints
+from threefold.operations.status.system_status import ProtectionStatus, SystemStatus
+from threefold.operations.status.watcher import Watcher
 
 _COLOURS: Final = {"voting": "green", "behind": "yellow", "filling": "yellow", "silent": "red", "lost": "red"}
-_PROTECTED_TEXT: Final = "each confirmed change is on two of three stores"
+_MAX_ALERTS: Final = 3
+PROTECTED_TEXT: Final = "each confirmed change is on two of three stores"
 
 
-def headline(name: str, assessment: Assessment, now: datetime) -> str:
+def protection_lines(status: ProtectionStatus, stopped_folder: Path | None) -> list[RenderableType]:
+    """``stopped_folder``: the folder whose `threefold up` is stopped."""
+    active, assessment, leader, seen = status.sites.active, status.assessment, status.leader, status.leader_seen
+    site = active.site if active and active.switch else status.site
+    name = f"[bold]{status.system}[/]" + (f" at {escape(site)}" if site else "")
+    lines: list[RenderableType] = [_headline(name, assessment, status.at), *_reasons(assessment, status.at)]
+    if stopped_folder is not None:
+        lines += [
+            "  `threefold up` is not running. To start everything:",
+            f"    threefold up {quote(str(stopped_folder))}",
+        ]
+    if leader is not None and seen is not None:
+        lines.append(_leader_table(leader, seen, assessment, rpo_of_both_steps(status.source, assessment, leader)))
+        lines.append(_stores_table(leader, status.stores, lives=seen.lives))
+    return lines
+
+
+def other_lines(whole: SystemStatus) -> list[RenderableType]:
+    status = whole.protection
+    drills = _drill_lines(status.drills) if status.drills else []
+    return [*_recovery_lines(whole.points), *drills, *sites_lines(status.sites), *_watcher_lines(whole.watcher)]
+
+
+def _headline(name: str, assessment: Assessment, now: datetime) -> str:
     """The state of the protection and its most severe reason, in one line."""
     if not assessment.reasons:
-        return f"{name}: [green]protected[/]: {_PROTECTED_TEXT}"
+        return f"{name}: [green]protected[/]: {PROTECTED_TEXT}"
     first = assessment.reasons[0]
-    text, since = escape(first.text), format_since(first, now)
+    text, since = escape(first.text), _since(first, now)
     since = f" since {since}" if since else ""
     match assessment.protection:
         case Protection.UNPROTECTED:
@@ -30,31 +67,35 @@ def headline(name: str, assessment: Assessment, now: datetime) -> str:
         case Protection.UNKNOWN:
             return f"{name}: [yellow]unknown[/]{since}: {text}"
         case _ if assessment.protected:
-            return f"{name}: [yellow]degraded[/]{since}: {_PROTECTED_TEXT}, but {text}"
+            return f"{name}: [yellow]degraded[/]{since}: {PROTECTED_TEXT}, but {text}"
         case _:
             return f"{name}: [yellow]degraded[/]{since}: {text}"
 
 
-def reasons(assessment: Assessment, now: datetime) -> list[str]:
+def _reasons(assessment: Assessment, now: datetime) -> list[str]:
     """The other reasons, and the hints for all of them."""
     lines = []
     for index, reason in enumerate(assessment.reasons):
         if index:
-            since = format_since(reason, now)
-            lines.append(f"  {escape(reason.text)}" + (f" (since {since})" if since else ""))
+            lines.append(f"  {escape(with_start(reason, now))}")
         if reason.hint:
             lines.append(f"  [bold]hint:[/] {escape(reason.hint)}")
     return list(dict.fromkeys(lines))
 
 
-def format_since(reason: Reason, now: datetime) -> str:
+def with_start(reason: Reason, now: datetime) -> str:
+    since = _since(reason, now)
+    return f"{reason.text} (since {since})" if since else reason.text
+
+
+def _since(reason: Reason, now: datetime) -> str:
     if reason.since_s is None:
         return ""
     at = now - timedelta(seconds=reason.since_s)
     return f"{at:%Y-%m-%d %H:%M:%S} UTC ({duration(reason.since_s)})"
 
 
-def leader_table(leader: LeaderStatus, seen: LeaderSeen, assessment: Assessment, rpo: str = "") -> Table:
+def _leader_table(leader: LeaderStatus, seen: LeaderSeen, assessment: Assessment, rpo: str) -> Table:
     rows = facts_table()
     report_age = "at an unknown time" if seen.age_s is None else f"{duration(seen.age_s)} ago"
     rows.add_row("leader", f"epoch {leader.epoch} on {leader.host}, process {leader.pid}, last report {report_age}")
@@ -74,7 +115,7 @@ def _rpo(leader: LeaderStatus, assessment: Assessment) -> str:
     return "unknown: see above"
 
 
-def stores_table(leader: LeaderStatus, stores: tuple[StoreSeen, ...], *, lives: bool) -> Table:
+def _stores_table(leader: LeaderStatus, stores: tuple[StoreSeen, ...], *, lives: bool) -> Table:
     """``lives``: whether the leader runs. If not, no store is written to, and the reported states are outdated."""
     observed = {each.name: each for each in stores}
     rows = table("store", "state", "wrote", "put p50", "p99", "waiting", "to fill", "puts")
@@ -99,3 +140,49 @@ def stores_table(leader: LeaderStatus, stores: tuple[StoreSeen, ...], *, lives: 
             str(leader.puts_per_store.get(line.name, 0)),
         )
     return rows
+
+
+def _recovery_lines(points: RecoveryPoints | ThreefoldError) -> list[str]:
+    if isinstance(points, ThreefoldError):
+        hint = points.hint or "run `threefold verify`"
+        return [f"[red]The recovery points are unknown:[/] {escape(points.message)}", f"  hint: {escape(hint)}"]
+    if not points.catalogue.summaries:
+        return ["No snapshot yet, so no recovery is possible. Take one: threefold snapshot"]
+    last = points.catalogue.summaries[-1]
+    end = f", the log goes on to {points.extent.end}" if points.extent else ""
+    mark = ", [yellow]with damaged pages[/]" if last.damaged_pages else ""
+    return [f"Last snapshot {moment(last.stopped)} ({size(last.size)}{mark}){end}."]
+
+
+def _drill_lines(drills: DrillStatus) -> list[str]:
+    if drills.faults:
+        texts = [f"[yellow]{escape(each.text[:1].upper() + each.text[1:])}[/]" for each in drills.faults]
+        return [*texts, f"  [bold]hint:[/] {drills.faults[0].hint}"]
+    if (passed := drills.history.passed) is None:
+        return ["No drill has passed yet. To prove the recovery: threefold drill run"]
+    return [f"Last drill passed on {day_of(passed.began)}{reservation(passed)}. {drills.due.text}"]
+
+
+def _watcher_lines(watcher: Watcher) -> list[str]:
+    lines = [line for alert in watcher.alerts[:_MAX_ALERTS] for line in _alert_lines(alert)]
+    if len(watcher.alerts) > _MAX_ALERTS:
+        lines.append("There are more mass changes: threefold records changes --since 24h")
+    if trouble := watcher.beacon.webhook_trouble:
+        pending = plural(sum(each.pending for each in watcher.beacon.alerts), "alert")
+        lines.append(f"[yellow]A receiver has not accepted {pending}:[/] {escape(trouble)}")
+    match watcher.state:
+        case "watching":
+            return [*lines, f"Mass changes are watched{'' if watcher.alerts else ': no alert in the last 24 hours'}."]
+        case "never started":
+            return ["Mass changes are not watched. To be alerted: threefold records watch"]
+        case "stopped":
+            hint = "  [bold]hint:[/] start `threefold records watch`"
+            return [*lines, f"[yellow]Mass changes are not watched:[/] {watcher.reason}.", hint]
+        case _:
+            return [*lines, f"[yellow]New mass changes are unknown:[/] {escape(watcher.reason)}"]
+
+
+def _alert_lines(alert: Alert) -> list[str]:
+    at = f"{datetime.fromisoformat(alert.at):%Y-%m-%d %H:%M:%S} UTC"
+    details = filter(None, [*alert.summary.split("; "), *alert.marks, alert.command])
+    return [f"[red]Mass change[/] at {at} in {escape(alert.database)}", *(f"  {escape(each)}" for each in details)]

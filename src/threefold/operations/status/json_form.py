@@ -1,14 +1,66 @@
-"""The JSON fields on the protection, which `threefold status` and `status --all` share."""
+"""The JSON of `threefold status` and of `threefold status --all`. Its fields stay compatible."""
 
 from __future__ import annotations
 
-from datetime import datetime, timedelta
+from collections.abc import Sequence
+from dataclasses import asdict, replace
+from datetime import timedelta
 from typing import Any
 
-from threefold.engine.health.protection import Assessment, StoreSeen
+from threefold.engine.failover.states import SystemState, state_after
+from threefold.engine.failover.switching.steps import Switch, Switches
+from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.health.protection import Assessment, Protection
+from threefold.engine.snapshot.damaged_pages import KnownDamage
+from threefold.kernel.json_value import json_value
+from threefold.operations.drill.reports.schedule import day_of
+from threefold.operations.status.copy_form import copy_json
+from threefold.operations.status.drills import DrillStatus
+from threefold.operations.status.recovery_points import RecoveryPoints, points_json
+from threefold.operations.status.system_status import ProtectionStatus, Sites, SystemStatus
+from threefold.storage.vault.chunk_store import Catalogue
 
 
-def protection_facts(stores: tuple[StoreSeen, ...], assessment: Assessment, now: datetime) -> dict[str, Any]:
+def status_json(whole: SystemStatus) -> dict[str, Any]:
+    status, points, watcher = whole.protection, whole.points, whole.watcher
+    age = status.leader_seen.age_s if status.leader_seen else None
+    facts = {
+        "system": status.system,
+        "site": status.site,
+        "leader": _leader_facts(status),
+        "beacon_age_seconds": None if age is None else round(age, 1),
+        **points_json(
+            points if isinstance(points, RecoveryPoints) else RecoveryPoints(None, Catalogue((), {}, (), ()))
+        ),
+        "trouble": "" if isinstance(points, RecoveryPoints) else points.message,
+        **_sites_facts(status.sites, status.assessment),
+        **_protection_facts(status),
+        "watcher": {
+            "state": watcher.state,
+            "reason": watcher.reason,
+            "checked_at": watcher.beacon.checked_at or None,
+            "webhook_trouble": watcher.beacon.webhook_trouble,
+        },
+        "alerts": [asdict(each) for each in watcher.alerts],
+        "drills": status.drills and _drill_facts(status.drills),
+        "damaged_pages": status.damage and _damage_facts(status.damage),
+        **({"source": copy_json(status.source)} if status.source else {}),
+    }
+    return dict(json_value(facts))
+
+
+def systems_json(systems: Sequence[ProtectionStatus]) -> dict[str, Any]:
+    """``systems``: the worst first."""
+    rows = [
+        {"system": each.system, "active_site": each.sites.active and each.sites.active.site, **_protection_facts(each)}
+        for each in systems
+    ]
+    protected = all(each.assessment.protected for each in systems)
+    return {"protection": systems[0].assessment.protection.value, "protected": protected, "systems": json_value(rows)}
+
+
+def _protection_facts(status: ProtectionStatus) -> dict[str, Any]:
+    assessment = status.assessment
     return {
         "protected": assessment.protected,
         "protection": assessment.protection.value,
@@ -17,7 +69,7 @@ def protection_facts(stores: tuple[StoreSeen, ...], assessment: Assessment, now:
                 "protection": reason.protection.value,
                 "text": reason.text,
                 "hint": reason.hint,
-                "since": None if reason.since_s is None else now - timedelta(seconds=reason.since_s),
+                "since": None if reason.since_s is None else status.at - timedelta(seconds=reason.since_s),
             }
             for reason in assessment.reasons
         ],
@@ -29,6 +81,85 @@ def protection_facts(stores: tuple[StoreSeen, ...], assessment: Assessment, now:
                 "last_write_seconds": None if store.wrote_s is None else round(store.wrote_s, 1),
                 "reason": store.reason,
             }
-            for store in stores
+            for store in status.stores
         ],
     }
+
+
+def _leader_facts(status: ProtectionStatus) -> dict[str, Any] | None:
+    leader = _leader_with_silent_stores(status)
+    return {**asdict(leader), "settled": leader.settled, "received": leader.received} if leader else None
+
+
+def _leader_with_silent_stores(status: ProtectionStatus) -> LeaderStatus | None:
+    """The leader's status, with the state ``silent`` for each voting store that does not answer this process.
+
+    While the leader runs, the same applies to a store that has not accepted a write recently.
+    """
+    if status.leader is None:
+        return None
+    leader_lives = status.leader_seen is not None and status.leader_seen.lives
+    silent = {s.name: s.reason for s in status.stores if not s.answers or (leader_lives and not s.takes_writes)}
+    lines = (
+        replace(line, state="silent", reason=line.reason or silent[line.name])
+        if line.name in silent and line.state in {"voting", "behind"}
+        else line
+        for line in status.leader.stores
+    )
+    return replace(status.leader, stores=tuple(lines))
+
+
+def _sites_facts(sites: Sites, assessment: Assessment) -> dict[str, Any]:
+    active, newest = sites.active, sites.switches.newest
+    return {
+        "active_site": active.site if active else None,
+        "state": _state(sites.switches, assessment).value if active else "unknown",
+        "switch": _switch_facts(newest, sites.since_order_s) if newest else None,
+        "agents": {
+            name: {**asdict(agent), "beacon_age_seconds": round(sites.ages[name], 1)}
+            for name, agent in sites.agents.items()
+        },
+        "deficiency": dict(sites.deficiency or {}),
+        "former_primary": {"site": sites.former[0], "data_dir": sites.former[1]} if sites.former else None,
+        "sites_trouble": sites.trouble,
+    }
+
+
+def _state(switches: Switches, assessment: Assessment) -> SystemState:
+    """The state that the last switch reached, by the journal. The assessment shows whether it is still protected."""
+    state = state_after(switches.all)
+    if state is not SystemState.PROTECTED or assessment.protected:
+        return state
+    return SystemState.SUSPECT if assessment.protection is Protection.UNKNOWN else SystemState.SERVING_UNPROTECTED
+
+
+def _switch_facts(newest: Switch, since_order_s: float | None) -> dict[str, Any]:
+    return {
+        "number": newest.number,
+        "from": newest.source,
+        "to": newest.target,
+        "planned": newest.planned,
+        "step": newest.last.kind.value,
+        "under_way": newest.under_way,
+        "concluded": newest.concluded,
+        "seconds": {step.kind.value: step.seconds for step in newest.steps},
+        "seconds_since_order": None if newest.concluded or since_order_s is None else round(since_order_s, 1),
+        "reason": newest.order.facts.get("reason", ""),
+    }
+
+
+def _drill_facts(drills: DrillStatus) -> dict[str, Any]:
+    passed = drills.history.passed
+    return {
+        "last_passed": passed and passed.began_at,
+        "deviations": passed and passed.deviations,
+        "next_due": day_of(drills.due.next_due),
+        "overdue": any(each.fault == "drill" for each in drills.faults),
+        "failed": drills.history.failed is not None,
+    }
+
+
+def _damage_facts(damage: KnownDamage) -> list[dict[str, Any]]:
+    return [
+        {"server": each.server, "since": each.since, **asdict(file)} for each in damage.servers for file in each.files
+    ]

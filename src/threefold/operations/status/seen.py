@@ -10,7 +10,7 @@ import os
 from collections.abc import Iterable, Mapping
 from datetime import datetime
 from pathlib import Path
-from typing import Final
+from typing import Final, Literal
 
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.commit_wait import problems
@@ -94,19 +94,23 @@ def stores_seen(
 
 def _process_end(leader: LeaderStatus) -> str:
     """How the leader's process on this machine has ended or was suspended. Empty if it runs, or if this is unknown."""
-    if leader.state == "stopped" or leader.machine != this_machine():
+    state = "" if leader.state == "stopped" else process_state(leader.machine, leader.pid)
+    texts = {"ended": "has ended", "suspended": f"is suspended (kill -CONT {leader.pid})"}
+    return state and f"(process {leader.pid}) {texts[state]}"
+
+
+def process_state(machine: str, pid: int) -> Literal["ended", "suspended", ""]:
+    """Empty if the process runs, or if its state is unknown."""
+    if machine != this_machine():
         return ""
-    gone = f"(process {leader.pid}) has ended"
     try:
-        os.kill(leader.pid, 0)
-        state = Path(f"/proc/{leader.pid}/stat").read_text().rpartition(")")[2].split()[0]
+        os.kill(pid, 0)
+        state = Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0]
     except ProcessLookupError:
-        return gone
+        return "ended"
     except OSError:  # another user's process, or no /proc: only the beacon's age counts
         return ""
-    if state in {"T", "t"}:
-        return f"(process {leader.pid}) is suspended (kill -CONT {leader.pid})"
-    return gone if state in {"Z", "X"} else ""
+    return "suspended" if state in {"T", "t"} else "ended" if state in {"Z", "X"} else ""
 
 
 def _written_at(leader: LeaderStatus) -> datetime:

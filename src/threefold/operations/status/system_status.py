@@ -1,36 +1,83 @@
-"""The part of `threefold status` about damaged pages, which snapshots have found on the primary or the standby."""
+"""The values that describe the status of a system."""
 
 from __future__ import annotations
 
-from dataclasses import asdict
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass, replace
 from datetime import datetime
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from threefold.engine.health.protection import Assessment, Protection, Reason
+from threefold.engine.failover.agent_beacon import SILENCE_S, AgentStatus
+from threefold.engine.failover.switching.steps import Active, Switches
+from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.health.protection import Assessment, LeaderSeen, Protection, Reason, StoreSeen
 from threefold.engine.snapshot.damaged_pages import KnownDamage
+from threefold.kernel.errors import ThreefoldError
+from threefold.operations.monitoring.faults import Finding
+from threefold.operations.status.drills import DrillStatus
+from threefold.operations.status.recovery_points import RecoveryPoints
+from threefold.operations.status.watcher import Watcher
+
+if TYPE_CHECKING:  # loaded only with [source]
+    from threefold.engine.source.assessment import CopyCondition
 
 
-def added_to(assessment: Assessment, damage: KnownDamage | None, now: datetime) -> Assessment:
-    """Commits still wait for the stores, so damage turns "protected" into "degraded" only."""
-    if damage is None or not damage.servers:
-        return assessment
-    reasons = (
-        Reason(
-            Protection.DEGRADED,
-            each.text,
-            each.hint,
-            max((now - datetime.fromisoformat(each.since)).total_seconds(), 0),
-        )
-        for each in damage.servers
-    )
-    state = Protection.DEGRADED if assessment.protection is Protection.PROTECTED else assessment.protection
-    return Assessment(state, assessment.protected, (*assessment.reasons, *reasons))
+@dataclass(frozen=True, slots=True)
+class Sites:
+    """The state of all sites. ``active`` is None if the journal is unreadable; ``trouble`` is the reason."""
+
+    active: Active | None
+    switches: Switches
+    agents: Mapping[str, AgentStatus]
+    ages: Mapping[str, float]  # seconds since each agent's beacon, by the clocks of two machines
+    trouble: str
+    former: tuple[str, str] | None = None  # site and data directory of a former primary on this machine
+    since_order_s: float | None = None
+
+    @property
+    def deficiency(self) -> Mapping[str, Any] | None:
+        """The deficiency that the agent with the newest beacon reports."""
+        reporting = [name for name, age in self.ages.items() if age < SILENCE_S and self.agents[name].role != "stopped"]
+        return self.agents[min(reporting, key=lambda name: self.ages[name])].deficiency if reporting else None
 
 
-def facts(damage: KnownDamage | None) -> dict[str, Any]:
-    if damage is None:
-        return {"damaged_pages": None}
-    files = [
-        {"server": each.server, "since": each.since, **asdict(file)} for each in damage.servers for file in each.files
-    ]
-    return {"damaged_pages": files}
+@dataclass(frozen=True, slots=True)
+class ProtectionStatus:
+    """What is measured within about two seconds. None: unknown, or absent. ``site``: that of [system]."""
+
+    system: str
+    site: str
+    at: datetime
+    assessment: Assessment
+    sites: Sites
+    stores: tuple[StoreSeen, ...] = ()
+    leader: LeaderStatus | None = None
+    leader_seen: LeaderSeen | None = None
+    source: CopyCondition | None = None
+    drills: DrillStatus | None = None
+    damage: KnownDamage | None = None
+
+    @property
+    def drill_faults(self) -> tuple[Finding, ...]:
+        return self.drills.faults if self.drills else ()
+
+
+@dataclass(frozen=True, slots=True)
+class SystemStatus:
+    """``points``: the recovery points, or the reason why they are unknown."""
+
+    protection: ProtectionStatus
+    points: RecoveryPoints | ThreefoldError
+    watcher: Watcher
+
+
+def degraded(assessment: Assessment, reasons: Sequence[Reason]) -> Assessment:
+    """Add faults despite which commits wait for the stores. They only turn "protected" into "degraded"."""
+    state = Protection.DEGRADED if reasons and assessment.protection is Protection.PROTECTED else assessment.protection
+    return replace(assessment, protection=state, reasons=(*assessment.reasons, *reasons))
+
+
+def damage_reasons(damage: KnownDamage | None, now: datetime) -> list[Reason]:
+    """The damaged pages that snapshots have found on the primary or the standby."""
+    ages = ((each, now - datetime.fromisoformat(each.since)) for each in (damage.servers if damage else ()))
+    return [Reason(Protection.DEGRADED, each.text, each.hint, max(age.total_seconds(), 0)) for each, age in ages]
