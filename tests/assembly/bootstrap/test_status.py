@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import json
 import subprocess
 import sys
@@ -21,7 +22,7 @@ from threefold.storage.stores.memory import MemoryStore
 
 
 async def _json_with_empty_stores(folder: Path) -> dict[str, Any]:
-    create_home(folder)
+    await asyncio.to_thread(create_home, folder)
     async with status.open_for_status(Home.at(folder).settings, None) as parts:
         stores: Any = {name: MemoryStore(name) for name in parts.stores}
         found = await status.read_status(replace(parts, stores=stores, all_stores=stores))
