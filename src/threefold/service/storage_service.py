@@ -18,6 +18,7 @@ def storage_service(
     credentials: Path,
     tls_cert: Path | None,
     tls_key: Path | None,
+    *,
     allow_http: bool,
     min_free: int | None,
 ) -> Service:

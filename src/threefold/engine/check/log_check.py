@@ -35,6 +35,7 @@ async def check_log(
     clock: Clock,
     primary: PrimaryAddress,
     membership: Membership,
+    *,
     spool: Path | None = None,
     gate: FeatureGate = allow_all,
 ) -> PreflightFinding:
