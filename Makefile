@@ -7,15 +7,15 @@ STAMP := $(VENV)/.made-from-lock
 DOCS_VENV := $(VENV)/docs
 # Workers for two cores: tests with real servers wait half of the time. Whole sites need more processor time each.
 test: JOBS ?= 4
-test-long nightly soak: JOBS ?= 3
+test-long nightly coverage soak: JOBS ?= 3
 scenarios: JOBS ?= 2
-# One worker runs a whole file, whose tests share servers. Files run in their order, so that the short unit tests are last.
+# One worker runs a whole file, whose tests share servers. tests/conftest.py puts the slow folders first.
 BY_FILE := --dist loadfile --no-loadscope-reorder
 # Without compiled modules, each process of the tests and of the demo would compile the source anew.
 unexport PYTHONDONTWRITEBYTECODE
 
 .PHONY: help venv compile demo test test-long nightly scenarios lint format soak chaos histories weather torture bench \
-  docs screenshots release lock clean
+  coverage docs screenshots release lock clean
 
 help:  ## list the targets
 	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
@@ -54,6 +54,13 @@ test-long: $(STAMP)  ## test whole sites, pages in a browser, PostgreSQL 15, sto
 
 nightly: $(STAMP)  ## run more variants of the tests above, and all random histories
 	@$(BIN)/python -m pytest -n $(JOBS) --dist worksteal --durations 15 -m nightly $(PYTEST)
+
+coverage: $(STAMP)  ## measure which lines and branches the short and long tests run, at night; see build/coverage/html
+	@rm -rf build/coverage && mkdir -p build/coverage
+	-@$(BIN)/coverage run -m pytest -n $(JOBS) $(BY_FILE) --time-limit 1800 -m "not (nightly or scenarios)" $(PYTEST)
+	@$(BIN)/coverage combine --quiet
+	@$(BIN)/coverage html --quiet --directory build/coverage/html
+	@$(BIN)/coverage report --skip-covered --sort=-miss
 
 scenarios: $(STAMP)  ## test failures of whole sites in network namespaces, as root; PYTEST="-k partition" selects some
 	@$(BIN)/python -m pytest -n $(JOBS) --dist loadgroup -m scenarios --durations 15 tests/system/scenarios $(PYTEST)

@@ -69,7 +69,7 @@ class Reading(Enum):
 
     TO_LIMIT = auto()  # at the end of its body, or after ``max_bytes``
     TO_END = auto()  # at the end of its body; what exceeds ``max_bytes`` is dropped
-    EXCERPT = auto()  # after its header; the body is the piece that follows at once, if any
+    EXCERPT = auto()  # after its header; the body is its first piece, if that follows immediately
 
 
 @dataclass(frozen=True, slots=True, repr=False)
