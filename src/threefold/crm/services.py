@@ -1,4 +1,4 @@
-"""What the CRM's routes use of their process, besides the request's own context (request_context.py).
+"""The parts of a process that the CRM's routes use. Those of one request are in request_context.py.
 
 The routes do not import the edge. It implements `EdgeServices`, and the settings determine `Services`.
 """

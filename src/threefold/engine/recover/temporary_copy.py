@@ -45,7 +45,7 @@ class TemporaryCopy:
             if os.fstat(lock).st_uid != os.geteuid():
                 raise BadInput(f"{self.path} belongs to another user", hint=f"remove it, or {hint}")
             fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            if not os.path.samestat(os.fstat(lock), self.path.lstat()):  # removed and created again meanwhile
+            if not os.path.samestat(os.fstat(lock), self.path.lstat()):  # it was removed and created again
                 return False
             os.fchmod(lock, 0o711)  # PostgreSQL may run as another user; everything inside is private
             self._lock, lock = lock, None
