@@ -30,7 +30,7 @@ def build(root: Path, zensical: str) -> list[str]:
     parts = pages.navigation(texts[pages.INDEX])
     settings["project"]["nav"] = [{"Overview": "README.md"}, {"Contents": pages.INDEX}, *parts]
     (work / "zensical.toml").write_text(tomlkit.dumps(settings))
-    command = [Path(zensical).absolute(), "build", "--strict"]
+    command = [str(Path(zensical).absolute()), "build", "--strict"]
     done = subprocess.run(command, cwd=work, check=False, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True)
     if done.returncode:
         report = _COLOUR.sub("", done.stdout)
