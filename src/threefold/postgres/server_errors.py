@@ -88,7 +88,7 @@ def _with_role(hint: str, error: psycopg.Error) -> str:
     return hint.replace('"<role>"', identifier(role)) if role else hint
 
 
-def of_command(doing: str, sqlstate: str, text: str) -> ThreefoldError:  # noqa: PLR0911, RUF100 - a table of cases
+def of_command(doing: str, sqlstate: str, text: str) -> ThreefoldError:  # noqa: PLR0911 - a table of cases
     """The error for a command that the server refused. ``doing``: such as "creating the replication slot"."""
     message = f"{doing} failed: {one_line(text)}"
     if doing == BACKUP and sqlstate in _FILE_HINTS:

@@ -139,7 +139,7 @@ def _described(field: Field) -> str:
     return ", ".join(words) + "."
 
 
-def _type(field: Field, *, sent: bool) -> Any:  # noqa: C901, PLR0911, RUF100 - one case for each type
+def _type(field: Field, *, sent: bool) -> Any:  # noqa: C901, PLR0911 - one case for each type
     """The Python type of the field's values, without null. ``sent``: for a request body."""
     match field.type:
         case FieldType.TEXT | FieldType.LONG | FieldType.EMAIL:

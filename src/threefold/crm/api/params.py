@@ -77,7 +77,7 @@ _UUID: Final = r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}"
 _DAY: Final = r"(19|[2-8][0-9])[0-9]{2}-(0[1-9]|1[0-2])-(0[1-9]|1[0-9]|2[0-8])"
 
 
-def _value_schema(field: Field, operator: str) -> dict[str, Any]:  # noqa: PLR0911, RUF100 - a case for each type
+def _value_schema(field: Field, operator: str) -> dict[str, Any]:  # noqa: PLR0911 - a case for each type
     """The schema of a filter's value."""
     if operator == ".empty":
         return {"type": "boolean"}

@@ -105,7 +105,7 @@ async def revoke_person(user: UUID, session: ASession, edge: AnEdge) -> Response
 
 
 @router.get("/audit")
-async def read_audit(  # noqa: PLR0913, PLR0917, RUF100 - the route's query parameters
+async def read_audit(  # noqa: PLR0913, PLR0917 - the route's query parameters
     session: ASession,
     edge: AnEdge,
     after: Annotated[int | None, Query(ge=1, le=2**62)] = None,

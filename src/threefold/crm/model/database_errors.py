@@ -28,7 +28,7 @@ _TIMEOUT_ERRORS: Final = (errors.QueryCanceled, errors.LockNotAvailable)
 _RETRY_ERRORS: Final = (errors.DeadlockDetected, errors.SerializationFailure)
 
 
-def translate_error(error: psycopg.Error, *, committing: bool = False) -> ThreefoldError:  # noqa: C901, PLR0911, RUF100 - a table
+def translate_error(error: psycopg.Error, *, committing: bool = False) -> ThreefoldError:  # noqa: C901, PLR0911 - a table
     """The CRM's error for a PostgreSQL error. Raises ``error`` itself if only a bug in the CRM can cause it."""
     if isinstance(error, errors.UniqueViolation):
         return _duplicate(error)

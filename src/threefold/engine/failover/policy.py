@@ -55,7 +55,7 @@ class Advice:
     sentence: str
 
 
-def advise(  # noqa: PLR0911, RUF100 - the first rule that applies decides
+def advise(  # noqa: PLR0911 - the first rule that applies decides
     *,
     policy: FailoverPolicy,
     site: str,

@@ -79,7 +79,7 @@ class Election:
         """The leader streams from another server than our primary, and our primary does not continue the log."""
         return self._beats_elsewhere >= _BEATS_ELSEWHERE
 
-    def takeover_reason(self, seen: TakeoverObservation, now: float) -> str:  # noqa: C901, PLR0911, PLR0912, RUF100 - the rules of the election, in their order
+    def takeover_reason(self, seen: TakeoverObservation, now: float) -> str:  # noqa: C901, PLR0911, PLR0912 - the rules of the election, in their order
         """The reason to take over now; empty while this server has to wait."""
         leader = seen.leader
         if leader is None:

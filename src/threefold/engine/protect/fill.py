@@ -58,7 +58,7 @@ class FillResult:
     damaged: tuple[str, ...] = ()
 
 
-async def fill(  # noqa: PLR0913, RUF100 - options with defaults, given by name
+async def fill(  # noqa: PLR0913 - options with defaults, given by name
     target: ObjectStore,
     sources: Sequence[ObjectStore],
     keyring: Keyring,

@@ -29,7 +29,7 @@ from threefold.storage.vault.page_damage import describe
 from threefold.storage.vault.revisions import original
 
 
-async def restore(  # noqa: PLR0913, RUF100 - options with defaults, given by name
+async def restore(  # noqa: PLR0913 - options with defaults, given by name
     vault: Vault,
     manifest: Manifest,
     destination: Destination,

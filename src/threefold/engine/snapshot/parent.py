@@ -71,7 +71,7 @@ class Parent:
             )
 
 
-async def choose_parent(  # noqa: PLR0911, RUF100 - one return for each reason to read everything
+async def choose_parent(  # noqa: PLR0911 - one return for each reason to read everything
     show: Callable[[str], Awaitable[str]],
     identity: Identity,
     vault: Vault,

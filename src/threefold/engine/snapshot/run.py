@@ -116,7 +116,7 @@ class SnapshotInfo:
     full_reason: str | None  # otherwise, why the whole database was read
 
 
-async def take_snapshot(  # noqa: PLR0913, RUF100 - options with defaults, given by name
+async def take_snapshot(  # noqa: PLR0913 - options with defaults, given by name
     link: ServerLink,
     vault: Vault,
     *,

@@ -161,7 +161,7 @@ class Prune:
 
     # --- deleting ---
 
-    async def _process_mark(  # noqa: C901, RUF100 - a step of the protocol, whose order is its safety
+    async def _process_mark(  # noqa: C901 - a step of the protocol, whose order is its safety
         self, mark: Mark, expired: Sequence[str], before: SurveyResult, report: PruneReport
     ) -> None:
         """Delete the objects of one due mark. ``expired``: keys of old intents for this mark that no run uses."""

@@ -74,7 +74,7 @@ async def base_backup(wire: Wire, *, label: str, fast: bool, previous: bytes | N
         yield BackupEnded(Lsn.parse(text(ended[0])), int(text(ended[1])), failed)
 
 
-async def _copy_events(wire: Wire) -> AsyncIterator[BackupEvent]:  # noqa: C901, RUF100 - one loop without calls, for speed
+async def _copy_events(wire: Wire) -> AsyncIterator[BackupEvent]:  # noqa: C901 - one loop without calls, for speed
     """The events of the COPY stream. Full messages of an archive are joined, up to `_BATCH_BYTES`.
 
     A tar header is a short message and ends a batch. So the batches of a large file are exactly its chunks, and need no

@@ -43,7 +43,7 @@ _ENVIRONMENT: Final = ("PATH", "TZ", "TMPDIR", "LD_LIBRARY_PATH", "LD_PRELOAD")
 class Server:
     """A data folder and its server. ``host`` is the address that it listens on; "" for the socket only."""
 
-    def __init__(  # noqa: PLR0913, RUF100 - options with defaults, given by name
+    def __init__(  # noqa: PLR0913 - options with defaults, given by name
         self,
         binaries: Binaries,
         data_dir: Path,

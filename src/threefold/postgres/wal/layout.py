@@ -229,7 +229,7 @@ def _record_at(view: memoryview, start: int, position: int, segment_size: int) -
     return found
 
 
-def _record_or_void(view: memoryview, start: int, position: int, segment_size: int) -> Record | _Incomplete | int:  # noqa: C901, PLR0911, PLR0912, RUF100 - the checks of a record, in their order
+def _record_or_void(view: memoryview, start: int, position: int, segment_size: int) -> Record | _Incomplete | int:  # noqa: C901, PLR0911, PLR0912 - the checks of a record, in their order
     """For a void record, the position of the page that overwrites its rest."""
     if position < start:
         raise BadInput(f"the WAL data begins at {Lsn(start)}, after {Lsn(position)}", hint="read an earlier segment")

@@ -368,7 +368,7 @@ def _next_stride(stride: int, views: Sequence[SlotView]) -> int:
     return min(max(stride * 2, _STRIDE), _STRIDE_MAX) if 2 * received <= _STRIDE_BYTES else stride
 
 
-def _newest_epoch(  # noqa: C901, RUF100 - a protocol step, easier to verify in one function
+def _newest_epoch(  # noqa: C901 - a protocol step, easier to verify in one function
     scope: Scope, head: LogObject, segment: SegmentAt | None, path: _Path, judge: Judge, barrier: Barrier | None
 ) -> Procedure[None]:
     """Read the newest epoch slot by slot, until the judge decides that a slot has no entry."""

@@ -120,7 +120,7 @@ def record_bytes(meta_bytes: int, body_bytes: int) -> int:
     return (HEADER_BYTES + meta_bytes + body_bytes + 7) & ~7
 
 
-def encode(salt: bytes, kind: int, batch: int, position: int, batch_start: int, meta: bytes, body: bytes) -> bytes:  # noqa: PLR0917, RUF100 - the fields of a record
+def encode(salt: bytes, kind: int, batch: int, position: int, batch_start: int, meta: bytes, body: bytes) -> bytes:  # noqa: PLR0917 - the fields of a record
     """Header and meta; the body follows it, then zeros up to ``record_bytes``."""
     head = _HEADER.pack(salt, 0, google_crc32c.value(body), batch, position, batch_start, len(body), len(meta), kind)
     crc: int = google_crc32c.value(head[12:] + meta)

@@ -45,7 +45,7 @@ class LockProof:
     hides: bool = False
 
 
-async def probe_lock(store: ObjectStore, clock: Clock) -> LockProof:  # noqa: C901, RUF100 - the steps of the proof, in their order
+async def probe_lock(store: ObjectStore, clock: Clock) -> LockProof:  # noqa: C901 - the steps of the proof, in their order
     """Run the test, with about ten requests. Store failures are reported in the result and not raised."""
     store = RetryingStore(store, clock)
     await _delete_old_objects(store)

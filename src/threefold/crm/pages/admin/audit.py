@@ -62,7 +62,7 @@ _MAX_NAMES: Final = 200
 
 
 @router.get("/admin/audit")
-async def audit(  # noqa: PLR0917, RUF100 - the route's query parameters
+async def audit(  # noqa: PLR0917 - the route's query parameters
     request: Request,
     ctx: CurrentContext,
     user: OptionalId = None,
@@ -108,7 +108,7 @@ async def names(ctx: CurrentContext, ids: Annotated[list[str], Query(alias="id",
 
 
 @router.get("/admin/audit/changes")
-async def changes(  # noqa: PLR0917, RUF100 - the route's query parameters
+async def changes(  # noqa: PLR0917 - the route's query parameters
     request: Request,
     ctx: CurrentContext,
     user: OptionalId = None,

@@ -29,7 +29,7 @@ router = APIRouter(include_in_schema=False)
 _Change = Callable[[Tx], Awaitable[Row]]
 
 
-async def run_change(  # noqa: PLR0917, RUF100 - the arguments of `record_response`, the change and its message
+async def run_change(  # noqa: PLR0917 - the arguments of `record_response`, the change and its message
     request: Request,
     ctx: RequestContext,
     kind: RecordType,

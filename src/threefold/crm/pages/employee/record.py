@@ -80,7 +80,7 @@ async def record_response(
     return render(request, "employee/record.html", context | more, status=status, block=block)
 
 
-async def context_of(  # noqa: C901, RUF100 - one branch for each part of the page
+async def context_of(  # noqa: C901 - one branch for each part of the page
     connection: Connection, ctx: RequestContext, kind: RecordType, row: Row, want: Iterable[str], before: int | None
 ) -> dict[str, Any]:
     context: dict[str, Any] = {

@@ -118,7 +118,7 @@ def _misses_quorum(view: MonitorView, observation: Observation) -> bool:
     )
 
 
-def _postgres_answers(observation: Observation, timeouts: FailoverTimeouts) -> RuleResult | None:  # noqa: C901, PLR0911, RUF100 - the first rule that applies decides
+def _postgres_answers(observation: Observation, timeouts: FailoverTimeouts) -> RuleResult | None:  # noqa: C901, PLR0911 - the first rule that applies decides
     """PostgreSQL answers the queries of this agent, or refuses them with an error of its own."""
     del timeouts
     own = observation.own

@@ -67,7 +67,7 @@ class Monitor:
     monitors, which a `SiteDiagnoser` needs.
     """
 
-    def __init__(  # noqa: PLR0913, RUF100 - options with defaults, given by name
+    def __init__(  # noqa: PLR0913 - options with defaults, given by name
         self,
         vantage: MonitorId,
         targets: Iterable[MonitoredSite],
