@@ -27,7 +27,7 @@ _READABLE_ERROR: Final = re.compile(r"\S+ \[error\] (.*) hint=(.*) kind=\S+ exit
 
 def configure(*, quiet: bool = False) -> None:
     """Send the log to stderr, in the format that THREEFOLD_LOG names. ``quiet``: only warnings and errors."""
-    root = logging.getLogger()
+    root = logging.getLogger()  # noqa: TID251
     root.handlers = [LineHandler(sys.stderr)]
     root.setLevel(logging.WARNING if quiet else logging.INFO)
 

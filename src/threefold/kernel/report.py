@@ -21,7 +21,7 @@ def log_event(event: str, *, level: Level = "info", **facts: Any) -> None:
     """The `Report` that writes to the log. The fact ``exc_info``, an exception or True, adds a traceback."""
     exc_info = facts.pop("exc_info", None)
     number = logging.getLevelNamesMapping()[level.upper()]
-    logging.getLogger("threefold").log(number, event, exc_info=exc_info, extra={"facts": facts})
+    logging.getLogger("threefold").log(number, event, exc_info=exc_info, extra={"facts": facts})  # noqa: TID251
 
 
 def discard_event(event: str, *, level: Level = "info", **facts: Any) -> None:

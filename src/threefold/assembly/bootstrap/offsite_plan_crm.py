@@ -81,7 +81,8 @@ class CrmDatabase:
 
 @asynccontextmanager
 async def open_crm_database(dsn: str, password: str | None, clock: Clock) -> AsyncIterator[CrmDatabase]:
-    logging.getLogger("psycopg.pool").setLevel(logging.ERROR)  # a database that is away is expected, and reported once
+    # A database that is away is expected, and reported once.
+    logging.getLogger("psycopg.pool").setLevel(logging.ERROR)  # noqa: TID251
     conninfo = make_conninfo(dsn, password=password, application_name="threefold plan")
     async with Database(conninfo, clock, size=_CONNECTIONS, wait=_CONNECT_TIMEOUT_S) as database:
         monitor = asyncio.create_task(database.watch.run())

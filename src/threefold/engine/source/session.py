@@ -59,7 +59,9 @@ _TRANSIENT: Final = ("08", "40", "53", "55P03", "57", "58")
 _POOL_PROBES: Final = 5
 
 # psycopg warns of the connection that `Session.cancel_safe` ends on purpose.
-logging.getLogger("psycopg").addFilter(lambda record: not str(record.msg).startswith("query cancellation interrupted"))
+logging.getLogger("psycopg").addFilter(  # noqa: TID251
+    lambda record: not str(record.msg).startswith("query cancellation interrupted")
+)
 
 
 class Session(psycopg.AsyncConnection[Any]):
