@@ -22,6 +22,7 @@ import pytest
 from tests.support.ports import free_port
 from tests.support.service.command import write_certificate
 from tests.support.waiting import HANG_S
+from threefold.kernel import http_client
 from threefold.kernel.http_client import Fault, NoAnswer, NotSent, Reading, Request, send
 
 OK = b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\nok"
@@ -213,3 +214,14 @@ async def test_the_systems_authorities_are_trusted(monkeypatch: pytest.MonkeyPat
         with pytest.raises(NotSent, match="mismatch"):
             await send(Request("GET", target.url.replace("127.0.0.1", "hook.invalid"), address="127.0.0.1"), HANG_S)
     assert len(target.heads) == 1
+
+
+async def test_a_failed_import_of_the_client_is_repeated(monkeypatch: pytest.MonkeyPatch) -> None:
+    request = Request("GET", f"http://127.0.0.1:{free_port()}/")
+    http_client._load.cache_clear()
+    with monkeypatch.context() as patch:
+        patch.setitem(sys.modules, "httpcore", None)
+        with pytest.raises(NotSent, match="cannot load"):
+            await send(request, HANG_S)
+    with pytest.raises(NotSent, match="refused"):
+        await send(request, HANG_S)

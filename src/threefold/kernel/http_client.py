@@ -18,7 +18,6 @@ import ssl
 import threading
 from base64 import b64encode
 from collections.abc import Iterator, Mapping
-from concurrent.futures import Future
 from contextlib import closing, suppress
 from dataclasses import dataclass, field, replace
 from enum import Enum, StrEnum, auto
@@ -106,7 +105,8 @@ async def send(request: Request, timeout_s: float) -> Response:
 
     Raises NotSent, NoAnswer.
     """
-    await asyncio.wrap_future(_imported())
+    if not _load.cache_info().currsize:
+        await asyncio.wrap_future(in_own_thread(_load))
     exchange = _Exchange(request, timeout_s)
     try:
         async with asyncio.timeout(timeout_s):
@@ -119,6 +119,7 @@ async def send(request: Request, timeout_s: float) -> Response:
 
 def send_blocking(request: Request, timeout_s: float) -> Response:
     """As `send`, for a caller with a thread of its own. ``timeout_s`` limits each wait, not the total time."""
+    _load()
     return _Exchange(request, timeout_s).run()
 
 
@@ -127,9 +128,13 @@ def timed_out(timeout_s: float) -> NoAnswer:
 
 
 @cache
-def _imported() -> Future[object]:
+def _load() -> None:
     """The import takes longer than many requests, so it happens on first use and outside their time limit."""
-    return in_own_thread(lambda: [import_module(name) for name in ("httpx", "httpcore")])
+    try:
+        for name in ("httpx", "httpcore"):
+            import_module(name)
+    except (ImportError, OSError) as error:  # not cached: the next request tries again
+        raise NotSent(f"cannot load the HTTP client: {error}") from None
 
 
 class _Exchange:
@@ -144,8 +149,9 @@ class _Exchange:
         self._ended = False
 
     def run(self) -> Response:
-        import httpx  # noqa: PLC0415 - see `_imported`
+        import httpx  # noqa: PLC0415 - see `_load`
 
+        proxy = ""
         try:
             proxy = _proxy_for(self._request)
             with (
@@ -154,7 +160,7 @@ class _Exchange:
             ):
                 return Response(response.status_code, self._read(response.iter_raw()), dict(response.headers))
         except (httpx.HTTPError, httpx.InvalidURL, OSError, ValueError) as error:
-            raise _failure(error, self._timeout_s) from None
+            raise _failure(error, self._timeout_s, proxied=bool(proxy)) from None
         finally:
             self.end()
 
@@ -235,7 +241,7 @@ def _transport(request: Request, proxy: str) -> httpx.HTTPTransport:
     return httpx.HTTPTransport(verify=tls, proxy=httpx.Proxy(proxy, ssl_context=proxy_tls) if proxy else None)
 
 
-def _failure(error: Exception, timeout_s: float) -> NotSent | NoAnswer:
+def _failure(error: Exception, timeout_s: float, *, proxied: bool) -> NotSent | NoAnswer:
     """The text of httpx's errors is never passed on: it can quote the URL, a header or the response."""
     import httpx  # noqa: PLC0415
 
@@ -243,7 +249,9 @@ def _failure(error: Exception, timeout_s: float) -> NotSent | NoAnswer:
         case httpx.TimeoutException():
             return timed_out(timeout_s)
         case httpx.ConnectError(__cause__=Exception(args=[OSError() as cause])):
-            return NotSent(cause.strerror or type(cause).__name__, cause)
+            return NotSent(
+                (cause.strerror or type(cause).__name__) + " (with the environment's proxy)" * proxied, cause
+            )
         case httpx.ProxyError():
             return NotSent("the proxy refuses the connection")
         case httpx.InvalidURL() | httpx.UnsupportedProtocol() | httpx.LocalProtocolError() | ValueError():
