@@ -126,6 +126,7 @@ def test_a_newer_process_asks_to_upgrade_this_host() -> None:
     newer = KnownProcess("crm@web", "crm", (), version="0.10.0", features=frozenset(Feature))
     assert "Upgrade this host" in threefold_steps([newer], "0.9.0")[0].text
     assert threefold_steps([replace(newer, version=version())], version()) == []
+    assert "unknown which is newer" in threefold_steps([replace(newer, version="0.2.0+srca")], "0.2.0+srcb")[0].text
 
 
 def test_the_report_has_the_steps_in_order(capsys: pytest.CaptureFixture[str]) -> None:

@@ -51,7 +51,16 @@ def threefold_steps(processes: Sequence[KnownProcess], version: str) -> list[Upg
         return [UpgradeStep(f"Upgrade this host to the version of {', '.join(newer)}.", "threefold upgrade check")]
     behind = {each.name: each for each in processes if each.features != ours or not is_same(each.version, version)}
     ordered = sorted(behind.values(), key=lambda each: (each.name == EARLIER_BUILDS, _ORDER.get(each.role, 0)))
-    return [_process_step(each) for each in ordered]
+    return [_process_step(each) if _is_older(each, version) else _unordered_step(each) for each in ordered]
+
+
+def _is_older(process: KnownProcess, version: str) -> bool:
+    return not process.version or process.features != set(Feature) or is_newer(version, process.version)
+
+
+def _unordered_step(process: KnownProcess) -> UpgradeStep:
+    text = f"{process.name} has another build, and it is unknown which is newer. Use the newer one everywhere."
+    return UpgradeStep(text, "threefold upgrade check")
 
 
 def _process_step(process: KnownProcess) -> UpgradeStep:
