@@ -11,6 +11,7 @@ from pathlib import Path
 
 from threefold.kernel import text_file
 from threefold.kernel.errors import BadInput, Refused
+from threefold.kernel.folders import sync_folder
 
 
 def read(path: Path, *, hint: str = "") -> bytes:
@@ -39,7 +40,7 @@ def write_new(path: Path, text: str) -> None:
             _publish(temporary, path)
         finally:
             temporary.unlink(missing_ok=True)
-        _sync_folder(path.parent)
+        sync_folder(path.parent)
     except OSError as error:
         raise _write_error(path, error) from None
 
@@ -56,7 +57,7 @@ def replace(path: Path, text: str) -> None:
                 os.fchown(descriptor, before.st_uid, before.st_gid)
         _write(descriptor, text)
         temporary.rename(path)
-        _sync_folder(path.parent)
+        sync_folder(path.parent)
     except OSError as error:
         with suppress(OSError):
             temporary.unlink(missing_ok=True)
@@ -84,14 +85,6 @@ def _write(descriptor: int, text: str) -> None:
         file.write(text)
         file.flush()
         os.fsync(file.fileno())
-
-
-def _sync_folder(folder: Path) -> None:
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY | os.O_CLOEXEC)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 def _write_error(path: Path, error: OSError) -> BadInput:

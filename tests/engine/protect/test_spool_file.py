@@ -88,6 +88,14 @@ def test_later_frames_are_found_although_the_first_line_and_the_first_frame_are_
         SpoolFile.found(spool.path)
 
 
+def test_wal_that_resembles_a_frame_does_not_make_an_incomplete_frame_damage(tmp_path: Path) -> None:
+    spool = _spool(tmp_path)
+    end = spool.end
+    spool.append(end, bytes(11) + b"\x04" + b"\xff" * 20)  # the CRC-32 of ffffffff is ffffffff
+    os.truncate(spool.path, spool.size - 1)
+    assert SpoolFile.found(spool.path).end == end
+
+
 def test_a_hole_that_is_larger_than_a_frame_is_not_taken_for_the_end(tmp_path: Path) -> None:
     spool = _spool(tmp_path)
     os.truncate(spool.path, spool.size + 20 * 2**20)

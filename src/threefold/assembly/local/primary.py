@@ -19,9 +19,10 @@ from psycopg import sql
 from threefold.assembly.local.home import CRM_USER, REPLICATION_USER, Home
 from threefold.assembly.local.lost_primary import FolderContents, check_primary_folder
 from threefold.engine.health.active_site import APPLICATION_NAME
-from threefold.engine.recover.destination import MARKER, disk_errors, sync_folder
+from threefold.engine.recover.destination import MARKER, disk_errors
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.folders import sync_folder
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.process import Server
 from threefold.storage.vault.server_record import grant_rules

@@ -6,8 +6,9 @@ import asyncio
 import os
 from pathlib import Path
 
-from threefold.engine.recover.destination import disk_errors, sync_folder
+from threefold.engine.recover.destination import disk_errors
 from threefold.kernel.errors import Damaged, Unavailable
+from threefold.kernel.folders import sync_folder
 from threefold.kernel.keys import Keyring
 from threefold.kernel.progress import Progress
 from threefold.storage.quorum.documents import is_document_key, open_document

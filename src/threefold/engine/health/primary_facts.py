@@ -1,4 +1,4 @@
-"""The facts that the preflight judges: about the primary, and about the programs for a recovery on this machine.
+"""The facts about the primary that `threefold check` and the leader judge.
 
 A fact that could not be read is None, or a text that says why.
 """

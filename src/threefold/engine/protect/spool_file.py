@@ -25,6 +25,7 @@ from pathlib import Path
 from typing import BinaryIO, Final
 
 from threefold.kernel.errors import Damaged
+from threefold.kernel.folders import sync_folder
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.degraded import DRAINED, Declaration
 
@@ -66,7 +67,7 @@ class SpoolFile:
             os.fsync(file)
         finally:
             os.close(file)
-        _sync_folder(path.parent)
+        sync_folder(path.parent)
         return cls(path, log, declaration, declaration.start, len(head))
 
     @classmethod
@@ -88,7 +89,7 @@ class SpoolFile:
                 raise Damaged(f"{path} is not a spool file") from error
             while (frame := _frame_at(file, size)) and frame[0] == end:
                 end, size = Lsn(end + frame[1]), size + _FRAME.size + frame[1]
-            if not drained and _has_later_frame(file, size):
+            if not drained and ((frame and frame[1]) or _has_later_frame(file, size, end, first=size == len(line))):
                 raise Damaged(
                     f"{path} is damaged at {end}, and has confirmed changes after it",
                     hint="move the file away, and keep it: `threefold protect` then takes the WAL that the primary "
@@ -148,7 +149,7 @@ class SpoolFile:
         self.close()
         renamed = self.path.with_name(f"{self.path.name}.{suffix}")
         self.path.rename(renamed)
-        _sync_folder(self.path.parent)
+        sync_folder(self.path.parent)
         return renamed
 
     def close(self) -> None:
@@ -168,25 +169,19 @@ def _frame_at(file: BinaryIO, offset: int) -> tuple[int, int] | None:
     return (start, length) if complete and zlib.crc32(file.read(length)) == crc else None
 
 
-def _has_later_frame(file: BinaryIO, offset: int) -> bool:
+def _has_later_frame(file: BinaryIO, offset: int, end: int, *, first: bool) -> bool:
     """Whether more than one incomplete frame follows ``offset``: too many bytes for one, or a valid frame.
 
-    The search does not rely on the expected LSN. That may come from the first line, which has no checksum.
+    A later frame begins shortly after ``end``. For the ``first`` frame, that LSN comes from the first line, which has
+    no checksum: unless the frame repeats it, any LSN counts.
     """
     file.seek(offset)
     rest = memoryview(file.read(_FRAME.size + MAX_FRAME_BYTES + 1))
     if len(rest) > _FRAME.size + MAX_FRAME_BYTES:
         return True
+    starts = range(2**64) if first and int.from_bytes(rest[:8]) != end else range(end + 1, end + 2 * MAX_FRAME_BYTES)
     for at in range(_FRAME.size, len(rest)):
-        _, length, crc = _FRAME.unpack_from(rest, at - _FRAME.size)
-        if 0 < length <= len(rest) - at and zlib.crc32(rest[at : at + length]) == crc:
+        start, length, crc = _FRAME.unpack_from(rest, at - _FRAME.size)
+        if start in starts and 0 < length <= len(rest) - at and zlib.crc32(rest[at : at + length]) == crc:
             return True
     return False
-
-
-def _sync_folder(folder: Path) -> None:
-    file = os.open(folder, os.O_RDONLY)
-    try:
-        os.fsync(file)
-    finally:
-        os.close(file)

@@ -13,12 +13,13 @@ from pathlib import Path
 from typing import Final
 
 from threefold.engine.recover import wal_scan
-from threefold.engine.recover.destination import Destination, shown_path, sync_folder, write_durably
+from threefold.engine.recover.destination import Destination, shown_path, write_durably
 from threefold.engine.recover.log import LogExtent
 from threefold.engine.recover.replay_control import for_replay, limits_of
 from threefold.engine.recover.replay_plan import Plan
 from threefold.engine.recover.stop_point import StopPoint, cut, find_stop_point
 from threefold.engine.recover.targets import Time
+from threefold.kernel.folders import sync_folder
 from threefold.kernel.progress import Progress
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timeline import parse_history

@@ -27,6 +27,7 @@ import psutil
 
 from threefold.engine.recover.overrides import PROMOTED, REPLAYING
 from threefold.kernel.errors import BadInput, Refused, Unavailable
+from threefold.kernel.folders import sync_folder
 from threefold.postgres.binaries import Account
 from threefold.postgres.server.process import chown_tree
 from threefold.storage.vault.manifest import Manifest, Tablespace
@@ -324,14 +325,6 @@ def write_durably(path: Path, text: str) -> None:
         os.fsync(file.fileno())
     new.replace(path)
     sync_folder(path.parent)
-
-
-def sync_folder(folder: Path) -> None:
-    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(descriptor)
-    finally:
-        os.close(descriptor)
 
 
 @contextmanager

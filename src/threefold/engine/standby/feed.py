@@ -18,7 +18,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import BinaryIO, Final
 
-from threefold.engine.recover.destination import sync_folder
 from threefold.engine.recover.pg_wal import (
     create,
     publish,
@@ -32,6 +31,7 @@ from threefold.engine.standby.settings import first_difference, whole_until
 from threefold.engine.standby.tablespaces import with_forms
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, Refused, Unavailable
+from threefold.kernel.folders import sync_folder
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import Account

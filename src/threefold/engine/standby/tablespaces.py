@@ -20,7 +20,7 @@ from typing import Final
 
 import psutil
 
-from threefold.engine.recover.destination import sync_folder
+from threefold.kernel.folders import sync_folder
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.binaries import Account
 from threefold.postgres.wal.layout import PAGE_BYTES, parse_segment_name

@@ -19,7 +19,8 @@ import google_crc32c
 
 from threefold.kernel.bulk_file import BulkFile
 from threefold.kernel.errors import Damaged
-from threefold.storage.server.disk import Vanished, make_folder, sync_folder
+from threefold.kernel.folders import sync_folder
+from threefold.storage.server.disk import Vanished, make_folder
 from threefold.storage.server.entries import BLOCK_BYTES, INLINE, CatalogEntry
 
 P = ParamSpec("P")

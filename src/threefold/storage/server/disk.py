@@ -11,6 +11,7 @@ import time
 from pathlib import Path
 
 from threefold.kernel.errors import Refused, Unavailable
+from threefold.kernel.folders import sync_folder
 
 _ZEROS = bytes(1 << 20)
 _LOCK_ATTEMPTS = 10
@@ -27,14 +28,6 @@ class NoNextFile(Unavailable):
 
 class DiskFull(NoNextFile):
     """The next journal file could not be created because the disk is full."""
-
-
-def sync_folder(folder: Path) -> None:
-    fd = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
-    try:
-        os.fsync(fd)
-    finally:
-        os.close(fd)
 
 
 def make_folder(folder: Path) -> None:

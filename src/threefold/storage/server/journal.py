@@ -33,8 +33,9 @@ from threading import Thread
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import ThreefoldError, Unavailable
+from threefold.kernel.folders import sync_folder
 from threefold.kernel.report import log_event
-from threefold.storage.server.disk import DiskFull, NoNextFile, sync_folder, write_all
+from threefold.storage.server.disk import DiskFull, NoNextFile, write_all
 from threefold.storage.server.entries import JournalPosition
 from threefold.storage.server.journal_file import JournalFile
 from threefold.storage.server.journal_format import PAGE, SALT_BYTES, FileHeader, RecordKind, encode, record_bytes

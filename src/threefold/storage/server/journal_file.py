@@ -8,7 +8,8 @@ from typing import Final
 
 import google_crc32c
 
-from threefold.storage.server.disk import Vanished, fill_with_zeros, sync_folder, write_all
+from threefold.kernel.folders import sync_folder
+from threefold.storage.server.disk import Vanished, fill_with_zeros, write_all
 from threefold.storage.server.entries import JournalPosition
 from threefold.storage.server.journal_format import PAGE, FileHeader, encode_file_header
 from threefold.storage.server.link_count import link_count

@@ -18,8 +18,9 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from threefold.kernel.errors import Damaged
+from threefold.kernel.folders import sync_folder
 from threefold.storage.server.catalog import Catalog
-from threefold.storage.server.disk import sync_folder, write_all
+from threefold.storage.server.disk import write_all
 from threefold.storage.server.entries import JournalPosition, decode_delete, decode_lock, decode_put
 from threefold.storage.server.journal import JournalState
 from threefold.storage.server.journal_file import JournalFile, path_of
