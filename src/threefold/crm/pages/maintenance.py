@@ -17,7 +17,7 @@ from threefold.crm.model.errors import Invalid, InvalidValue
 from threefold.crm.model.record_types import Field, FieldType
 from threefold.crm.model.validation import parse_text
 from threefold.crm.pages import typing_context
-from threefold.crm.pages.rendering import render, to_response
+from threefold.crm.pages.rendering import render
 from threefold.crm.pages.staff import (
     error_alert,
     form_of,
@@ -54,12 +54,8 @@ async def _intake(request: Request, ctx: RequestContext) -> Response:
 async def handled(request: Request, ctx: CurrentContext, record: str) -> Response:
     require_staff(ctx.actor)
     id_ = id_of(record)
-    reply = await ctx.write(no_content(lambda tx: edge_services_of(request).intake.handle(tx, id_)))
-    return (
-        to_response(reply)
-        if reply.status >= 400
-        else with_message(await _intake(request, ctx), "Removed from the list.")
-    )
+    await ctx.write(no_content(lambda tx: edge_services_of(request).intake.handle(tx, id_)))
+    return with_message(await _intake(request, ctx), "Removed from the list.")
 
 
 def _sent_fields(sent: dict[str, Any] | None) -> list[tuple[str, str]]:
@@ -99,12 +95,12 @@ async def set_read_only(request: Request, ctx: CurrentContext) -> Response:
     mode = edge_services_of(request).read_only
     try:
         until = _until(texts) if on else None
-        reply = await ctx.write(no_content(lambda tx: mode.set(tx, on=on, reason=typed["reason"], until=until)))
+        await ctx.write(no_content(lambda tx: mode.set(tx, on=on, reason=typed["reason"], until=until)))
     except Invalid as error:
         return await _mode(request, error, typed)
     await mode.refresh()
     message = "The CRM is now read-only." if on else "The CRM accepts changes again."
-    return to_response(reply) if reply.status >= 400 else with_message(await _mode(request), message)
+    return with_message(await _mode(request), message)
 
 
 def _until(texts: dict[str, str]) -> datetime | None:

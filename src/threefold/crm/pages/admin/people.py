@@ -11,7 +11,7 @@ from threefold.crm.cases import admin_queries
 from threefold.crm.model.errors import Conflict, Invalid, Stale
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.pages import listing
-from threefold.crm.pages.rendering import render, to_response
+from threefold.crm.pages.rendering import render
 from threefold.crm.pages.staff import (
     error_alert,
     form_of,
@@ -110,11 +110,9 @@ async def change(request: Request, ctx: CurrentContext, record: str) -> Response
             changes |= {"role": texts.get("role", row["role"]), "team_id": id_of(team) if team else None}
         if id_ == ctx.actor.user and (changes.get("role") != "administrator" or not changes["active"]):
             raise Conflict("you cannot remove your own administrator rights", hint="ask another administrator")
-        reply = await ctx.write(
+        await ctx.write(
             no_content(lambda tx: records.update(tx, _USERS, id_, changes, version_of(texts.get("version", ""))))
         )
     except (Invalid, Conflict, Stale) as error:
         return await _person(request, ctx, id_, error=error, texts=texts)
-    if reply.status >= 400:
-        return to_response(reply)
     return with_message(await _person(request, ctx, id_), "Saved.")

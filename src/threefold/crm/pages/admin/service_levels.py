@@ -17,7 +17,7 @@ from threefold.crm.model.errors import Conflict, Invalid, Stale
 from threefold.crm.model.list_query import ListQuery
 from threefold.crm.model.record_types import CASES, PRIORITIES, RECORD_TYPES
 from threefold.crm.pages.durations import minutes_of
-from threefold.crm.pages.rendering import render, to_response
+from threefold.crm.pages.rendering import render
 from threefold.crm.pages.staff import (
     error_alert,
     form_of,
@@ -152,11 +152,9 @@ async def change(request: Request, ctx: CurrentContext, kind: str, number: str) 
                 await records.create(tx, _POLICIES, own | values)
             return Reply(204)
 
-        reply = await ctx.write(work)
+        await ctx.write(work)
     except (Invalid, Conflict, Stale, NotFound) as error:
         return await _one(request, ctx, kind, priority, editing=True, error=error, typed=typed)
-    if reply.status >= 400:
-        return to_response(reply)
     return with_message(await _one(request, ctx, kind, priority), "Saved. It applies to new cases.")
 
 
@@ -165,9 +163,7 @@ async def back_to_default(request: Request, ctx: CurrentContext, kind: str, numb
     require_administrator(ctx.actor)
     kind, priority = _parse_policy_id(kind, number)
     policy = id_of(text_fields(await form_of(request)).get("policy", ""))
-    reply = await ctx.write(no_content(lambda tx: records.delete(tx, _POLICIES, policy, None)))
-    if reply.status >= 400:
-        return to_response(reply)
+    await ctx.write(no_content(lambda tx: records.delete(tx, _POLICIES, policy, None)))
     return with_message(await _one(request, ctx, kind, priority), "Reset to the default.")
 
 
@@ -198,12 +194,10 @@ async def office(request: Request, ctx: CurrentContext) -> Response:
     typed = {name: str(form.get(name, "")) for name in ("zone", "opens", "closes")} | {"days": days}
     try:
         hours = Office(str(typed["zone"]).strip(), _time(typed, "opens"), _time(typed, "closes"), tuple(days))
-        reply = await ctx.write(
-            no_content(lambda tx: policies.set_office(tx, hours, version_of(str(form.get("version", "")))))
-        )
+        await ctx.write(no_content(lambda tx: policies.set_office(tx, hours, version_of(str(form.get("version", ""))))))
     except (Invalid, Stale) as error:
         return await _page(request, ctx, error, typed)
-    return to_response(reply) if reply.status >= 400 else with_message(await _page(request, ctx), "Office hours saved.")
+    return with_message(await _page(request, ctx), "Office hours saved.")
 
 
 def _time(typed: dict[str, Any], name: str) -> time:

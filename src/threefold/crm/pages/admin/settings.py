@@ -9,7 +9,7 @@ from fastapi import APIRouter, Request, Response
 
 from threefold.crm.model.errors import Invalid, InvalidValue, Stale
 from threefold.crm.model.written_numbers import read_whole
-from threefold.crm.pages.rendering import render, to_response
+from threefold.crm.pages.rendering import render
 from threefold.crm.pages.staff import error_alert, form_of, require_administrator, text_fields, version_of, with_message
 from threefold.crm.records import settings
 from threefold.crm.request_context import CurrentContext, RequestContext, no_content
@@ -50,12 +50,10 @@ async def change(request: Request, ctx: CurrentContext) -> Response:
     texts = text_fields(await form_of(request))
     try:
         values = _values(texts)
-        reply = await ctx.write(
-            no_content(lambda tx: settings.change(tx, values, version_of(texts.get("version", ""))))
-        )
+        await ctx.write(no_content(lambda tx: settings.change(tx, values, version_of(texts.get("version", "")))))
     except (Invalid, Stale) as error:
         return await _page(request, ctx, error, texts)
-    return to_response(reply) if reply.status >= 400 else with_message(await _page(request, ctx), "Saved.")
+    return with_message(await _page(request, ctx), "Saved.")
 
 
 def _values(texts: Mapping[str, str]) -> dict[str, int | None]:

@@ -113,8 +113,6 @@ async def subscribe(request: Request, ctx: CurrentContext) -> Response:
         reply = await ctx.write(work)
     except (Invalid, Conflict) as error:
         return await _overview(request, ctx, error, texts=texts, picked=kinds)
-    if reply.status >= 400:
-        return to_response(reply)
     return await _overview(request, ctx, made=json.loads(reply.body))
 
 
@@ -187,11 +185,7 @@ async def switch(request: Request, ctx: CurrentContext, record: str, listed: _Li
     require_administrator(ctx.actor)
     id_ = id_of(record)
     active = text_fields(await form_of(request)).get("active") == "true"
-    reply = await ctx.write(
-        no_content(lambda tx: webhooks.change(tx, id_, {"active": active}, private=_private(request)))
-    )
-    if reply.status >= 400:
-        return to_response(reply)
+    await ctx.write(no_content(lambda tx: webhooks.change(tx, id_, {"active": active}, private=_private(request))))
     message = "Resumed: new changes are sent again." if active else "Paused: waiting deliveries are kept."
     return with_message(await _one(request, ctx, id_, listed), message)
 
@@ -207,8 +201,6 @@ async def new_secret(request: Request, ctx: CurrentContext, record: str, listed:
         return Reply(200, row["secret"].encode(), "text/plain")
 
     reply = await ctx.write(work)
-    if reply.status >= 400:
-        return to_response(reply)
     return await _one(request, ctx, id_, listed, secret=reply.body.decode())
 
 
@@ -239,8 +231,6 @@ async def resend(request: Request, ctx: CurrentContext, record: str, listed: _Li
         return Reply(200, str(await webhooks.resend_dead(tx, id_)).encode(), "text/plain")
 
     reply = await ctx.write(work)
-    if reply.status >= 400:
-        return to_response(reply)
     return with_message(
         await _one(request, ctx, id_, listed), f"{plural(int(reply.body), 'delivery', 'deliveries')} sent again."
     )

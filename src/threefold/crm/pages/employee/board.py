@@ -14,7 +14,7 @@ from threefold.crm.model.record_types import CASES, QUERY_STATES, RECORD_TYPES, 
 from threefold.crm.notifications import unread
 from threefold.crm.pages.clocks import database_now, next_clock
 from threefold.crm.pages.query_parameters import Flag
-from threefold.crm.pages.rendering import render, to_response
+from threefold.crm.pages.rendering import render
 from threefold.crm.pages.staff import form_of, id_of, require_staff, text_fields, version_of, with_message
 from threefold.crm.records import related
 from threefold.crm.records import service as records
@@ -46,8 +46,6 @@ async def move(request: Request, ctx: CurrentContext, kind: str, record: str, mi
         return Reply(200, json.dumps({"title": row[of.title]}).encode())
 
     reply = await ctx.write(work)
-    if reply.status >= 400:
-        return to_response(reply)
     return with_message(await _page(request, ctx, of, mine=mine), f"“{json.loads(reply.body)['title']}” moved to {to}.")
 
 

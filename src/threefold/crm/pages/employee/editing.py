@@ -150,15 +150,13 @@ async def change(request: Request, ctx: CurrentContext, kind: str, record: str) 
             row = await records.update(tx, of, id_, values, version)
             return Reply(200, str(row["version"]).encode(), "text/plain")
 
-        reply = await ctx.write(work)
+        await ctx.write(work)
     except Stale:
         return await _show_conflict(request, ctx, of, id_, typed, was)
     except (Invalid, Conflict) as error:
         async with ctx.read() as connection:
             row = await records.get(connection, ctx.actor, of, id_)
         return await _edit_form(request, ctx, of, {**row, "version": version}, typed, was, error=error)
-    if reply.status >= 400:
-        return to_response(reply)
     message = "Saved." if mine else "No changes."
     response = with_message(await record_response(request, ctx, of, id_, part="record-facts", answered=True), message)
     response.headers["HX-Trigger-After-Settle"] = "threefold:changed"

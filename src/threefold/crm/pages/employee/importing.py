@@ -195,12 +195,12 @@ async def _act(request: Request, ctx: RequestContext, record: str, action: str) 
         return Reply(204)
 
     try:
-        reply = await ctx.write(work)
+        await ctx.write(work)
     except (Invalid, Conflict) as error:
         return await _import_page(request, ctx, id_, error, texts)
     for each in begun:
         await _begin(request, ctx, id_, each)
-    return to_response(reply) if reply.status >= 400 else await _import_page(request, ctx, id_)
+    return await _import_page(request, ctx, id_)
 
 
 @router.post("/import/{record}/check")

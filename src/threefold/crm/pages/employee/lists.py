@@ -168,8 +168,6 @@ async def bulk(request: Request, ctx: CurrentContext, kind: str) -> Response:
         reply = await ctx.write(_batch(of, action, items, texts))
     except (Invalid, Conflict, Stale) as error:
         return await _page(request, ctx, of, error)
-    if reply.status >= 400:
-        return to_response(reply)
     batch = json.loads(reply.body)
     many = plural(batch["records"], of.one, of.name)
     message = {

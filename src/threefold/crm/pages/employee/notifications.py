@@ -97,8 +97,8 @@ async def save_settings(request: Request, ctx: CurrentContext) -> Response:
     _user(ctx.actor)
     form = await form_of(request)
     chosen = {name: Channels(name in form.getlist("page"), name in form.getlist("mail")) for name in EVENT_TYPES}
-    reply = await ctx.write(no_content(lambda tx: inbox.choose(tx, chosen)))
-    return to_response(reply) if reply.status >= 400 else with_message(await _settings(request, ctx), "Settings saved.")
+    await ctx.write(no_content(lambda tx: inbox.choose(tx, chosen)))
+    return with_message(await _settings(request, ctx), "Settings saved.")
 
 
 @router.get("/notifications/colleagues")

@@ -16,7 +16,7 @@ from threefold.crm.model.record_types import CASES, RECORD_TYPES
 from threefold.crm.notifications import unread
 from threefold.crm.pages.clocks import database_now, next_clock
 from threefold.crm.pages.query_parameters import one_of
-from threefold.crm.pages.rendering import render, to_response
+from threefold.crm.pages.rendering import render
 from threefold.crm.pages.staff import case_of, error_alert, form_of, id_of, with_message
 from threefold.crm.records import related
 from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Tx
@@ -51,8 +51,6 @@ async def take(
         reply = await ctx.write(work)
     except Conflict as error:
         return with_message(await _page(request, ctx, show, only), " ".join(error_alert(error).values()))
-    if reply.status >= 400:
-        return to_response(reply)
     return with_message(await _page(request, ctx, show, only), f"“{reply.body.decode()}” is assigned to you.")
 
 
