@@ -161,7 +161,7 @@ class Database:
 
         The outcome of a pending commit is then unknown, as after any lost connection.
         """
-        for connection in list(self._checked_out):
+        for connection in [each for each in self._checked_out if not each.closed]:  # a closed one has no socket
             info = connection.info
             if len(self.watch.places) == 1 or address in {f"{info.host}:{info.port}", f"{info.hostaddr}:{info.port}"}:
                 shut_down(connection.pgconn.socket)
