@@ -8,12 +8,13 @@ import threading
 import pytest
 from bench.tls import make_certificate
 
+from tests.support.waiting import HANG_S
 from threefold.kernel.event_loop import EventLoop
 
 
 def run(work):
     with asyncio.Runner(loop_factory=EventLoop) as runner:
-        return runner.run(asyncio.wait_for(work, 20))
+        return runner.run(asyncio.wait_for(work, HANG_S))
 
 
 @pytest.fixture
@@ -24,7 +25,7 @@ def lookups(monkeypatch):
     def getaddrinfo(host, *arguments):
         names.append(host)
         if host.endswith("lost.test"):
-            released.wait(60)
+            released.wait()
         if host.endswith(("lost.test", "unknown.test")):
             raise socket.gaierror(socket.EAI_AGAIN, "no answer")
         return real("127.0.0.2", *arguments) + real("127.0.0.1", *arguments)

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import subprocess
 import sys
-import time
 
 import pytest
 from psycopg.conninfo import conninfo_to_dict
 
+from tests.support.waiting import HANG_S
 from threefold.kernel.errors import Unavailable
 from threefold.postgres import dns
 from threefold.postgres.dns import with_addresses
@@ -16,7 +16,7 @@ from threefold.postgres.dns import with_addresses
 _UNRESPONSIVE = """
 import asyncio, socket, time
 from threefold.postgres.dns import with_addresses
-socket.getaddrinfo = lambda *_, **__: time.sleep(60)
+socket.getaddrinfo = lambda *_, **__: time.sleep(3600)
 async def main():
     async with asyncio.timeout(0.1):
         await with_addresses("host=db.example dbname=postgres")
@@ -41,7 +41,7 @@ async def test_each_address_of_a_name_gets_an_entry(monkeypatch: pytest.MonkeyPa
 
 
 def test_an_unresponsive_name_server_does_not_delay_the_exit() -> None:
-    began = time.monotonic()
-    done = subprocess.run([sys.executable, "-c", _UNRESPONSIVE], capture_output=True, text=True, timeout=50, check=True)
+    done = subprocess.run(
+        [sys.executable, "-c", _UNRESPONSIVE], capture_output=True, text=True, timeout=HANG_S, check=True
+    )
     assert done.stdout == "given up\n"
-    assert time.monotonic() - began < 50

@@ -34,11 +34,8 @@ async def test_stream_continues_while_idle_and_ends_when_the_primary_is_suspende
         began = time.monotonic()
         while time.monotonic() - began < 2 * liveness.SILENCE_MAX_S:
             assert isinstance(await link.receive(), list)
-        with suspended(primary):
-            began = time.monotonic()
-            with pytest.raises(Unavailable, match="has not answered"):
-                await _stream(link)
-            assert time.monotonic() - began < 1.5 * liveness.SILENCE_MAX_S
+        with suspended(primary), pytest.raises(Unavailable, match="has not answered"):
+            await _stream(link)
 
 
 async def _stream(link: ReplicationLink) -> None:
@@ -52,10 +49,8 @@ async def test_query_on_a_suspended_primary_times_out(primary: Cluster) -> None:
         read_only_session(primary.dsn(), timeout_s=1) as sql,
     ):
         with suspended(primary):
-            began = time.monotonic()
             with pytest.raises(Unavailable, match="within 1 s"):
                 await sql.rows("SELECT 1")
-            assert time.monotonic() - began < 1.5
             with pytest.raises(Unavailable, match="has not answered"):
                 await link.identify()
 

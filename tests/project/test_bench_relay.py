@@ -9,14 +9,14 @@ import sys
 import threading
 import time
 from collections.abc import Iterator
-from pathlib import Path
 from typing import IO, Any, cast
 
 import pytest
 
+from tests.support import ROOT
+from tests.support.waiting import delay_thread
 from threefold.assembly.local.create import free_ports
 
-_ROOT = Path(__file__).parents[2]
 _MEGABYTE = bytes(1 << 20)
 
 
@@ -24,7 +24,7 @@ class _Relay:
     def __init__(self, target: int) -> None:
         (self.port,) = free_ports(1)
         command = [sys.executable, "-m", "bench.relay", f"{self.port}:{target}"]
-        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=_ROOT)
+        self.process = subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, cwd=ROOT)
         self._wait_for_reply()
 
     def configure(self, **options: Any) -> None:
@@ -116,7 +116,7 @@ def test_every_request_gets_the_configured_status(relay: _Relay) -> None:
     with relay.connect() as client:
         for _ in range(2):
             client.sendall(b"PUT /b/k HTTP/1.1\r\nContent-Length: 5\r\n\r\nhe")
-            time.sleep(0.05)
+            delay_thread(0.05)
             client.sendall(b"llo")
             response = b""
             while b"</Error>" not in response:

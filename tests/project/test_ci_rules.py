@@ -9,19 +9,19 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import ROOT
 from tests.support.ci_rules import only_timed_out
 from tests.support.invariant import InvariantViolation
-from tests.support.processes import Failed, TimedOut, until
 from tests.support.time_limit import TimeLimitExceeded
+from tests.support.waiting import Failed, TimedOut, until
 
-ROOT = Path(__file__).parents[2]
 MAKEFILE = (
     f"JOBS ?= 0\ntest:\n\t@{sys.executable} -m pytest -q -p xdist -p tests.support.ci_rules -n $(JOBS) $(PYTEST)\n"
 )
 # `fails` raises its error in the first runs only, so a repetition hides it.
 HEAD = """
 import pathlib, pytest
-from tests.support.processes import TimedOut
+from tests.support.waiting import TimedOut
 
 def fails(error, name, times=1):
     with pathlib.Path("runs").open("a+") as runs:

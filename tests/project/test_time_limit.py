@@ -8,6 +8,8 @@ import subprocess
 import sys
 from pathlib import Path
 
+from tests.support import ROOT
+
 HANGING = """
 import asyncio, contextlib, threading, pytest
 
@@ -70,7 +72,7 @@ def test_hanging_tests_fail_with_the_place_where_they_wait(tmp_path: Path) -> No
     done = subprocess.run(
         [sys.executable, "-m", "pytest", *plugins, "--time-limit", "1", "--tb", "short", "-rA"],
         cwd=tmp_path,
-        env={**os.environ, "PYTHONPATH": str(Path(__file__).parents[2]), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
+        env={**os.environ, "PYTHONPATH": str(ROOT), "PYTEST_DISABLE_PLUGIN_AUTOLOAD": "1"},
         capture_output=True,
         text=True,
         timeout=120,

@@ -53,7 +53,7 @@ class System:
         await self._until_read()
 
     async def _until_read(self) -> None:
-        await until(lambda: "settings files read" in self.events, "the reload", 30)
+        await until(lambda: "settings files read" in self.events, "the reload")
 
     async def _work(self, _settings, _file, stop: asyncio.Event) -> None:
         self.starts += 1

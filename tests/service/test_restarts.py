@@ -15,6 +15,7 @@ import pytest
 from tests.support.invariant import check_invariant
 from tests.support.postgres.cluster import Cluster
 from tests.support.service.host import JOBS, ROLES, STORES, Host, http_get, service_host
+from tests.support.waiting import outlast
 
 SERVERS = STORES + ROLES
 
@@ -180,7 +181,7 @@ async def test_jobs_and_the_shared_service_with_its_watchdog() -> None:
         for job, result in zip(JOBS, ("snapshot 2", "kept", "intact"), strict=True):
             await faults.run_job(job, result)
         faults.check_logs()
-        await asyncio.sleep(6)
+        await outlast(6)
         assert protect.pid == pid, "the watchdog ended a healthy process"
 
         os.kill(pid, signal.SIGSTOP)

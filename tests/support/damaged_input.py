@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 import tracemalloc
 from collections.abc import Callable
 from random import Random
@@ -10,12 +9,13 @@ from typing import TypeVar
 
 from hypothesis import strategies as st
 
+from tests.support.waiting import processor_budget
 from threefold.kernel.errors import ThreefoldError
 
 T = TypeVar("T")
 
 SEEDS = st.integers(0, 2**32)
-_MAX_PROCESSOR_S = 2.0
+_MAX_MILLION_STEPS = 30
 _MAX_BYTES = 32 * 2**20
 _EXTREMES = (b"\0\0\0\0", b"\xff\xff\xff\xff", b"\xff\xff\xff\x7f", b"\0\0\0\x80", b"\1\0\0\0", b"\xff", b"\xfe")
 
@@ -43,14 +43,13 @@ def damaged(data: bytes, pick: Random) -> bytes:
 
 def outcome(parse: Callable[..., T], *arguments: object) -> T | type[ThreefoldError]:
     """The result, or the class of the named error. Any other error, or too much time or memory, fails the test."""
-    began = time.thread_time()
-    tracemalloc.start()
-    try:
-        return parse(*arguments)
-    except ThreefoldError as error:
-        return type(error)
-    finally:
-        _, peak = tracemalloc.get_traced_memory()
-        tracemalloc.stop()
-        assert peak < _MAX_BYTES
-        assert time.thread_time() - began < _MAX_PROCESSOR_S
+    with processor_budget(_MAX_MILLION_STEPS):
+        tracemalloc.start()
+        try:
+            return parse(*arguments)
+        except ThreefoldError as error:
+            return type(error)
+        finally:
+            _, peak = tracemalloc.get_traced_memory()
+            tracemalloc.stop()
+            assert peak < _MAX_BYTES

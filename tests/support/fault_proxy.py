@@ -22,6 +22,8 @@ from enum import Enum
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
+from tests.support.waiting import delay, forever
+
 T = TypeVar("T")
 
 
@@ -163,12 +165,12 @@ class FaultProxy:
             if fault is Fault.CUT:
                 return
             if fault is Fault.BLACK_HOLE:
-                await asyncio.sleep(3600)
+                await forever()
             if fault is Fault.ANSWER:
                 writer.write(act.answer())
                 continue
             if fault is Fault.DELAY:
-                await asyncio.sleep(act.seconds)
+                await delay(act.seconds)
             if upstream is None:  # connects only when needed: ANSWER works without a server
                 back, upstream = await asyncio.open_connection(*self._target)
                 ends.append(upstream)
@@ -183,7 +185,7 @@ class FaultProxy:
             if fault is Fault.LOSE_REPLY:
                 return
             if fault is Fault.SLOW_FIRST:
-                await asyncio.sleep(act.seconds)
+                await delay(act.seconds)
             if fault is Fault.WRONG_BYTES and middle < len(reply):
                 reply = reply[:middle] + bytes([reply[middle] ^ 0x11]) + reply[middle + 1 :]
             if fault is Fault.HALF_BODY:
@@ -194,7 +196,7 @@ class FaultProxy:
                 self.stalled += 1
                 writer.write(reply[:middle])
                 await writer.drain()
-                await asyncio.sleep(3600)
+                await forever()
             writer.write(reply)
             await writer.drain()
 
@@ -210,9 +212,9 @@ class FaultProxy:
         async def pump(source: asyncio.StreamReader, sink: asyncio.StreamWriter) -> None:
             while data := await source.read(65536):
                 if self._act.fault is Fault.BLACK_HOLE:
-                    await asyncio.sleep(3600)
+                    await forever()
                 if self._act.fault is Fault.DELAY:
-                    await asyncio.sleep(self._act.seconds)
+                    await delay(self._act.seconds)
                 sink.write(data)
                 await sink.drain()
 

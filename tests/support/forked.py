@@ -14,6 +14,7 @@ import runpy
 import signal
 import subprocess
 import sys
+import threading
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import chdir
@@ -21,7 +22,8 @@ from multiprocessing import forkserver
 from multiprocessing.connection import Connection
 from pathlib import Path
 
-_ROOT = Path(__file__).parents[2]
+from tests.support import ROOT
+from tests.support.waiting import delay_thread
 
 _context = multiprocessing.get_context("forkserver")
 _context.set_forkserver_preload(["tests.support.forked_imports"])
@@ -43,7 +45,7 @@ class Forked:
 
         ``prepare`` has run in the new process when this returns, like ``preexec_fn``.
         """
-        with chdir(_ROOT):  # the server finds `tests` in its working directory
+        with chdir(ROOT):  # the server finds `tests` in its working directory
             forkserver.ensure_running()
         files = [str(path or os.devnull) for path in (stdout, stderr)]
         facts = (list(map(str, arguments)), files, {**os.environ, **(environment or {})}, str(Path.cwd()))
@@ -78,6 +80,13 @@ class Forked:
         self.send_signal(signal.SIGKILL)
 
 
+def _save_coverage() -> None:
+    """`make coverage`: most processes are killed, so they save their measurements while they run."""
+    while measuring := sys.modules["coverage"].Coverage.current():
+        delay_thread(1)
+        measuring.get_data()
+
+
 def _run(
     arguments: list[str],
     files: list[str],
@@ -96,6 +105,8 @@ def _run(
     os.environ.clear()
     os.environ.update(environment)
     time.tzset()
+    if "COVERAGE_PROCESS_CONFIG" in os.environ:
+        threading.Thread(target=_save_coverage, daemon=True).start()
     if prepare is not None:
         prepare()
     with prepared:

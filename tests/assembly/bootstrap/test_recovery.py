@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.waiting import HANG_S
 from threefold.assembly.bootstrap import recovery as protected_server
 from threefold.assembly.bootstrap.recovery import _each_host, _of_host
 
@@ -29,13 +30,13 @@ async def test_an_unresponsive_name_server_is_not_waited_for(monkeypatch: pytest
 
     def silent(*_: Any, **__: Any) -> list[Any]:
         threads.append(threading.current_thread())
-        released.wait(60)
+        released.wait()
         return []
 
     monkeypatch.setattr(socket, "getaddrinfo", silent)
     monkeypatch.setattr(protected_server, "_TIMEOUT_S", 0.05)
     try:
-        async with asyncio.timeout(30):
+        async with asyncio.timeout(HANG_S):
             assert await _of_host("host=db.example port=5432") == []
         assert [thread.daemon for thread in threads] == [True]  # a daemon thread does not keep the process running
     finally:

@@ -10,7 +10,6 @@ import socket
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Any
@@ -18,6 +17,7 @@ from typing import Any
 import psycopg
 import pytest
 
+from tests.support.waiting import HANG_S, Polls
 from threefold.assembly.demo.judge import LedgerVerdict, judge, read_base, save_base
 from threefold.assembly.demo.ledger import read_ledger
 from threefold.crm.sample.generator import Sizes, load
@@ -48,12 +48,11 @@ class Site:
         writers = subprocess.Popen(
             [*command, "--dsn", dsn, "--ledger", str(self.ledger)], env={**os.environ, "PGPASSWORD": "secret"}
         )
-        deadline = time.monotonic() + 30
-        while not (self.ledger.exists() and len(read_ledger(self.ledger).acked) > 300):
-            assert time.monotonic() < deadline
-            time.sleep(0.1)
+        for _ in Polls("300 acknowledged changes"):
+            if self.ledger.exists() and len(read_ledger(self.ledger).acked) > 300:
+                break
         self.server.kill()
-        assert writers.wait(20) == 0
+        assert writers.wait(HANG_S) == 0
         asyncio.run(self._up(password=None))
 
     async def _up(self, password: str | None) -> None:

@@ -9,7 +9,7 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from tests.support.ports import free_port
-from tests.support.processes import until
+from tests.support.waiting import until
 from threefold.cli.source import run as source
 from threefold.cli.source import view as source_view
 from threefold.engine.health.protection import Protection, Reason
@@ -29,7 +29,7 @@ async def test_only_a_promotion_removes_the_target_file(
     target = tmp_path / "source-shop.json"
 
     async def run() -> None:
-        await until(target.exists, "the target file", 30)
+        await until(target.exists, "the target file")
         raise end("ended")
 
     with pytest.raises(Fenced) as raised:

@@ -11,7 +11,6 @@ import asyncio
 import json
 import random
 import threading
-import time
 import uuid
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
@@ -24,6 +23,7 @@ import pytest
 from tests.support.crm.api_world import Api, api
 from tests.support.crm.edge_client import Answer, Client
 from tests.support.invariant import check_invariant
+from tests.support.waiting import Polls, delay, delay_thread
 from threefold.crm.datalog import verification
 from threefold.crm.sql.database import Database
 from threefold.kernel.clock import SystemClock
@@ -115,7 +115,7 @@ class Worker:
                 request.method, request.target, _encoded(request.body),
                 {"Host": f"localhost:{connection.port}", "Content-Type": "application/json", **headers},
             )  # fmt: skip
-            time.sleep(self.chance.random() * 0.02)
+            delay_thread(self.chance.random() * 0.02)
         except OSError:
             pass
         finally:
@@ -146,8 +146,7 @@ class Worker:
         client: Client | None = None,
     ) -> Answer:
         """Repeat the request with the same key after 409 (key in use), 503, or a broken connection."""
-        deadline = time.monotonic() + 30
-        while True:
+        for _ in Polls(f"answer to {method} {target}"):
             try:
                 sent = None if body is None else _encoded(body)
                 answer = (client or self.client).request(method, target, sent, key=key, headers=headers)
@@ -155,8 +154,7 @@ class Worker:
                     return answer
             except (OSError, HTTPException):
                 (client or self.client).close()
-            assert time.monotonic() < deadline, (method, target)
-            time.sleep(0.02)
+        raise AssertionError
 
 
 def _encoded(body: dict[str, Any]) -> bytes:
@@ -182,7 +180,7 @@ async def test_each_change_is_made_once_in_spite_of_failures(seed: int) -> None:
 
 async def _restart_server(env: Api) -> None:
     """Kill the server while the workers run, and start it again."""
-    await asyncio.sleep(2)
+    await delay(2)
     assert env.process is not None
     env.process.kill()
     env.process.wait()

@@ -18,6 +18,7 @@ import pytest_asyncio
 from tests.support.crm.deployment import CrmDeployment, crm_deployment
 from tests.support.crm.edge_client import Answer
 from tests.support.crm.sent_files import MULTIPART, SVG, multipart, picture
+from tests.support.waiting import Polls
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.records import attachments
@@ -69,6 +70,7 @@ async def files_of(crm: CrmDeployment, person: str, case: str) -> dict[str, Any]
     return {each["name"]: each for each in answer.json()["items"]}
 
 
+@pytest.mark.long
 async def test_the_files_of_an_internal_note_do_not_exist_for_customers(crm: CrmDeployment) -> None:
     case = await report(crm, "Visible", ("mine.png", picture()))
     path = f"/records/queries/{case}/answer"
@@ -213,9 +215,7 @@ async def test_files_taken_without_the_database_are_filed_once_despite_kills(crm
     async with await psycopg.AsyncConnection.connect(crm.two.primary.dsn()) as blocker:
         await blocker.execute("LOCK TABLE crm.attachments IN SHARE MODE")
         await crm.start()
-        async with asyncio.timeout(40):
-            while not await crm.sql("SELECT 1 FROM pg_locks WHERE NOT granted AND locktype = 'relation'"):
-                await asyncio.sleep(0.05)
+        await crm.two.primary.until_waiting("relation")
         crm.edges[0].kill()
     crm.stores["S1"].kill()
     await crm.start()
@@ -229,9 +229,9 @@ async def test_files_taken_without_the_database_are_filed_once_despite_kills(crm
     for name, id_ in rows:
         assert sha256((await crm.ask("customer", "GET", f"/files/{id_}")).body).digest() == sha256(sent[name]).digest()
     assert await crm.sql("SELECT count(*) FROM crm.queries WHERE subject IN ('Away', 'Called')") == [(2,)]
-    async with asyncio.timeout(20):
-        while await stored_intakes(crm) - abandoned:
-            await asyncio.sleep(0.1)
+    async for _ in Polls("removal of the filed requests"):
+        if not await stored_intakes(crm) - abandoned:
+            break
     crm.stores["S1"].start()
     await crm.stores["S1"].ready()
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import time
-
 import psycopg
 
 from tests.support.crm.api_world import api
@@ -11,6 +9,7 @@ from tests.support.crm.api_world import api
 ONE = "UPDATE crm.contacts SET phone = '1' WHERE id = %s"
 MANY = "UPDATE crm.contacts SET phone = '2' WHERE role = 'many'"
 READ = "SELECT seq_tup_read + idx_tup_fetch FROM pg_stat_xact_user_tables WHERE relid = 'crm.log'::regclass"
+BLOCKS = "SELECT sum(pg_stat_get_xact_blocks_fetched(oid)) FROM pg_class"
 
 
 async def test_the_first_statement_of_a_connection_does_not_slow_later_ones() -> None:
@@ -21,19 +20,19 @@ async def test_the_first_statement_of_a_connection_does_not_slow_later_ones() ->
         )
         one = (await env.pg.sql("SELECT id FROM crm.contacts LIMIT 1"))[0]
 
-        async def seconds() -> float:
-            started = time.monotonic()
+        async def blocks_read() -> int:
+            (before,) = await (await connection.execute(BLOCKS)).fetchone()
             await connection.execute(MANY)
-            return time.monotonic() - started
+            return (await (await connection.execute(BLOCKS)).fetchone())[0] - before
 
         async def entries_read() -> int:
             return int((await (await connection.execute(READ)).fetchall())[0][0])
 
-        fresh = await seconds()
+        fresh = await blocks_read()
         before = await entries_read()
         await connection.execute(ONE, one)
         assert await entries_read() - before < 10
 
         await connection.execute("DISCARD PLANS")
         await connection.execute(ONE, one)
-        assert min(await seconds(), await seconds()) < 5 * fresh
+        assert await blocks_read() < 5 * fresh

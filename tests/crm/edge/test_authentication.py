@@ -9,13 +9,15 @@ import socket
 import time
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager
 
 import psycopg
 import pytest
 import pytest_asyncio
 
 from tests.support.crm.edge_client import Answer, Client
-from tests.support.crm.edge_server import PASSWORD, Crm, edge_crm
+from tests.support.crm.edge_server import PASSWORD, Crm, edge_crm, recorded_proofs, until_admitted
+from tests.support.waiting import until
 from threefold.crm.edge import running_requests
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -169,28 +171,31 @@ async def test_too_large_requests_are_refused(admin: Client) -> None:
     assert admin.get("/t/me", headers={"DPoP": "x" * 3000}).code == "proof"
 
 
+@asynccontextmanager
+async def slow_requests_held(crm: Crm) -> AsyncIterator[None]:
+    async with await psycopg.AsyncConnection.connect(crm.cluster.dsn()) as holder:
+        await holder.execute("SELECT pg_advisory_xact_lock(1)")
+        yield
+
+
 async def test_read_is_retried_once_after_a_lost_connection(crm: Crm, admin: Client) -> None:
     """The primary may fail during a request. A read-only request does not report that to the user."""
 
-    async def kill(times: int) -> None:
-        for _ in range(times):
-            for _ in range(200):
-                killed = await crm.cluster.sql(
-                    "SELECT pg_terminate_backend(pid) FROM pg_stat_activity"
-                    " WHERE query LIKE 'SELECT pg_sleep(0.5)%' AND state = 'active'"
-                )
-                if killed:
-                    break
-                await asyncio.sleep(0.01)
-            await asyncio.sleep(0.1)
+    async def kill_the_query() -> None:
+        await crm.cluster.until_waiting("advisory")
+        kill = "SELECT pg_terminate_backend(pid, 600000) FROM pg_stat_activity WHERE wait_event = 'advisory'"
+        await crm.cluster.sql(kill)
 
-    killing = asyncio.create_task(kill(1))
-    assert (await asyncio.to_thread(admin.get, "/t/slow")).status == 200
-    await killing
-    killing = asyncio.create_task(kill(2))
-    answer = await asyncio.to_thread(admin.get, "/t/slow")
+    async with slow_requests_held(crm):
+        request = asyncio.create_task(asyncio.to_thread(admin.get, "/t/slow"))
+        await kill_the_query()
+    assert (await request).status == 200
+    async with slow_requests_held(crm):
+        request = asyncio.create_task(asyncio.to_thread(admin.get, "/t/slow"))
+        await kill_the_query()
+        await kill_the_query()
+    answer = await request
     assert (answer.status, answer.headers["retry-after"] != "") == (503, True), "one retry only"
-    await killing
 
 
 async def test_chunked_body_has_the_same_size_limit(crm: Crm, admin: Client) -> None:
@@ -225,18 +230,14 @@ async def test_session_row_locked_by_a_sign_out_does_not_delay_requests(crm: Crm
     async with await psycopg.AsyncConnection.connect(crm.cluster.dsn()) as ending:
         for table, id_ in (("sessions", session), ("devices", admin.who["device"]["id"])):
             await ending.execute(f"UPDATE edge.{table} SET seen_at = seen_at WHERE id = %s".encode(), (id_,))
-        began = time.monotonic()
+        logged = crm.cluster.server.log_file.stat().st_size
         for _ in range(3):
             assert (await asyncio.to_thread(admin.get, "/t/me")).status == 200
-        assert time.monotonic() - began < 2
+        assert b"canceling statement" not in crm.cluster.server.log_file.read_bytes()[logged:], "an update waited"
         await ending.rollback()
     assert (await asyncio.to_thread(admin.get, "/t/me")).status == 200
-    for _ in range(50):
-        seen = "SELECT seen_at > now() - interval '1 minute' FROM edge.sessions WHERE id = %s"
-        if (await crm.cluster.sql(seen, (session,)))[0][0]:
-            return
-        await asyncio.sleep(0.05)
-    raise AssertionError("the time of the session's last request was not updated")
+    seen = "SELECT FROM edge.sessions WHERE id = %s AND seen_at > now() - interval '1 minute'"
+    await until(lambda: crm.cluster.sql(seen, (session,)), "update of the session's last request")
 
 
 async def test_revoked_device_is_refused_from_the_next_request(crm: Crm, admin: Client) -> None:
@@ -281,7 +282,6 @@ async def test_running_response_ends_when_its_device_is_revoked(crm: Crm, admin:
     user = crm.employee(admin, f"Stream{kind[-3:]}")
     response = user.stream(f"/t/stream?kind={kind}")
     assert response.readline() == b"data: first\n"
-    since = time.monotonic()
     # Written directly to the database, as another server process would do: this server is not notified.
     await crm.cluster.sql("UPDATE edge.devices SET revoked_at = now() WHERE user_id = %s", (user.who["user"]["id"],))
     if kind == "text/event-stream":
@@ -290,15 +290,15 @@ async def test_running_response_ends_when_its_device_is_revoked(crm: Crm, admin:
     else:
         with pytest.raises(http.client.IncompleteRead):
             await asyncio.to_thread(response.read)
-    assert time.monotonic() - since < 2
 
 
 async def test_waiting_request_ends_when_its_device_is_revoked(crm: Crm, admin: Client) -> None:
     user = crm.employee(admin, "Waits")
+    before = await recorded_proofs(crm.cluster)
     waiting = asyncio.create_task(asyncio.to_thread(user.get, "/t/wait"))
-    await asyncio.sleep(0.3)
+    await until_admitted(crm.cluster, before)
     await crm.cluster.sql("UPDATE edge.devices SET revoked_at = now() WHERE user_id = %s", (user.who["user"]["id"],))
-    answer = await asyncio.wait_for(waiting, 2)
+    answer = await waiting
     assert (answer.status, answer.code) == (401, "unauthenticated")
 
 
@@ -309,7 +309,7 @@ async def test_changed_role_ends_running_responses(crm: Crm, admin: Client) -> N
     await crm.cluster.sql(
         "UPDATE crm.users SET role = 'employee', version = version + 1 WHERE id = %s", (user.who["user"]["id"],)
     )
-    rest = await asyncio.wait_for(asyncio.to_thread(response.read), 2)
+    rest = await asyncio.to_thread(response.read)
     assert b"signed-out" not in rest, "the session continues: the page reconnects with the new role"
     assert user.get("/t/me").json()["role"] == "employee"
 
@@ -324,9 +324,7 @@ async def test_concurrent_requests_of_one_user_are_limited(crm: Crm, admin: Clie
     assert other.get("/t/me").status == 200
     for response in running:
         response.close()
-    async with asyncio.timeout(5):
-        while again.get("/t/me").status != 200:
-            await asyncio.sleep(0.1)
+    await until(lambda: again.get("/t/me").status == 200, "free place")
 
 
 async def test_one_customer_cannot_use_all_database_connections(crm: Crm, admin: Client) -> None:
@@ -336,15 +334,14 @@ async def test_one_customer_cannot_use_all_database_connections(crm: Crm, admin:
     )
     customer = crm.client()
     assert customer.enrol(crm.invite(admin, contact_id=str(contact_id)), "a phone", password=PASSWORD).status == 201
+    before = await recorded_proofs(crm.cluster)
     with ThreadPoolExecutor(30) as pool:
-        requests = [pool.submit(customer.twin().get, "/t/slow") for _ in range(30)]
-        await asyncio.sleep(0.3)
-        since = time.monotonic()
-        assert (await asyncio.to_thread(admin.get, "/t/me")).status == 200
-        assert time.monotonic() - since < 0.4, "another user gets a connection immediately"
-        assert {answer.result().status for answer in requests} <= {200, 429}, (
-            "every request is answered or refused with 429"
-        )
+        async with slow_requests_held(crm):
+            requests = [pool.submit(customer.twin().get, "/t/slow") for _ in range(30)]
+            await until_admitted(crm.cluster, before, 30)
+            await crm.cluster.until_waiting("advisory")
+            assert (await asyncio.to_thread(admin.get, "/t/me")).status == 200, "another user gets a connection"
+        assert {answer.result().status for answer in requests} <= {200, 429}
 
 
 async def test_sign_out_does_not_end_the_streams_of_others(crm: Crm, admin: Client) -> None:

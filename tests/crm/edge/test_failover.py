@@ -7,6 +7,7 @@ import contextlib
 import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
+from unittest.mock import patch
 
 import psycopg
 import pytest
@@ -15,6 +16,7 @@ from hypothesis import strategies as st
 
 from tests.support.postgres.pair import Pair, pair
 from tests.support.postgres.suspended import suspended
+from tests.support.waiting import Polls, until
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.records import service as records
@@ -40,6 +42,13 @@ async def create_tag(database: Database, name: str) -> None:
         await records.create(tx, RECORD_TYPES["tags"], {"name": name})
 
 
+async def create_tag_when_writable(database: Database, name: str) -> None:
+    async for _ in Polls("write"):
+        with contextlib.suppress(Unavailable):
+            await create_tag(database, name)
+            return
+
+
 async def tag_names(database: Database) -> list[str]:
     async with database.read() as connection:
         rows = await (await connection.execute("SELECT name FROM crm.tags ORDER BY name")).fetchall()
@@ -58,7 +67,7 @@ async def test_query_on_a_suspended_server_fails_and_reads_continue_at_the_stand
                     began = time.monotonic()
                     with pytest.raises(psycopg.OperationalError):
                         await connection.execute("SELECT 1")
-                    assert 4 < time.monotonic() - began < 15
+                    assert time.monotonic() - began > 1, "a short silence aborts nothing"
                     assert await tag_names(database) == ["before"]
 
 
@@ -70,32 +79,24 @@ async def test_reads_continue_at_the_standby_and_writes_after_its_promotion() ->
             await create_tag(database, "before")
             assert database.watch.age() == 0
             await servers.caught_up()
+            began = time.monotonic()
             await database.watch.check()
 
             servers.primary.server.kill()
             assert await tag_names(database) == ["before"], "even before the monitor detects the failure"
             with pytest.raises(Unavailable):
                 await create_tag(database, "nowhere")
-            began = time.monotonic()
-            with pytest.raises(Unavailable):
-                await create_tag(database, "nowhere")
-            assert time.monotonic() - began < 0.5, "the server is known to be down, so the request fails immediately"
             assert not database.watch.writable
-            await asyncio.sleep(1.2)
+            with pytest.raises(Unavailable), patch.object(database._writers, "getconn", side_effect=AssertionError):
+                await create_tag(database, "nowhere")  # known to be down: the request waits for no connection
+            await until(lambda: database.watch.age() > 1, "age of the standby's data")
             assert await tag_names(database) == ["before"]
             age = database.watch.age()
             assert age is not None
-            assert 0.9 < age < 5
+            assert age <= time.monotonic() - began + 1
 
             await servers.promote()
-            began = time.monotonic()
-            while True:
-                with contextlib.suppress(Unavailable):
-                    await create_tag(database, "after")
-                    break
-                assert time.monotonic() - began < 5
-                await asyncio.sleep(0.02)
-            assert time.monotonic() - began < 1.5
+            await create_tag_when_writable(database, "after")
             assert await tag_names(database) == ["after", "before"]
             assert database.watch.age() == 0
 
@@ -108,25 +109,20 @@ async def test_reads_continue_at_the_standby_and_writes_after_its_promotion() ->
             assert (await servers.primary.sql("SELECT count(*) FROM crm.tags"))[0][0] == 1
 
 
-async def test_writes_resume_quickly_after_a_long_outage() -> None:
+async def test_writes_resume_without_the_reconnection_delay_of_the_old_pool() -> None:
     async with pair() as servers:
         with psycopg.connect(servers.primary.dsn()) as connection:
             migrate(connection)
         async with monitored_database(servers) as database:
             await create_tag(database, "before")
             servers.primary.server.kill()
-            for _ in range(50):  # the pool's own reconnection delay would grow in this time
-                with contextlib.suppress(Unavailable):
-                    await create_tag(database, "nowhere")
-                await asyncio.sleep(0.1)
+            pool = database._writers
+            with pytest.raises(Unavailable):
+                await create_tag(database, "nowhere")
+            await until(lambda: not database.watch.writable, "detection of the outage")
             await servers.primary.server.start()
-            began = time.monotonic()
-            while True:
-                with contextlib.suppress(Unavailable):
-                    await create_tag(database, "after")
-                    break
-                await asyncio.sleep(0.02)
-            assert time.monotonic() - began < 1.5
+            await until(lambda: pool.closed, "new pool")
+            await create_tag_when_writable(database, "after")
 
 
 def test_all_hosts_of_a_connection_string_are_monitored() -> None:

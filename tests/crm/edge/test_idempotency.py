@@ -7,11 +7,13 @@ from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from uuid import uuid4
 
+import psycopg
 import pytest
 import pytest_asyncio
 
 from tests.support.crm.edge_client import Answer, Client
 from tests.support.crm.edge_server import Crm, edge_crm
+from tests.support.waiting import HANG_S, until
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
 
@@ -71,13 +73,15 @@ async def test_requests_without_a_key_each_make_a_change(crm: Crm, admin: Client
 
 async def test_repeated_request_gets_a_conflict_while_the_first_is_running(crm: Crm, admin: Client) -> None:
     change_name, key = uuid4().hex, uuid4().hex
-    first = asyncio.create_task(asyncio.to_thread(post, admin, change_name, key, slow=1))
-    await asyncio.sleep(0.4)
-    second = await asyncio.to_thread(post, admin, change_name, key, slow=1)
-    assert (second.status, second.code) == (409, "conflict")
-    assert not first.done(), "the conflict is reported without waiting for the first request"
+    async with await psycopg.AsyncConnection.connect(crm.cluster.dsn()) as blocker:
+        await blocker.execute("LOCK TABLE public.done")
+        first = asyncio.create_task(asyncio.to_thread(post, admin, change_name, key))
+        await crm.cluster.until_waiting("relation")
+        second = await asyncio.to_thread(post, admin, change_name, key)
+        assert (second.status, second.code) == (409, "conflict")
+        assert not first.done(), "the conflict is reported without waiting for the first request"
     assert (await first).status == 201
-    assert post(admin, change_name, key, slow=1).headers["idempotency-replayed"] == "true"
+    assert post(admin, change_name, key).headers["idempotency-replayed"] == "true"
 
 
 async def test_key_is_refused_for_a_different_request(crm: Crm, admin: Client) -> None:
@@ -152,18 +156,14 @@ _KILL = f"SELECT pg_terminate_backend(pid) {_WAITING}"
 
 
 async def _waiting(crm: Crm) -> None:
-    for _ in range(100):
-        if (await crm.cluster.sql(f"SELECT count(*) {_WAITING}"))[0][0]:
-            return
-        await asyncio.sleep(0.05)
-    raise AssertionError("nothing waits for a standby")
+    await until(lambda: crm.cluster.sql(f"SELECT {_WAITING}"), "commit that waits for a standby")
 
 
 async def test_server_recovers_after_the_database_was_stopped(crm: Crm, admin: Client) -> None:
     change_name, key = uuid4().hex, uuid4().hex
-    running_request = asyncio.create_task(asyncio.to_thread(post, admin, change_name, key, slow=5))
-    await asyncio.sleep(0.5)
-    await crm.cluster.server.stop("immediate", timeout=10)
+    running_request = asyncio.create_task(asyncio.to_thread(post, admin, change_name, key, slow=HANG_S))
+    await crm.cluster.until_waiting("PgSleep")
+    await crm.cluster.server.stop("immediate")
     assert (await running_request).status == 503
     for answer in [await asyncio.to_thread(admin.get, "/t/me"), await asyncio.to_thread(post, admin, change_name, key)]:
         assert (answer.status, answer.code) == (503, "unavailable")
@@ -171,12 +171,7 @@ async def test_server_recovers_after_the_database_was_stopped(crm: Crm, admin: C
     assert admin.get("/healthz").status == 200
     assert admin.get("/readyz").status == 503
     await crm.cluster.server.start()
-    for _ in range(100):
-        answer = await asyncio.to_thread(post, admin, change_name, key)
-        if answer.status == 201:
-            break
-        await asyncio.sleep(0.1)
-    assert answer.status == 201
+    await until(lambda: post(admin, change_name, key).status == 201, "saved change")
     assert await change_count(crm, change_name) == 1
 
 

@@ -13,8 +13,9 @@ import pytest_asyncio
 
 from tests.support.crm.deployment import CrmDeployment, crm_deployment
 from tests.support.crm.edge_client import Client
+from tests.support.waiting import Polls, next_poll
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
 
 QUERY = {"subject": "The door is stuck", "body": "Since this morning."}
 
@@ -35,7 +36,6 @@ async def crm(env: CrmDeployment) -> AsyncIterator[CrmDeployment]:
     await env.reset()
 
 
-@pytest.mark.long
 async def test_request_is_on_two_stores_before_it_is_accepted(crm: CrmDeployment) -> None:
     await crm.lose_primary()
     crm.stores["S1"].stop()  # does not respond
@@ -64,7 +64,6 @@ async def test_request_is_on_two_stores_before_it_is_accepted(crm: CrmDeployment
     await crm.stores["S1"].ready()
 
 
-@pytest.mark.long
 async def test_request_sent_to_two_edges_is_filed_once(crm: CrmDeployment) -> None:
     await crm.lose_primary()
     keys = [key() for _ in range(12)]
@@ -187,7 +186,7 @@ async def test_read_only_mode_reports_its_reason_and_survives_restarts(crm: CrmD
     await crm.start()
     for edge in (0, 1):
         while (await crm.ask("customer", "GET", "/api/v1/me", edge=edge)).headers["threefold-writes"] != "refused":
-            await asyncio.sleep(0.1)
+            await next_poll(0.1)
         answer = await crm.ask("customer", "POST", "/api/v1/queries", QUERY, key=key(), edge=edge)
         assert (answer.status, answer.code) == (503, "read-only")
         assert "counting the stock until 2031-05-06 22:00 UTC" in answer.json()["detail"]
@@ -196,7 +195,7 @@ async def test_read_only_mode_reports_its_reason_and_survives_restarts(crm: CrmD
     assert json.loads(crm.run("read-only", "status").stdout.splitlines()[-1])["reason"] == "counting the stock"
     assert crm.run("read-only", "off").returncode == 0
     while (await crm.ask("customer", "GET", "/api/v1/me")).headers["threefold-writes"] != "taken":
-        await asyncio.sleep(0.1)
+        await next_poll(0.1)
     assert (await crm.ask("customer", "POST", "/api/v1/queries", QUERY, key=key())).status == 201
 
     # The --read-only option works without a writable database: the edge serves the standby and files no requests.
@@ -210,7 +209,6 @@ async def test_read_only_mode_reports_its_reason_and_survives_restarts(crm: CrmD
     await crm.start(1)
 
 
-@pytest.mark.long
 async def test_customer_requests_are_served_during_a_failover(env: CrmDeployment) -> None:
     made = await env.ask("customer", "POST", "/api/v1/queries", QUERY, key=key())
     assert made.status == 201, made.body
@@ -223,8 +221,9 @@ async def test_customer_requests_are_served_during_a_failover(env: CrmDeployment
     assert read.status == 200
     assert read.headers["threefold-site"] == "south"
     assert read.headers["threefold-writes"] == "deferred"
-    await asyncio.sleep(1.6)
-    assert int((await env.ask("customer", "GET", "/api/v1/me")).headers["threefold-age"]) >= 1
+    async for _ in Polls("age of a second"):
+        if int((await env.ask("customer", "GET", "/api/v1/me")).headers["threefold-age"]) >= 1:
+            break
 
     # Invalid requests are refused immediately. Requests that depend on the current state are not accepted.
     for sent, status in (({**QUERY, "subject": ""}, 422), ({**QUERY, "nonsense": 1}, 422)):

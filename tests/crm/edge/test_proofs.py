@@ -15,6 +15,7 @@ from contextlib import ExitStack, asynccontextmanager, contextmanager
 from dataclasses import replace
 from datetime import UTC, datetime, timedelta
 from typing import Any
+from unittest.mock import patch
 from uuid import uuid4
 
 import psycopg
@@ -26,7 +27,8 @@ from psycopg.rows import dict_row
 from tests.support.crm.edge_client import Client
 from tests.support.crm.edge_server import Crm, edge_crm
 from tests.support.postgres.pair import pair
-from threefold.crm.edge import dpop
+from tests.support.waiting import HANG_S, forever, processor_budget, run_ready_tasks, until
+from threefold.crm.edge import authentication, dpop
 from threefold.crm.edge.app import edge_migrations
 from threefold.crm.edge.authentication import Authenticator
 from threefold.crm.edge.components import Edge
@@ -54,6 +56,7 @@ class FaultyConnections:
         self._dsn = make_conninfo(crm.cluster.dsn(), options=options)
         self.fault = ""
         self.refuses = False
+        self.refusals = 0
         self.pids: list[int] = []
         self.committed = asyncio.Event()
 
@@ -70,6 +73,7 @@ class FaultyConnections:
     async def connect(self) -> Any:
         connections = self
         if self.refuses:
+            self.refusals += 1
             raise psycopg.OperationalError("connection refused")
 
         class Connection(psycopg.AsyncConnection[Any]):
@@ -79,7 +83,7 @@ class FaultyConnections:
                     connections.fault = ""
                     connections.committed.set()
                     if fault == "hold":
-                        await asyncio.sleep(60)
+                        await forever()
                     await self.close()
                     raise psycopg.OperationalError("the connection is lost")
                 return cursor
@@ -91,10 +95,10 @@ class FaultyConnections:
 
 @asynccontextmanager
 async def authenticator(connections: FaultyConnections) -> AsyncIterator[Authenticator]:
-    authentication = Authenticator(connections.connect, SystemClock(), timedelta(days=3))
-    running = asyncio.create_task(authentication.run())
+    edge = Authenticator(connections.connect, SystemClock(), timedelta(days=3))
+    running = asyncio.create_task(edge.run())
     try:
-        yield authentication
+        yield edge
     finally:
         running.cancel()
         await asyncio.gather(running, return_exceptions=True)
@@ -103,6 +107,18 @@ async def authenticator(connections: FaultyConnections) -> AsyncIterator[Authent
 def proof_of(client: Client) -> Proof:
     address = f"{client.origin}/t/me"
     return dpop.check(client.key.proof("GET", address), method="GET", address=address, now=datetime.now(UTC))
+
+
+async def until_recorded(crm: Crm, proof: Proof) -> None:
+    await until(lambda: crm.cluster.sql("SELECT FROM edge.proofs WHERE id = %s", (proof.spent_id,)), "recorded proof")
+
+
+async def hanging_request(edge: Authenticator, client: Client) -> tuple[asyncio.Task[None], asyncio.Task[Any]]:
+    """Starts a request. Returns it and its query, which has been sent."""
+    request = asyncio.create_task(edge.spend(proof_of(client)))
+    await run_ready_tasks()
+    assert edge._query is not None
+    return request, edge._query
 
 
 async def authenticate(edge: Authenticator, client: Client | None, proof: Proof) -> None:
@@ -122,9 +138,9 @@ async def test_retry_after_a_lost_response_is_not_a_replay(crm: Crm, fault: str,
         await authenticate(edge, client, proof_of(admin))  # opens the connection
         connections.fault = fault
         request = asyncio.create_task(authenticate(edge, client, proof))
-        await asyncio.wait_for(connections.committed.wait(), 5)
+        await asyncio.wait_for(connections.committed.wait(), HANG_S)
         edge.reconnect()
-        await asyncio.wait_for(request, 5)
+        await asyncio.wait_for(request, HANG_S)
         for authenticator_ in (edge, other_server):
             with pytest.raises(BadProof, match="used before"):
                 await authenticate(authenticator_, client, proof)
@@ -140,11 +156,11 @@ async def test_replay_during_a_lost_response_is_refused(crm: Crm) -> None:
     async with authenticator(connections) as edge, authenticator(FaultyConnections(crm)) as other_server:
         connections.fault = "hold"
         request = asyncio.create_task(edge.spend(proof))
-        await asyncio.wait_for(connections.committed.wait(), 5)
+        await asyncio.wait_for(connections.committed.wait(), HANG_S)
         with pytest.raises(BadProof, match="used before"):
             await other_server.spend(proof)
         edge.reconnect()
-        await asyncio.wait_for(request, 5)
+        await asyncio.wait_for(request, HANG_S)
 
         await other_server.spend(stolen)
         connections.fault, connections.committed = "lose", asyncio.Event()
@@ -187,10 +203,7 @@ async def test_proofs_lost_in_a_failover_are_recorded_again_before_any_request(c
         await crm.cluster.sql("DELETE FROM edge.proofs")
         if noticed:
             edge.reconnect()
-            for _ in range(100):
-                if await crm.cluster.sql("SELECT 1 FROM edge.proofs WHERE id = %s", (proof.spent_id,)):
-                    break
-                await asyncio.sleep(0.02)
+            await until_recorded(crm, proof)
         else:
             connections.fault = "lose"
             await edge.spend(proof_of(admin))
@@ -199,36 +212,30 @@ async def test_proofs_lost_in_a_failover_are_recorded_again_before_any_request(c
 
 
 async def test_hanging_server_is_abandoned_after_a_failover(crm: Crm) -> None:
-    """psycopg would send it a cancel request and wait for ten seconds."""
+    """After one cancellation, psycopg would send it a cancel request and wait for ten seconds."""
     admin, connections = await crm.administrator(), FaultyConnections(crm)
     async with authenticator(connections) as edge:
         await edge.spend(proof_of(admin))
         with connections.hanging():
-            began = time.monotonic()
-            request = asyncio.create_task(edge.spend(proof_of(admin)))
-            await asyncio.sleep(0.3)
+            request, query = await hanging_request(edge, admin)
             edge.reconnect()
-            await asyncio.wait_for(request, 5)
-            assert time.monotonic() - began < 2
+            await request
+            assert query.cancelling() > 1
 
 
 async def test_hanging_server_times_out_and_does_not_delay_shutdown(crm: Crm) -> None:
     admin, connections = await crm.administrator(), FaultyConnections(crm)
     async with authenticator(connections) as edge:
         await edge.spend(proof_of(admin))
-        with connections.hanging():
-            began = time.monotonic()
-            with pytest.raises(Unavailable, match="does not answer"):
-                await edge.spend(proof_of(admin))
-            assert 7 < time.monotonic() - began < 10
+        short = patch.object(authentication, "_TIMEOUT_SECONDS", 0.3)
+        with connections.hanging(), short, pytest.raises(Unavailable, match="does not answer"):
+            await edge.spend(proof_of(admin))
     with ExitStack() as resumed_later:
         async with authenticator(connections) as edge:
             await edge.spend(proof_of(admin))
             resumed_later.enter_context(connections.hanging())
-            request = asyncio.create_task(edge.spend(proof_of(admin)))
-            await asyncio.sleep(0.3)
-            began = time.monotonic()
-        assert time.monotonic() - began < 2
+            request, query = await hanging_request(edge, admin)
+        assert query.cancelling() > 1
     with pytest.raises(Unavailable, match="stopping"):
         await request
 
@@ -239,14 +246,11 @@ async def test_lost_proofs_are_recorded_again_without_requests_once_the_server_r
         await edge.spend(proof := proof_of(admin))
         await crm.cluster.sql("DELETE FROM edge.proofs")
         connections.refuses = True
-        edge.reconnect()
-        await asyncio.sleep(6)
+        with patch.object(authentication, "_MAX_OUTAGE_SECONDS", -1):  # each round gives up after one attempt
+            edge.reconnect()
+            await until(lambda: connections.refusals > 1, "second round")
         connections.refuses = False
-        for _ in range(100):
-            if await crm.cluster.sql("SELECT 1 FROM edge.proofs WHERE id = %s", (proof.spent_id,)):
-                return
-            await asyncio.sleep(0.05)
-        pytest.fail("the proof was not recorded again")
+        await until_recorded(crm, proof)
 
 
 async def test_fifty_thousand_recent_proofs_do_not_delay_requests(crm: Crm) -> None:
@@ -259,10 +263,9 @@ async def test_fifty_thousand_recent_proofs_do_not_delay_requests(crm: Crm) -> N
         edge.reconnect()
         await edge.spend(proof_of(admin))
         assert (await crm.cluster.sql("SELECT count(*) FROM edge.proofs"))[0][0] == 50_001
-        began = time.process_time()
-        for _ in range(100):
-            await edge.spend(proof_of(admin))
-        assert time.process_time() - began < 1, "10 ms for each request would mean a search of all proofs"
+        with processor_budget(15):  # a search of all proofs for each request would exceed it
+            for _ in range(100):
+                await edge.spend(proof_of(admin))
 
 
 async def test_one_connection_to_a_standby_serves_all_signed_in_requests(crm: Crm) -> None:
@@ -282,14 +285,16 @@ async def test_later_requests_in_an_outage_fail_immediately(crm: Crm) -> None:
     async with authenticator(connections) as edge:
         await edge.spend(proof_of(admin))
         connections.refuses = True
-        durations = []
-        for fault in ("lose", "", "", ""):
-            connections.fault, began = fault, time.monotonic()
-            with pytest.raises(Unavailable, match="does not answer"):
-                await edge.spend(proof_of(admin))
-            durations.append(time.monotonic() - began)
-        assert 4.5 < durations[0] < 7
-        assert max(durations[1:]) < 0.5
+        with (
+            patch.object(authentication, "_MAX_OUTAGE_SECONDS", 0.5),
+            patch.object(edge._clock, "sleep", wraps=edge._clock.sleep) as pause,
+        ):
+            for fault in ("lose", "", "", ""):
+                connections.fault = fault
+                pause.reset_mock()
+                with pytest.raises(Unavailable, match="does not answer"):
+                    await edge.spend(proof_of(admin))
+                assert pause.called == bool(fault), "only the first request retries"
         connections.refuses = False
         await edge.spend(proof_of(admin))
         connections.fault = "lose"

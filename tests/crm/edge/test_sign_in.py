@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime, timedelta
@@ -12,12 +11,14 @@ from typing import Any
 from urllib.parse import urlencode
 from uuid import UUID, uuid4
 
+import psutil
 import psycopg
 import pytest
 import pytest_asyncio
 
 from tests.support.crm.edge_client import Authenticator, Client
 from tests.support.crm.edge_server import PASSWORD, Crm, edge_crm
+from tests.support.waiting import Polls
 from threefold.crm.edge import invitations
 from threefold.crm.edge.audit import AuditBuffer
 from threefold.crm.edge.erasure import erase_from_edge
@@ -253,21 +254,18 @@ async def test_wrong_passwords_are_delayed_and_reveal_nothing(crm_with_real_hash
     crm = crm_with_real_hash
     employee = crm.employee(await crm.administrator())
     email = employee.who["user"]["email"]
-    durations = {}
+    work, server = {}, psutil.Process(crm.process.pid)
     for address in (email, f"{uuid4().hex}@example.com"):
-        answers, times = [], []
-        for _ in range(3):
-            since = time.monotonic()
-            answers.append(employee.twin().sign_in(address, "wrong wrong wrong"))
-            times.append(time.monotonic() - since)
-        durations[address] = min(times)
+        before = sum(server.cpu_times()[:2])
+        answers = [employee.twin().sign_in(address, "wrong wrong wrong") for _ in range(3)]
+        work[address] = sum(server.cpu_times()[:2]) - before
         assert [a.code for a in answers] == ["credentials"] * 3
         assert len({a.body for a in answers}) == 1
         assert [employee.twin().sign_in(address, "wrong wrong wrong").code for _ in range(2)] == [
             "credentials",
             "too-many",
         ]
-    assert max(durations.values()) < 4 * min(durations.values()), "the response time reveals which users exist"
+    assert max(work.values()) < 4 * min(work.values()), "the response time reveals which users exist"
     await crm.cluster.sql("UPDATE edge.attempts SET wait_until = now() + interval '1 minute'")
     limited = employee.twin().sign_in(email, PASSWORD)
     assert limited.status == 429, "the correct password has to wait as well"
@@ -388,11 +386,10 @@ async def test_audit_records_reads_and_changes_and_is_append_only(crm: Crm, admi
     assert employee.get("/t/me").status == 200
     employee.twin().sign_in(employee.who["user"]["email"], "wrong wrong wrong")
     user = employee.who["user"]["id"]
-    for _ in range(40):
+    async for _ in Polls("audit entries"):
         entries = admin.get(f"/connect/audit?user={user}").json()["entries"]
         if {"saw", "signin-failed"} <= {entry["what"] for entry in entries}:
             break
-        await asyncio.sleep(0.1)
     saw = next(entry for entry in entries if entry["what"] == "saw")
     assert (saw["name"], saw["device_id"], saw["kind"]) == (
         employee.who["user"]["name"],

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import re
 import statistics
 import time
@@ -13,6 +12,7 @@ import pytest
 
 from tests.support.crm.api_world import Api, api
 from tests.support.crm.import_files import large_export
+from tests.support.waiting import next_poll
 from threefold.crm.exchange import csv_reading
 
 
@@ -34,7 +34,7 @@ async def _follow(env: Api, path: str, until: str) -> tuple[dict[str, Any], set[
         assert row["status"] != "failed", row["faults"]
         if row[until]:
             return row, seen, statistics.median(waits)
-        await asyncio.sleep(0.5)
+        await next_poll(0.5)
 
 
 async def import_and_undo(env: Api, rows: int) -> None:

@@ -22,6 +22,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 
 from tests.support.crm.database import EMPLOYEE, Crm, crm
 from tests.support.ports import free_port
+from tests.support.waiting import HANG_S, Polls, until
 from threefold.crm.exchange import webhook_rules, webhooks
 from threefold.crm.exchange.webhook_delivery import DeliveryWorker, create_deliveries
 from threefold.crm.exchange.webhook_sending import WebhookClient
@@ -205,21 +206,28 @@ async def test_failed_delivery_is_retried_under_its_id_until_it_is_dead(env: Crm
 
 
 async def test_receiver_that_hangs_does_not_delay_others(env: Crm) -> None:
-    async with receiver() as hangs, receiver(OK) as target, delivery_worker(env, timeout=3) as worker:
+    async with delivery_worker(env, timeout=2 * HANG_S) as worker, receiver() as hangs, receiver(OK) as target:
         hook = await _subscribe(env, hangs.url)
         await _subscribe(env, f"http://127.0.0.1:{free_port()}/")
         await _subscribe(env, target.url)
         await env.create("accounts", name="A")
-        started = SystemClock().monotonic()
-        await worker.step()
-        while not target.bodies and SystemClock().monotonic() - started < 2.5:
-            await asyncio.sleep(0.02)
+        async for _ in Polls("delivery"):
             await worker.step()
+            if target.bodies and hangs.bodies:
+                break
         assert len(target.bodies) == 1
-        assert SystemClock().monotonic() - started < 2.5
+        assert not any(each["error"] for each in await _deliveries(env, hook))
+
+
+async def test_receiver_that_hangs_times_out(env: Crm) -> None:
+    async with receiver() as hangs, delivery_worker(env, timeout=1) as worker:
+        hook = await _subscribe(env, hangs.url)
+        await env.create("accounts", name="A")
+        await worker.step()
+        await until(lambda: hangs.bodies, "request")
         await _write_as(env, SYSTEM, webhooks.change, hook["id"], {"active": False})
         await worker.settle()
-        assert (await _deliveries(env, hook))[-1]["error"] == "no response within 3 s"
+        assert (await _deliveries(env, hook))[-1]["error"] == "no response within 1 s"
 
 
 @pytest.mark.parametrize(

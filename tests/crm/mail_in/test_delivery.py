@@ -25,7 +25,8 @@ from tests.support.crm.imap_server import ImapServer, imap_server
 from tests.support.crm.mail_samples import OWN, address, deliver, message
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, cluster
-from tests.support.processes import Process, until
+from tests.support.processes import Process
+from tests.support.waiting import HANG_S, delay, until
 from threefold.crm.edge import read_only_state
 from threefold.crm.edge.app import edge_migrations
 from threefold.crm.mail_in import parser
@@ -223,7 +224,6 @@ async def test_a_visible_message_counts_only_after_a_confirmed_commit(desk: Crm)
         return bool(await desk.pg.sql(cancel)) or attempt.done()
 
     await desk.pg.set(synchronous_standby_names="absent")
-    await asyncio.sleep(1)  # the checkpointer announces the setting
     try:
         for _ in range(2):
             attempt = asyncio.create_task(deliver(desk.database, raw))
@@ -260,7 +260,7 @@ async def test_two_servers_file_each_message_once_through_kills_and_a_crash_of_t
             imap.add(box.user, *named(box, *range(total, total + 20)))
             await wait_for(total + 1)
             total += 20
-            await asyncio.sleep(chance.uniform(0, 0.1))
+            await delay(chance.uniform(0, 0.1))
             if step == 2:
                 await desk.pg.server.stop("immediate")
                 imap.add(box.user, *named(box, total))
@@ -308,7 +308,7 @@ async def test_the_command_tells_open_pages(desk: Crm, tmp_path: Path) -> None:
     async with await psycopg.AsyncConnection.connect(desk.pg.dsn(), autocommit=True) as listener:
         await listener.execute("LISTEN crm_live")
         _, result = await mail_in(tmp_path, file, "--config", settings_file(desk, tmp_path))
-        events = [each.payload async for each in listener.notifies(timeout=5, stop_after=1)]
+        events = [each.payload async for each in listener.notifies(timeout=HANG_S, stop_after=1)]
     assert result["record_id"] in "".join(events)
 
 

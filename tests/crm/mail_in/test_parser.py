@@ -4,11 +4,11 @@ from __future__ import annotations
 
 import base64
 import random
-import time
 
 import pytest
 
 from tests.support.crm.mail_samples import delivery_report, message
+from tests.support.waiting import processor_budget
 from threefold.crm.mail_in import html_text, parser, quotes
 from threefold.crm.mail_in.parser import parse
 from threefold.crm.mail_in.screening import Category
@@ -328,15 +328,13 @@ def test_reports_name_the_message_and_the_reason() -> None:
 
 @pytest.mark.parametrize("piece", ["<a ", '<a b="', "<!--", "<style", "<", "&#1", "<td>", "<blockquote>x", "<a href= "])
 def test_time_for_html_is_linear(piece: str) -> None:
-    began = time.process_time()
-    html_text.to_text(piece * 30_000)
-    assert time.process_time() - began < 2
+    with processor_budget(30):
+        html_text.to_text(piece * 30_000)
 
 
 def test_time_for_parameters_is_bounded() -> None:
-    began = time.process_time()
-    assert parse(HEAD + multipart("mixed", *[b'Content-Type: text/plain; a="' + b";" * 7900 + b"\n\nx"] * 50)).text
-    assert time.process_time() - began < 2
+    with processor_budget(30):
+        assert parse(HEAD + multipart("mixed", *[b'Content-Type: text/plain; a="' + b";" * 7900 + b"\n\nx"] * 50)).text
 
 
 PIECES = [b"\0", b"\n", b"\n\n", b"\r", b"\xff\xfe", b"=?utf-7?q?+2AA-?=", b"=?utf-16?b?2A?=", b"(" * 900, b'"', b";"]

@@ -6,7 +6,6 @@ import asyncio
 import random
 import signal
 import threading
-import time
 from collections import Counter
 from contextlib import ExitStack, asynccontextmanager
 from pathlib import Path
@@ -21,6 +20,7 @@ from tests.support.forked import Forked
 from tests.support.invariant import check_invariant
 from tests.support.postgres.cluster import Cluster
 from tests.support.postgres.pair import pair
+from tests.support.waiting import delay, delay_thread, outlast, until
 from threefold.crm.sql.database import Database
 from threefold.crm.sql.migrate import migrate
 from threefold.kernel.clock import SystemClock
@@ -53,13 +53,6 @@ def pause_first_message(inbox: SmtpInbox) -> tuple[threading.Event, threading.Ev
 
     inbox.at_message = hold
     return arrived, go_on
-
-
-async def until(condition, what: str) -> None:
-    deadline = time.monotonic() + 60
-    while not await condition():
-        assert time.monotonic() < deadline, what
-        await asyncio.sleep(0.05)
 
 
 async def all_sent(server: Cluster) -> None:
@@ -100,7 +93,7 @@ async def test_a_fail_over_while_the_mail_server_answers_repeats_nothing(tmp_pat
             if sender_dies:
                 kill(first)
                 senders.start(servers.dsn(), inbox, tmp_path / "north")
-            await asyncio.sleep(TIMING.takeover_s + 0.5)  # an outage does not count towards the take-over
+            await outlast(TIMING.takeover_s + 0.5)  # an outage does not count towards the take-over
             await servers.promote()
             await all_sent(servers.standby)
         ids = Counter(each.message["Message-ID"] for each in inbox.received)
@@ -115,9 +108,9 @@ async def test_a_slow_answer_and_an_orderly_stop_repeat_nothing(tmp_path) -> Non
             first = senders.start(desk.pg.dsn(), inbox, tmp_path / "north")
             assert await asyncio.to_thread(arrived.wait, 60)
             senders.start(desk.pg.dsn(), inbox, tmp_path / "south")
-            await asyncio.sleep(TIMING.takeover_s + 1.5)
+            await outlast(TIMING.takeover_s + 1.5)
             first.send_signal(signal.SIGTERM)
-            await asyncio.sleep(0.3)
+            await delay(0.3)
             go_on.set()
             await all_sent(desk.pg)
         assert await desk.pg.sql("SELECT attempts, in_doubt FROM crm.outgoing_mail") == [(1, False)]
@@ -140,7 +133,7 @@ async def test_kills_lose_nothing_and_repeat_only_after_the_last_byte(tmp_path) 
                 if chance.random() < 0.1:
                     cut_off.add(received.message["Message-ID"])
                     running[-1].kill()
-                    time.sleep(0.1)
+                    delay_thread(0.1)
 
             async def restart_until_sent() -> bool:
                 if not running or running[-1].poll() is not None:
@@ -165,7 +158,7 @@ async def test_kills_at_random_moments_with_two_senders(tmp_path) -> None:
             running, kills = [senders.start(desk.pg.dsn(), inbox, tmp_path) for _ in range(2)], 0
             while len(inbox.received) < 100:
                 await inbox.wait_for(len(inbox.received) + 1)
-                await asyncio.sleep(chance.random() / 20)
+                await delay(chance.random() / 20)
                 kill(running.pop(chance.randrange(2)))
                 running.append(senders.start(desk.pg.dsn(), inbox, tmp_path))
                 kills += 1

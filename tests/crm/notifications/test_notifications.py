@@ -18,6 +18,7 @@ import pytest_asyncio
 from tests.support.crm.database import EMPLOYEE, Crm, crm, customer
 from tests.support.crm.statements import World, world
 from tests.support.postgres.cluster import cluster
+from tests.support.waiting import HANG_S, next_poll, until
 from threefold.crm.cases import cases
 from threefold.crm.clocks.escalation import escalation
 from threefold.crm.datalog.change_hub import NOTIFICATIONS, ChangeHub
@@ -295,9 +296,7 @@ async def test_escalation_notifies_and_old_notifications_expire(desk: Desk) -> N
     for case in late:
         await desk.env.pg.sql(f"UPDATE crm.queries SET first_response_due_at = now() WHERE id = '{case}'")
     loop = asyncio.create_task(escalation(desk.env.database, SystemClock(), every=0.05))
-    async with asyncio.timeout(20):
-        while not await desk.headlines(administrator):
-            await asyncio.sleep(0.05)
+    await until(lambda: desk.headlines(administrator), "escalation")
     loop.cancel()
     await asyncio.wait([loop])
     assert await desk.headlines(desk.emil) == ["An overdue case was escalated"]
@@ -330,16 +329,16 @@ async def test_presence_and_read_marks_do_not_wait_for_the_stores(desk: Desk) ->
     case, pg = await desk.case(), desk.env.pg
     other_process = ChangeHub(Database(pg.dsn(), SystemClock()), SystemClock())
     await other_process.open()
-    await pg.sql("ALTER SYSTEM SET synchronous_standby_names = 'absent'")
-    await pg.sql("SELECT pg_reload_conf(), pg_sleep(0.3)")
+    await pg.set(synchronous_standby_names="absent")
     try:
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(HANG_S):
             assert desk.emil.user is not None
             other_process.announce(Visit(case, desk.emil.user, "Emil Ek", "page"), present=True)
             while other_process.others(case, desk.zoe) != [("Emil Ek", True)]:
                 await desk.post(f"/records/queries/{case}/writing", writing="true")
-                await asyncio.sleep(0.1)
+                await next_poll(0.1)
             await desk.read(case)
+        assert await pg.sql("SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'") == []
     finally:
         await pg.sql("ALTER SYSTEM RESET synchronous_standby_names")
         await pg.sql("SELECT pg_reload_conf()")

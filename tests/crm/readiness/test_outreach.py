@@ -21,12 +21,13 @@ from psycopg.conninfo import make_conninfo
 from tests.support.crm.database import Crm, customer
 from tests.support.crm.mail_samples import OWN, delivery_report, message
 from tests.support.crm.mail_sender import answer, new_case
-from tests.support.crm.outreach import TEXT, Desk, loops, outreach_desk, text_of, until
+from tests.support.crm.outreach import TEXT, Desk, idle_rounds, loops, outreach_desk, text_of
 from tests.support.crm.smtp_server import SmtpInbox, smtp_server
 from tests.support.crm.statements import world
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster, cluster
 from tests.support.sites.incident_samples import site_failure
+from tests.support.waiting import HANG_S, until
 from threefold.crm.edge.background import running_tasks
 from threefold.crm.erasing import erasure
 from threefold.crm.erasing.erasure_ledger import ErasureLedger
@@ -186,7 +187,7 @@ async def test_waves_go_by_priority_in_the_customers_language(desk: Desk, inbox,
         await desk.start(script=script, waves="release")
         for wave in (2, 3):
             await desk.reaches("held")
-            await asyncio.sleep(0.2)
+            await idle_rounds()
             assert len(inbox.received) == wave - 1
             if wave == 3:
                 with pytest.raises(Conflict):
@@ -245,7 +246,7 @@ async def test_a_merge_after_sending_and_an_opt_out_during_the_transfer(desk: De
         await desk.reaches("held")
         async with desk.crm.database.write(SYSTEM) as tx:
             await merge.merge(tx, RECORD_TYPES["contacts"], late["id"], early["id"])
-        inbox.at_recipient = lambda _: (arrived.set(), go_on.wait(30), None)[2]
+        inbox.at_recipient = lambda _: (arrived.set(), go_on.wait(HANG_S), None)[2]
         await desk.post("/messages/1/release")
         assert await asyncio.to_thread(arrived.wait, 30)
         await desk.crm.update("contacts", last, do_not_contact=True)
@@ -309,11 +310,11 @@ async def test_the_limit_holds_after_an_outage_and_answers_pass(desk: Desk, inbo
         await answer(desk.crm, case)
         await inbox.wait_for(6)
         await desk.sql("UPDATE crm.outreach_attempts SET at = at - interval '50 s'")
-        await asyncio.sleep(0.5)
+        await idle_rounds()
         assert told(inbox)[5:] == ["carla"]
         await desk.sql("UPDATE crm.outreach_attempts SET at = at - interval '10 s'")
         await inbox.wait_for(11)
-        await asyncio.sleep(0.5)
+        await idle_rounds()
     assert len(inbox.received) == 11
 
 
@@ -321,12 +322,12 @@ async def test_an_answer_does_not_wait_for_slow_outreach(desk: Desk, inbox, send
     await desk.crowd(5)
     await desk.start()
     go_on = threading.Event()
-    inbox.at_message = lambda mail: (mail.recipients == ["carla@example.com"] or go_on.wait(30), None)[1]
+    inbox.at_message = lambda mail: (mail.recipients == ["carla@example.com"] or go_on.wait(HANG_S), None)[1]
     async with sending():
         busy = "SELECT FROM crm.outgoing_mail WHERE state = 'sending' HAVING count(*) = 2"
         await until(partial(desk.sql, busy), "the senders are not busy")
         await answer(desk.crm, await new_case(desk.crm))
-        await inbox.wait_for(1, timeout_s=10)
+        await inbox.wait_for(1)
         assert told(inbox) == ["carla"]
         go_on.set()
 
@@ -336,16 +337,16 @@ async def test_read_only_mode_pause_and_stop_hold_back_queued_mail(desk: Desk, i
     await desk.start()
     await desk.fill_queue()
     async with sending(allowed=lambda: False):
-        await asyncio.sleep(0.4)
+        await idle_rounds()
     await desk.post("/messages/1/pause")
     async with sending():
-        await asyncio.sleep(0.4)
+        await idle_rounds()
         assert inbox.received == []
         await desk.post("/messages/1/continue")
         await inbox.wait_for(3)
         await desk.post("/messages/1/stop")
         claimed = len(await desk.sql("SELECT FROM crm.outgoing_mail WHERE state IN ('sending', 'sent')"))
-        await asyncio.sleep(0.4)
+        await idle_rounds()
         assert len(await inbox.wait_for(claimed)) == claimed < 55
         assert sum(row["reason"] == rules.STOPPED for row in (await desk.recipients()).values()) == 55 - claimed
         await desk.post("/messages/1/extend")
@@ -442,7 +443,7 @@ async def test_the_loops_end_when_cancelled_during_a_commit(desk: Desk, tmp_path
         # Two turns of the event loop after the commit, its waiter has the result and has not run yet.
         later = asyncio.get_running_loop().call_soon
         desk.crm.database.after_commit[:] = [lambda _, task=task, later=later: later(later, task.cancel)]
-        await asyncio.wait([task], timeout=10)
+        await asyncio.wait([task], timeout=HANG_S)
         assert task.cancelled()
         desk.crm.database.after_commit.clear()
         await desk.fill_queue()

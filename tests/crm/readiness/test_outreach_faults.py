@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import time
 import tracemalloc
 from collections import Counter
@@ -12,12 +11,13 @@ import psycopg
 import pytest
 
 from tests.support.crm.database import Crm, crm
-from tests.support.crm.outreach import TEXT, loops, outreach_desk, text_of, until
+from tests.support.crm.outreach import TEXT, loops, outreach_desk, text_of
 from tests.support.crm.smtp_server import smtp_server
 from tests.support.forked import Forked
 from tests.support.invariant import check_invariant
 from tests.support.ports import free_port
 from tests.support.postgres.pair import pair
+from tests.support.waiting import delay, delay_thread, until
 from threefold.crm.edge.background import running_tasks
 from threefold.crm.mail_out import rules
 from threefold.crm.model.actor import SYSTEM
@@ -70,7 +70,7 @@ async def test_kills_and_a_fail_over_repeat_only_what_smtp_leaves_open(tmp_path)
             def kill_before_the_answer(_message) -> None:
                 if len(inbox.received) == 3:
                     first.kill()
-                    time.sleep(0.2)
+                    delay_thread(0.2)
 
             async def is_done() -> bool:
                 return await servers.standby.sql("SELECT state FROM crm.outreach_messages") == [("done",)] and not (
@@ -105,10 +105,10 @@ async def test_no_minute_at_the_mail_server_exceeds_the_limit_after_an_outage(tm
         await desk.start(per_minute="60")
         both = [each for name in "ab" for each in loops(env.database, port, tmp_path / name)]
         async with running_tasks(both, SystemClock()):
-            await asyncio.sleep(10)
+            await delay(10)
             with smtp_server(port) as inbox:
                 inbox.at_message = lambda _: arrivals.append(time.monotonic())
-                await inbox.wait_for(75, timeout_s=120)
+                await inbox.wait_for(75)
     assert min(later - earlier for earlier, later in zip(arrivals, arrivals[60:], strict=False)) >= 60
 
 

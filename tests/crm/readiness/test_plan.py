@@ -15,6 +15,7 @@ import pytest_asyncio
 
 from tests.support.crm.database import crm
 from tests.support.crm.plan_world import Office, open_office, pdf_words, words
+from tests.support.waiting import until
 from threefold.crm.datalog import verification
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.readiness.plan import reminders
@@ -280,9 +281,7 @@ async def test_the_server_sends_a_reminder_when_it_starts(office: Office) -> Non
     office.add("agreements", **AGREEMENT | {"partner": "Lakeside"}, ends_on=in_days(5))
     office.server.kill()
     await office.server.start()
-    async with asyncio.timeout(20):
-        while "Lakeside" not in office.words("/notifications"):
-            await asyncio.sleep(0.1)
+    await until(lambda: "Lakeside" in office.words("/notifications"), "reminder")
 
 
 async def test_sample_company_has_a_complete_approved_plan() -> None:

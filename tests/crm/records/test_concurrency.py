@@ -18,6 +18,7 @@ import pytest
 import pytest_asyncio
 
 from tests.support.crm.database import Crm, crm, customer
+from tests.support.waiting import delay
 from threefold.crm.datalog import timeline, verification
 from threefold.crm.model import list_query
 from threefold.crm.model.actor import SYSTEM
@@ -58,7 +59,7 @@ class Worker:
 
     async def step(self, id_: UUID) -> None:
         row = await self.env.get("accounts", id_, deleted=True)
-        await asyncio.sleep(self.rng.random() * 0.003)
+        await delay(self.rng.random() * 0.003)
         what = self.rng.choices(("change", "blind", "delete", "restore"), (6, 2, 1, 2))[0]
         city = f"c{self.rng.getrandbits(40)}"
         async with self.env.database.write(SYSTEM) as tx:

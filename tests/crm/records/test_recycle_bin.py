@@ -9,6 +9,7 @@ import pytest
 import pytest_asyncio
 
 from tests.support.crm.database import Crm, crm, customer
+from tests.support.waiting import HANG_S, until
 from threefold.crm.datalog.change_hub import EVERYTHING, ChangeHub
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.errors import Conflict, Stale
@@ -146,19 +147,19 @@ async def test_open_pages_are_notified_of_changes_that_their_user_may_see(env: C
         hidden = await env.create("interactions", contact_id=contact["id"], body="psst", internal=True)
         own_case = await env.create("queries", contact_id=contact["id"], subject="x")
         for page in (pages[0], pages[2]):
-            events = {await asyncio.wait_for(anext(page), 5) for _ in range(3)}
+            events = {await asyncio.wait_for(anext(page), HANG_S) for _ in range(3)}
             assert events == {
                 ("queries", other_case["id"]),
                 ("interactions", hidden["id"]),
                 ("queries", own_case["id"]),
             }
         for page in (pages[1], pages[3]):
-            assert await asyncio.wait_for(anext(page), 5) == ("queries", own_case["id"])
+            assert await asyncio.wait_for(anext(page), HANG_S) == ("queries", own_case["id"])
         # After a lost connection, pages get an event to reload everything, and receive changes again.
         await env.pg.sql(
             "SELECT pg_terminate_backend(pid, 5000) FROM pg_stat_activity WHERE application_name = 'threefold live'"
         )
-        assert await asyncio.wait_for(anext(pages[3]), 10) == EVERYTHING
+        assert await asyncio.wait_for(anext(pages[3]), HANG_S) == EVERYTHING
         await pages[2].aclose()
         assert [event async for event in pages[2]] in ([], [EVERYTHING])
     finally:
@@ -167,12 +168,8 @@ async def test_open_pages_are_notified_of_changes_that_their_user_may_see(env: C
 
 
 async def _until_listening(env: Crm, count: int) -> None:
-    for _ in range(100):
-        found = await env.pg.sql("SELECT count(*) FROM pg_stat_activity WHERE application_name = 'threefold live'")
-        if found[0][0] >= count:
-            return
-        await asyncio.sleep(0.05)
-    raise AssertionError("no process listens for changes")
+    listening = "SELECT FROM pg_stat_activity WHERE application_name = 'threefold live' OFFSET %s"
+    await until(lambda: env.pg.sql(listening, (count - 1,)), "process that listens for changes")
 
 
 async def test_rolled_back_change_is_not_announced(env: Crm) -> None:
@@ -181,7 +178,7 @@ async def test_rolled_back_change_is_not_announced(env: Crm) -> None:
     with pytest.raises(RuntimeError):
         await _rolled_back(env)
     made = await env.create("tags", name="committed")
-    assert await asyncio.wait_for(anext(page), 5) == ("tags", made["id"])
+    assert await asyncio.wait_for(anext(page), HANG_S) == ("tags", made["id"])
 
 
 async def _rolled_back(env: Crm) -> None:

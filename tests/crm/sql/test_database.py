@@ -9,6 +9,7 @@ import psycopg
 import pytest
 
 from tests.support.crm.database import Crm, crm
+from tests.support.waiting import HANG_S, Polls, forever, outlast, until
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.errors import Conflict, NotSaved
 from threefold.crm.model.record_types import RECORD_TYPES
@@ -24,14 +25,13 @@ MISSING_STANDBY = {"synchronous_standby_names": "nobody_is_there"}
 
 async def waiting_backend(env: Crm, query: str = "COMMIT") -> int:
     """The process id of the backend that waits for the synchronous standby."""
-    for _ in range(200):
+    async for _ in Polls("backend that waits for a standby"):
         found = await env.pg.sql(
             "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query LIKE %s", (f"%{query}%",)
         )
         if found:
-            return int(found[0][0])
-        await asyncio.sleep(0.02)
-    raise AssertionError("no backend waits for a standby")
+            break
+    return int(found[0][0])
 
 
 async def tag_count(env: Crm, name: str) -> int:
@@ -75,10 +75,9 @@ async def test_commit_continues_when_its_request_is_cancelled() -> None:
             assert await tag_count(env, "cancelled") == 0  # the commit still waits
             await env.pg.sql("ALTER SYSTEM RESET synchronous_standby_names")
             await env.pg.sql("SELECT pg_reload_conf()")
-            for _ in range(100):
+            async for _ in Polls("end of the commits"):
                 if await tag_count(env, "cancelled") and await tag_count(env, "impatient") and reported:
                     break
-                await asyncio.sleep(0.05)
         assert (await tag_count(env, "cancelled"), await tag_count(env, "impatient"), reported) == (1, 1, [1])
 
 
@@ -105,14 +104,12 @@ async def test_lost_connection_is_reported_and_the_pool_recovers() -> None:
         await asyncio.gather(*(env.get("tags", tag["id"]) for tag in made))
         await env.pg.server.stop("immediate")
         with pytest.raises(Unavailable):
-            await asyncio.wait_for(env.create("tags", name="down"), 10)
+            await asyncio.wait_for(env.create("tags", name="down"), HANG_S)
         await env.pg.server.start()
-        for _ in range(40):
-            try:
+        async for _ in Polls("write"):
+            with contextlib.suppress(Unavailable):
                 await env.create("tags", name="up")
                 break
-            except Unavailable:
-                await asyncio.sleep(0.25)
         assert await tag_count(env, "up") == 1
 
 
@@ -191,7 +188,7 @@ async def test_statement_timeout_does_not_apply_to_commit() -> None:
 
                 task = group.create_task(make())
                 await waiting_backend(env)
-                await asyncio.sleep(0.6)
+                await outlast(0.6)
                 assert not task.done()
                 await env.pg.sql("ALTER SYSTEM RESET synchronous_standby_names")
                 await env.pg.sql("SELECT pg_reload_conf()")
@@ -217,12 +214,12 @@ async def test_cancellation_that_coincides_with_a_free_connection_is_not_lost(ki
         async def work() -> None:
             async with use():
                 pass
-            await asyncio.sleep(5)
+            await forever()
 
         for turns in range(6):
             async with use():
                 task = asyncio.create_task(work())
-                await asyncio.sleep(0.05)
+                await until(lambda: env.database.waiting, "request that waits for a connection")
             for _ in range(turns):
                 await asyncio.sleep(0)
             task.cancel()
@@ -238,12 +235,12 @@ async def test_cancellation_that_coincides_with_new_pools_is_not_lost() -> None:
             with contextlib.suppress(Unavailable):
                 async with env.database.read():
                     pass
-            await asyncio.sleep(5)
+            await forever()
 
         for turns in range(20):
             async with env.database.read():
                 task = asyncio.create_task(work())
-                await asyncio.sleep(0.05)
+                await until(lambda: env.database.waiting, "request that waits for a connection")
                 replacing = asyncio.create_task(env.database._replace_pools())
                 for _ in range(turns):
                     await asyncio.sleep(0)

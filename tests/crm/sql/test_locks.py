@@ -46,14 +46,7 @@ async def _run(env: Crm, operation: Operation) -> Any:
 
 
 async def _until_waiting(env: Crm, count: int) -> None:
-    for _ in range(500):
-        found = await env.pg.sql(
-            "SELECT count(*) FROM pg_stat_activity WHERE wait_event_type = 'Lock' AND datname = current_database()"
-        )
-        if found[0][0] >= count:
-            return
-        await asyncio.sleep(0.01)
-    raise AssertionError("the transactions do not wait, so the test proves nothing")
+    await env.pg.until_waiting("Lock", count)
 
 
 async def _run_against_each_other(env: Crm, kind: str, middle: UUID, *operations: Operation) -> list[Any]:

@@ -92,7 +92,7 @@ async def test_stock_postgresql_recovers_from_ejected_files(major: int) -> None:
             assert result.returncode == 0, (result.stderr, log.read_text() if log.exists() else "")
             try:
                 port = int(re.findall(r"listens on port (\d+)", text)[0])
-                await until(lambda: _promoted(port), "promotion", 30)
+                await until(lambda: _promoted(port), "promotion")
                 assert await _query(port, COUNT) == expected
                 await _query(port, "INSERT INTO customer (name, note) VALUES ('after', 'the disaster') RETURNING id")
                 assert await _query(port, "SELECT count(*) FROM in_fast") == [(100,)]

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.sites.recovery import CLOCK, KEYRING
+from tests.support.waiting import forever
 from threefold.engine.failover.switching.journal import SwitchJournal
 from threefold.engine.failover.switching.steps import StepKind, Switch, Switches
 from threefold.kernel.errors import Refused, Unavailable
@@ -36,7 +37,7 @@ class FaultyStore(MemoryStore):
     async def _fails(self) -> bool:
         await asyncio.sleep(0)
         if self.hangs:
-            await asyncio.sleep(3600)
+            await forever()
         return self.down or self.chance.random() < self.lossy
 
     async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
@@ -126,6 +127,7 @@ async def test_promotion_and_abandonment_are_mutually_exclusive() -> None:
     assert len(wins) == 2, "the same side won every race"
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_switch_continues_while_one_store_is_down_or_hangs() -> None:
     for n in range(3):
         env = Env()

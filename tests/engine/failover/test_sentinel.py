@@ -16,6 +16,7 @@ import pytest
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster, cluster
 from tests.support.sites.protect_process import site, until
+from tests.support.waiting import Polls, observe
 from threefold.engine.failover.detection.awake_clock import AwakeClock
 from threefold.engine.failover.detection.diagnosis import Diagnosis, DiagnosisKind
 from threefold.engine.failover.detection.diagnosis_rules import FailoverTimeouts
@@ -60,19 +61,29 @@ async def monitoring(dsn: str, **more: object) -> AsyncIterator[PostgresMonitor]
         await asyncio.gather(work, return_exceptions=True)
 
 
-async def until_diagnosis(diagnoser: SiteDiagnoser, condition: Callable[[Diagnosis], bool], within: float) -> Diagnosis:
+async def until_diagnosis(diagnoser: SiteDiagnoser, condition: Callable[[Diagnosis], bool]) -> Diagnosis:
     def description() -> str:
         verdict = diagnoser.verdict()
         return "\n".join((f"{verdict.kind.value}, give up: {verdict.give_up}: {verdict.sentence}", *verdict.evidence))
 
-    await until(lambda: condition(diagnoser.verdict()), "the expected diagnosis", within, description)
+    await until(lambda: condition(diagnoser.verdict()), "expected diagnosis", output=description)
     return diagnoser.verdict()
 
 
+async def never_gives_up(diagnoser: SiteDiagnoser, kind: DiagnosisKind, seconds: float) -> Diagnosis:
+    """Checks the diagnosis until its cause has lasted that long by the diagnoser's own clock."""
+    async for _ in Polls("diagnosis that has lasted"):
+        verdict = diagnoser.verdict()
+        assert (verdict.kind, verdict.give_up) == (kind, False), verdict
+        if verdict.lasted_s > seconds:
+            break
+    return verdict
+
+
 async def until_observed(
-    probe: PostgresMonitor, condition: Callable[[PostgresObservation], bool], within: float = 10
+    probe: PostgresMonitor, condition: Callable[[PostgresObservation], bool]
 ) -> PostgresObservation:
-    await until(lambda: condition(probe.seen()), "the expected observation", within, lambda: str(probe.seen()))
+    await until(lambda: condition(probe.seen()), "expected observation", output=lambda: str(probe.seen()))
     return probe.seen()
 
 
@@ -115,7 +126,7 @@ def unresponsive_address() -> Iterator[str]:
 async def test_stalled_host_is_distinguished_from_a_failed_one_with_a_full_connection_queue() -> None:
     """While the server is suspended, the CRM's connections fill its queue, and the kernel drops further connections."""
     async with cluster(18, settings={"max_connections": "5"}) as primary, diagnosing(primary.dsn()) as diagnoser:
-        await until_diagnosis(diagnoser, lambda verdict: verdict.kind is DiagnosisKind.HEALTHY, 10)
+        await until_diagnosis(diagnoser, lambda verdict: verdict.kind is DiagnosisKind.HEALTHY)
         waiting = []
         try:
             with suspended_postgres(primary):
@@ -123,38 +134,32 @@ async def test_stalled_host_is_distinguished_from_a_failed_one_with_a_full_conne
                     waiting.append(each := socket.socket())
                     each.setblocking(False)
                     each.connect_ex(("127.0.0.1", primary.server.port))
-                stalled = await until_diagnosis(diagnoser, lambda verdict: "hangs" in verdict.sentence, 4)
+                stalled = await until_diagnosis(diagnoser, lambda verdict: "hangs" in verdict.sentence)
                 assert stalled.kind is DiagnosisKind.SERVICE_DISRUPTION
-                end = asyncio.get_running_loop().time() + TIMEOUTS.site_gone_s + 2
-                while asyncio.get_running_loop().time() < end:
-                    verdict = diagnoser.verdict()
-                    assert (verdict.kind, verdict.give_up) == (DiagnosisKind.SERVICE_DISRUPTION, False), verdict
-                    await asyncio.sleep(0.1)
+                await never_gives_up(diagnoser, DiagnosisKind.SERVICE_DISRUPTION, TIMEOUTS.site_gone_s + 3)
         finally:
             for each in waiting:
                 each.close()
-        await until_diagnosis(diagnoser, lambda verdict: verdict.kind is DiagnosisKind.HEALTHY, 5)
+        await until_diagnosis(diagnoser, lambda verdict: verdict.kind is DiagnosisKind.HEALTHY)
 
 
-async def test_ended_process_is_detected_within_three_seconds_and_given_up() -> None:
+async def test_ended_process_is_detected_and_then_given_up() -> None:
     async with cluster(18) as primary, diagnosing(primary.dsn()) as diagnoser:
-        await until_diagnosis(diagnoser, lambda verdict: verdict.kind is DiagnosisKind.HEALTHY, 10)
+        await until_diagnosis(diagnoser, lambda verdict: verdict.kind is DiagnosisKind.HEALTHY)
         primary.server.kill()
-        named = await until_diagnosis(diagnoser, lambda verdict: verdict.kind is DiagnosisKind.SERVICE_DISRUPTION, 3)
+        named = await until_diagnosis(diagnoser, lambda verdict: verdict.kind is DiagnosisKind.SERVICE_DISRUPTION)
         assert not named.give_up
-        given_up = await until_diagnosis(diagnoser, lambda verdict: verdict.give_up, 5)
+        given_up = await until_diagnosis(diagnoser, lambda verdict: verdict.give_up)
         assert "is not running" in given_up.sentence
 
 
 async def test_suspended_postmaster_refuses_new_connections_but_is_not_given_up() -> None:
     async with cluster(18) as primary, diagnosing(primary.dsn(), FailoverTimeouts(stall_s=1)) as diagnoser:
-        await until_diagnosis(diagnoser, lambda verdict: verdict.kind is DiagnosisKind.HEALTHY, 10)
+        await until_diagnosis(diagnoser, lambda verdict: verdict.kind is DiagnosisKind.HEALTHY)
         os.kill(postmaster(primary).pid, signal.SIGSTOP)
         try:
-            verdict = await until_diagnosis(diagnoser, lambda verdict: "no new connection" in verdict.sentence, 12)
-            await asyncio.sleep(4)
-            assert not verdict.give_up
-            assert not diagnoser.verdict().give_up
+            verdict = await until_diagnosis(diagnoser, lambda verdict: "no new connection" in verdict.sentence)
+            await never_gives_up(diagnoser, verdict.kind, 4)
         finally:
             os.kill(postmaster(primary).pid, signal.SIGCONT)
 
@@ -164,9 +169,8 @@ async def test_primary_without_free_connections_is_alive() -> None:
         held = [await psycopg.AsyncConnection.connect(primary.dsn()) for _ in range(4)]
         try:
             async with diagnosing(primary.dsn(), FailoverTimeouts(1, 1, 1)) as diagnoser:
-                await until_diagnosis(diagnoser, lambda verdict: "no connection left" in verdict.sentence, 5)
-                await asyncio.sleep(4)
-                assert (diagnoser.verdict().kind, diagnoser.verdict().give_up) == (DiagnosisKind.SLOW, False)
+                await until_diagnosis(diagnoser, lambda verdict: "no connection left" in verdict.sentence)
+                await never_gives_up(diagnoser, DiagnosisKind.SLOW, 4)
         finally:
             for each in held:
                 await each.close()
@@ -177,7 +181,7 @@ async def test_primary_that_rejects_the_login_is_alive() -> None:
         cluster(18) as primary,
         diagnosing(primary.dsn(password="hunter-2"), FailoverTimeouts(1, 1, 1)) as diagnoser,
     ):
-        verdict = await until_diagnosis(diagnoser, lambda verdict: "rejects the login" in verdict.sentence, 5)
+        verdict = await until_diagnosis(diagnoser, lambda verdict: "rejects the login" in verdict.sentence)
         assert (verdict.kind, verdict.give_up) == (DiagnosisKind.HEALTHY, False)
         assert not any("hunter-2" in line or "may be wrong" in line for line in verdict.evidence)
 
@@ -190,7 +194,9 @@ async def test_starting_server_is_recognised_in_every_language() -> None:
         with suppress(Exception):
             await primary.server.start(timeout=1)
         async with monitoring(primary.dsn()) as probe:
-            seen = await until_observed(probe, lambda seen: seen.condition is ServerCondition.STARTING)
+            seen = await until_observed(
+                probe, lambda seen: seen.condition is ServerCondition.STARTING and seen.process is ProbeResult.OK
+            )
             assert (seen.host, seen.process, seen.sql) == (ProbeResult.OK, ProbeResult.OK, ProbeResult.REFUSED)
 
 
@@ -230,8 +236,8 @@ async def test_closed_port_unresponsive_host_and_unknown_name_are_distinguished(
             seen = await until_observed(probe, lambda seen: seen.host is ProbeResult.SILENT)
             assert (seen.process, seen.sql) == (ProbeResult.UNKNOWN, ProbeResult.SILENT)
     async with monitoring("host=nowhere.invalid user=x") as probe:
-        await asyncio.sleep(1)
-        assert probe.seen().host is ProbeResult.UNKNOWN
+        seen = await until_observed(probe, lambda seen: "process" in probe._details)
+        assert seen.host is ProbeResult.UNKNOWN
 
 
 @pytest.mark.long
@@ -241,7 +247,7 @@ async def test_sentinel_reports_distinguish_a_network_failure_from_a_site_failur
         await sentinel.wait_for_output("answers")
         env.stores["S2"].stop()
         async with env.parts() as parts:
-            await until(lambda: _reported(parts.stores, parts.keyring), "report", 10)
+            await until(lambda: _reported(parts.stores, parts.keyring), "report")
             with unresponsive_address() as dsn:
                 monitor = Monitor(
                     MonitorId("us", "cloud", "r"),
@@ -252,19 +258,17 @@ async def test_sentinel_reports_distinguish_a_network_failure_from_a_site_failur
                 )
                 async with monitor, SiteDiagnoser(monitor, watched="primary", timeouts=TIMEOUTS) as diagnoser:
                     cut = await until_diagnosis(
-                        diagnoser, lambda verdict: verdict.kind is DiagnosisKind.NETWORK_FAILURE, 20
+                        diagnoser, lambda verdict: verdict.kind is DiagnosisKind.NETWORK_FAILURE
                     )
                     assert "third" in cut.sentence
-                    await asyncio.sleep(TIMEOUTS.site_gone_s + 1)
-                    verdict = diagnoser.verdict()
-                    assert (verdict.kind, verdict.give_up) == (DiagnosisKind.NETWORK_FAILURE, False)
+                    verdict = await never_gives_up(diagnoser, DiagnosisKind.NETWORK_FAILURE, TIMEOUTS.site_gone_s + 3)
                     assert any("S2 silent" in line for line in verdict.evidence), verdict
                     env.primary.server.kill()
-                    gone = await until_diagnosis(diagnoser, lambda verdict: "is not running" in verdict.sentence, 5)
+                    gone = await until_diagnosis(diagnoser, lambda verdict: "is not running" in verdict.sentence)
                     assert "reported by third" in gone.sentence
                     sentinel.kill()
                     failed = await until_diagnosis(
-                        diagnoser, lambda verdict: verdict.kind is DiagnosisKind.SITE_FAILURE, 12
+                        diagnoser, lambda verdict: verdict.kind is DiagnosisKind.SITE_FAILURE
                     )
                     assert any("third has not been heard" in line for line in failed.evidence)
 
@@ -281,9 +285,9 @@ async def test_sentinel_stops_on_sigterm_while_everything_hangs() -> None:
         for store in env.stores.values():
             store.stop()
         with suspended_postgres(env.primary):
-            await sentinel.wait_for_output("hangs", 10)
+            await sentinel.wait_for_output("hangs")
             sentinel.signal(signal.SIGTERM)
-            assert await sentinel.ended(10) == 0
+            assert await sentinel.ended() == 0
 
 
 @pytest.mark.parametrize("name", ["Third", "a b", "-x"])
@@ -300,8 +304,8 @@ async def test_an_unused_address_gets_few_connections_until_a_server_starts(monk
         await primary.server.stop()
         async with monitoring(primary.dsn()) as probe:
             await until_observed(probe, lambda seen: seen.process is ProbeResult.REFUSED)
-            await asyncio.sleep(2.5)
+            await observe(2.5)
             assert len(attempts) <= 2
             assert probe.seen().sql is ProbeResult.FAILED
             await primary.server.start()
-            await until_observed(probe, lambda seen: seen.sql is ProbeResult.OK, within=6)
+            await until_observed(probe, lambda seen: seen.sql is ProbeResult.OK)

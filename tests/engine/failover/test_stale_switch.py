@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from typing import Any
 
 import pytest
@@ -10,6 +9,7 @@ import pytest
 from tests.support.sites.protect_process import SYNC, Process, commit_clients
 from tests.support.sites.recovery import CLOCK, KEYRING
 from tests.support.sites.two_sites import AWAY, DIES, HOME, steps_of, two_sites
+from tests.support.waiting import HANG_S, next_poll
 from threefold.engine.failover.agent_beacon import AgentStatus, write_agent
 from threefold.engine.failover.switching.journal import SwitchJournal
 from threefold.engine.failover.switching.stale_switch import StaleSwitchMonitor, agent_named
@@ -41,7 +41,7 @@ async def test_switch_of_a_dead_agent_is_abandoned_when_the_primary_returns() ->
             await sites.step("fenced")
             home.server.settings.update({"synchronous_standby_names": SYNC, "fsync": "off"})
             await home.server.start()
-            await sites.step("abandoned", within=40)
+            await sites.step("abandoned", within=HANG_S)
             await clients.progress(20)
             await clients.stop()
             await clients.check_commits()
@@ -94,10 +94,11 @@ class OrderedSwitch:
                 await self.live()
             if await self.overdue.check((await self.journal.read()).newest):
                 return True
-            await asyncio.sleep(0.1)
+            await next_poll(0.1)
         return False
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_switch_is_abandoned_when_its_agent_stops_responding() -> None:
     env = OrderedSwitch()
     await env.order(agent_named(AWAY))
@@ -108,6 +109,7 @@ async def test_switch_is_abandoned_when_its_agent_stops_responding() -> None:
 
 
 @pytest.mark.parametrize("reason", ["its agent lives", "the source is down", "a person ordered it", "it is planned"])
+@pytest.mark.usefixtures("virtual_time")
 async def test_switch_is_kept(reason: str) -> None:
     env = OrderedSwitch()
     env.serves = reason != "the source is down"

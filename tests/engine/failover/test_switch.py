@@ -11,6 +11,7 @@ import pytest
 
 from tests.support.sites.protect_process import SYNC, commit_clients, until
 from tests.support.sites.two_sites import AWAY, HOME, THIRD, TwoSites, steps_of, took, two_sites
+from tests.support.waiting import HANG_S
 from threefold.assembly.bootstrap.undo import live_database
 
 PLANNED = ["ordered", "stopped", "fenced", "promoting", "serving"]
@@ -43,7 +44,7 @@ async def test_agent_and_draas_server_read_the_log_before_the_decision() -> None
         async with commit_clients(sites.here) as clients:
             await clients.progress(30)
             sites.here.primary.server.kill()
-            await sites.step("serving", within=40)
+            await sites.step("serving", within=HANG_S)
             await sites.writes()
             await clients.stop()
         lines = [line for process in sites.here.processes for line in process.output.splitlines()]
@@ -115,7 +116,7 @@ async def test_automatic_failover_and_rebuild_of_the_old_primary() -> None:
             await clients.progress(30)
             old = sites.cluster(HOME)
             sites.here.primary.server.kill()
-            switch = await sites.step("serving", within=40)
+            switch = await sites.step("serving", within=HANG_S)
             assert switch.order.by == f"agent of {AWAY}"
             assert switch.order.facts["evidence"]
             sites.move_to(AWAY)
@@ -138,7 +139,7 @@ async def test_automatic_failover_and_rebuild_of_the_old_primary() -> None:
             status = await sites.here.done("status")
             assert status["former_primary"] is None
             assert status["agents"][HOME]["copy_ready"]
-            await until(_has_no_deficiency(sites), "nothing missing", 30)
+            await until(_has_no_deficiency(sites), "nothing missing")
             await sites.here.done("failback", "--until", "serving")
             sites.move_to(HOME)
             await clients.progress(20)

@@ -8,6 +8,7 @@ import pytest
 
 from tests.support.sites.protect_process import SYNC, CommitClients, Process, until
 from tests.support.sites.two_sites import AWAY, DIES, HOME, steps_of, two_sites
+from tests.support.waiting import HANG_S
 
 pytestmark = pytest.mark.long
 
@@ -48,7 +49,7 @@ async def test_confirm_policy_asks_the_operator_and_shows_the_evidence() -> None
             status = await sites.status()
             return status is not None and status.action == "ask"
 
-        await until(confirmation_requested, "a request for confirmation", 30, sites.output)
+        await until(confirmation_requested, "a request for confirmation", HANG_S, sites.output)
         seen = (await sites.here.done("status"))["agents"][AWAY]
         assert seen["give_up"]
         assert any("refuses" in fact or "refused" in fact for fact in seen["evidence"]), seen["evidence"]
@@ -99,7 +100,7 @@ async def test_strict_setting_decides_whether_the_new_site_accepts_writes_before
         done, _ = await asyncio.wait({writing}, timeout=4)
         assert bool(done) is not strict
         await sites.here.protect("--take-over")
-        await asyncio.wait_for(writing, 30)
+        await asyncio.wait_for(writing, HANG_S)
         await sites.step("protected")
         assert await cluster.sql("SHOW synchronous_standby_names") == [(SYNC,)]
 

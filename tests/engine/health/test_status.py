@@ -19,6 +19,7 @@ import pytest
 from tests.support.fault_proxy import Fault, FaultProxy
 from tests.support.postgres.cluster import PASSWORD
 from tests.support.sites.protect_process import SYNC, Process, Site, site, until
+from tests.support.waiting import HANG_S
 from threefold.cli.status import run as status
 from threefold.cli.status.options import StatusOptions
 
@@ -125,7 +126,7 @@ async def test_settings_and_processes_that_end_protection_are_reported(capsys: p
             reasons = await status_command.unprotected_reasons()
             assert "do not wait for the stores" in reasons, (done, reasons)
             protecting.signal(signal.SIGSTOP)
-            async with asyncio.timeout(20):
+            async with asyncio.timeout(HANG_S):
                 await _commit(env, user)  # succeeds without the DRaaS server, so the statement ended protection
             protecting.signal(signal.SIGCONT)
             await _run_sql(env, undone)
@@ -145,7 +146,7 @@ async def test_settings_and_processes_that_end_protection_are_reported(capsys: p
 
 async def _until_logged(process: Process, text: str, count: int) -> None:
     """The DRaaS server queries the primary once a second, so it misses a state that lasts less."""
-    await until(lambda: process.output.count(text) >= count, f"{text!r} {count} times", 30, lambda: process.output)
+    await until(lambda: process.output.count(text) >= count, f"{text!r} {count} times", HANG_S, lambda: process.output)
 
 
 async def _lose_slot(env: Site) -> None:
@@ -188,6 +189,7 @@ def _states(answer: dict[str, Any]) -> dict[str, str]:
     return {line["name"]: line["state"] for line in answer["leader"]["stores"]}
 
 
+@pytest.mark.long
 async def test_unreachable_primary_makes_the_protection_unknown(capsys: pytest.CaptureFixture[str]) -> None:
     async with site() as env:
         with FaultProxy(env.primary.server.port, raw=True) as link:

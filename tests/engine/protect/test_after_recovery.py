@@ -14,6 +14,7 @@ import pytest
 from tests.support.postgres.cluster import Cluster
 from tests.support.sites.protect_process import Site, commit_clients, site, until
 from tests.support.sites.recovery import new_tablespace
+from tests.support.waiting import Polls
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.server.process import Server
 from threefold.storage.quorum.recovery_reader import read_extent
@@ -85,9 +86,10 @@ async def test_incomplete_record_longer_than_log_segments() -> None:
             clients.pause()
             start, _, _ = await env.log_end()
             await _kill_in_the_middle_of_a_record(env)
-            await asyncio.sleep(2)
-            end, _, _ = await env.log_end()
-            assert end - start > 20 * 2**20  # all of it belongs to one incomplete record
+            async for _ in Polls("20 MB of one incomplete record in the log"):
+                end, _, _ = await env.log_end()
+                if end - start > 20 * 2**20:
+                    break
             for process in env.processes:
                 process.kill()
             env.destroy_primary()

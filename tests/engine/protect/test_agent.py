@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import shutil
 import signal
@@ -76,7 +75,6 @@ async def test_agent_survives_a_killed_server_and_the_next_server_finds_it(copy:
         agent = await _until_agent_started(protecting, 1)
         await until(lambda: is_locked(lock), "the agent's lock")
         protecting.kill()
-        await asyncio.sleep(0.5)
         assert _runs(agent)
         again = await env.protect()
         await again.wait_for_output("an agent runs already")

@@ -23,6 +23,7 @@ async def _stores(env: Site) -> list[dict[str, int]]:
     return [await env.objects(name) for name in NAMES]
 
 
+@pytest.mark.long
 async def test_protect_refuses_unusable_stores_before_it_writes_anything() -> None:
     """The cases have separate settings and run concurrently, because they mostly wait for responses."""
     async with site() as env:
@@ -108,9 +109,9 @@ async def test_wrong_keys_targets_folders_versions_and_damaged_objects() -> None
             await clients.progress(50)
             await env.primary.sql("SELECT pg_switch_wal()")
             await clients.progress(20)
-            clients.pause()
+            await clients.quiet()
             await env.primary.sql("SELECT pg_switch_wal()")
-            await asyncio.sleep(1)
+            await env.caught_up()
             await env.same_as_primary()
         protecting.kill()
         env.destroy_primary()

@@ -2,13 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import psycopg
 import pytest
 
 from tests.support.fault_proxy import Fault, FaultProxy
 from tests.support.sites.protect_process import NAMES, Site, commit_clients, site, until
+from tests.support.waiting import observe, outlast
 from threefold.kernel.lsn import Lsn
 
 MEMORY_MAX = 300 * 10**6
@@ -34,11 +33,10 @@ async def test_commits_wait_in_bounded_memory_without_two_stores_and_continue_wh
             await clients.progress(50)
             env.stores["S2"].stop()
             env.stores["S3"].stop()
-            await asyncio.sleep(1)  # requests in transit have finished by now
-            acked = len(clients.acked)
+            tried = set(clients.tried)  # requests in transit may still finish
             await _write_without_waiting(env, 150)
             await protecting.wait_for_output("commits wait: too few stores answer")
-            assert len(clients.acked) == acked
+            assert clients.acked <= tried
             leader = await env.leader()
             assert leader is not None
             assert leader.state == "waiting-for-stores"
@@ -183,23 +181,23 @@ async def test_async_commits_wait_only_when_the_stores_exceed_max_lag() -> None:
                 await clients.progress(50)
                 for proxy in proxies.values():
                     proxy.do(Fault.DELAY, seconds=1.0)
-                await asyncio.sleep(0.5)
+                await outlast(0.5)
                 before = len(clients.times)
                 await clients.progress(200)
                 assert max(took for _, took in clients.times[before:]) < 0.9  # no commit waited for a store
                 for proxy in proxies.values():
                     proxy.do(Fault.BLACK_HOLE)
-                await asyncio.sleep(4.5)
+                await outlast(4.5)
                 acked = len(clients.acked)
-                await asyncio.sleep(2)
+                await observe(2)
                 assert len(clients.acked) <= acked + 4  # each connection may have one more commit
                 for proxy in proxies.values():
                     proxy.heal()
                     proxy.do(Fault.CUT)
                     proxy.heal()
                 await clients.progress(50)
-                clients.pause()
-                await asyncio.sleep(1)
+                await clients.quiet()
+                await env.caught_up()
                 await env.same_as_primary()
         finally:
             for proxy in proxies.values():

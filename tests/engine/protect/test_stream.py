@@ -9,6 +9,7 @@ import pytest
 from bench.tls import make_certificate
 
 from tests.support.postgres.cluster import cluster
+from tests.support.waiting import HANG_S
 from threefold.engine.protect.stream import Durability, Stream
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import Keyring
@@ -58,6 +59,6 @@ async def test_commits_of_all_sizes_return_and_the_primary_shuts_down(monkeypatc
                     cursor = await asyncio.wait_for(client.execute(query, [size]), 8)
                     assert writer.appender.settled > (await cursor.fetchone())[0]
             await primary.server.stop()
-            assert await asyncio.wait_for(running, 8) == StreamEnd(None, None)
+            assert await asyncio.wait_for(running, HANG_S) == StreamEnd(None, None)
             assert writer.appender.settled == writer.appender.received
             await writer.close()

@@ -10,6 +10,7 @@ import pytest
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import SUPERUSER, Cluster, folder
 from tests.support.sites.protect_process import SYNC, Process, Site, commit_clients, site, until
+from tests.support.waiting import observe
 from threefold.assembly.bootstrap.components import journal_of
 from threefold.engine.failover.switching.steps import StepKind
 from threefold.postgres.server.process import Server
@@ -95,7 +96,7 @@ async def test_server_waits_during_a_switch_and_leads_for_the_new_site(old: str)
                 await protecting.wait_for_output("ended by a switch")
                 await protecting.wait_for_output("waiting: a switch is under way")
             acked = len(clients.acked)
-            await asyncio.sleep(1)
+            await observe(1)
             assert len(clients.acked) == acked
             env.primary = await serve_at_the_other_site(env, port)
             await _says_times(protecting, '"streaming"', 2)

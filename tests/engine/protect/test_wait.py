@@ -2,19 +2,19 @@
 
 from __future__ import annotations
 
-import asyncio
 import signal
 
 import pytest
 
 from tests.support.fault_proxy import Fault, FaultProxy
 from tests.support.sites.protect_process import CommitClients, Process, Site, commit_clients, site, until
+from tests.support.waiting import Polls
 
 
-async def _commit_pause(clients: CommitClients, since: float, within: float = 60) -> float:
-    """Seconds from ``since`` to the first confirmation of a commit that began after it."""
-    await until(lambda: any(at - took > since for at, took in clients.times), "a commit", within)
-    return min(at for at, took in clients.times if at - took > since) - since
+async def _until_new_commit(clients: CommitClients) -> None:
+    """Waits for the confirmation of a commit that begins from now on."""
+    tried = set(clients.tried)
+    await until(lambda: clients.acked - tried, "new commit")
 
 
 async def _leader_is_stable(env: Site, leading: Process, waiting: Process, clients: CommitClients) -> None:
@@ -22,9 +22,12 @@ async def _leader_is_stable(env: Site, leading: Process, waiting: Process, clien
     leader = await env.leader()
     assert leader is not None
     assert leader.pid == leading.pid
-    epoch = leader.epoch
+    epoch, beat = leader.epoch, leader.beat
     await clients.progress(100)
-    await asyncio.sleep(6)
+    async for _ in Polls("three more beacons", every=1):
+        leader = await env.leader()
+        if leader is not None and (leader.epoch, leader.beat) > (epoch, beat + 3):
+            break
     await clients.progress(20)
     leader = await env.leader()
     assert leader is not None
@@ -33,6 +36,7 @@ async def _leader_is_stable(env: Site, leading: Process, waiting: Process, clien
     assert leading.code is None
 
 
+@pytest.mark.long
 async def test_waiting_server_replaces_a_killed_leader() -> None:
     async with site() as env:
         first = await env.protect("--wait")
@@ -40,10 +44,9 @@ async def test_waiting_server_replaces_a_killed_leader() -> None:
         await second.wait_for_output("a leader may be alive")
         async with commit_clients(env) as clients:
             await clients.progress()
-            now = asyncio.get_running_loop().time()
             first.kill()
             await second.wait_for_output("the leader's process has ended")
-            assert await _commit_pause(clients, now) < 5
+            await _until_new_commit(clients)
             await clients.progress(50)
             clients.pause()
             await clients.check_commits()
@@ -58,10 +61,9 @@ async def test_suspended_leader_waits_when_it_resumes_and_can_take_over_again() 
         await second.wait_for_output("a leader may be alive")
         async with commit_clients(env) as clients:
             await clients.progress()
-            now = asyncio.get_running_loop().time()
             first.signal(signal.SIGSTOP)
             await second.wait_for_output("the leader has been silent")
-            assert await _commit_pause(clients, now) < 15
+            await _until_new_commit(clients)
             first.signal(signal.SIGCONT)
             await first.wait_for_output("waiting again")
             await _leader_is_stable(env, second, first, clients)
@@ -88,11 +90,10 @@ async def test_waiting_server_replaces_a_leader_without_a_connection_to_the_prim
             await second.wait_for_output("a leader may be alive")
             async with commit_clients(env) as clients:
                 await clients.progress()
-                now = asyncio.get_running_loop().time()
                 proxy.do(Fault.CUT)
                 await second.wait_for_output("the primary is reachable and has had no stream")
-                assert await _commit_pause(clients, now) < 10
-                await first.wait_for_output("waiting again", within=30)
+                await _until_new_commit(clients)
+                await first.wait_for_output("waiting again")
                 proxy.heal()
                 await _leader_is_stable(env, second, first, clients)
                 clients.pause()

@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 
 from tests.support.sites.recovery import CLOCK, KEYRING
+from tests.support.waiting import HANG_S, run_ready_tasks
 from threefold.engine.recover.file_writer import FilePosition, NeededChunk, write_files
 from threefold.engine.recover.wal_files import BackgroundWal
 from threefold.kernel.errors import Damaged
@@ -70,10 +71,10 @@ async def test_wal_is_fetched_after_the_start_and_synced_at_the_end(
     monkeypatch.setattr(os, "fsync", lambda fd: synced.add(os.fstat(fd).st_ino))
     read, pg_wal = asyncio.Event(), tmp_path / "pg_wal"
     async with _wal(tmp_path, read, end=2 * MB + 10) as wal:
-        await asyncio.sleep(0.01)
+        await run_ready_tasks()
         assert not pg_wal.exists()  # a resumed recovery still deletes unknown files
         wal.start()
-        await asyncio.wait_for(read.wait(), 10)
+        await asyncio.wait_for(read.wait(), HANG_S)
         await wal.finish(NoProgress())
     segments = sorted(pg_wal.iterdir())
     assert b"".join(path.read_bytes() for path in segments) == b"w" * (MB + 10) + bytes(MB - 10)

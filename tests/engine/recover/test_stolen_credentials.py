@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import json
 import re
 from datetime import datetime, timedelta
@@ -13,6 +12,7 @@ import pytest
 from tests.support.postgres.cluster import folder
 from tests.support.sites.protect_process import NAMES, Site, site
 from tests.support.sites.recovery import CLOCK
+from tests.support.waiting import outlast
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.wrapped_keys import Passphrase, wrap
 from threefold.storage.stores.store import Locked, NotLocked, Page, Unknown
@@ -126,7 +126,7 @@ async def test_prune_waits_for_locks_and_needed_objects_stay_locked() -> None:
         assert not {key for key in waiting["locked"] if key in waiting["due"]}
         last = max(datetime.fromisoformat(until) for until in waiting["locked"].values())
         assert last < CLOCK.now() + timedelta(seconds=27)
-        await asyncio.sleep(max(0.0, (last - CLOCK.now()).total_seconds()) + 1.5)
+        await outlast((last - CLOCK.now()).total_seconds() + 1.5)
         pruned = await env.done("prune")
         assert pruned["locked"] == {}
         assert set(pruned["deleted"]) == set(NAMES)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import shutil
 from dataclasses import replace
 from datetime import datetime, timedelta
@@ -11,6 +10,7 @@ import pytest
 
 from tests.support.postgres.cluster import cluster, folder
 from tests.support.sites.recovery import fill_table, read_file_log, recover_server, snapshot, three_stores
+from tests.support.waiting import outlast
 from threefold.engine.recover.targets import Immediate, Latest, Position, RestorePoint, Time
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, NotFound
@@ -27,7 +27,7 @@ async def test_each_target_is_reached_exactly() -> None:
         await primary.sql("INSERT INTO customer (name, note) VALUES ('one', 'x')")
         ((position,),) = await primary.sql("SELECT pg_current_wal_insert_lsn()::text")
         ((at,),) = await primary.sql("SELECT clock_timestamp()")
-        await asyncio.sleep(0.01)
+        await outlast(0.01)
         await primary.sql("INSERT INTO customer (name, note) VALUES ('two', 'y')")
         ((last,),) = await primary.sql("SELECT timestamp + '1 microsecond' FROM pg_last_committed_xact()")
         log = await read_file_log(primary)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import os
 import signal
 from contextlib import suppress
@@ -12,7 +11,7 @@ import psycopg
 import pytest
 
 from tests.support.postgres.managed import APP_PASSWORD, TIMEOUT_S, ManagedSite, as_application, managed_site
-from tests.support.processes import until
+from tests.support.waiting import delay, next_poll, until
 
 pytestmark = pytest.mark.long
 _AWAY_S = float(os.environ.get("SOURCE_AWAY_S", "0"))  # 3600 for a real hour
@@ -115,7 +114,7 @@ async def test_the_password_is_in_no_command_line_and_no_error() -> None:
             while check.code is None:
                 with suppress(psutil.Error):
                     seen += str([each.cmdline() for each in psutil.Process(check.pid).children()])
-                await asyncio.sleep(0.02)
+                await next_poll(0.02)
         assert "--schema-only" in seen
         assert "hidden" not in seen
         await managed.source.sql("ALTER ROLE copier PASSWORD 'another'")
@@ -141,7 +140,7 @@ async def test_a_subscriber_that_was_away_for_an_hour() -> None:
             for statement in (half_hour, "ALTER TABLE orders ADD paid bool DEFAULT false", half_hour):
                 await managed.migrate(statement)
                 await managed.source.sql("SELECT pg_switch_wal(); CHECKPOINT")
-                await asyncio.sleep(_AWAY_S / 3)
+                await delay(_AWAY_S / 3)
             await managed.site.primary.server.start()
             await managed.following()
         await managed.check_equal()

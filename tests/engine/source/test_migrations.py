@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import random
 import re
 from pathlib import Path
@@ -10,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.postgres.managed import ORDER, ManagedSite, managed_site
+from tests.support.waiting import delay, next_poll
 
 RELEASES = re.split(r"(?m)^(?=-- )", Path(__file__).with_name("migrations.sql").read_text())[2:]
 _UNUSUAL = re.split(r"(?m)^(?=-- )", Path(__file__).with_name("unusual.sql").read_text())[2:]
@@ -71,7 +71,7 @@ async def test_kill_at_any_statement(seed: int) -> None:
             start, statements = log.stat().st_size, chance.randrange(10, 500)
             process = managed.run("source", verb)
             while process.code is None and log.read_bytes()[start:].count(b"threefold source|") < statements:
-                await asyncio.sleep(0.01)
+                await next_poll(0.01)
             assert process.code in {None, 0}, process.output
             process.kill()
 
@@ -174,7 +174,7 @@ async def test_random_migrations(seed: int) -> None:
             for _ in range(4):
                 steps = (f"BEGIN {_random_change(chance)}; EXCEPTION WHEN OTHERS THEN END;" for _ in range(8))
                 await managed.migrate(f"DO $$BEGIN {' '.join(steps)} END$$")
-                await asyncio.sleep(chance.random())
+                await delay(chance.random())
             await managed.check_equal()
 
 

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import random
 import struct
-import time
 import tracemalloc
 from contextlib import suppress
 
 import pytest
 
+from tests.support.waiting import processor_budget
 from threefold.engine.source.rows.changes import ChangeTarget
 from threefold.engine.source.rows.pgoutput import Decoder, RowChange
 from threefold.kernel.errors import Damaged
@@ -94,12 +94,12 @@ def test_a_damaged_stream_gives_statements_or_a_named_error(seed: int) -> None:
     ids=["tables", "value", "rows", "columns", "name"],
 )
 def test_time_and_memory_depend_on_the_size_and_not_on_the_counts(message: bytes) -> None:
-    decoder, began = _decoder(), time.process_time()
-    tracemalloc.start()
-    try:
-        with pytest.raises(Damaged):
-            decoder.decode(message)
-        assert tracemalloc.get_traced_memory()[1] < 100 * len(message)
-    finally:
-        tracemalloc.stop()
-    assert time.process_time() - began < 10
+    decoder = _decoder()
+    with processor_budget(150):
+        tracemalloc.start()
+        try:
+            with pytest.raises(Damaged):
+                decoder.decode(message)
+            assert tracemalloc.get_traced_memory()[1] < 100 * len(message)
+        finally:
+            tracemalloc.stop()

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
-import time
 from contextlib import suppress
 from typing import Any
 
@@ -16,8 +14,8 @@ from tests.support.monitoring.receivers import webhook
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster, folder
 from tests.support.postgres.managed import APP_PASSWORD, ORDER, TIMEOUT_S, ManagedSite, as_application, managed_site
-from tests.support.processes import until
 from tests.support.sites.upgrading import Build, empty_cluster, pg_upgrade
+from tests.support.waiting import observe, until
 from threefold.postgres.server.process import Server
 
 pytestmark = pytest.mark.long
@@ -36,14 +34,13 @@ async def _status(managed: ManagedSite, protection: str) -> dict[str, Any]:
 
 async def _stays_unconfirmed(managed: ManagedSite, position: str) -> None:
     """WAL of another database makes the source send keepalives with newer positions."""
-    end = time.monotonic() + 2
-    while time.monotonic() < end:
+    for _ in range(20):
         await managed.source.sql("SELECT pg_logical_emit_message(true, 'other', 'work')")
         passed = await managed.source.sql(
             f"SELECT 1 FROM pg_replication_slots WHERE confirmed_flush_lsn > '{position}'"
         )
         check_invariant(not passed, "the source has a confirmation for a change that the stores lack")
-        await asyncio.sleep(0.1)
+        await observe(0.1)
 
 
 async def test_the_source_gets_no_confirmation_beyond_the_stores() -> None:
@@ -188,7 +185,7 @@ async def test_no_confirmed_order_is_lost_with_the_source_and_the_copy() -> None
             )
             await application.more(50)
             managed.protect.kill()
-            await asyncio.sleep(0.5)  # an application that did not wait would now get confirmations
+            await observe(0.5)  # an application that did not wait would now get confirmations
             for process in psutil.Process(managed.site.primary.server.pid).children():
                 with suppress(psutil.NoSuchProcess):
                     process.suspend()  # a host loses all its processes at once

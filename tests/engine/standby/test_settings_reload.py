@@ -7,6 +7,7 @@ import pytest
 from tests.support.ports import free_port
 from tests.support.sites.protect_process import until
 from tests.support.sites.two_sites import AWAY, two_sites
+from tests.support.waiting import HANG_S
 
 
 @pytest.mark.long
@@ -36,13 +37,13 @@ async def test_agent_reloads_valid_settings_and_ignores_invalid_ones() -> None:
             found = await sites.status()
             return found is not None and found.role == "active" and found.pid == agent.pid
 
-        await until(adopted, "the agent of the active site", 30)
+        await until(adopted, "the agent of the active site")
         before = sites.cluster(AWAY).server.pid
         reloads = agent.output.count("settings reloaded")
         await sites.step("protected")
         config.write_text(valid.replace("[failover]", '[failover]\nstall = "31s"'))
-        await until(lambda: _reloaded_again(agent, reloads), "another reading", 30, lambda: agent.output)
-        await until(adopted, "the agent of the active site", 30)
+        await until(lambda: _reloaded_again(agent, reloads), "another reading", HANG_S, lambda: agent.output)
+        await until(adopted, "the agent of the active site")
         assert sites.cluster(AWAY).server.pid == before
         await sites.writes()
 

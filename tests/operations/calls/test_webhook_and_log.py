@@ -15,9 +15,9 @@ from pathlib import Path
 import pytest
 
 from tests.support.ports import free_port
-from tests.support.processes import until
 from tests.support.sites.calls import Host, settings_with
 from tests.support.storage.stored_data import CLOCK
+from tests.support.waiting import delay, outlast, until
 from threefold.assembly.demo.telephone import telephone_system
 from threefold.cli.shared.common import settings_for_disaster
 from threefold.cli.shared.options import KeyOptions
@@ -39,7 +39,7 @@ class Receiver:
             self.requests.append((headers, await reader.readexactly(int(headers.get("content-length", 0)))))
             while self.answer in {"hang", "drip"}:
                 writer.write(b"H" if self.answer == "drip" else b"")
-                await CLOCK.sleep(0.05)
+                await delay(0.05)
             if self.answer != "close":
                 writer.write(f"HTTP/1.1 {self.answer}\r\nContent-Length: 0\r\n\r\n".encode())
 
@@ -53,7 +53,7 @@ async def webhook(folder: Path, more: str = "") -> AsyncIterator[tuple[Host, Rec
     with closing(await asyncio.start_server(receiver.serve, "127.0.0.1", port)):
         yield Host(folder, f'[calls]\nwebhook = "file:url"\nsecret = "file:secret"\n{more}'), receiver
         receiver.answer = "close"
-        await CLOCK.sleep(0.06)
+        await outlast(0.06)  # a hanging response ends
 
 
 async def test_the_request_is_signed_and_names_the_centre(tmp_path: Path) -> None:

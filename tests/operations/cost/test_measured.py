@@ -11,6 +11,7 @@ import pytest
 
 from tests.support.fault_proxy import FaultProxy
 from tests.support.sites.protect_process import NAMES, Site, commit_clients, site
+from tests.support.waiting import delay
 from threefold.operations.cost.traffic import TrafficRecord
 from threefold.operations.cost.traffic_recorder import read_record
 from threefold.storage.stores.health import StoreOperation
@@ -67,7 +68,7 @@ async def test_request_counts_match_wire() -> None:
             async with commit_clients(env) as clients:
                 await clients.progress(60)
                 await env.primary.sql("CREATE TABLE fill AS SELECT i, md5(i::text) FROM generate_series(1, 300000) i")
-                await asyncio.sleep(4)
+                await delay(4)
             protect.signal(signal.SIGTERM)
             assert await protect.ended() == 0
             wire = {name: requests_on_wire(proxy) for name, proxy in proxies.items()}
@@ -91,6 +92,7 @@ async def test_request_counts_match_wire() -> None:
                 )
 
 
+@pytest.mark.long
 async def test_costs_are_estimated_from_one_minute_of_protection() -> None:
     async with site() as env:
         env.configure(more='\n[recovery]\nsite = "away"\n')
@@ -119,6 +121,7 @@ async def test_costs_are_estimated_from_one_minute_of_protection() -> None:
         assert error["error"] == f"cannot read {env.home / 'none.toml'}: no such file or directory"
 
 
+@pytest.mark.long
 async def test_each_page_of_a_listing_counts_as_a_request() -> None:
     async with site() as env:
         with FaultProxy(env.stores["S1"].port) as proxy:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-import asyncio
 from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from tests.support.waiting import delay, outlast
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import NONCE_BYTES, Keyring
 from threefold.operations.cost.traffic import Count, TrafficRecord, encode, key_of
@@ -29,7 +29,7 @@ class Slow(MemoryStore):
     seconds = 0.0
 
     async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
-        await asyncio.sleep(self.seconds)
+        await delay(self.seconds)
         return await super().read(key, start=start, length=length)
 
 
@@ -109,13 +109,13 @@ async def test_the_first_record_needs_two_stores_without_one(unavailable: tuple[
 
 async def test_a_new_record_begins_with_its_first_count() -> None:
     system = System()
-    await asyncio.sleep(0.01)
+    await outlast(0.01)
     await system.send_requests()
     await system.recorder.flush()
     first = await system.stored_record()
     for store in system.stores.values():
         await store.delete([KEY])
-    await asyncio.sleep(0.01)
+    await outlast(0.01)
     await system.send_requests()
     await system.recorder.flush()
     second = await system.stored_record()

@@ -11,6 +11,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.support.waiting import delay
 from threefold.cli.status.check import of_all
 from threefold.engine.health.protection import Assessment, Protection
 from threefold.engine.recover.running_mark import is_present, present, watching
@@ -83,7 +84,7 @@ async def test_scheduled_drills_run_one_at_a_time() -> None:
     async def drill() -> None:
         async with turn(clock, lambda _: None, name) as waited:
             events.append(("begins", waited))
-            await asyncio.sleep(0.05)
+            await delay(0.05)
             events.append(("ends", waited))
 
     await asyncio.gather(drill(), drill())

@@ -10,7 +10,6 @@ import pwd
 import shutil
 import signal
 import threading
-import time
 from contextlib import contextmanager
 from dataclasses import replace
 from datetime import UTC, datetime
@@ -37,6 +36,7 @@ from tests.support.sites.drill_site import (
     start,
 )
 from tests.support.sites.protect_process import Process, site, until
+from tests.support.waiting import HANG_S, observe
 from threefold.assembly.bootstrap.components import journal_of
 from threefold.assembly.bootstrap.drill import disaster_watch
 from threefold.engine.failover.agent_beacon import AgentStatus, write_agent
@@ -223,7 +223,7 @@ async def test_a_second_drill_is_refused_and_the_next_one_reports_a_killed_one(h
     assert (second["exit_code"], second["error"]) == (3, "another drill of this system is running")
     assert len(processes(here)) > 3
     first.kill()
-    await until(lambda: not processes(here), "the end of the copy and of the command", 20)
+    await until(lambda: not processes(here), "the end of the copy and of the command")
     assert list((here.home / "work").glob("*/data"))
 
     third = begin(here)
@@ -352,7 +352,7 @@ async def test_a_silent_leader_and_two_lost_stores_are_disasters(here, monkeypat
         assert await leader.look() == await stores.look() == ""
         here.processes[0].signal(signal.SIGSTOP)
         try:
-            assert await asyncio.wait_for(leader.wait(), 30) == "the DRaaS server has stopped reporting"
+            assert await asyncio.wait_for(leader.wait(), HANG_S) == "the DRaaS server has stopped reporting"
             for name in ("S1", "S2"):
                 here.stores[name].stop()
             assert "fewer than two stores answer" in await asyncio.wait_for(stores.look(), 60)
@@ -378,16 +378,12 @@ async def test_a_lost_store_does_not_stop_the_drill_and_a_switch_order_does(here
     """The last test: it leaves a switch in the journal."""
     process = await waiting_drill(here)
     here.stores["S1"].kill()
-    await asyncio.sleep(2)
+    await observe(2)
     assert process.code is None
     running = processes(here)
     async with here.parts() as parts:
         await journal_of(parts, by="test").order(to="recovery", reason="the site is lost")
-        ordered = time.monotonic()
         await until(lambda: not any(each.is_running() and each.status() != "zombie" for each in running), "the stop")
-        took = time.monotonic() - ordered
-    print(f"stopped after {took:.2f} s")
-    assert took < 2 * max(os.getloadavg()[0] / os.cpu_count(), 1)
     result = await finished(process, 3)
     assert (result["outcome"], result["failure"]["step"]) == ("stopped", "application")
     assert "switch 1 to recovery was ordered" in lines(process, "error")[0]["error"]

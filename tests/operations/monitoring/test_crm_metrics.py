@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 
 from tests.support.postgres.cluster import cluster
-from tests.support.processes import until
+from tests.support.waiting import until
 from threefold.crm.edge.metrics import IN_PROGRESS, QUEUED, MeasuredApp
 from threefold.crm.sql.database import Database
 from threefold.kernel.clock import SystemClock
@@ -24,7 +24,7 @@ async def test_requests_are_queued_until_a_connection_is_free() -> None:
         measured, scope = MeasuredApp(application, database, SystemClock()), {"type": "http", "path": "/"}
         async with database.read():
             requests = [asyncio.create_task(measured(scope, None, asyncio.Queue().put)) for _ in range(3)]
-            await until(lambda: gauges() == [3, 3], "three queued requests", 30)
+            await until(lambda: gauges() == [3, 3], "three queued requests")
             requests[0].cancel()
         await asyncio.wait(requests)
         assert gauges() == [0, 0]

@@ -12,7 +12,7 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from tests.support.monitoring.scraping import get
 from tests.support.ports import free_port
-from tests.support.processes import until
+from tests.support.waiting import until
 from threefold.kernel.errors import BadInput
 from threefold.kernel.metrics import Histogram, Metric
 from threefold.operations.monitoring import endpoint as endpoint_module
@@ -25,7 +25,7 @@ class Log(list):
         self.append({"event": event, **facts})
 
     async def address(self) -> str:
-        await until(lambda: any("url" in each for each in self), "listener", 30)
+        await until(lambda: any("url" in each for each in self), "listener")
         return next(each["url"] for each in self if "url" in each).split("/")[2]
 
 
@@ -97,9 +97,9 @@ async def test_a_busy_port_and_an_unwritable_folder_are_retried(tmp_path, monkey
     port, log = free_port(), Log()
     with socket.create_server(("127.0.0.1", port)) as other:
         async with serve_metrics("protect", "crm", f"127.0.0.1:{port}", log):
-            await until(lambda: len(log) == 2, "two warnings", 30)
+            await until(lambda: len(log) == 2, "two warnings")
             other.close()
             assert await get(await log.address(), "/livez") == (200, "alive\n")
             (tmp_path / "targets").unlink()
-            await until((tmp_path / "targets/protect-crm.json").exists, "target file", 30)
+            await until((tmp_path / "targets/protect-crm.json").exists, "target file")
     assert [each.get("level") for each in log] == ["warning", "warning", None]

@@ -225,7 +225,7 @@ async def test_access_needs_the_current_link_and_tls_and_incidents_need_no_crm(t
         async def old_link_is_refused() -> bool:
             return (await pages.get()).status == 403
 
-        await until(old_link_is_refused, "refusal of the old link", 10)
+        await until(old_link_is_refused, "refusal of the old link")
         assert (await new.get()).status == 200
 
         here.config.write_text(here.config.read_text() + calls_section(f"http://127.0.0.1:{free_port()}"))

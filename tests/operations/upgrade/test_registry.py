@@ -14,6 +14,7 @@ from typing import Any
 import psutil
 import pytest
 
+from tests.support.waiting import HANG_S, delay
 from threefold.engine.failover.upgrade_hold import UpgradeHold
 from threefold.engine.protect.succession import part_for_successor
 from threefold.kernel.clock import SystemClock
@@ -104,7 +105,7 @@ async def test_a_process_is_not_forgotten_while_its_beacon_changes(
     async def beat() -> None:
         for number in itertools.count():
             system.put(DocumentFormat("beacon", marked=True), key, {"host": host, "pid": os.getpid(), "beat": number})
-            await asyncio.sleep(0.005)
+            await delay(0.005)
 
     beating = asyncio.create_task(beat())
     await system.registry("S3").forget(f"{role}@h")
@@ -153,7 +154,7 @@ async def test_a_sentinel_is_recognised_by_the_name_of_its_host(system: _System)
     forgetting = asyncio.create_task(system.registry().forget("sentinel@h"))
     for number in itertools.takewhile(lambda _: not forgetting.done(), itertools.count(2)):
         system.put(DocumentFormat("beacon", marked=True), "beacons/sentinel-h", {"beat": number})
-        await asyncio.sleep(0.05)
+        await delay(0.05)
     assert isinstance(forgetting.exception(), Refused)
 
 
@@ -219,7 +220,7 @@ async def test_the_review_warns_and_deletes_expired_commands(system: _System, mo
     system.older("crm")
     reasons: asyncio.Queue[str] = asyncio.Queue()
     task = asyncio.create_task(system.registry().review(lambda _, **facts: reasons.put_nowait(facts["reason"])))
-    assert await asyncio.wait_for(reasons.get(), 30) == "the feature incremental-snapshots is unknown to crm@h"
+    assert await asyncio.wait_for(reasons.get(), HANG_S) == "the feature incremental-snapshots is unknown to crm@h"
     task.cancel()
     assert list(system.stores["S1"].objects) == ["beacons/version-crm-h"]
 

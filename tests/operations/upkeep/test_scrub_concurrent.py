@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 from tests.support.storage.scrubbing import damage
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES, EpochWriter, create_stored_data
+from tests.support.waiting import HANG_S
 from threefold.kernel.errors import Damaged
 from threefold.kernel.progress import NoProgress
 from threefold.operations.upkeep.scrub import Scrub
@@ -108,7 +109,7 @@ async def _run_concurrently(seed: int) -> int:
 
     background = [asyncio.create_task(work()) for work in (damage_copies, scrubs, scrubs)]
     try:
-        await asyncio.wait_for(lead(), 30)
+        await asyncio.wait_for(lead(), HANG_S)
     finally:
         for task in background:
             task.cancel()

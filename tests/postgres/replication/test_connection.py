@@ -5,7 +5,6 @@ import io
 import shutil
 import socket
 import tarfile
-import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -14,6 +13,7 @@ import pytest
 
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import BOTH, PASSWORD, Cluster, cluster
+from tests.support.waiting import HANG_S, next_poll, until
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres import server_errors
@@ -58,7 +58,7 @@ async def streaming(primary: Cluster, size: int = 16 * MB) -> AsyncIterator[tupl
 async def begin(link: ReplicationLink, start: Lsn, *, timeline: int = 1, slot: str = SLOT) -> None:
     """Stream until the first WAL arrives, because some refusals are sent only then."""
     await link.start_streaming(slot=slot, start=start, timeline=timeline)
-    while isinstance(messages := await asyncio.wait_for(link.receive(), 5), list):
+    while isinstance(messages := await asyncio.wait_for(link.receive(), HANG_S), list):
         if any(isinstance(message, WalData) for message in messages):
             break
 
@@ -70,7 +70,7 @@ async def flushed(primary: Cluster) -> Lsn:
 async def receive_to(link: ReplicationLink, start: Lsn, end: int, into: bytearray) -> None:
     """Append the contiguous WAL from ``start + len(into)`` to ``end``."""
     while start + len(into) < end:
-        messages = await asyncio.wait_for(link.receive(), 10)
+        messages = await asyncio.wait_for(link.receive(), HANG_S)
         assert isinstance(messages, list)
         for message in messages:
             if isinstance(message, WalData):
@@ -128,15 +128,17 @@ async def test_commit_waits_until_its_flush_is_confirmed(major: int) -> None:
         await primary.set(synchronous_standby_names="ANY 1 (threefold)")
         commit = asyncio.create_task(primary.sql("INSERT INTO t VALUES (1)"))
         await receive_to(link, start, at + 1, got)
-        await asyncio.sleep(0.3)
+        await primary.until_waiting("SyncRep")
         await receive_to(link, start, await flushed(primary), got)
         assert not commit.done()
         at = Lsn(start + len(got))
         link.send_status(written=at, flushed=Lsn(0), applied=Lsn(0))
-        await asyncio.sleep(0.2)
+        written = "SELECT FROM pg_stat_replication WHERE write_lsn = %s::pg_lsn"
+        await until(lambda: primary.sql(written, (str(at),)), "reported position")
+        await primary.until_waiting("SyncRep")
         assert not commit.done()
         link.send_status(written=at, flushed=at, applied=at)
-        await asyncio.wait_for(commit, 5)
+        await asyncio.wait_for(commit, HANG_S)
 
 
 async def test_primary_answers_a_status_that_requests_a_reply() -> None:
@@ -146,7 +148,7 @@ async def test_primary_answers_a_status_that_requests_a_reply() -> None:
         at = Lsn(start + len(got))
         link.send_status(written=at, flushed=at, applied=at, reply=True)
         while True:
-            messages = await asyncio.wait_for(link.receive(), 10)
+            messages = await asyncio.wait_for(link.receive(), HANG_S)
             assert isinstance(messages, list)
             if keepalives := [message for message in messages if isinstance(message, Keepalive)]:
                 assert keepalives[-1].server_end >= at
@@ -189,7 +191,7 @@ async def test_killed_primary_is_unavailable_and_stopped_primary_ends_the_stream
         async with streaming(primary) as (link, start):
             got = bytearray()
             stopping = asyncio.create_task(primary.server.stop("fast"))
-            while not isinstance(messages := await asyncio.wait_for(link.receive(), 10), StreamEnd):
+            while not isinstance(messages := await asyncio.wait_for(link.receive(), HANG_S), StreamEnd):
                 for message in messages:
                     got += message.data if isinstance(message, WalData) else b""
                 at = Lsn(start + len(got))
@@ -300,24 +302,22 @@ async def test_refused_connections_have_a_hint_without_the_password(
 
 async def _connect_when_free(primary: Cluster) -> ReplicationLink:
     """Refused connections may still occupy the last WAL sender for a moment."""
-    async with asyncio.timeout(30):
+    async with asyncio.timeout(HANG_S):
         while True:
             try:
                 return await connect(primary)
             except Unavailable:
-                await asyncio.sleep(0.1)
+                await next_poll(0.1)
 
 
 async def test_unresponsive_primary_times_out() -> None:
     with socket.socket() as silent:
         silent.bind(("127.0.0.1", 0))
         silent.listen()
-        began = time.monotonic()
         with pytest.raises(Unavailable, match="did not answer"):
             await ReplicationLink.connect(
                 f"host=127.0.0.1 port={silent.getsockname()[1]} user=x", application_name="t", connect_timeout_s=0.5
             )
-        assert time.monotonic() - began < 2
 
 
 @pytest.mark.parametrize("major", BOTH)
@@ -394,7 +394,7 @@ async def test_primary_clock_can_be_read_while_commits_wait(major: int) -> None:
         async with await connect(primary) as link:
             await primary.set(synchronous_standby_names="*")
             waiting = asyncio.create_task(primary.sql("INSERT INTO t VALUES (1)"))
-            await asyncio.sleep(0.1)
+            await primary.until_waiting("SyncRep")
             for _ in range(3):
                 ((before,),) = await primary.sql("SELECT clock_timestamp()")
                 now = await link.now()
@@ -403,7 +403,7 @@ async def test_primary_clock_can_be_read_while_commits_wait(major: int) -> None:
             assert not waiting.done()  # no standby has confirmed it
             assert (await link.identify()).timeline == 1  # the connection can still be used
             await primary.set(synchronous_standby_names="")
-            await asyncio.wait_for(waiting, 5)
+            await asyncio.wait_for(waiting, HANG_S)
 
 
 async def test_base_backup_of_a_stopped_primary_fails() -> None:

@@ -16,6 +16,7 @@ import pytest
 
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import BOTH, binaries, cluster, folder
+from tests.support.waiting import next_poll, until
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.postgres.server.process import Server
 
@@ -93,13 +94,12 @@ async def test_cancelled_initdb_ends_with_its_child_processes(home: Path) -> Non
     initialising = asyncio.create_task(Server(binaries(18), home / "data", 1).initdb(sync=False))
     while not running():
         assert not initialising.done()
-        await asyncio.sleep(0.01)
+        await next_poll(0.01)
     initialising.cancel()
     with pytest.raises(asyncio.CancelledError):
         await initialising
     assert "initdb" not in {Path(process.info["cmdline"][0]).name for process in running()}
-    psutil.wait_procs(running(), timeout=5)  # its child processes end, too
-    assert running() == []
+    await until(lambda: not running(), "end of its child processes")
 
 
 @pytest.mark.parametrize("major", BOTH)
@@ -184,7 +184,6 @@ async def test_server_survives_its_starter_and_is_found_again() -> None:
         os.killpg(starter.pid, signal.SIGINT)
         os.killpg(starter.pid, signal.SIGKILL)
         starter.wait()
-        await asyncio.sleep(0.2)
         assert server.ready()
         assert await primary.sql("SELECT 1") == [(1,)]
         await server.stop()

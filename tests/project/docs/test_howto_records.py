@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import re
-from pathlib import Path
 
 import pytest
 
+from tests.support import ROOT
 from tests.support.docs.guide import Guide
 from tests.support.docs.terminal import terminal
 from tests.support.ports import free_port
@@ -28,7 +28,7 @@ async def test_take_back_a_wrong_change() -> None:
         await here.sql("UPDATE customers SET city = 'Lisbon' WHERE id = 5")
         guide = Guide(PAGE, shell, {"7421": str(wrong), "2h": moment.isoformat()})
         assert f"threefold records undo {wrong}\n" in await guide.run()
-        shown = re.search(r"```text\n(.*?)```", (Path(__file__).parents[3] / PAGE).read_text(), re.DOTALL)[1]
+        shown = re.search(r"```text\n(.*?)```", (ROOT / PAGE).read_text(), re.DOTALL)[1]
         assert set(shown.splitlines()) <= set((await guide.run()).splitlines())
         await guide.run()
 

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 
 import pytest
 
+from tests.support.waiting import HANG_S, delay, delay_thread, forever, next_poll
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.keys import Keyring
@@ -28,7 +28,7 @@ _TIMEOUT_S = 0.5
 
 class _SlowStore(MemoryStore):
     async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
-        await asyncio.sleep(0.1)
+        await delay(0.1)
         return Unknown("no reply") if key == "silent" else await super().read(key, start=start, length=length)
 
 
@@ -61,7 +61,7 @@ class _Hanging(MemoryStore):
         self.requests_started += 1
         self.in_flight += 1
         try:
-            await asyncio.sleep(3600)
+            await forever()
         finally:
             self.in_flight -= 1
         return ABSENT
@@ -107,6 +107,7 @@ def _each(steps: int) -> Procedure[list[int]]:
     return counts
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_a_hanging_store_is_waited_for_only_once_until_it_answers() -> None:
     hangs = _Resuming("S3")
     driver = Driver({"S1": MemoryStore("S1"), "S2": MemoryStore("S2"), "S3": hangs}, SystemClock())
@@ -139,7 +140,7 @@ class _CheckedCodec(Codec):
         _CheckedCodec.bundles += header.kind is ObjectKind.BUNDLE
         _CheckedCodec.segments += header.kind is ObjectKind.SEGMENT
         with self._in_use():
-            time.sleep(0.05)
+            delay_thread(0.05)
         return super().encode_parts(header, parts)
 
     @contextmanager
@@ -160,9 +161,9 @@ async def test_bundles_and_segments_are_never_encoded_with_one_codec_concurrentl
     stores = {name: MemoryStore(name) for name in scope.stores}
     writer = LogWriter(Driver(stores, SystemClock()), appender, scope.codec, SystemClock(), lambda _: None)
     writer.offer(bytes(64 * 8))
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(HANG_S):
         while not appender.idle:
-            await asyncio.sleep(0.01)
+            await next_poll(0.01)
     assert _CheckedCodec.bundles > 10
     assert _CheckedCodec.segments > 5
     assert not _CheckedCodec.concurrent

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import asyncio
-import time
+
+import pytest
 
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import Keyring
@@ -19,6 +20,8 @@ from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.observed import ObservedStore
 from threefold.storage.stores.store import CreateResult, Gone, Page, Unknown
+
+pytestmark = pytest.mark.usefixtures("virtual_time")
 
 _STORES = ("S1", "S2", "S3")
 _TIMEOUT_S = 2.0
@@ -52,9 +55,11 @@ async def test_entries_are_copied_to_a_second_store_without_waiting_for_the_thir
         await memory["S1"].create(object_keys.slot_key(1, slot), entry.body)
     clock, health = SystemClock(), HealthBook(_STORES)
     driver = Driver({name: ObservedStore(store, clock, health) for name, store in memory.items()}, clock)
-    began = time.monotonic()
+    began = SystemClock().monotonic()
     found = await driver.run(take_over(Scope(_STORES, codec, "0b" * 16), 2))
     assert found.end == at
-    assert time.monotonic() - began < 2 * _TIMEOUT_S, "the take-over waited for the hanging store in every slot"
+    assert SystemClock().monotonic() - began < 2 * _TIMEOUT_S, (
+        "the take-over waited for the hanging store in every slot"
+    )
     for slot in range(1, WINDOW + 1):
         assert isinstance(await memory["S2"].read(object_keys.slot_key(1, slot)), bytes)

@@ -6,7 +6,6 @@ import asyncio
 import errno
 import os
 import threading
-import time
 from functools import partial
 from hashlib import sha256
 from pathlib import Path
@@ -14,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.storage.engines import open_engine, put
+from tests.support.waiting import HANG_S, delay_thread, until
 from threefold.kernel.errors import ThreefoldError, Unavailable
 
 
@@ -27,7 +27,7 @@ async def test_event_loop_writes_single_requests_unless_the_disk_is_slow(
 
     def watched(fd: int) -> None:
         writers.append(threading.current_thread() is threading.main_thread())
-        time.sleep(delay)
+        delay_thread(delay)
         real(fd)
 
     monkeypatch.setattr(os, "fdatasync", watched)
@@ -65,7 +65,7 @@ async def test_create_nowait_calls_back_once_the_object_is_durable(
 
     assert engine.create_nowait("b-b", "k", b"v", sha256(b"v").digest(), callback)
     assert events == [], "the callback must not run inside create_nowait"
-    await asyncio.wait_for(called.wait(), 5)
+    await asyncio.wait_for(called.wait(), HANG_S)
     assert events == ["on the disk", None]
     assert not engine.create_nowait("b-b", "k", b"other", sha256(b"other").digest(), callback), "the key exists"
     assert not engine.create_nowait("nowhere", "k", b"v", sha256(b"v").digest(), callback)
@@ -83,10 +83,7 @@ async def test_create_nowait_reports_a_failed_disk(tmp_path: Path, monkeypatch: 
 
     monkeypatch.setattr(os, "fdatasync", broken)
     assert engine.create_nowait("b-b", "k", b"v", sha256(b"v").digest(), results.append)
-    for _ in range(200):
-        if results:
-            break
-        await asyncio.sleep(0.01)
+    await until(lambda: results, "result")
     assert isinstance(results[0], Unavailable)
     assert not engine.create_nowait("b-b", "next", b"v", sha256(b"v").digest(), results.append)
     monkeypatch.undo()

@@ -26,6 +26,7 @@ from obstore.exceptions import AlreadyExistsError, NotFoundError, PreconditionEr
 
 from tests.support.storage.clients import open_boto, open_obstore
 from tests.support.storage.server_process import BUCKET, Launch
+from tests.support.waiting import delay_thread
 from threefold.kernel.errors import Refused
 from threefold.storage.server.credentials import ENV_KEY, ENV_SECRET
 from threefold.storage.server.http import CONNECTIONS_MAX
@@ -187,7 +188,7 @@ def test_retention_lock_also_binds_the_owner_and_survives_a_restart(launch: Laun
         head = s3.head_object(Bucket=BUCKET, Key=key)
         assert head["ObjectLockMode"] == "COMPLIANCE"
         assert abs(head["ObjectLockRetainUntilDate"] - until) < timedelta(seconds=1)
-    time.sleep(max(0.0, (until - datetime.now(UTC)).total_seconds() + 0.1))
+    delay_thread(max(0.0, (until - datetime.now(UTC)).total_seconds() + 0.1))
     s3.delete_object(Bucket=BUCKET, Key="pack")
     s3.put_object(Bucket=BUCKET, Key="small", Body=b"w")
 
@@ -307,7 +308,8 @@ def test_path_traversal_reaches_no_file(launch: Launch, path: str) -> None:
     from botocore.auth import S3SigV4Auth
     from botocore.awsrequest import AWSRequest
     from botocore.credentials import Credentials
-    from storage_process import KEY, SECRET
+
+    from tests.support.storage.server_process import KEY, SECRET
 
     server = launch()
     before = sorted(server.data_dir.rglob("*"))
@@ -348,7 +350,7 @@ def test_size_of_trailers_is_limited(launch: Launch) -> None:
     server = launch()
     with socket.create_connection(("127.0.0.1", server.port), timeout=10) as client:
         client.sendall(b"PUT /b/k HTTP/1.1\r\nhost: a\r\ntransfer-encoding: chunked\r\n\r\n0\r\n")
-        time.sleep(0.3)
+        delay_thread(0.3)
         with pytest.raises(OSError):
             client.sendall(b"".join(b"x-%d: %s\r\n" % (number, b"y" * 1000) for number in range(6000)))
 
@@ -357,7 +359,8 @@ def test_client_that_reads_no_responses_is_throttled(launch: Launch) -> None:
     from botocore.auth import S3SigV4Auth
     from botocore.awsrequest import AWSRequest
     from botocore.credentials import Credentials
-    from storage_process import KEY, SECRET
+
+    from tests.support.storage.server_process import KEY, SECRET
 
     server = launch()
     open_boto(server).put_object(Bucket=BUCKET, Key="k", Body=b"v" * 60_000)
@@ -373,7 +376,7 @@ def test_client_that_reads_no_responses_is_throttled(launch: Launch) -> None:
             for _ in range(2000):
                 client.sendall(get_request)
         assert client.recv(12) == b"HTTP/1.1 200"
-        time.sleep(2)
+        delay_thread(2)
         assert psutil.Process(server.process.pid).memory_info().rss - before < 30 << 20
 
 
@@ -393,7 +396,7 @@ def test_response_sent_before_the_body_is_read_arrives(launch: Launch) -> None:
     server = launch()
     with socket.create_connection(("127.0.0.1", server.port), timeout=10) as client:
         client.sendall(b"PUT /b/k HTTP/1.1\r\nhost: a\r\ncontent-length: 8000000\r\n\r\n")
-        time.sleep(0.3)
+        delay_thread(0.3)
         for _ in range(8):
             client.sendall(bytes(1_000_000))
         assert client.recv(1000).startswith(b"HTTP/1.1 403")

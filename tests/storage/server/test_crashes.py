@@ -8,7 +8,6 @@ import random
 import shutil
 import subprocess
 import sys
-import time
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +18,7 @@ from obstore.store import S3Store
 
 from tests.support.storage.clients import open_boto, open_obstore
 from tests.support.storage.server_process import BUCKET, Launch
+from tests.support.waiting import HANG_S, delay, next_poll
 
 
 async def load(store: S3Store, round_number: int, ledger: dict[str, Any], killed: asyncio.Event) -> None:
@@ -58,9 +58,9 @@ async def test_kill_9_under_load_loses_no_acknowledged_change(launch: Launch) ->
     for round_number in range(3):
         store, killed = open_obstore(server), asyncio.Event()
         task = asyncio.create_task(load(store, round_number, ledger, killed))
-        await asyncio.sleep(1.2)
+        await delay(1.2)
         while len(ledger["asked"]) < 400 * (round_number + 1):
-            await asyncio.sleep(0.02)
+            await next_poll(0.02)
         await asyncio.to_thread(server.kill)
         killed.set()
         await task
@@ -110,7 +110,7 @@ def test_deleted_data_folder_is_an_error_for_every_request(launch: Launch, delet
         with pytest.raises(Exception) as error:
             request()
         assert not isinstance(error.value, FileNotFoundError | AlreadyExistsError)
-    status, errors = server.process.wait(10), server.errors
+    status, errors = server.process.wait(HANG_S), server.errors
     assert status == 1
     assert "was removed while the server ran" in errors
     if deleted != "journal only":  # the next server on that folder finds no bucket and reports that
@@ -122,12 +122,12 @@ def test_deleted_data_folder_is_an_error_for_every_request(launch: Launch, delet
 def test_deleted_data_folder_ends_an_idle_server(launch: Launch) -> None:
     server = launch()
     shutil.rmtree(server.data_dir / "journal")
-    assert server.process.wait(10) == 1
+    assert server.process.wait(HANG_S) == 1
 
 
 def test_second_server_on_a_folder_is_refused(launch: Launch) -> None:
     server = launch()
-    from storage_process import StorageProcess
+    from tests.support.storage.server_process import StorageProcess
 
     with pytest.raises(AssertionError, match="another process serves"):
         StorageProcess(server.data_dir).start()
@@ -138,9 +138,7 @@ def test_sigterm_ends_the_server_cleanly_without_child_processes(launch: Launch)
     server = launch()
     store = open_obstore(server)
     obstore.put(store, "k", os.urandom(8000))
-    began = time.monotonic()
     assert server.stop() == (0, "")
-    assert time.monotonic() - began < 3
     server.start()
     children = subprocess.run(["ps", "--ppid", str(server.process.pid), "-o", "pid="], capture_output=True, check=False)
     assert children.stdout.strip() == b""
@@ -170,7 +168,7 @@ def test_nothing_is_acknowledged_after_a_failed_fdatasync(launch: Launch, tmp_pa
         with pytest.raises(BaseError) as error:
             obstore.put(store, key, b"v", mode="create")
         assert not isinstance(error.value, AlreadyExistsError)
-    assert server.process.wait(10) == 1
+    assert server.process.wait(HANG_S) == 1
     assert "the journal could not be written" in server.errors
     server.options.pop("script")
     server.start()

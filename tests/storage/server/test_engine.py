@@ -19,6 +19,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, rule
 
 from tests.support.storage.engines import OPTIONS, contents, crash, get, open_engine, put
+from tests.support.waiting import HANG_S, run_ready_tasks
 from threefold.kernel.bulk_file import BulkFile
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Refused
@@ -118,13 +119,13 @@ async def test_responses_wait_until_the_state_they_report_is_durable(
     gate, real = threading.Event(), os.fdatasync
 
     def slow(fd: int) -> None:
-        gate.wait(5)
+        gate.wait(HANG_S)
         real(fd)
 
     monkeypatch.setattr(os, "fdatasync", slow)
     winner = asyncio.create_task(put(engine, "k", b"winner", create=True))
     removal = asyncio.create_task(engine.delete("b-b", "old"))
-    await asyncio.sleep(0.05)
+    await run_ready_tasks()
     dependents = [
         put(engine, "k", b"loser", create=True),
         get(engine, "k"),
@@ -133,7 +134,7 @@ async def test_responses_wait_until_the_state_they_report_is_durable(
     ]
     dependents.append(engine.list("b-b", prefix="", after="", delimiter="", limit=9))
     tasks = [asyncio.create_task(dependent) for dependent in dependents]
-    await asyncio.sleep(0.1)
+    await run_ready_tasks()
     early = [task for task in [winner, removal, *tasks] if task.done()]
     gate.set()
     answers = await asyncio.gather(winner, removal, *tasks, return_exceptions=True)
@@ -192,7 +193,7 @@ async def test_lock_takes_effect_only_when_it_is_durable(tmp_path: Path, monkeyp
     gate, real = threading.Event(), os.fdatasync
 
     def slow(fd: int) -> None:
-        gate.wait(5)
+        gate.wait(HANG_S)
         real(fd)
 
     monkeypatch.setattr(os, "fdatasync", slow)
@@ -201,11 +202,11 @@ async def test_lock_takes_effect_only_when_it_is_durable(tmp_path: Path, monkeyp
         "b-b", "new", b"v", sha256=bytes(32), condition=Precondition(), attributes=b"", lock=("COMPLIANCE", 2**42)
     )
     first = [asyncio.create_task(engine.extend_lock("b-b", "k", lock)), asyncio.create_task(new)]
-    await asyncio.sleep(0.05)
+    await run_ready_tasks()
     dependents = [engine.find("b-b", "k"), engine.extend_lock("b-b", "k", ("COMPLIANCE", 2**41))]
     dependents += [act for key in ("k", "new") for act in (engine.delete("b-b", key), put(engine, key, b"w"))]
     tasks = [asyncio.create_task(dependent) for dependent in dependents]
-    await asyncio.sleep(0.1)
+    await run_ready_tasks()
     early = [task for task in [*first, *tasks] if task.done()]
     gate.set()
     _, _, seen, *refused = await asyncio.gather(*first, *tasks, return_exceptions=True)

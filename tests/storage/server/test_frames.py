@@ -5,7 +5,6 @@ from __future__ import annotations
 import re
 import shutil
 import socket
-import time
 from contextlib import suppress
 from hashlib import sha256
 
@@ -14,6 +13,7 @@ import pytest
 
 from tests.support.storage.clients import open_obstore
 from tests.support.storage.server_process import BUCKET, KEY, SECRET
+from tests.support.waiting import delay_thread
 from threefold.kernel import frames
 from threefold.kernel.clock import SystemClock
 from threefold.storage.stores.clients import connection_pool
@@ -80,7 +80,7 @@ def test_a_frame_may_arrive_in_pieces(launch):
     for at in range(1, 28):
         frame = client.frame(f"k{at:02}", b"body")
         client.socket.sendall(frame[:at])
-        time.sleep(0.002)
+        delay_thread(0.002)
         assert client.results(frame[at:]) == b"C"
 
 

@@ -6,11 +6,13 @@ import asyncio
 import signal
 from contextlib import asynccontextmanager
 
+import psutil
 import pytest
 from bench.tls import make_certificate
 
 from tests.support.fault_proxy import Act, Fault, FaultProxy
 from tests.support.storage.server_process import BUCKET, KEY, SECRET
+from tests.support.waiting import HANG_S, next_poll, observe, run_ready_tasks, until
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
@@ -49,12 +51,12 @@ class Log:
     async def use_frames(self):
         while len(self.appender.third.capable) < 3:
             await self.commit()
-            await asyncio.sleep(0.02)
+            await next_poll(0.02)
         await self.idle()
 
     async def idle(self):
         while not self.appender.idle:
-            await asyncio.sleep(0.01)
+            await next_poll(0.01)
 
     async def assert_three_copies(self):
         await self.idle()
@@ -78,7 +80,7 @@ async def _log(endpoints, **options):
         stores[name] = ObservedStore(open_store(config), CLOCK, health)
     log = Log(stores)
     try:
-        async with asyncio.timeout(30):
+        async with asyncio.timeout(HANG_S):
             yield log
     finally:
         await log.writer.close()
@@ -114,6 +116,10 @@ async def test_a_seal_fences_the_writer(launch):
         assert log.appender.settled_slot == slot - 1
 
 
+async def _until_stopped(*servers):
+    await until(lambda: all(psutil.Process(each.process.pid).status() == "stopped" for each in servers), "stop")
+
+
 async def test_one_stopped_store_delays_no_commit_and_two_confirm_none(launch):
     servers = [launch(name) for name in NAMES]
     async with _log([server.endpoint for server in servers], log_timeout=60) as log:
@@ -125,9 +131,9 @@ async def test_one_stopped_store_delays_no_commit_and_two_confirm_none(launch):
             server.process.send_signal(signal.SIGCONT)
         for server in servers[:2]:
             server.process.send_signal(signal.SIGSTOP)
-        await asyncio.sleep(0.05)
+        await _until_stopped(*servers[:2])
         waiting = asyncio.create_task(log.commit())
-        await asyncio.sleep(0.2)
+        await observe(0.2)
         assert not waiting.done()
         for server in servers[:2]:
             server.process.send_signal(signal.SIGCONT)
@@ -142,13 +148,13 @@ async def test_an_unanswered_frame_is_unknown_and_the_stream_connects_again(laun
         async with _log([f"http://127.0.0.1:{proxy.port}"] * 3, log_timeout=1) as log:
             await log.use_frames()
             server.process.send_signal(signal.SIGSTOP)
-            await asyncio.sleep(0.05)
+            await _until_stopped(server)
             waiting = asyncio.create_task(log.commit())
-            await asyncio.sleep(0.05)
+            await run_ready_tasks()
             if fault == "cut":
                 proxy.do(Fault.CUT)
             while log.appender.third.capable:
-                await asyncio.sleep(0.01)
+                await next_poll(0.01)
             assert all(queue.failures for queue in log.appender.queues.values())
             assert not waiting.done()
             proxy.heal()

@@ -2,8 +2,7 @@
 
 from __future__ import annotations
 
-import asyncio
-
+from tests.support.waiting import delay
 from threefold.kernel.errors import Damaged, UnknownMasterKey
 from threefold.storage.stores.beacons import list_beacons, read_beacon, write_beacon
 from threefold.storage.stores.memory import MemoryStore
@@ -16,7 +15,7 @@ class SlowStore(MemoryStore):
     """A memory store whose reads take two seconds."""
 
     async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
-        await asyncio.sleep(2)
+        await delay(2)
         return await super().read(key, start=start, length=length)
 
 

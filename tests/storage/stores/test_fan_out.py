@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 
 import pytest
 
@@ -15,6 +14,8 @@ from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.observed import HANGS_S, ObservedStore
 from threefold.storage.stores.store import Gone, Unknown
+
+pytestmark = pytest.mark.usefixtures("virtual_time")
 
 NAMES = ("S1", "S2", "S3")
 
@@ -42,8 +43,8 @@ def _three_stores() -> tuple[dict[str, BlockableStore], dict[str, ObservedStore]
 
 
 async def _timed(stores: dict[str, ObservedStore]) -> tuple[set[str], float]:
-    began = time.monotonic()
-    return set(await answers_before_deadline(stores, lambda store: store.read("k"))), time.monotonic() - began
+    began = SystemClock().monotonic()
+    return set(await answers_before_deadline(stores, lambda store: store.read("k"))), SystemClock().monotonic() - began
 
 
 async def test_a_hanging_store_is_waited_for_once_until_it_answers() -> None:
@@ -89,9 +90,9 @@ async def test_a_new_driver_does_not_wait_for_a_store_that_is_known_to_hang(know
         answers = yield FanOut(tuple(Read(name, "k") for name in NAMES), lambda answers: len(answers) >= 2, 0.8)
         return len(answers)
 
-    began = time.monotonic()
+    began = SystemClock().monotonic()
     assert await Driver(stores, SystemClock()).run(two_replies()) == 2
-    assert (time.monotonic() - began < 0.5) is known
+    assert (SystemClock().monotonic() - began < 0.5) is known
     inner["S1"].available.set()
 
 
@@ -148,6 +149,6 @@ async def test_a_patient_request_waits_for_a_hanging_store() -> None:
     inner["S2"].available.clear()
     await _timed(stores)
     assert stores["S2"].hangs
-    began = time.monotonic()
+    began = SystemClock().monotonic()
     await answers_before_deadline(stores, lambda store: store.read("k"), 0.6, wait_for_all=True)
-    assert time.monotonic() - began > 0.5
+    assert SystemClock().monotonic() - began > 0.5

@@ -4,6 +4,9 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
+from tests.support.waiting import delay
 from threefold.kernel.clock import SystemClock
 from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.reads import Reader
@@ -21,7 +24,7 @@ class Slow(MemoryStore):
 
     async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
         self.reads += 1
-        await asyncio.sleep(self.seconds)
+        await delay(self.seconds)
         return await super().read(key, start=start, length=length)
 
 
@@ -40,6 +43,7 @@ async def _read(stores: dict[str, Slow], count: int, tasks: int) -> None:
     await asyncio.gather(*(work() for _ in range(tasks)))
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_if_all_stores_are_slow_few_reads_are_repeated() -> None:
     """Each read takes longer than the delay after which the reader asks another store."""
     stores = {name: Slow(name, 0.9) for name in NAMES}
@@ -48,6 +52,7 @@ async def test_if_all_stores_are_slow_few_reads_are_repeated() -> None:
     assert 200 < reads <= 200 * 1.05 + 16
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_reads_of_a_hanging_store_are_repeated_at_another() -> None:
     stores = {"S1": Slow("S1", 3600), "S2": Slow("S2", 0.01), "S3": Slow("S3", 0.01)}
     async with asyncio.timeout(8):

@@ -13,6 +13,7 @@ from unittest.mock import Mock
 
 import pytest
 
+from tests.support.waiting import HANG_S, until
 from threefold.storage.stores import s3_bulk
 from threefold.storage.stores.s3_bulk import S3BulkCreates
 
@@ -49,7 +50,7 @@ class _Server:
             endpoint = f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}"
             creates = S3BulkCreates(endpoint, None, lambda key, size, digest: f"{key} {size} {digest}\n".encode())
             with closing(creates):
-                async with asyncio.timeout(20):
+                async with asyncio.timeout(HANG_S):
                     yield creates
 
 
@@ -109,7 +110,7 @@ async def test_a_body_is_released_when_it_is_cancelled_while_connecting(monkeypa
 
     def connect(*_: object) -> None:
         connecting.set()
-        timed_out.wait(20)
+        timed_out.wait(HANG_S)
         raise TimeoutError
 
     monkeypatch.setattr(socket, "create_connection", connect)
@@ -120,8 +121,7 @@ async def test_a_body_is_released_when_it_is_cancelled_while_connecting(monkeypa
             await asyncio.to_thread(connecting.wait, 20)
             request.cancel()
             del request
-            await asyncio.sleep(0.05)
-            assert tracemalloc.get_traced_memory()[0] < len(_BODY)
+            await until(lambda: tracemalloc.get_traced_memory()[0] < len(_BODY), "release of the body")
     finally:
         tracemalloc.stop()
         timed_out.set()

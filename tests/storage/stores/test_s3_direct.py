@@ -6,6 +6,7 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
 
+from tests.support.waiting import HANG_S, delay, forever, next_poll, outlast, until
 from threefold.kernel.clock import SystemClock
 from threefold.storage.stores import http_pool
 from threefold.storage.stores.clients import connection_pool
@@ -15,7 +16,7 @@ from threefold.storage.stores.s3_direct import DirectS3
 
 _CREATED = b"HTTP/1.1 200 OK\r\ncontent-length: 0\r\n\r\n"
 _EXISTS = b"HTTP/1.1 412 Precondition Failed\r\ncontent-length: 0\r\n\r\n"
-_TIMEOUT_S = 5.0
+_TIMEOUT_S = HANG_S
 
 Talk = Callable[[asyncio.StreamReader, asyncio.StreamWriter], Awaitable[None]]
 
@@ -161,21 +162,20 @@ async def test_two_responses_in_one_packet_end_the_connection() -> None:
 
 
 async def test_an_unexpected_response_ends_the_connection() -> None:
-    responded = asyncio.Event()
+    confirmed = asyncio.Event()
 
     async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         key = await _request(reader)
         writer.write(_EXISTS if key == b"taken" else _CREATED)
-        if not responded.is_set():
-            await asyncio.sleep(0.05)
+        if key == b"first":
+            await confirmed.wait()
             writer.write(_CREATED)
-            responded.set()
         await reader.read()
 
     async with _creates(talk) as creates:
         assert await creates.create("first", b"body", _TIMEOUT_S) is None
-        await responded.wait()
-        await asyncio.sleep(0.05)
+        confirmed.set()
+        await until(lambda: not creates.pool.has_idle(), "end of the connection")
         assert not creates.create_nowait("taken", b"body", _TIMEOUT_S, lambda _: None), (
             "the connection received an unexpected response"
         )
@@ -185,11 +185,13 @@ async def test_an_unexpected_response_ends_the_connection() -> None:
 
 
 async def test_a_late_response_is_not_assigned_to_the_next_request() -> None:
+    timed_out = asyncio.Event()
+
     async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while True:
             key = await _request(reader)
             if key == b"late":
-                await asyncio.sleep(0.3)
+                await timed_out.wait()
                 writer.write(_CREATED)
             else:
                 writer.write(_EXISTS if key == b"taken" else _CREATED)
@@ -200,6 +202,7 @@ async def test_a_late_response_is_not_assigned_to_the_next_request() -> None:
         assert failure is not None
         assert not failure.exists
         assert "in time" in failure.reason
+        timed_out.set()
         failure = await creates.create("taken", b"body", _TIMEOUT_S)
         assert failure is not None
         assert failure.exists
@@ -241,7 +244,7 @@ async def test_a_cancelled_request_keeps_its_connection_and_its_response_is_disc
         go.set()
         async with asyncio.timeout(_TIMEOUT_S):
             while not creates.pool.has_idle():
-                await asyncio.sleep(0.01)
+                await next_poll(0.01)
         assert (await creates.create("taken", b"body", _TIMEOUT_S)).exists
     assert connections == 1
 
@@ -254,7 +257,7 @@ async def test_bursts_use_a_limited_number_of_connections_and_get_their_own_resp
         connections += 1
         while True:
             key = await _request(reader)
-            await asyncio.sleep(0.1)
+            await delay(0.1)
             writer.write(b"HTTP/1.1 200 OK\r\ncontent-length: %d\r\n\r\n%s" % (len(key), key))
 
     async with _creates(talk) as direct:
@@ -295,7 +298,7 @@ async def test_a_connection_that_was_idle_for_long_is_not_used(monkeypatch) -> N
     async with _creates(talk) as creates:
         for key in ("first", "second"):
             assert await creates.create(key, b"", _TIMEOUT_S) is None
-            await asyncio.sleep(0.1)
+            await outlast(0.1)
 
 
 async def test_the_connections_stay_open_for_the_other_users_of_a_pool() -> None:
@@ -333,7 +336,7 @@ async def test_a_response_during_the_cancellation_causes_no_error() -> None:
         go.set()
         request.cancel()
         await asyncio.gather(request, return_exceptions=True)
-        await asyncio.sleep(0.05)
+        await until(creates.pool.has_idle, "discarded response")
         assert await creates.create("next", b"body", _TIMEOUT_S) is None
     assert errors == []
 
@@ -342,7 +345,7 @@ async def test_closing_fails_the_requests_in_flight() -> None:
     async def talk(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         while True:
             if await _request(reader) == b"late":
-                await asyncio.sleep(0.2)
+                await forever()
             writer.write(_CREATED)
 
     async with _creates(talk) as creates:
@@ -350,7 +353,7 @@ async def test_closing_fails_the_requests_in_flight() -> None:
         received: list[Failure | None] = []
         assert creates.create_nowait("late", b"body", _TIMEOUT_S, received.append)
         await creates.close()
-        await asyncio.sleep(0.4)
+        await until(lambda: received, "failure")
         assert [failure is not None and not failure.exists for failure in received] == [True]
         assert not creates.create_nowait("next", b"body", _TIMEOUT_S, received.append), (
             "a closed client accepted a request"

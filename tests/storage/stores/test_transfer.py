@@ -3,9 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-import selectors
-from collections.abc import Callable, Coroutine
-from typing import Any
+from collections.abc import Callable
 
 import pytest
 
@@ -13,32 +11,10 @@ from threefold.kernel.clock import SystemClock
 from threefold.storage.stores.failures import SILENT, Failure
 from threefold.storage.stores.transfer import transfer_timeout
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 _BULK_TIMEOUT_S = 60.0
 _REQUEST_TIMEOUT_S = 5.0
-
-
-class _SkippingSelector(selectors.DefaultSelector):
-    """A selector that does not wait for timers, but moves the loop's time instead."""
-
-    skipped = 0.0
-
-    def select(self, timeout: float | None = None) -> Any:
-        self.skipped += timeout or 0.0
-        return super().select(timeout and 0)
-
-
-class _Loop(asyncio.SelectorEventLoop):
-    def __init__(self) -> None:
-        self._skipping = _SkippingSelector()
-        super().__init__(self._skipping)
-
-    def time(self) -> float:
-        return super().time() + self._skipping.skipped
-
-
-class _LoopClock(SystemClock):
-    def monotonic(self) -> float:
-        return asyncio.get_running_loop().time()
 
 
 class _Store:
@@ -50,58 +26,53 @@ class _Store:
 
     async def answers(self) -> bool:
         self.requests += 1
-        if self._is_available(_LoopClock().monotonic() - self.began):
+        if self._is_available(SystemClock().monotonic() - self.began):
             return True
         await asyncio.sleep(_REQUEST_TIMEOUT_S)
         return False
 
     async def transfer(self, seconds: float) -> tuple[bool, float]:
         """Whether a transfer that needs ``seconds`` was completed, and after how long it ended."""
-        self.began = _LoopClock().monotonic()
+        self.began = SystemClock().monotonic()
         try:
-            async with transfer_timeout(_BULK_TIMEOUT_S, self.answers, _LoopClock()):
+            async with transfer_timeout(_BULK_TIMEOUT_S, self.answers, SystemClock()):
                 await asyncio.sleep(seconds)
             complete = True
         except TimeoutError:
             complete = False
         remaining = asyncio.all_tasks() - {asyncio.current_task()}
         await asyncio.wait_for(asyncio.gather(*remaining, return_exceptions=True), 0.1)
-        return complete, _LoopClock().monotonic() - self.began
-
-
-def _run(work: Coroutine[Any, Any, tuple[bool, float]]) -> tuple[bool, float]:
-    with asyncio.Runner(loop_factory=_Loop) as runner:
-        return runner.run(work)
+        return complete, SystemClock().monotonic() - self.began
 
 
 @pytest.mark.parametrize("silent_from", [0.0, 3.01, 5.02, 20.5, 31.0])
-def test_a_transfer_to_a_silent_store_ends_within_15_s(silent_from: float) -> None:
-    complete, seconds = _run(_Store(lambda at: at < silent_from).transfer(1000.0))
+async def test_a_transfer_to_a_silent_store_ends_within_15_s(silent_from: float) -> None:
+    complete, seconds = await _Store(lambda at: at < silent_from).transfer(1000.0)
     assert not complete
     assert 8.0 < seconds - silent_from < 15.0
 
 
-def test_a_slow_transfer_continues_while_the_store_answers() -> None:
+async def test_a_slow_transfer_continues_while_the_store_answers() -> None:
     store = _Store(lambda _: True)
-    complete, seconds = _run(store.transfer(55.0))
+    complete, seconds = await store.transfer(55.0)
     assert complete
     assert 55.0 <= seconds < 56.0
     assert 10 < store.requests < 30
 
 
-def test_every_second_reply_is_enough() -> None:
+async def test_every_second_reply_is_enough() -> None:
     answered = iter([False, True] * 50)
-    assert _run(_Store(lambda _: next(answered)).transfer(55.0))[0]
+    assert (await _Store(lambda _: next(answered)).transfer(55.0))[0]
 
 
-def test_a_short_transfer_sends_no_additional_request() -> None:
+async def test_a_short_transfer_sends_no_additional_request() -> None:
     store = _Store(lambda _: True)
-    assert _run(store.transfer(2.9))[0]
+    assert (await store.transfer(2.9))[0]
     assert store.requests == 0
 
 
-def test_the_whole_transfer_has_a_timeout() -> None:
-    complete, seconds = _run(_Store(lambda _: True).transfer(1000.0))
+async def test_the_whole_transfer_has_a_timeout() -> None:
+    complete, seconds = await _Store(lambda _: True).transfer(1000.0)
     assert not complete
     assert _BULK_TIMEOUT_S <= seconds < _BULK_TIMEOUT_S + 1
 

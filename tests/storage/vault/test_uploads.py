@@ -12,6 +12,8 @@ from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import CreateResult, Unknown
 from threefold.storage.vault.uploads import Uploads
 
+pytestmark = pytest.mark.usefixtures("virtual_time")
+
 CLOCK = SystemClock()
 
 

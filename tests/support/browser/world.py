@@ -12,7 +12,6 @@ from __future__ import annotations
 
 import asyncio
 import os
-import time
 import urllib.error
 import urllib.request
 from collections.abc import AsyncIterator
@@ -22,12 +21,15 @@ from pathlib import Path
 from typing import Any
 
 from playwright.async_api import Browser, BrowserContext, Page
+from playwright.async_api import Error as PlaywrightError
 from playwright.async_api import TimeoutError as PlaywrightTimeout
 from psycopg.conninfo import make_conninfo
 
+from tests.support import ROOT
 from tests.support.forked import Forked
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster
+from tests.support.waiting import Polls, TimedOut, outlast
 from threefold.crm.datalog.change_hub import ChangeHub
 from threefold.crm.edge import invitations
 from threefold.crm.model.actor import SYSTEM
@@ -37,9 +39,12 @@ from threefold.crm.request_context import Row
 from threefold.crm.sql.database import Database
 from threefold.kernel.clock import SystemClock
 
-PICTURES = Path(__file__).parents[3] / "build" / "pictures"
+PICTURES = ROOT / "build" / "pictures"
 AXE = Path(__file__).parent / "vendor" / "axe.min.js"
 _TIMEOUT_S = 40.0
+_NOTE_OPEN_STREAM = """window.EventSource = class extends EventSource {
+  constructor(url) { super(url); this.addEventListener("open", () => { window.streamIsOpen = true; }); }
+}"""
 _CLOSE_TIMEOUT_S = 10.0
 
 
@@ -68,11 +73,10 @@ class CrmServer:
             environment={"CRM_PASSWORD": PASSWORD},
             stderr=self.cluster.folder / "serve.log",
         )
-        deadline = time.monotonic() + _TIMEOUT_S
-        while not await asyncio.to_thread(self._ready):
+        async for _ in Polls("start of the server", raises=TimedOut):
+            if await asyncio.to_thread(self._ready):
+                break
             assert self.process.poll() is None, (self.cluster.folder / "serve.log").read_text()[-3000:]
-            assert time.monotonic() < deadline, "the server does not start"
-            await asyncio.sleep(0.1)
 
     def _ready(self) -> bool:
         try:
@@ -94,7 +98,7 @@ class CrmServer:
             live = ChangeHub(database, SystemClock())
             await live.open()
             yield database
-            await asyncio.sleep(0.5)  # the changes are sent to the pages
+            await outlast(0.5)  # the changes are sent to the pages
             await live.close()
 
     async def create(self, kind: str, /, **values: Any) -> Row:
@@ -179,6 +183,15 @@ class Person:
     token: str
     console: list[str] = field(default_factory=list)  # the messages of the browser's console
     clicks: int = 0  # in `page`, across navigations. Typing, `fill` and `select_option` are not clicks.
+
+    async def open_live(self, path: str) -> None:
+        """Opens a page, and waits until its live stream is open."""
+        await self.page.add_init_script(_NOTE_OPEN_STREAM)
+        await self.page.goto(path)
+        async for _ in Polls("live stream", raises=TimedOut):
+            with suppress(PlaywrightError):  # the page is replaced once the device has proved itself
+                if await self.page.evaluate("window.streamIsOpen"):
+                    return
 
     def heard(self, kind: str, text: str) -> None:
         if text == _CLICKED:

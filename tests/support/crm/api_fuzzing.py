@@ -17,6 +17,7 @@ from typing import Any
 
 from cryptography.hazmat.primitives import serialization
 
+from tests.support import ROOT
 from tests.support.crm.api_world import Api, api
 
 # 428: a change without the version that it is based on (RFC 6585) is refused like a missing header.
@@ -88,7 +89,7 @@ def run(
         **os.environ,
         "SCHEMATHESIS_HOOKS": "tests.support.crm.schemathesis_hooks",
         "CRM_SCHEMATHESIS": json.dumps(setup),
-        "PYTHONPATH": str(Path(__file__).parents[3]),
+        "PYTHONPATH": str(ROOT),
     }
     with tempfile.TemporaryDirectory() as home:
         settings = Path(home) / "schemathesis.toml"

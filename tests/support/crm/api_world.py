@@ -11,7 +11,7 @@ from __future__ import annotations
 import asyncio
 import sys
 from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -25,6 +25,7 @@ from tests.support.crm.services import services
 from tests.support.forked import Forked
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster, cluster
+from tests.support.waiting import Polls, TimedOut
 from threefold.crm.api import router
 from threefold.crm.datalog.change_hub import ChangeHub
 from threefold.crm.edge import erasure as edge_erasure
@@ -94,14 +95,10 @@ class Api:
         self.process = Forked(
             ["-m", "tests.support.crm.api_world", self.pg.dsn(), str(self.port), self.origin, self.ledger]
         )
-        for _ in range(300):
-            try:
+        async for _ in Polls("start of the server", raises=TimedOut):
+            with suppress(OSError):
                 if Client(self.origin).send("GET", "/readyz", None, {}).status == 200:
                     return
-            except OSError:
-                pass
-            await asyncio.sleep(0.1)
-        raise AssertionError("the server did not start")
 
     async def enrol(self) -> None:
         """Enrols one client for each of `PEOPLE`."""

@@ -15,10 +15,9 @@ import secrets
 import shutil
 import subprocess
 import sys
-import time
 from base64 import b64encode
 from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any
@@ -32,6 +31,7 @@ from tests.support.postgres.cluster import PASSWORD as PG_PASSWORD
 from tests.support.postgres.cluster import folder
 from tests.support.postgres.pair import Pair, pair
 from tests.support.sites.protect_process import Storage
+from tests.support.waiting import Polls, TimedOut, next_poll
 from threefold.crm.edge import invitations
 from threefold.crm.edge.app import edge_migrations
 from threefold.crm.model.actor import SYSTEM
@@ -43,7 +43,6 @@ from threefold.kernel.clock import SystemClock
 
 PASSWORD = "correct horse battery"
 NAMES = ("S1", "S2", "S3")
-_TIMEOUT_S = 40.0
 
 
 @dataclass
@@ -109,17 +108,12 @@ class CrmDeployment:
         edge.process = Forked(
             ["-m", "threefold", "crm", *serve], environment=self.environment, stderr=self.home / f"edge{number}.log"
         )
-        deadline = time.monotonic() + _TIMEOUT_S
         probe = Client(self.origin, ("127.0.0.1", edge.port))
-        while True:
-            try:
+        async for _ in Polls("start of the server", output=lambda: self.output(number), raises=TimedOut):
+            with suppress(OSError):
                 if (await asyncio.to_thread(probe.send, "GET", "/readyz", None, {})).status == 200:
                     return
-            except OSError:
-                pass
             assert edge.process.poll() is None, self.output(number)
-            assert time.monotonic() < deadline, self.output(number)
-            await asyncio.sleep(0.1)
 
     def output(self, number: int = 0) -> str:
         return (self.home / f"edge{number}.log").read_text()[-4000:]
@@ -156,7 +150,7 @@ class CrmDeployment:
                 answer = await self.ask("employee", "GET", "/api/v1/me", edge=number)
                 if answer.headers.get("threefold-writes") not in {"taken", None}:
                     break
-                await asyncio.sleep(0.1)
+                await next_poll(0.1)
 
     async def restore_writes(self, *, promote: bool = True) -> None:
         """Starts a server that accepts writes, and waits until all CRM servers have noticed."""
@@ -170,7 +164,7 @@ class CrmDeployment:
                     "threefold-writes"
                 ] == "taken":
                     break
-                await asyncio.sleep(0.1)
+                await next_poll(0.1)
 
     async def reset(self) -> None:
         """Restores the initial state with the old primary and all stores."""
@@ -181,14 +175,11 @@ class CrmDeployment:
 
     async def until(self, id_: str, person: str = "customer", edge: int = 0) -> dict[str, Any]:
         """Returns an intake once it is filed or refused."""
-        deadline = time.monotonic() + _TIMEOUT_S
-        while True:
+        async for _ in Polls(f"filing of {id_}", output=lambda: self.output(edge)):
             answer = await self.ask(person, "GET", f"/api/v1/intake/{id_}", edge=edge)
             if answer.status == 200 and answer.json()["state"] != "waiting":
-                found: dict[str, Any] = answer.json()
-                return found
-            assert time.monotonic() < deadline, (answer.status, answer.body, self.output(edge))
-            await asyncio.sleep(0.1)
+                break
+        return answer.json()
 
     async def sql(self, query: str, params: Any = None) -> list[tuple[Any, ...]]:
         """Runs a query on the server that accepts writes."""

@@ -13,7 +13,7 @@ import asyncio
 import json
 import sys
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
 from typing import Any
 from uuid import UUID
@@ -29,6 +29,7 @@ from tests.support.forked import Forked
 from tests.support.key_derivation import REAL_PASSWORD_HASHER
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster, cluster
+from tests.support.waiting import Polls, TimedOut, forever
 from threefold.assembly import telemetry
 from threefold.crm.edge import invitations, passwords
 from threefold.crm.edge.app import AppDeps, Pages, create_app, edge_migrations
@@ -78,14 +79,15 @@ async def do(request: Request, ctx: CurrentContext) -> Response:
 
 @router.get("/t/wait")
 async def wait(ctx: CurrentContext) -> Response:
-    await asyncio.sleep(20)
-    return Response(b"told")
+    await forever()
+    raise AssertionError
 
 
 @router.get("/t/slow")
 async def slow(ctx: CurrentContext) -> Response:
+    """Answers when no other session holds the advisory lock 1."""
     async with ctx.read() as connection:
-        await connection.execute("SELECT pg_sleep(0.5)")
+        await connection.execute("SELECT pg_advisory_xact_lock_shared(1)")
     return Response(b"{}")
 
 
@@ -93,7 +95,7 @@ async def slow(ctx: CurrentContext) -> Response:
 async def stream(ctx: CurrentContext, kind: str = "text/event-stream") -> Response:
     async def lines() -> AsyncIterator[bytes]:
         yield b"data: first\n\n"
-        await asyncio.sleep(60)
+        await forever()
 
     return StreamingResponse(lines(), media_type=kind)
 
@@ -101,6 +103,17 @@ async def stream(ctx: CurrentContext, kind: str = "text/event-stream") -> Respon
 @router.get("/join")
 async def join() -> Response:
     return Response(b"join", media_type="text/html")
+
+
+async def recorded_proofs(database: Cluster) -> set[tuple[UUID]]:
+    return set(await database.sql("SELECT id FROM edge.proofs"))
+
+
+async def until_admitted(database: Cluster, before: set[tuple[UUID]], count: int = 1) -> None:
+    """Waits until the server has authenticated that many requests since `recorded_proofs` returned ``before``."""
+    async for _ in Polls("authenticated request"):
+        if len(await recorded_proofs(database) - before) >= count:
+            return
 
 
 @dataclass
@@ -123,15 +136,11 @@ class Crm:
         dsn, listen = self.cluster.dsn(), port or self.port
         self.process = Forked(["-m", "tests.support.crm.edge_server", dsn, str(listen), self.origin, self.settings])
         probe = Client(self.origin, ("127.0.0.1", listen))
-        for _ in range(200):
-            try:
+        async for _ in Polls("start of the server", raises=TimedOut):
+            with suppress(OSError):
                 if probe.send("GET", "/readyz", None, {}).status == 200:
                     probe.close()
                     return
-            except OSError:
-                pass
-            await asyncio.sleep(0.1)
-        raise AssertionError("the server did not start")
 
     def stop(self) -> None:
         if self.process is not None:

@@ -9,7 +9,6 @@ import shutil
 import signal
 import socket
 import subprocess
-import time
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass
@@ -23,6 +22,7 @@ from imapclient import IMAPClient
 from tests.support.monitoring.receivers import _tls_context
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import folder
+from tests.support.waiting import Polls, TimedOut
 from threefold.crm.mail_in.mailbox import Mailbox
 
 PASSWORD = "imap-secret"
@@ -130,11 +130,8 @@ def imap_server() -> Iterator[ImapServer]:
 
 
 def _wait_for_greeting(server: ImapServer, process: subprocess.Popen[bytes]) -> None:
-    deadline = time.monotonic() + 60
-    while True:
+    for _ in Polls("greeting of Dovecot", output=(server.home / "dovecot.log").read_text, raises=TimedOut):
         with suppress(OSError), socket.create_connection(("127.0.0.1", server.port), timeout=5) as connection:
             if connection.recv(100).startswith(b"* OK"):
                 return
         assert process.poll() is None, "Dovecot has ended"
-        assert time.monotonic() < deadline, (server.home / "dovecot.log").read_text()
-        time.sleep(0.05)

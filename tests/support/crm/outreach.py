@@ -10,8 +10,8 @@ import csv
 import io
 import re
 import sys
-import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections import Counter
+from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from functools import partial
@@ -24,6 +24,7 @@ from uuid import UUID
 from tests.support.crm.database import Crm
 from tests.support.crm.mail_sender import IDENTITY, TIMING
 from tests.support.crm.statements import Answer, World, world
+from tests.support.waiting import until
 from threefold.crm.edge.background import BackgroundTask, running_tasks
 from threefold.crm.mail_out.journal import SentJournal
 from threefold.crm.mail_out.sender import MailSender
@@ -37,26 +38,34 @@ from threefold.kernel.clock import SystemClock
 
 TEXT = {"subject": "Notice: {incident}", "body": "Dear {first_name}, we have a disruption.", "per_minute": "6000"}
 _FORM = {"content-type": "application/x-www-form-urlencoded"}
+_POLL_S = 0.05
+_idle_rounds: Counter[object] = Counter()  # of each task
+
+
+class _CountingClock(SystemClock):
+    async def sleep(self, seconds: float) -> None:
+        _idle_rounds[asyncio.current_task()] += seconds == _POLL_S
+        await super().sleep(seconds)
+
+
+async def idle_rounds() -> None:
+    """Waits until each of the three `loops` has looked for work several times, and has found nothing more to do."""
+    for _ in range(3):
+        _idle_rounds.clear()
+        await until(lambda: sum(count > 1 for count in _idle_rounds.values()) >= 3, "idle round of each loop")
 
 
 def loops(
     database: Database, port: int, journal: Path, allowed: Callable[[], bool] = lambda: True
 ) -> list[BackgroundTask]:
     """The loops of one CRM process."""
-    clock, server = SystemClock(), SmtpServer("127.0.0.1", port, "none")
+    clock, server = _CountingClock(), SmtpServer("127.0.0.1", port, "none")
     sender = partial(MailSender, database, clock, server, IDENTITY, SentJournal(journal), TIMING)
     return [
         sender().run,
         sender(outreach=True, allowed=allowed).run,
-        partial(waves.run, database, clock, allowed, 0.05),
+        partial(waves.run, database, clock, allowed, _POLL_S),
     ]
-
-
-async def until(condition: Callable[[], Awaitable[Any]], what: str, timeout_s: float = 60) -> None:
-    deadline = time.monotonic() + timeout_s
-    while not await condition():
-        assert time.monotonic() < deadline, what
-        await asyncio.sleep(0.05)
 
 
 def text_of(answer: Answer) -> str:
@@ -97,7 +106,7 @@ class Desk:
 
     async def reaches(self, state: str, number: int = 1) -> None:
         query = "SELECT FROM crm.outreach_messages WHERE number = %s AND state = %s AND listed"
-        await until(partial(self.sql, query, number, state), f"message {number} is not {state}")
+        await until(partial(self.sql, query, number, state), f"state {state} of message {number}")
 
     async def fill_queue(self) -> None:
         """Queue the first e-mails without sending them."""

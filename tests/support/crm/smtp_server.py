@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -13,6 +12,7 @@ from email.message import EmailMessage
 from aiosmtpd.controller import Controller
 
 from tests.support.ports import free_port
+from tests.support.waiting import until
 
 ADDRESS = "support@example.org"
 CUT_OFF = "close the connection without an answer"
@@ -44,11 +44,8 @@ class SmtpInbox:
     def settings(self) -> str:
         return f'[crm.mail]\naddress = "{ADDRESS}"\nsmtp_server = "127.0.0.1:{self.port}"\nsmtp_tls = "none"\n'
 
-    async def wait_for(self, count: int, timeout_s: float = 40) -> list[EmailMessage]:
-        deadline = time.monotonic() + timeout_s
-        while len(self.received) < count:
-            assert time.monotonic() < deadline, f"{len(self.received)} of {count} messages arrived"
-            await asyncio.sleep(0.05)
+    async def wait_for(self, count: int) -> list[EmailMessage]:
+        await until(lambda: len(self.received) >= count, f"{count} messages", output=lambda: str(len(self.received)))
         return [each.message for each in self.received]
 
     async def handle_RCPT(self, server, session, envelope, address, options) -> str:  # noqa: N802

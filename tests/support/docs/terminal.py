@@ -14,7 +14,6 @@ import shutil
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager, suppress
 from pathlib import Path
@@ -22,7 +21,7 @@ from pathlib import Path
 import psutil
 
 from tests.support.postgres.cluster import binaries, folder
-from tests.support.processes import Failed, until
+from tests.support.waiting import Failed, delay_thread, until
 
 FOLDERS = ("srv", "mnt", "tmp")  # of the machine; the commands get their own, below the terminal's folder
 
@@ -161,4 +160,4 @@ async def terminal(**variables: str) -> AsyncIterator[Terminal]:
             shutil.rmtree(home, ignore_errors=True)
             if not home.exists():
                 break
-            time.sleep(0.1)
+            delay_thread(0.1)

@@ -15,10 +15,11 @@ from urllib.parse import urlencode
 
 import yaml
 
+from tests.support import ROOT
 from tests.support.ports import free_port
 from tests.support.sites.protect_process import Process, Site, until
 
-HOW_TO = Path(__file__).parents[3] / "docs/howto/monitor-the-protection.md"
+HOW_TO = ROOT / "docs/howto/monitor-the-protection.md"
 WAIT_S = 90
 
 

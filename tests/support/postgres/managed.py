@@ -27,6 +27,7 @@ import psycopg
 
 from tests.support.postgres.cluster import SUPERUSER, Cluster, cluster
 from tests.support.sites.protect_process import Process, Site, site, until
+from tests.support.waiting import HANG_S, delay
 from threefold.assembly.bootstrap.source import copy_condition
 from threefold.assembly.settings.sections import load
 from threefold.engine.source.assessment import CopyCondition
@@ -34,7 +35,7 @@ from threefold.engine.source.assessment import CopyCondition
 SOURCE_PASSWORD = 'hidden:by\\the "provider", $HOME'
 STANDBY_NAME = "threefold_source_crm"
 APP_PASSWORD = "password-of-the-shop"
-TIMEOUT_S = 90 * float(os.environ.get("TIMEOUT_FACTOR", "1"))
+TIMEOUT_S = HANG_S
 ROLES = f"""
 CREATE ROLE shop LOGIN CREATEROLE PASSWORD '{APP_PASSWORD}';
 CREATE ROLE copier LOGIN REPLICATION PASSWORD '{SOURCE_PASSWORD}' IN ROLE shop, pg_monitor;
@@ -76,11 +77,11 @@ class Application:
                 connection = await psycopg.AsyncConnection.connect(self.dsn, autocommit=True, prepare_threshold=None)
                 while not self.stopping:
                     self.confirmed += await (await connection.execute(ORDER)).fetchone()
-                    await asyncio.sleep(self.pause_s)
+                    await delay(self.pause_s)
             except psycopg.OperationalError:
                 if connection is not None and not connection.broken:
                     raise
-                await asyncio.sleep(0.1)
+                await delay(0.1)
             finally:
                 if connection is not None:
                     await connection.close()
@@ -161,11 +162,12 @@ interval = "{interval}"
         seen: list[CopyCondition] = []
 
         async def reached() -> bool:
-            await asyncio.sleep(0.3 if seen else 0)
             seen.append(await self.condition())
             return holds(seen[-1])
 
-        await until(reached, what, TIMEOUT_S, lambda: f"{self.follower and self.follower.output}\n{seen[-1].faults}")
+        await until(
+            reached, what, output=lambda: f"{self.follower and self.follower.output}\n{seen[-1].faults}", every=0.3
+        )
         return seen[-1]
 
     async def fault(self, text: str) -> CopyCondition:

@@ -18,6 +18,7 @@ from psycopg.conninfo import make_conninfo
 
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, QUICK, SUPERUSER, Cluster, cluster, folder
+from tests.support.waiting import until
 from threefold.kernel.errors import Unavailable
 from threefold.postgres.server.process import Server
 
@@ -35,11 +36,8 @@ class Pair:
 
     async def caught_up(self) -> None:
         there = (await self.primary.sql("SELECT pg_current_wal_lsn()::text"))[0][0]
-        for _ in range(200):
-            if (await self.standby.sql("SELECT pg_last_wal_replay_lsn() >= %s::pg_lsn", (there,)))[0][0]:
-                return
-            await asyncio.sleep(0.05)
-        raise AssertionError("the standby does not catch up")
+        replayed = "SELECT WHERE pg_last_wal_replay_lsn() >= %s::pg_lsn"
+        await until(lambda: self.standby.sql(replayed, (there,)), f"replay up to {there}")
 
     async def alive(self) -> bool:
         """The primary."""

@@ -18,10 +18,10 @@ import pytest
 
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster, folder, small_disk
-from tests.support.processes import until
 from tests.support.service.command import Done, threefold, write_secret
 from tests.support.service.manager import Unit, load_unit
 from tests.support.service.name_server import NameServer
+from tests.support.waiting import until
 from threefold.postgres.server.process import Server
 
 STORES = ("s1", "s2", "s3")
@@ -135,15 +135,8 @@ class Host:
         return {file.stem: f"http://{json.loads(file.read_text())[0]['targets'][0]}" for file in files}
 
     async def wait(self, condition, what: str) -> None:
-        async def slowly() -> bool:
-            met = condition()
-            if met := bool(await met if asyncio.iscoroutine(met) else met):
-                return met
-            await asyncio.sleep(0.3)
-            return False
-
         try:
-            await until(slowly, what)
+            await until(condition, what, every=0.3)
         except AssertionError:
             print(*(f"--- {name}\n{unit.log[-1500:]}" for name, unit in self.units.items()), sep="\n")
             raise

@@ -114,12 +114,9 @@ class Pages:
 
         async def is_wanted() -> bool:
             seen[0] = json.loads((await self.get("/status.json")).body)
-            if found := bool(wanted(seen[0])):
-                return found
-            await asyncio.sleep(0.2)
-            return False
+            return bool(wanted(seen[0]))
 
-        await until(is_wanted, "such status", 60, lambda: f"{self.process.output}\n{_short(seen[0])}")
+        await until(is_wanted, "such status", output=lambda: f"{self.process.output}\n{_short(seen[0])}", every=0.2)
         return seen[0]
 
 

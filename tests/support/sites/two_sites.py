@@ -21,8 +21,8 @@ import psycopg
 
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster, folder
-from tests.support.processes import TimedOut
 from tests.support.sites.protect_process import HANG_S, VERB, Failed, Process, Site, site, until
+from tests.support.waiting import TimedOut
 from threefold.assembly.bootstrap.components import journal_of
 from threefold.engine.failover.agent_beacon import AgentStatus, read_agent
 from threefold.engine.failover.switching.steps import Switch
@@ -144,7 +144,7 @@ strict = {str(self.strict).lower()}
         server = Server(self.here.primary.server.binaries, self.folders[site], self.ports[site])
         return Cluster(server, self.folders[site].parent)
 
-    async def writes(self, site: str = AWAY, within: float = 30) -> float:
+    async def writes(self, site: str = AWAY, within: float = HANG_S) -> float:
         """Waits until a commit at the site is confirmed. Returns when that was, on the loop's clock."""
         loop, cluster = asyncio.get_running_loop(), self.cluster(site)
 

@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import json
 import subprocess
-import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
@@ -21,8 +20,8 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from tests.support.ports import free_port
 from tests.support.storage import products
-from tests.support.storage.products import Missing
 from tests.support.storage.store_servers import Server, running
+from tests.support.waiting import Polls, TimedOut
 from threefold.assembly.local.ports import port_problem
 from threefold.storage.stores.opening import StoreConfig
 
@@ -82,9 +81,9 @@ class SeaweedFS:
             region_name="us-east-1",
             config=Config(retries={"total_max_attempts": 1}, s3={"addressing_style": "path"}, proxies={}),
         )
-        deadline = time.monotonic() + 40
         configured = (self._folder / "configured").exists()
-        while True:
+        errors: list[Exception] = []
+        for _ in Polls("object stored by SeaweedFS", output=lambda: str(errors[-1]), raises=TimedOut, every=0.1):
             try:
                 if not configured:
                     self._shell("fs.configure -locationPrefix=/buckets/ -fsync -volumeGrowthCount=1 -apply")
@@ -95,9 +94,7 @@ class SeaweedFS:
                 s3.delete_object(Bucket=BUCKET, Key="ready")
                 return
             except (BotoCoreError, ClientError, OSError, subprocess.SubprocessError) as error:
-                if time.monotonic() > deadline:
-                    raise Missing(f"SeaweedFS stored no object within 40 s: {error}") from None
-                time.sleep(0.1)
+                errors.append(error)
 
     def _shell(self, command: str) -> None:
         master, _, filer, _ = self._ports

@@ -6,12 +6,12 @@ import json
 import signal
 import sys
 import tempfile
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 from tests.support.forked import Forked
+from tests.support.waiting import HANG_S, Polls, TimedOut
 
 KEY, SECRET = "AKIDTESTSERVER", "a-secret-of-the-test-server"
 BUCKET = "crm-dr"
@@ -37,10 +37,10 @@ class StorageProcess:
             stderr=self._output_dir / "stderr",
             environment={"THREEFOLD_STORAGE_ACCESS_KEY_ID": KEY, "THREEFOLD_STORAGE_SECRET_ACCESS_KEY": SECRET},
         )
-        while not (port := self._read("stdout")).endswith("\n"):
-            if self.process.poll() is not None:
-                raise AssertionError(self.errors)
-            time.sleep(0.01)
+        for _ in Polls("start of the storage server", raises=TimedOut, every=0.01):
+            if (port := self._read("stdout")).endswith("\n"):
+                break
+            assert self.process.poll() is None, self.errors
         self.port = int(port)
         return self
 
@@ -59,12 +59,12 @@ class StorageProcess:
 
     def kill(self) -> None:
         self.process.kill()
-        self.process.wait(20)
+        self.process.wait(HANG_S)
 
     def stop(self) -> tuple[int, str]:
         """Send SIGTERM; return the exit code and the content of stderr."""
         self.process.send_signal(signal.SIGTERM)
-        return self.process.wait(20), self.errors
+        return self.process.wait(HANG_S), self.errors
 
 
 Launch = Callable[..., StorageProcess]

@@ -17,7 +17,6 @@ import socket
 import subprocess
 import sys
 import tempfile
-import time
 import urllib.error
 import urllib.request
 import uuid
@@ -30,6 +29,7 @@ from pathlib import Path
 from tests.support.ports import free_port
 from tests.support.storage import products
 from tests.support.storage.products import Missing
+from tests.support.waiting import Polls, TimedOut
 from threefold.storage.server.credentials import ENV_KEY, ENV_SECRET
 from threefold.storage.server.serve import create_bucket
 from threefold.storage.stores.opening import StoreConfig, open_store
@@ -63,15 +63,13 @@ def running(argv: list[str], port: int, *, env: dict[str, str] | None = None) ->
     with tempfile.TemporaryFile() as log:
         process = subprocess.Popen(argv, stdout=log, stderr=log, env=os.environ | (env or {}))
         try:
-            deadline = time.monotonic() + 30
-            while True:
+            for _ in Polls(f"start of {argv[0]}", raises=TimedOut):
                 with socket.socket() as link:
                     if link.connect_ex(("127.0.0.1", port)) == 0:
                         break
-                if process.poll() is not None or time.monotonic() > deadline:
+                if process.poll() is not None:
                     log.seek(0)
                     raise Missing(f"{argv[0]} did not start: {log.read()[-400:].decode(errors='replace')}")
-                time.sleep(0.03)
             yield process
         finally:
             process.kill()

@@ -14,6 +14,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.storage.engines import OPTIONS, crash, journal_files, open_engine, put
+from tests.support.waiting import HANG_S, delay
 from threefold.storage.server.compaction import compact_oldest
 from threefold.storage.server.engine import Engine
 from threefold.storage.server.entries import INLINE
@@ -170,17 +171,17 @@ async def in_one_batch(engine: Engine, operations: list[Operation], patch: pytes
     gate, real = threading.Event(), os.fdatasync
 
     def held_up(fd: int) -> None:
-        gate.wait(10)
+        gate.wait(HANG_S)
         real(fd)
 
     engine.journal.quick_s = -1.0  # the thread writes everything, so that the event loop is not held up
     with patch.context() as patched:
         patched.setattr(os, "fdatasync", held_up)
         tasks = [asyncio.create_task(put(engine, "kept", b"held up"))]
-        await asyncio.sleep(0.02)
+        await delay(0.02)
         for operation in operations:
             tasks.append(asyncio.ensure_future(operation.do(engine)))  # type: ignore[arg-type]
-            await asyncio.sleep(0.05 if operation.kind == RecordKind.PUT_FILE else 0.005)
+            await delay(0.05 if operation.kind == RecordKind.PUT_FILE else 0.005)
         gate.set()
         await asyncio.gather(*tasks)
 

@@ -15,6 +15,7 @@ from psycopg import errors
 from tests.support.invariant import check_invariant
 from tests.support.undo.history_schemas import Schema, State
 from tests.support.undo.history_statements import Statements
+from tests.support.waiting import delay, next_poll
 
 _CONFLICTS = (errors.LockNotAvailable, errors.SerializationFailure, errors.DeadlockDetected, errors.QueryCanceled)
 _MAX_TRANSACTIONS = 10
@@ -62,9 +63,9 @@ class ConcurrentWriter:
         writing = "SELECT FROM pg_stat_activity WHERE application_name = 'threefold records' AND backend_xid <> 0"
         self._begin(lock_timeout_ms=20)
         while not (undo.done() or self._client.execute(f"{writing}; SELECT pg_stat_clear_snapshot()").rowcount):
-            await asyncio.sleep(0.01)
+            await next_poll(0.01)
         while not undo.done():
-            await asyncio.sleep(self._random.random() / 100)
+            await delay(self._random.random() / 100)
             self._commit()
             self._begin(lock_timeout_ms=20)
 

@@ -20,6 +20,7 @@ import sys
 from collections.abc import Awaitable, Callable
 
 from tests.support.sites.protect_process import NAMES, CommitClients, Process, Site, commit_clients, site
+from tests.support.waiting import delay
 
 
 class Chaos:
@@ -33,7 +34,7 @@ class Chaos:
         self._report = report
 
     async def round(self, number: int, *, disaster: bool) -> None:
-        await asyncio.sleep(self._rng.uniform(0.1, 1.0))
+        await delay(self._rng.uniform(0.1, 1.0))
         acts: list[Callable[[], Awaitable[None]]] = [
             self._kill_primary,
             self._kill_protect,
@@ -64,7 +65,7 @@ class Chaos:
     async def _kill_store(self, name: str = "") -> None:
         store = self._here.stores[name or self._rng.choice(NAMES)]
         store.kill()
-        await asyncio.sleep(self._rng.uniform(0, 1.5))
+        await delay(self._rng.uniform(0, 1.5))
         store.start()
         await store.ready()
 
@@ -81,7 +82,7 @@ class Chaos:
     async def _hang_store(self) -> None:
         store = self._here.stores[self._rng.choice(NAMES)]
         store.stop()
-        await asyncio.sleep(self._rng.uniform(0.5, 7))
+        await delay(self._rng.uniform(0.5, 7))
         store.resume()
 
     async def _kill_primary_and_protect(self) -> None:

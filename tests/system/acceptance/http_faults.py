@@ -24,6 +24,7 @@ from contextlib import asynccontextmanager, suppress
 
 from tests.support.fault_proxy import FINE, Act, Fault, FaultProxy
 from tests.support.sites.protect_process import NAMES, CommitClients, Failed, Process, Site, commit_clients, site
+from tests.support.waiting import HANG_S, delay
 
 FAULTS = (
     Act(Fault.ANSWER, status=503, code="SlowDown"),
@@ -91,7 +92,7 @@ class FaultSelector:
         while True:
             both = self._turns.random() < _BOTH
             self.bad = set(BEHIND) if both else {BEHIND[self._turns.randrange(2)]}
-            await asyncio.sleep(self._turns.uniform(0.5, 1.5) if both else self._turns.uniform(1, 4))
+            await delay(self._turns.uniform(0.5, 1.5) if both else self._turns.uniform(1, 4))
 
     def table(self) -> str:
         kinds = ("create", "write", "read", "list", "delete")
@@ -223,7 +224,7 @@ async def run(
                 with suppress(asyncio.CancelledError):
                     await turning
             selector.bad = set()
-            await clients.progress(40, within=30)  # commits must continue
+            await clients.progress(40, within=HANG_S)  # commits must continue
             await here.whole(90)
             selector.bad, selector.doubled = set(BEHIND), True
             await clients.progress(60, within=90)

@@ -20,6 +20,7 @@ import psycopg
 
 from tests.support.fault_proxy import Fault, FaultProxy
 from tests.support.sites.protect_process import Process, Site, commit_clients, site
+from tests.support.waiting import next_poll
 from threefold.kernel.lsn import Lsn
 
 AWAY = "S3"
@@ -96,7 +97,7 @@ async def _load(here: Site) -> None:
             )
             # More than the DRaaS server can process would only fill the primary's disk.
             while await _lag_bytes(connection) > 64 * 2**20:
-                await asyncio.sleep(0.05)
+                await next_poll()
 
 
 async def _lag_bytes(connection: psycopg.AsyncConnection[tuple[object, ...]]) -> int:
@@ -120,7 +121,7 @@ async def _sample(
         )
 
     while not over():
-        await asyncio.sleep(every)
+        await next_poll(every)
         ((flushed,),) = await here.primary.sql("SELECT max(flush_lsn)::text FROM pg_stat_replication")
         now = time.monotonic()
         if flushed is not None:

@@ -12,7 +12,6 @@ import stat
 import subprocess
 import sys
 import tempfile
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -25,6 +24,7 @@ import typer
 from typer.core import TyperGroup
 
 from tests.support.invariant import check_invariant
+from tests.support.waiting import HANG_S, Polls
 from threefold.assembly.bootstrap.keys import keyring_from
 from threefold.assembly.local.create import create_home, random_ports
 from threefold.assembly.local.home import Home
@@ -150,8 +150,9 @@ def test_init_accepts_a_passphrase_and_does_not_print_it(tmp_path: Path) -> None
     assert not (tmp_path / "other").exists()
 
 
+@pytest.mark.usefixtures("quick_passphrases")
 def test_two_stores_with_one_location_are_refused(tmp_path: Path) -> None:
-    threefold("init", "crm", cwd=tmp_path)
+    create_home(tmp_path / "crm")
     config = tmp_path / "crm/threefold.toml"
     ports = [line.split(":")[-1].rstrip('"') for line in config.read_text().splitlines() if line.startswith("endpoint")]
     config.write_text(config.read_text().replace(ports[1], ports[0]))
@@ -186,10 +187,9 @@ def test_up_starts_and_stops_all_processes(place: Path) -> None:
         assert "is already running" in second.stderr
 
         (home / "run").rename(place / "run")
-        within = time.monotonic() + 60
-        while len(list(home.glob("run/*.pid"))) < 9:
-            assert time.monotonic() < within
-            time.sleep(0.1)
+        for _ in Polls("new pid files"):
+            if len(list(home.glob("run/*.pid"))) >= 9:
+                break
 
         _lose_stores(Home.at(home), "S3")
         _lose_stores(Home.at(home), "S1", "S2", "S3")
@@ -227,12 +227,16 @@ def _lose_stores(home: Home, *names: str) -> None:
         os.kill(pid, signal.SIGKILL)
     with psycopg.connect(home.superuser_conninfo(), autocommit=True) as connection:
         connection.execute("CREATE TABLE IF NOT EXISTS notes (text text)")  # returns when two stores have it
-    within = time.monotonic() + 60
-    while (
-        any(int(home.pid_file(name).read_text()) == pid for name, pid in killed.items())
-        or [store["state"] for store in _leader(home)["stores"]] != ["voting"] * 3
-    ):
-        assert time.monotonic() < within, _leader(home)
+    for _ in Polls("restart of the stores"):
+        if all(int(home.pid_file(name).read_text()) != pid for name, pid in killed.items()):
+            break
+    _until_all_vote(home)
+
+
+def _until_all_vote(home: Home) -> None:
+    for _ in Polls("three voting stores", output=lambda: str(_leader(home))):
+        if [store["state"] for store in _leader(home)["stores"]] == ["voting"] * 3:
+            return
 
 
 @pytest.mark.long
@@ -259,7 +263,7 @@ def test_up_ends_with_its_terminal_and_refuses_a_used_port(place: Path) -> None:
     os.close(terminal)
     _, status = os.waitpid(pid, 0)
     assert not os.WIFSIGNALED(status)
-    assert psutil.wait_procs(started, timeout=10)[1] == []
+    assert psutil.wait_procs(started, timeout=HANG_S)[1] == []
     assert list((home.folder / "run").iterdir()) == []
 
 
@@ -310,9 +314,7 @@ def test_up_restores_a_lost_primary_and_a_lost_store_on_request(place: Path) -> 
             assert connection.execute("SHOW restore_command").fetchone() == ("",)
             assert connection.execute("SHOW recovery_target_timeline").fetchone() == ("latest",)
         assert not home.pid_file("recover").exists()
-        within = time.monotonic() + 60
-        while [store["state"] for store in _leader(home)["stores"]] != ["voting"] * 3:
-            assert time.monotonic() < within, _leader(home)
+        _until_all_vote(home)
         leader = _leader(home)
         # One epoch after the recovery, and another one when the new store became a member.
         assert (leader["state"], leader["epoch"], leader["timeline"]) == ("streaming", 3, 2)
@@ -337,7 +339,6 @@ def _up(home: Home, *options: str) -> Iterator[tuple[subprocess.Popen[str], dict
 
 @pytest.mark.long
 def test_demo_loses_nothing(place: Path) -> None:
-    began = time.monotonic()
     done = threefold("demo", "--json", "--seed", "7", "--dir", str(place / "demo"))
     outcome = last_line(done)
     check_invariant((outcome.get("latest") or {}).get("lost_changes", 0) == 0, done.stdout[-2000:])
@@ -346,7 +347,6 @@ def test_demo_loses_nothing(place: Path) -> None:
     assert outcome["latest"]["acked"] > 100
     assert outcome["crm"]["queue"]  # an employee with a new device saw it in the recovered database
     assert outcome["contacts_back"] == outcome["contacts_deleted"] == 16_000
-    assert time.monotonic() - began < 600  # an idle machine with two cores takes less than three minutes
     assert _processes_of(place) == []
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import threading
 from collections.abc import AsyncIterator, Iterator
 from dataclasses import dataclass, field
@@ -13,6 +12,7 @@ import pytest_asyncio
 from playwright.async_api import Browser, expect
 
 from tests.support.browser.world import CrmServer, Person, crm_server
+from tests.support.waiting import until
 from threefold.crm.erasing import erasure
 from threefold.crm.erasing.erasure_ledger import ErasureLedger
 from threefold.crm.model.actor import SYSTEM
@@ -120,8 +120,7 @@ async def test_an_administrator_invites_an_employee_and_revokes_the_device(
         await emil.join()
         await emil.page.goto("/admin/people")
         await expect(emil.page.get_by_role("heading", name="Access denied")).to_be_visible()
-        await emil.page.goto("/queue")
-        await asyncio.sleep(0.5)  # the live stream is open
+        await emil.open_live("/queue")
 
         await page.reload()
         await expect(page.locator("[data-invitations]")).to_contain_text("No open invitations")
@@ -271,7 +270,8 @@ async def test_the_audit_log_shows_who_viewed_and_changed_records(crm: CrmServer
     await page.get_by_label("City").fill("Bremen")
     await page.get_by_role("button", name="Save").click()
     await expect(page.locator("#toasts")).to_contain_text("Saved.")
-    await asyncio.sleep(1.5)  # views are written in batches, once a second
+    viewed = "SELECT FROM edge.audit WHERE what = 'saw' AND kind = 'accounts'"
+    await until(lambda: crm.cluster.sql(viewed), "view in the audit log")
     await page.get_by_role("button", name="More actions").click()
     await page.get_by_role("link", name="Access log").click()
     first = page.locator("[data-entries] tr").first

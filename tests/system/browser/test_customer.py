@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 from collections.abc import AsyncIterator
 from urllib.parse import urlencode
 
@@ -266,8 +265,7 @@ async def test_a_page_without_the_service_worker_starts_it_again(carla: Person) 
 
 async def test_a_revoked_device_is_signed_out_immediately(crm: CrmServer, carla: Person) -> None:
     page = carla.page
-    await page.goto("/")
-    await asyncio.sleep(0.5)  # the live stream is open
+    await carla.open_live("/")
 
     async with crm.database() as database, database.write(SYSTEM) as tx:
         (found,) = await (await tx.connection.execute("SELECT id, user_id FROM edge.devices")).fetchall()

@@ -12,6 +12,7 @@ from playwright.async_api import Browser, expect
 
 from tests.support.browser.world import crm_server
 from tests.support.crm.smtp_server import smtp_server
+from tests.support.waiting import observe, outlast
 from threefold.crm.edge import read_only_state
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.record_types import RECORD_TYPES
@@ -67,10 +68,10 @@ async def test_an_employee_tells_customers_in_waves_and_one_opts_out(browser: Br
 
             async with database.write(SYSTEM) as tx:
                 await read_only_state.keep(tx, read_only_state.checked("maintenance", None))
-            await asyncio.sleep(2.5)
+            await outlast(2.5)
             async with database.write(SYSTEM) as tx:
                 await messages.release(tx, incident, 1)
-            await asyncio.sleep(2.5)
+            await observe(2.5)
             assert len(inbox.received) == 1
             async with database.write(SYSTEM) as tx:
                 await read_only_state.keep(tx, read_only_state.WRITABLE)

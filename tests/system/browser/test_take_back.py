@@ -17,8 +17,9 @@ from playwright.async_api import Browser, expect
 from tests.support.browser.world import CrmServer, Person, browser_user
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import folder
-from tests.support.processes import Process, until
+from tests.support.processes import Process
 from tests.support.undo.server import commit, result_of
+from tests.support.waiting import until
 from threefold.assembly.local.create import create_home, ports_with
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.processes import accepts_connections
@@ -86,7 +87,7 @@ async def test_an_administrator_undoes_a_mass_update_which_is_audited(running: R
     assert running.sql(phones) == before
 
     authors = "SELECT DISTINCT user_id, device_id FROM edge.audit WHERE what = '{}'"
-    await until(lambda: bool(running.sql(authors.format("records.view"))), "the audit of the preview", 20)
+    await until(lambda: bool(running.sql(authors.format("records.view"))), "the audit of the preview")
     for action in ("records.apply", "records.view"):
         assert running.sql(authors.format(action)) == running.sql("SELECT user_id, id FROM edge.devices")
     await page.goto("/admin/audit?what=records.apply")

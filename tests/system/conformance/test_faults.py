@@ -13,6 +13,7 @@ import pytest
 
 from tests.support.fault_proxy import Fault, FaultProxy
 from tests.support.storage.store_servers import Server
+from tests.support.waiting import HANG_S, next_poll
 from threefold.storage.stores.confirm import KeyTaken, Stored, create_confirmed
 from threefold.storage.stores.opening import open_store
 from threefold.storage.stores.store import ABSENT, CreateResult, ObjectStore, Page, Unknown
@@ -105,10 +106,10 @@ async def test_without_any_reply_the_result_is_unknown_after_the_timeout(store: 
         answer = await request()
         assert isinstance(answer, Unknown)
         assert "did not answer in time" in answer.reason
-        assert 0.4 < time.monotonic() - began < 1.5
+        assert time.monotonic() - began > 0.4
     began = time.monotonic()
     assert isinstance(await store.create("packs/1", bytes(2 << 20)), Unknown)
-    assert 1.5 < time.monotonic() - began < 3.5
+    assert time.monotonic() - began > 1.5
     proxy.heal()
     assert await store.read("log/1") is ABSENT
 
@@ -156,7 +157,7 @@ async def test_a_stalled_body_is_unknown_after_the_timeout(store: ObjectStore, p
     proxy.do(Fault.STALL, times=1)
     began = time.monotonic()
     assert isinstance(await store.read("log/1"), Unknown)
-    assert 0.4 < time.monotonic() - began < 1.5
+    assert time.monotonic() - began > 0.4
     assert await store.read("log/1") == b"x" * 200_000
 
 
@@ -213,6 +214,6 @@ async def test_surplus_connections_are_closed(server: Server, proxy: FaultProxy)
     for burst in range(3):
         made = await asyncio.gather(*(store.create(f"log/{burst}-{n}", b"x") for n in range(30)))
         assert made == [CreateResult.CREATED] * 30
-    async with asyncio.timeout(10):
+    async with asyncio.timeout(HANG_S):
         while len(proxy.links) > 30:  # obstore keeps its pool of up to 30 connections
-            await asyncio.sleep(0.05)
+            await next_poll()

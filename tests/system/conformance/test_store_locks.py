@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import uuid
 from collections.abc import Sequence
 from dataclasses import replace
@@ -11,6 +10,7 @@ from datetime import datetime, timedelta
 import pytest
 
 from tests.support.storage.store_servers import Server
+from tests.support.waiting import outlast
 from threefold.kernel.clock import SystemClock
 from threefold.storage.stores.lock_proof import probe_lock
 from threefold.storage.stores.locking import LockingStore
@@ -54,7 +54,7 @@ async def test_a_locked_object_can_be_deleted_only_after_its_lock(store: ObjectS
     assert isinstance(await store.write("packs/a b", b"other"), Unknown)
     assert await store.read("packs/a b") == body
     assert await store.read("packs/free") is ABSENT  # the locked object does not prevent the other delete
-    await asyncio.sleep(max(0, (held - CLOCK.now()).total_seconds()) + 0.05)
+    await outlast((held - CLOCK.now()).total_seconds() + 0.05)
     assert await store.delete(["packs/a b"]) is None
     assert await store.read("packs/a b") is ABSENT
 

@@ -2,12 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
 from dataclasses import dataclass, replace
 from datetime import UTC
 
 from psycopg import sql
 
+from tests.support.waiting import outlast
 from tests.system.differential.generator import LEDGER
 from tests.system.differential.history import FOLDER, MARKS, SNAPSHOTS, Kind, Step, Target
 from tests.system.differential.site import Site, setting_line
@@ -63,10 +63,10 @@ class Administrator:
                     await self._commit()  # writes the open transaction's WAL
                     return await self._mark()
         if step.kind is Kind.IDLE_MARK:
-            await asyncio.sleep(_QUIET_S)
+            await outlast(_QUIET_S)
         mark = await self._mark()
         if step.kind is Kind.IDLE_MARK:
-            await asyncio.sleep(_IDLE_S if number == len(self._site.history.steps) - 1 else _QUIET_S)
+            await outlast(_IDLE_S if number == len(self._site.history.steps) - 1 else _QUIET_S)
         elif step.kind is Kind.RESTORE_POINT:
             end = await self._primary.value(f"pg_create_restore_point('{step.arguments[0]}')::text")
             return replace(mark, point_end=end)
@@ -74,7 +74,7 @@ class Administrator:
             if any(each.step == number and each.target is Target.LISTED_LSN for each in self._site.history.trials):
                 await self._site.standby_replays(mark.lsn)  # otherwise a snapshot from the standby can end earlier
             taken = await self._site.result("snapshot", *["--full"] * (step.kind is Kind.FULL_SNAPSHOT))
-            await asyncio.sleep(_QUIET_S)
+            await outlast(_QUIET_S)
             if self._site.history.warm and not self.marks:
                 await self._site.standby_opens()
             return replace(mark, snapshot=taken["id"], incremental=taken["changes_since"] is not None)

@@ -16,7 +16,7 @@ from pathlib import Path
 import psycopg
 
 from tests.support.ports import free_port
-from tests.support.processes import HANG_S
+from tests.support.waiting import HANG_S, delay, next_poll
 from tests.system.differential import starts
 from tests.system.differential.administrator import Mark
 from tests.system.differential.generator import LIMITS
@@ -174,8 +174,8 @@ class Trials:
                     earlier = phases if earlier is None else earlier
                     if phases - earlier >= point.phases:
                         break
-                await asyncio.sleep(0.005)
-        await asyncio.sleep(point.delay_s)
+                await next_poll(0.005)
+        await delay(point.delay_s)
         if process.code:
             raise failure(process, command)
         if not events(process.output, "result"):

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import signal
 import time
 from collections.abc import Awaitable, Callable
@@ -13,6 +12,7 @@ from typing import Any
 import psutil
 import psycopg
 
+from tests.support.waiting import delay
 from tests.system.scenarios.network import STORES
 from tests.system.scenarios.testbed import TwoSiteTestbed
 
@@ -46,7 +46,7 @@ def stall_postgres(seconds: float) -> Action:
         stopped = [psutil.Process(pid), *psutil.Process(pid).children(recursive=True)]
         _signal(stopped, signal.SIGSTOP)
         try:
-            await asyncio.sleep(seconds)
+            await delay(seconds)
         finally:
             _signal(stopped, signal.SIGCONT)
 
@@ -100,7 +100,7 @@ def repair_links() -> Action:
 
 
 def wait(seconds: float) -> Action:
-    return Action(f"{seconds:g} s pass", lambda _: asyncio.sleep(seconds))
+    return Action(f"{seconds:g} s pass", lambda _: delay(seconds))
 
 
 def start_store(store: str) -> Action:
@@ -110,7 +110,7 @@ def start_store(store: str) -> Action:
 def start_second_draas(host: str = "primary") -> Action:
     async def start(testbed: TwoSiteTestbed) -> None:
         testbed.start_protect(host, "--wait", part="protect-second")
-        await testbed.processes["protect-second"].wait_for_output("waiting", 20)
+        await testbed.processes["protect-second"].wait_for_output("waiting")
 
     return Action(f"a second DRaaS server waits at {host}", start)
 

@@ -28,6 +28,7 @@ from typing import Any
 
 import psutil
 
+from tests.support.waiting import delay
 from tests.system.scenarios.netns import missing_requirement
 from tests.system.scenarios.network import HOSTS, STORES
 from tests.system.scenarios.testbed import TwoSiteTestbed, running_testbed
@@ -239,11 +240,11 @@ async def run_round(seed: int, report: Callable[[str], None]) -> int:
     async with running_testbed(clocks_at=[fault.clock_at for fault in chosen.faults if fault.clock_at]) as testbed:
         try:
             await asyncio.gather(*(_apply(testbed, fault) for fault in chosen.faults))
-            await asyncio.sleep(chosen.rest)
+            await delay(chosen.rest)
             testbed.net.repair_links()
             before = testbed.active_site()
             await _start_all(testbed)
-            await testbed.wait_for_acks(20, within=90)
+            await testbed.wait_for_acks(20)
             active = testbed.active_site()
             if active != "primary":
                 report(f"  switched to {active}" + ("" if before == active else " after the repair"))
@@ -256,12 +257,12 @@ async def run_round(seed: int, report: Callable[[str], None]) -> int:
 
 
 async def _apply(testbed: TwoSiteTestbed, fault: Fault) -> None:
-    await asyncio.sleep(fault.after)
+    await delay(fault.after)
     for action, wait in ((fault.begin, fault.seconds), (fault.end, 0)):
         done = action(testbed)
         if done is not None:
             await done
-        await asyncio.sleep(wait)
+        await delay(wait)
 
 
 async def _start_all(testbed: TwoSiteTestbed) -> None:
@@ -271,7 +272,7 @@ async def _start_all(testbed: TwoSiteTestbed) -> None:
         if process.code is not None and not part.startswith("snapshot"):
             testbed.restart(part)
     _signal(_tree(testbed.primary.pid), signal.SIGCONT)
-    await testbed.wait_for_switch_end(within=60)
+    await testbed.wait_for_switch_end()
     if testbed.active_site() == "primary" and testbed.primary.pid is None:
         testbed.start_primary()
 
@@ -279,23 +280,21 @@ async def _start_all(testbed: TwoSiteTestbed) -> None:
 async def _handle_old_primary(testbed: TwoSiteTestbed, what: str, report: Callable[[str], None]) -> str:
     """Handles the old primary. Returns the site that is active in the end."""
     number = len(testbed.observations.switches())
-    await testbed.wait_for_protection(number, within=60)
+    await testbed.wait_for_protection(number)
     if what == "leave":
         return "recovery"
     if testbed.primary.pid is None and what == "return":
         testbed.start_primary()
     if what == "return":
-        await asyncio.sleep(6)
-        await testbed.wait_for_acks(20, within=30, site="recovery")
+        await delay(6)
+        await testbed.wait_for_acks(20, site="recovery")
         return "recovery"
     began = time.monotonic()
     testbed.start_agent("primary", "--rebuild")
-    await testbed.until(
-        lambda: testbed.observations.standby_ready("primary"), "a standby at the old primary's site", 60
-    )
+    await testbed.until(lambda: testbed.observations.standby_ready("primary"), "a standby at the old primary's site")
     rebuilt = time.monotonic()
-    await testbed.run_command("primary", "failback", within=60)
-    await testbed.wait_for_acks(20, within=60, site="primary")
+    await testbed.run_command("primary", "failback")
+    await testbed.wait_for_acks(20, site="primary")
     gap = testbed.ledger().longest_gap(rebuilt)
     report(f"  rebuilt in {rebuilt - began:.1f} s, switched back with a pause of {gap:.1f} s")
     return "primary"

@@ -30,6 +30,8 @@ from typing import Any
 import psycopg
 from psycopg.conninfo import make_conninfo
 
+from tests.support.waiting import delay
+
 KEYS = 8
 ACCOUNTS = 10
 BALANCE = 1000
@@ -77,7 +79,7 @@ class Client:
             with suppress(psycopg.Error, TimeoutError, OSError):
                 await self._at(host)
             attempt += 1
-            await asyncio.sleep(0.1 + 0.2 * self._rng.random())
+            await delay(0.1 + 0.2 * self._rng.random())
 
     async def _at(self, host: str) -> None:
         conninfo = make_conninfo(self._dsn, host=host)
@@ -92,7 +94,7 @@ class Client:
             while True:
                 async with asyncio.timeout(_TIMEOUT_S):
                     await self._change(connection, host, timeline)
-                await asyncio.sleep(self._pause * (0.5 + self._rng.random()))
+                await delay(self._pause * (0.5 + self._rng.random()))
         finally:
             # Closed, not cancelled: a cancel request would end PostgreSQL's wait for the standby.
             connection.pgconn.finish()

@@ -13,16 +13,15 @@ import json
 import subprocess
 import sys
 from collections.abc import Iterable, Mapping
-from pathlib import Path
 from types import TracebackType
 from typing import Any, Self
 
+from tests.support import ROOT
 from tests.system.scenarios.netns import Namespace, remove_stale
 
 HOSTS = ("primary", "recovery", "s1", "s2", "s3", "third", "observer")
 STORES = ("s1", "s2", "s3")
 ADDRESS = {host: f"10.77.0.{number}" for number, host in enumerate(HOSTS, 1)}
-_ROOT = Path(__file__).parents[3]
 
 
 class Network:
@@ -39,7 +38,7 @@ class Network:
                 [sys.executable, "-m", "tests.system.scenarios.packet_forwarder", *hosts],
                 stdin=subprocess.PIPE,
                 stdout=subprocess.PIPE,
-                cwd=_ROOT,
+                cwd=ROOT,
                 start_new_session=True,
             )
             self._answer()

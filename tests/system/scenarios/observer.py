@@ -16,6 +16,7 @@ import time
 from pathlib import Path
 from typing import Any
 
+from tests.support.waiting import next_poll
 from threefold.assembly.bootstrap.components import Components, open_parts
 from threefold.assembly.settings.sections import load
 from threefold.engine.failover.switching.journal import SwitchJournal
@@ -39,7 +40,7 @@ async def observe(config: Path, into: Path) -> None:
         while True:
             seen = {"at": time.monotonic(), "beacons": await newest.read(parts), "switches": await _switches(journal)}
             os.write(file, json.dumps(seen, default=str).encode() + b"\n")
-            await asyncio.sleep(_INTERVAL_S)
+            await next_poll(_INTERVAL_S)
 
 
 class _Newest:

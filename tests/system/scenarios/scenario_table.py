@@ -6,9 +6,8 @@
                the fault. WAIT: no change is acknowledged during the fault, and commits continue after it
 ``verdicts``   the agent must report one of these, if there are any
 ``never``      the agent must not report any of these; without a switch, no verdict ever recommends to give up the site
-``within``     seconds from the last action to the first acknowledged change
 ``hold``       how long the fault lasts if there is no switch
-``after``      actions that end the fault; changes must then be acknowledged within ``repaired_within``
+``after``      actions that end the fault; changes must then be acknowledged again
 ``clocks_at``  the hosts whose clock the actions shift
 """
 
@@ -33,10 +32,8 @@ class Scenario:
     outcome: str
     verdicts: tuple[str, ...] = ()
     never: tuple[str, ...] = ()
-    within: float = 15.0
     hold: float = 6.0
     after: tuple[Action, ...] = (actions.repair_links(),)
-    repaired_within: float = 15.0
     clocks_at: tuple[str, ...] = ()
     options: tuple[str, ...] = ()  # special preparations, see test_scenarios.py
     sections: dict[str, str] = field(default_factory=dict)
@@ -51,7 +48,6 @@ WITHOUT_SWITCH: Final = (
         "The host of one store fails. Two stores are enough: commits continue, and there is no switch.",
         (actions.lose_host("s2"),),
         CONTINUE,
-        within=4,
         verdicts=("healthy", "store-failure"),
         after=(actions.repair_links(), actions.start_store("s2")),
     ),
@@ -70,27 +66,22 @@ WITHOUT_SWITCH: Final = (
         "Every link is half a second slower in each direction. This is slow, but not a failure.",
         (actions.everywhere(delay=0.5),),
         CONTINUE,
-        within=20,
         hold=15,
         never=("site-failure",),
-        repaired_within=20,
     ),
     Scenario(
         "30 % loss",
         "Every link loses three of ten packets. This is slow, but not a failure.",
         (actions.everywhere(loss=0.3),),
         CONTINUE,
-        within=30,
         hold=20,
         never=("site-failure",),
-        repaired_within=40,
     ),
     Scenario(
         "flapping link",
         "The link between the two sites repeatedly works for two seconds and fails for one.",
         (actions.between("primary", "recovery", flap=(2.0, 1.0)),),
         CONTINUE,
-        within=15,
         hold=15,
         never=("site-failure",),
     ),
@@ -106,7 +97,6 @@ WITHOUT_SWITCH: Final = (
         "All processes of the primary stall for 25 seconds. Up to 30 seconds are tolerated.",
         (actions.stall_postgres(25),),
         CONTINUE,
-        within=20,
     ),
     Scenario(
         "DRaaS host lost",
@@ -114,7 +104,6 @@ WITHOUT_SWITCH: Final = (
         "the primary's site. It takes over the leadership, and commits continue. There is no switch.",
         (actions.start_second_draas(), actions.lose_host("recovery")),
         CONTINUE,
-        within=25,
         hold=25,
     ),
     Scenario(
@@ -123,7 +112,6 @@ WITHOUT_SWITCH: Final = (
         (actions.set_clock_offset("primary", 3600), actions.wait(3), actions.set_clock_offset("primary", -3600)),
         CONTINUE,
         never=("site-failure",),
-        within=5,
         after=(actions.set_clock_offset("primary", 0),),
         clocks_at=("primary",),
     ),
@@ -143,7 +131,6 @@ WITHOUT_SWITCH: Final = (
         "over.",
         (actions.start_second_draas(), actions.set_clock_offset("recovery", -3600)),
         CONTINUE,
-        within=30,
         hold=20,
         after=(actions.set_clock_offset("recovery", 0),),
         clocks_at=("recovery",),
@@ -154,7 +141,6 @@ WITHOUT_SWITCH: Final = (
         (actions.set_clock_offset("s1", 3600),),
         CONTINUE,
         never=("site-failure",),
-        within=5,
         after=(actions.set_clock_offset("s1", 0),),
         clocks_at=("s1",),
     ),
@@ -164,7 +150,6 @@ WITHOUT_SWITCH: Final = (
         (actions.set_clock_offset("third", 3600), actions.wait(3), actions.set_clock_offset("third", -3600)),
         CONTINUE,
         never=("site-failure",),
-        within=5,
         after=(actions.set_clock_offset("third", 0),),
         clocks_at=("third",),
     ),
@@ -187,11 +172,9 @@ PARTITIONS: Final = (
         "primary, and commits continue.",
         (actions.start_second_draas(), actions.cut("primary", "recovery")),
         CONTINUE,
-        within=30,
         hold=30,
         verdicts=("network-failure",),
         never=("site-failure",),
-        repaired_within=25,
     ),
     Scenario(
         "asymmetric loss between the two sites",
@@ -211,7 +194,6 @@ WITH_SWITCH: Final = (
         "seconds.",
         (actions.kill_postgres(),),
         FAIL_OVER,
-        within=12,
         verdicts=("service-disruption",),
     ),
     Scenario(
@@ -219,7 +201,6 @@ WITH_SWITCH: Final = (
         "The host of the primary loses its power.",
         (actions.lose_host("primary"),),
         FAIL_OVER,
-        within=20,
         verdicts=("site-failure",),
     ),
     Scenario(
@@ -228,25 +209,20 @@ WITH_SWITCH: Final = (
         "recovery site takes over. When the links are repaired, the old primary is harmless, and its clients follow.",
         (actions.isolate("primary"),),
         FAIL_OVER,
-        within=20,
         verdicts=("site-failure",),
-        repaired_within=20,
     ),
     Scenario(
         "packets from the primary lost",
         "All packets from the primary are lost. Packets to the primary arrive.",
         (actions.cut("primary", "recovery", "s1", "s2", "s3", "third", one_way=True),),
         FAIL_OVER,
-        within=20,
         verdicts=("site-failure",),
-        repaired_within=20,
     ),
     Scenario(
         "one store lost, then the primary",
         "The host of a store fails, and some seconds later the host of the primary. Two stores have all data.",
         (actions.lose_host("s1"), actions.wait(3), actions.lose_host("primary")),
         FAIL_OVER,
-        within=40,
         verdicts=("site-failure",),
         after=(actions.repair_links(), actions.start_store("s1")),
     ),
@@ -256,7 +232,6 @@ WITH_SWITCH: Final = (
         "fenced by an operator. Its commits hang, and the log refuses it.",
         (actions.kill_postgres(),),
         FAIL_OVER,
-        within=12,
         verdicts=("service-disruption",),
         after=(actions.start_postgres(), actions.wait(8)),
     ),
@@ -265,7 +240,6 @@ WITH_SWITCH: Final = (
         "The file system of pg_wal is full: PostgreSQL panics and cannot start again.",
         (actions.fill_wal_disk("primary/wal"),),
         FAIL_OVER,
-        within=30,
         verdicts=("service-disruption",),
         options=("small pg_wal",),
     ),

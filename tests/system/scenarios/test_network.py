@@ -12,6 +12,8 @@ from pathlib import Path
 import psutil
 import pytest
 
+from tests.support import ROOT
+from tests.support.waiting import Polls
 from tests.system.scenarios.netns import entered, missing_requirement, remove_stale
 from tests.system.scenarios.network import ADDRESS, Network
 from tests.system.scenarios.network_benchmark import measure
@@ -118,9 +120,7 @@ def test_next_run_removes_namespaces_of_a_killed_run() -> None:
         "print(left.pid, flush=True)\n"
         "time.sleep(600)\n"
     )
-    run = subprocess.Popen(
-        [sys.executable, "-c", program], stdout=subprocess.PIPE, text=True, cwd=Path(__file__).parents[3]
-    )
+    run = subprocess.Popen([sys.executable, "-c", program], stdout=subprocess.PIPE, text=True, cwd=ROOT)
     assert run.stdout is not None
     left = int(run.stdout.readline())
     run.kill()
@@ -128,10 +128,9 @@ def test_next_run_removes_namespaces_of_a_killed_run() -> None:
     assert list(Path("/run/netns").glob(f"tf-{run.pid}-*"))
     remove_stale()
     assert not list(Path("/run/netns").glob(f"tf-{run.pid}-*"))
-    end = time.monotonic() + 2
-    while psutil.pid_exists(left) and psutil.Process(left).status() != psutil.STATUS_ZOMBIE:
-        assert time.monotonic() < end, "a process of the killed run is still running"
-        time.sleep(0.02)
+    for _ in Polls("end of the killed run's process"):
+        if not psutil.pid_exists(left) or psutil.Process(left).status() == psutil.STATUS_ZOMBIE:
+            break
 
 
 def test_firewall_admits_only_the_given_direction_and_port() -> None:

@@ -30,10 +30,11 @@ from typing import Any
 import psycopg
 from psycopg.conninfo import make_conninfo
 
+from tests.support import ROOT
 from tests.support.invariant import InvariantViolation
 from tests.support.postgres.cluster import PASSWORD, QUICK, SUPERUSER, folder
-from tests.support.processes import TimedOut
 from tests.support.sites.protect_process import MASTER, SYNC, VERB, Failed, Process, until
+from tests.support.waiting import TimedOut
 from tests.system.scenarios import clients
 from tests.system.scenarios.checker import Content, Ledger, check
 from tests.system.scenarios.host_clock import HostClock
@@ -49,7 +50,6 @@ STORE_PORT = 9000
 USER = "clerk"
 # A factor for all time limits, for a machine with other load.
 TIMEOUT_FACTOR = float(os.environ.get("TIMEOUT_FACTOR", "1"))
-_ROOT = Path(__file__).parents[3]
 
 _SERVE = """
 import sys
@@ -136,7 +136,7 @@ allow_http = true
         """Starts a Python process on a host."""
         space, log = self.net.namespaces[host], self.home / host / f"{part}.log"
         log.parent.mkdir(exist_ok=True)
-        variables = {**self.environment(host), "PYTHONPATH": f"{_ROOT}:{_ROOT / 'src'}", **environment}
+        variables = {**self.environment(host), "PYTHONPATH": f"{ROOT}:{ROOT / 'src'}", **environment}
         if host in self.clocks:  # only a new interpreter loads the clock's library
             with space.inside():
                 process = Process(arguments, log, variables, forked=False)
@@ -155,11 +155,11 @@ allow_http = true
         config = self.home / host / "threefold.toml"
         return self.start(part, host, ["-c", VERB, *arguments, "--config", config])
 
-    async def run_command(self, host: str, *arguments: str | Path, within: float = 60) -> str:
+    async def run_command(self, host: str, *arguments: str | Path) -> str:
         """Runs a command that must succeed. Returns its output."""
         part = f"{arguments[0]}-{len(self.processes)}"
         process = self.start_command(part, host, *arguments, "--json")
-        code = await process.ended(within * TIMEOUT_FACTOR)
+        code = await process.ended()
         assert code == 0, f"{arguments} ended with {code}: {process.output}"
         return process.output
 
@@ -236,23 +236,20 @@ allow_http = true
             self._ledger_read += added.rfind("\n") + 1
         return self._ledger
 
-    async def wait_for_acks(
-        self, more: int = 20, *, within: float, site: str | None = None, since: float | None = None
-    ) -> float:
+    async def wait_for_acks(self, more: int = 20, *, site: str | None = None, since: float | None = None) -> float:
         """Waits for more acknowledged changes. Returns when the first one was acknowledged, as CLOCK_MONOTONIC."""
         since = time.monotonic() if since is None else since
         address = ADDRESS[site] if site else None
         await self.until(
             lambda: len(self.ledger().acks_since(since, address)) >= more,
             f"{more} more acknowledged changes" + (f" at {site}" if site else ""),
-            within,
         )
         return self.ledger().acks_since(since, address)[0].at
 
-    async def until(self, done: Callable[[], bool], what: str, within: float) -> None:
+    async def until(self, done: Callable[[], bool], what: str) -> None:
         """Waits for a state of the sites, never for data. Raises TimedOut with the last output of all parts."""
         try:
-            await until(done, what, within * TIMEOUT_FACTOR, raises=TimedOut)
+            await until(done, what, raises=TimedOut)
         except Failed as failed:
             raise type(failed)(f"{failed}\n{self.output()}") from None
 
@@ -313,17 +310,17 @@ allow_http = true
         )
         new = not (self.home / "initialized").exists()
         if new:
-            await self.until(self.primary.ready, "primary", 30)
+            await self.until(self.primary.ready, "primary")
             await self.sql("primary", clients.SCHEMA)
             await self.sql("primary", f"CREATE ROLE {USER} LOGIN PASSWORD '{PASSWORD}'")
             await self.sql("primary", f"GRANT ALL ON ALL TABLES IN SCHEMA public TO {USER}")
-            await self.processes["protect"].wait_for_output('"streaming"', 30 * TIMEOUT_FACTOR)
+            await self.processes["protect"].wait_for_output('"streaming"')
             await self.sql("primary", f"ALTER SYSTEM SET synchronous_standby_names = '{SYNC}'")
             await self.sql("primary", "SELECT pg_reload_conf()")
-            await self.until(lambda: bool(self.observations.beacon("beacons/leader")), "beacon of the leader", 30)
+            await self.until(lambda: bool(self.observations.beacon("beacons/leader")), "beacon of the leader")
             await self.run_command("recovery", "snapshot")
         self.start_monitors()
-        await self.processes["protect"].wait_for_output('"streaming"', 30 * TIMEOUT_FACTOR)
+        await self.processes["protect"].wait_for_output('"streaming"')
         await self.wait_for_standby()
         (self.home / "initialized").touch()
 
@@ -332,8 +329,8 @@ allow_http = true
         self.start_sentinel("primary")
         self.start_sentinel("third")
 
-    async def wait_for_standby(self, within: float = 40) -> None:
-        await self.until(self._standby_ready, "a ready standby", within)
+    async def wait_for_standby(self) -> None:
+        await self.until(self._standby_ready, "a ready standby")
 
     def active_site(self) -> str:
         """Returns the active site according to the newest observed journal."""
@@ -341,19 +338,19 @@ allow_http = true
         active = [each["to"] for each in self.observations.switches() if each["steps"][-1]["kind"] in won]
         return str(active[-1]) if active else "primary"
 
-    async def wait_for_switch_end(self, within: float) -> None:
+    async def wait_for_switch_end(self) -> None:
         """Waits until no switch is in progress."""
 
         def settled() -> bool:
             switches = self.observations.switches()
             return not switches or switches[-1]["steps"][-1]["kind"] in {"serving", "protected", "abandoned"}
 
-        await self.until(settled, "end of the switch in progress", within)
+        await self.until(settled, "end of the switch in progress")
 
-    async def wait_for_protection(self, number: int = 1, within: float = 40) -> None:
+    async def wait_for_protection(self, number: int = 1) -> None:
         """Waits until a switch is complete: the new site is protected like the old one was."""
         done = lambda: self.observations.step(number, "protected") is not None  # noqa: E731
-        await self.until(done, f"protection after switch {number}", within)
+        await self.until(done, f"protection after switch {number}")
 
     def _standby_ready(self) -> bool:
         for name, process in self.processes.items():
@@ -365,12 +362,12 @@ allow_http = true
         for part in ("protect", *(name for name in self.processes if name.startswith(("agent", "sentinel")))):
             self.processes[part].signal(signal.SIGTERM)
         for part in ("protect", *(name for name in self.processes if name.startswith(("agent", "sentinel")))):
-            await self.processes[part].ended(20)
+            await self.processes[part].ended()
         await self.primary.stop("fast")
         await self._server("recovery").stop("fast")
         for store in STORES:
             self.processes[store].signal(signal.SIGTERM)
-            await self.processes[store].ended(20)
+            await self.processes[store].ended()
 
     def close(self) -> None:
         for process in self.processes.values():
@@ -407,7 +404,7 @@ async def running_testbed(
                 for host in clients_at:
                     testbed.start_clients(host)
                 if clients_at:
-                    await testbed.wait_for_acks(20, within=30)
+                    await testbed.wait_for_acks(20)
                 yield testbed
             finally:
                 testbed.close()

@@ -24,6 +24,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from tests.support.waiting import delay, next_poll
 from tests.system.torture.check import check, check_journal_size
 from tests.system.torture.client import Client, NoResponse, NotSent
 from tests.system.torture.ledger import Ledger
@@ -190,7 +191,7 @@ class Campaign:
         for _ in range(1500):
             if not self._server.runs:
                 return
-            await asyncio.sleep(0.02)
+            await next_poll(0.02)
         raise Violation("a running server did not respond")
 
     async def _run_clients(self, plan: _Plan) -> None:
@@ -201,8 +202,8 @@ class Campaign:
         ]
         tasks = [asyncio.create_task(_run_client(client)) for client in clients]
         while self._server.runs and self._ledger.operations < until and not any(task.done() for task in tasks):
-            await asyncio.sleep(0.002)
-        await asyncio.sleep(plan.kill_delay_s)
+            await next_poll(0.002)
+        await delay(plan.kill_delay_s)
         if plan.graceful:
             self._server.terminate()
         else:

@@ -8,6 +8,7 @@ import time
 from pathlib import Path
 from xml.etree import ElementTree as ET
 
+from tests.support.waiting import next_poll
 from tests.system.torture.client import Client
 from tests.system.torture.ledger import Ledger, ListedObject, Name
 from tests.system.torture.model import Version, Violation, page
@@ -106,5 +107,5 @@ async def check_journal_size(ledger: Ledger, data_dir: Path, file_bytes: int) ->
         used = sum(path.stat().st_size for path in (data_dir / "journal").glob("*.journal"))
         if used <= max_bytes:
             return
-        await asyncio.sleep(0.05)
+        await next_poll()
     raise Violation(f"the journal takes {used} bytes for {live} bytes of live records")

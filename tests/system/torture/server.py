@@ -14,13 +14,14 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import IO, Any
 
+from tests.support import ROOT
+from tests.support.waiting import HANG_S
 from tests.system.torture.power_failure import KillPoint
 
 KEY, SECRET = "AKIDTORTURE", "a-secret-of-the-torture-server"
 JOURNAL_FILE_BYTES = 4096 + 12_000
 INLINE_BYTES_MAX = 1500
 TICK_S = 0.02  # instead of a second, so that kills often hit a compaction
-ROOT = Path(__file__).parents[3]
 
 
 class Process:
@@ -75,7 +76,7 @@ class Process:
         """Waits for the end. Returns the exit code and the output on stderr."""
         assert self._process is not None
         assert self._process.stdout is not None
-        code = self._process.wait(30)
+        code = self._process.wait(HANG_S)
         self._process.stdout.close()
         if self._stderr is not None:
             self._stderr.close()

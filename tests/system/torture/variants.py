@@ -12,6 +12,7 @@ import os
 from collections.abc import Callable
 from typing import Any
 
+from tests.support.waiting import delay
 from tests.system.torture.power_failure import path_of
 
 
@@ -99,7 +100,6 @@ def _refuses_because_of_unsynced_objects() -> None:
 
 def _allows_two_creates() -> None:
     """Lets other tasks run between the decision and the append."""
-    import asyncio
 
     from threefold.storage.server.engine import Engine
     from threefold.storage.server.s3 import Precondition
@@ -108,7 +108,7 @@ def _allows_two_creates() -> None:
 
     async def commit(self: Any, bucket: str, key: str, entry: Any, kind: Any, body: bytes, condition: Any) -> None:
         await self.admit(bucket, key, condition, entry.size)
-        await asyncio.sleep(0.001)
+        await delay(0.001)
         await real(self, bucket, key, entry, kind, body, Precondition())
 
     Engine._commit = commit  # type: ignore[method-assign]
