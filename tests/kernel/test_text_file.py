@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.assembly.settings.test_sections import GOOD, load_good, store_sections
+from tests.support.sites.settings_text import GOOD, load_good, store_sections
 from threefold.assembly.settings.sections import Settings, load
 from threefold.assembly.settings.values import duration, warn_of_secret
 from threefold.kernel import keyfile

@@ -7,41 +7,10 @@ from pathlib import Path
 
 import pytest
 
-from threefold.assembly.settings.sections import Settings, load, load_crm
+from tests.support.sites.settings_text import GOOD, load_good, store_sections, write_settings
+from threefold.assembly.settings.sections import load, load_crm
 from threefold.assembly.settings.values import duration
 from threefold.kernel.errors import BadInput, Refused
-
-GOOD = """
-[system]
-name = "crm"
-dsn = "host=db.example user=threefold dbname=postgres"
-{system}
-[keys]
-master = "file:keys/master.key"
-{stores}
-"""
-STORE = """
-[[store]]
-name = "{name}"
-url = "s3://bucket-{name}/threefold"
-provider = "{provider}"
-"""
-
-
-def store_sections(providers: tuple[str, ...] = ("a", "b", "c")) -> str:
-    return "".join(STORE.format(name=f"S{n}", provider=p) for n, p in enumerate(providers, 1))
-
-
-def write_settings(tmp_path: Path, text: str) -> Path:
-    path = tmp_path / "threefold.toml"
-    path.write_text(text)
-    return path
-
-
-def load_good(tmp_path: Path, system: str = "", stores: str | None = None) -> Settings:
-    return load(
-        write_settings(tmp_path, GOOD.format(system=system, stores=store_sections() if stores is None else stores))
-    )
 
 
 def test_the_defaults_are_safe(tmp_path: Path) -> None:

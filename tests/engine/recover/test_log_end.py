@@ -8,8 +8,8 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from tests.engine.recover.test_replay_plan import MB16, T0, Extent, snapshot_at
-from tests.postgres.wal.test_layout import BASE, MB, Log
+from tests.support.postgres.wal_pages import BASE, MB, Log
+from tests.support.storage.replay_inputs import MB16, T0, Extent, snapshot_at
 from threefold.engine.recover.log_end import _newest_commit, complete_until
 from threefold.engine.recover.protected_server import LeaderReport
 from threefold.engine.recover.replay_plan import Plan, checked_end, choose

@@ -5,7 +5,7 @@ from __future__ import annotations
 import random
 import struct
 
-from tests.postgres.wal.test_layout import BASE, MB, PAGE, Log
+from tests.support.postgres.wal_pages import BASE, MB, PAGE, Log
 from threefold.engine.recover.uncommitted import move_warnings
 from threefold.engine.recover.wal_scan import WalScan, created_tablespaces, limits
 from threefold.kernel.lsn import Lsn

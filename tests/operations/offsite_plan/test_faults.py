@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
-from tests.operations.offsite_plan.test_rules import IDS, Timelines, agent, at, by_person, done, reading, switch
-from tests.storage.quorum.test_documents import FailingStore, three_stores
+from tests.support.sites.incident_readings import IDS, Timelines, agent, at, by_person, done, reading, switch
+from tests.support.storage.documents import FailingStore, three_stores
 from tests.support.storage.stored_data import CLOCK, KEYRING
 from threefold.crm.readiness.incidents.measures import measure
 from threefold.engine.failover.switching.steps import Switch, Switches

@@ -3,44 +3,36 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Sequence
 from dataclasses import replace
-from datetime import UTC, datetime, timedelta
+from datetime import timedelta
 from typing import Any
-from uuid import UUID
 
 import pytest
 from pydantic import ValidationError
 
+from tests.support.sites.incident_readings import (
+    IDS,
+    START,
+    STEPS,
+    Timelines,
+    agent,
+    at,
+    by_person,
+    done,
+    reading,
+    switch,
+)
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES
 from threefold.assembly.settings.plan import Plan
-from threefold.engine.failover.agent_beacon import AgentStatus
-from threefold.engine.failover.switching.steps import Step, StepKind, Switch, Switches
+from threefold.engine.failover.switching.steps import Switches
 from threefold.kernel.errors import Unavailable
 from threefold.operations.calls.switch_record import CallRecord
 from threefold.operations.offsite_plan import call_rules, copies, failures, timeline
 from threefold.operations.offsite_plan.copies import Position
-from threefold.operations.offsite_plan.failures import SiteFacts
-from threefold.operations.offsite_plan.stored_plan import Reading, Saved, StoredPlan
-from threefold.operations.offsite_plan.timeline import Entry, Ids, Incident
+from threefold.operations.offsite_plan.stored_plan import Saved, StoredPlan
+from threefold.operations.offsite_plan.timeline import Entry
 from threefold.operations.offsite_plan.web.phone_links import with_phone_links
 from threefold.storage.stores.memory import MemoryStore
-
-IDS = Ids(UUID(int=1))
-START = datetime(2026, 3, 10, 9, tzinfo=UTC)
-STEPS = ("ordered", "fenced", "promoting", "serving", "protected")
-PRIMARY = Position(system=7, timeline=2, lsn=500, primary=True)
-
-
-def at(seconds: float) -> datetime:
-    return START + timedelta(seconds=seconds)
-
-
-def reading(version: int, text: str = "", position: Position = PRIMARY) -> Reading:
-    plan: dict[str, Any] = {"version": version, "approved_at": at(version).isoformat() if version else None}
-    plan["text"] = text
-    plan |= {"changed_since_approval": bool(text and version), "board": ["Ada"] if version else []}
-    return Reading({"plan": plan, "incidents": []}, position, position)
 
 
 def stored_plans(count: int = 1) -> list[StoredPlan]:
@@ -96,54 +88,6 @@ async def test_a_writer_that_loses_a_race_does_not_report_its_export_as_saved() 
     assert sorted(isinstance(each, Unavailable) for each in results) == [False, True]
 
 
-def switch(number: int, began: float, steps: Sequence[str] = STEPS, *, planned: bool = False) -> Switch:
-    source, to = ("home", "away") if number % 2 else ("away", "home")
-    facts = {"to": to, "source": source, "planned": planned, "reason": "no answer"}
-    made = (Step(StepKind(kind), "agent", at(began + n).isoformat(), n, facts) for n, kind in enumerate(steps))
-    return Switch(number, tuple(made), len(steps))
-
-
-def agent(seconds: float, lasted: float, *, lost: bool = True) -> AgentStatus:
-    status = AgentStatus("away", "run", 1, at(seconds).isoformat(), "host", "machine", 1, "suspect", "standby", "home")
-    return replace(status, verdict="site-failure" if lost else "healthy", action="ask" * lost, verdict_s=lasted)
-
-
-class Timelines:
-    """The entries in the stores, and the CRM's export."""
-
-    def __init__(self, history: int = 0) -> None:
-        self.stored: list[Entry] = []
-        self.exported: list[dict[str, Any]] = []
-        self.facts = SiteFacts("home", Switches(), history)
-
-    @property
-    def incidents(self) -> list[Incident]:
-        return timeline.merged(self.exported, self.stored)
-
-    def see(self, seconds: float, *switches: Switch, agent: AgentStatus | None = None) -> list[str]:
-        """Returns the kinds of the new entries."""
-        before = len(self.stored)
-        while True:
-            recorded = frozenset(each.id for each in self.stored)
-            self.facts = replace(self.facts, switches=Switches(switches), agent=agent, recorded=recorded)
-            if not (entries := failures.next_entries(self.facts, self.incidents, IDS, at(seconds))):
-                return [each.kind for each in self.stored[before:]]
-            assert recorded.isdisjoint(each.id for each in entries)
-            self.stored += entries
-
-    def resolve(self, seconds: float) -> None:
-        self.stored.append(Entry(f"end {seconds}", self.incidents[0].id, at(seconds), "resolved", ""))
-
-    def in_crm(self, scenario: str = "site-lost", *entries: Entry, exercise: bool = False) -> None:
-        facts = {"id": "by hand", "title": "", "scenario": scenario, "state": "open", "began_at": START.isoformat()}
-        self.exported = [
-            facts | {"entries": [each.as_record() for each in entries], "document": {}, "exercise": exercise}
-        ]
-
-    def due(self, seconds: float, *log: CallRecord) -> call_rules.CallOrder | None:
-        return call_rules.automatic(self.facts, self.incidents, log, IDS, at(seconds))
-
-
 def test_a_loss_its_switch_and_the_fail_back_are_one_incident() -> None:
     seen = Timelines()
     assert seen.see(10, agent=agent(10, 8)) == ["opened", "detected"]
@@ -196,15 +140,6 @@ def test_old_entries_are_removed_only_when_the_crm_has_them() -> None:
     assert timeline.expired([], entries, {"1"}, late) == []
     assert timeline.expired([], entries, {"1", "2"}, at(60)) == []
     assert timeline.expired([{"id": "a", "state": "open"}], entries, {"1", "2"}, late) == []
-
-
-def done(order: call_rules.CallOrder | None, seconds: float, outcome: Any = "done") -> CallRecord:
-    assert order is not None
-    return CallRecord(order.request_id, at(seconds), order.to, order.by, order.reason, outcome, seconds=0.1)
-
-
-def by_person(to: Any, seconds: float) -> CallRecord:
-    return CallRecord(f"person {seconds}", at(seconds), to, "Ada", "", "done", seconds=0.1)
 
 
 def test_calls_move_automatically_until_a_person_switches() -> None:

@@ -8,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.engine.protect.test_store_replacement import JOINT
-from tests.operations.upkeep.test_locks import LockedSystem
-from tests.storage.quorum.test_documents import KEY, FailingStore, stored_form
+from tests.support.storage.documents import KEY, FailingStore, stored_form
+from tests.support.storage.joint_membership import JOINT
+from tests.support.storage.locked_system import LockedSystem
 from tests.support.storage.scrubbing import DAMAGES, damage, scrub
 from tests.support.storage.stored_data import (
     CLOCK,

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import asyncio
 
-from tests.operations.upkeep.test_prune import DAY, ManualClock, history, prune
-from tests.operations.upkeep.test_prune_concurrent import PausingStore
-from tests.operations.upkeep.test_prune_failures import StoreView, stores_with
+from tests.support.storage.interrupted_prunes import StoreView, stores_with
+from tests.support.storage.pausing_store import PausingStore
+from tests.support.storage.pruning import DAY, ManualClock, history, prune
 from tests.support.storage.stored_data import KEYRING, T0
 from threefold.kernel.progress import NoProgress
 from threefold.operations.upkeep.scrub import Scrub

@@ -3,14 +3,12 @@
 from __future__ import annotations
 
 import asyncio
-import itertools
-import random
 import re
 from collections.abc import Sequence
-from datetime import datetime, timedelta
 
 import pytest
 
+from tests.support.storage.pruning import DAY, SHORT_RETENTION, ManualClock, check_restorable, history, prune
 from tests.support.storage.stored_data import (
     CLOCK,
     KEYRING,
@@ -18,7 +16,6 @@ from tests.support.storage.stored_data import (
     SEGMENT,
     T0,
     EpochWriter,
-    StoredData,
     create_stored_data,
     flip_bit,
     keys_of,
@@ -27,85 +24,14 @@ from threefold.engine.protect.fill import fill
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
-from threefold.operations.upkeep.lost_objects import wal_begin
-from threefold.operations.upkeep.prune import Prune, PruneReport
+from threefold.operations.upkeep.prune import Prune
 from threefold.operations.upkeep.scrub import Scrub
 from threefold.storage.quorum.objects import Codec
-from threefold.storage.quorum.recovery_reader import read_extent, read_wal
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import Page, Unknown
-from threefold.storage.vault.manifest import Summary, snapshot_key
+from threefold.storage.vault.manifest import snapshot_key
 from threefold.storage.vault.retention import RetentionPolicy
-
-DAY = timedelta(days=1)
-RUNS = itertools.count()
-SHORT_RETENTION = RetentionPolicy(pitr=2 * DAY, grace=DAY)
-
-
-class ManualClock:
-    """A clock that the test sets."""
-
-    def __init__(self, now: datetime = T0, chance: random.Random | None = None) -> None:
-        self.at = now
-        self._chance = chance or random.Random(1)
-
-    def now(self) -> datetime:
-        return self.at
-
-    def monotonic(self) -> float:
-        return (self.at - T0).total_seconds()
-
-    async def sleep(self, seconds: float) -> None:
-        await asyncio.sleep(0)
-
-    def random(self) -> float:
-        return self._chance.random()
-
-    def new_id(self) -> str:
-        return f"{self._chance.getrandbits(128):032x}"
-
-
-async def history(days: int = 8, *, share: int = 2) -> StoredData:
-    """A system with an epoch and a snapshot each day. Each snapshot shares chunks with the previous one."""
-    system = await create_stored_data(epochs=0)
-    for day in range(days):
-        writer = await EpochWriter(system.stores).begin()
-        await system.write(writer, 2 * SEGMENT)
-        await writer.trim()
-        await writer.end()
-        begin = Lsn(day * 2 * SEGMENT + 100)
-        await system.snapshot(at=T0 + day * DAY, start=begin, stop=Lsn(begin + 200), share=share if day else 0)
-    return system
-
-
-async def prune(
-    system: StoredData,
-    at: datetime,
-    policy: RetentionPolicy = SHORT_RETENTION,
-    *,
-    dry_run: bool = False,
-    fork_bytes: int = SEGMENT,
-) -> PruneReport:
-    clock = ManualClock(at, random.Random(next(RUNS)))
-    work = Prune(system.stores, KEYRING, clock, NoProgress(), policy, fork_bytes=fork_bytes)
-    return await work.run(dry_run=dry_run)
-
-
-async def check_restorable(system: StoredData, snapshot: Summary, *, copies: int = 2) -> None:
-    """Check that its manifest and packs are on that many stores, and that its log is complete."""
-    scrubbed = {name: store.objects for name, store in system.stores.items()}
-    manifest = await system.vault().manifest(snapshot.id)
-    for key in [snapshot_key(snapshot.id), *manifest.pack_keys()]:
-        assert sum(key in objects for objects in scrubbed.values()) >= copies, (snapshot.id, key)
-    plain = {name: MemoryStore(name) for name in NAMES}
-    for name, store in plain.items():
-        store.objects = system.stores[name].objects
-    extent = await read_extent(plain, KEYRING, CLOCK, timeout_s=5)
-    begin = wal_begin(snapshot)
-    read = read_wal(plain, KEYRING, CLOCK, extent, start=begin, end=extent.end)
-    assert b"".join([data async for _, _, data in read]) == system.wal[begin : extent.end]
-    assert extent.end >= system.settled
 
 
 async def test_unneeded_objects_are_marked_and_deleted_by_a_later_run() -> None:

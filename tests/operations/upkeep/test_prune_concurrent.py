@@ -9,8 +9,9 @@ from datetime import timedelta
 
 import pytest
 
-from tests.operations.upkeep.test_prune import DAY, SHORT_RETENTION, ManualClock, check_restorable, history, prune
 from tests.support.sampling import sampled
+from tests.support.storage.pausing_store import PausingStore
+from tests.support.storage.pruning import DAY, SHORT_RETENTION, ManualClock, check_restorable, history, prune
 from tests.support.storage.stored_data import (
     KEYRING,
     SEGMENT,
@@ -54,20 +55,6 @@ async def take_snapshot(
     await vault.publish(manifest)
     await check_unaffected(vault, manifest)
     return summary
-
-
-class PausingStore(MemoryStore):
-    """A store that pauses before the first delete."""
-
-    def __init__(self, of: MemoryStore, deleting: asyncio.Event, resume: asyncio.Event) -> None:
-        super().__init__(of.name)
-        self.objects = of.objects
-        self._deleting, self._resume = deleting, resume
-
-    async def delete(self, keys: Sequence[str]) -> None | Unknown:
-        self._deleting.set()
-        await self._resume.wait()
-        return await super().delete(keys)
 
 
 @pytest.mark.parametrize("second_prune", [False, True], ids=["one run", "another run ends first"])

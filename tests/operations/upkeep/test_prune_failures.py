@@ -8,8 +8,9 @@ from datetime import datetime, timedelta
 
 import pytest
 
-from tests.operations.upkeep.test_prune import DAY, SHORT_RETENTION, ManualClock, history, prune
-from tests.operations.upkeep.test_prune_concurrent import PausingStore
+from tests.support.storage.interrupted_prunes import AdvancingClock, StoreView, paused_prune, stores_with, upload
+from tests.support.storage.pausing_store import PausingStore
+from tests.support.storage.pruning import DAY, SHORT_RETENTION, ManualClock, history, prune
 from tests.support.storage.stored_data import CLOCK, KEYRING, LOG, SEGMENT, T0, StoredData, check_unaffected, keys_of
 from threefold.engine.protect.fill import LAST, fill
 from threefold.engine.protect.log_init import admit
@@ -17,7 +18,7 @@ from threefold.engine.protect.store_replacement import change_membership
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
-from threefold.operations.upkeep.prune import Prune, PruneReport
+from threefold.operations.upkeep.prune import Prune
 from threefold.operations.upkeep.scrub import Scrub
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership, StoreReplacedError
@@ -31,22 +32,6 @@ from threefold.storage.stores.store import CreateResult, Gone, ObjectStore, Page
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.delete_intents import read_marks
 from threefold.storage.vault.manifest import Manifest, snapshot_key
-
-
-class StoreView(MemoryStore):
-    """The same store as another process sees it."""
-
-    def __init__(self, of: MemoryStore) -> None:
-        super().__init__(of.name)
-        self.objects = of.objects
-
-
-class AdvancingClock(ManualClock):
-    """A clock that `sleep` moves."""
-
-    async def sleep(self, seconds: float) -> None:
-        self.at += timedelta(seconds=seconds)
-        await asyncio.sleep(0)
 
 
 class PackReadsFail(StoreView):
@@ -83,28 +68,6 @@ async def snapshot_that_shares_a_pack(
         manifest.summary, manifest.files, (), [*manifest.names, *old.names], [*manifest.places, *old.places]
     )
     return both, old.pack_keys()[0], bodies
-
-
-async def upload(stores: Mapping[str, ObjectStore], bodies: Mapping[str, bytes]) -> None:
-    for key, body in bodies.items():
-        for store in stores.values():
-            await store.create(key, body)
-
-
-async def paused_prune(system: StoredData) -> tuple[asyncio.Task[PruneReport], asyncio.Event]:
-    """A prune that pauses before its first delete until the event is set. Its objects were marked before."""
-    await prune(system, T0 + 8 * DAY)
-    deleting, resume = asyncio.Event(), asyncio.Event()
-    plain = system.stores
-    system.stores = {name: PausingStore(store, deleting, resume) for name, store in plain.items()}
-    running = asyncio.create_task(prune(system, T0 + 10 * DAY))
-    await deleting.wait()
-    system.stores = plain
-    return running, resume
-
-
-def stores_with(stores: Mapping[str, MemoryStore], key: str) -> list[str]:
-    return [name for name, store in stores.items() if key in store.objects]
 
 
 async def test_packs_that_cannot_be_read_do_not_count_as_present() -> None:

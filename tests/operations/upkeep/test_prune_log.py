@@ -6,8 +6,8 @@ from collections.abc import Mapping
 
 import pytest
 
-from tests.operations.upkeep.test_prune import DAY, SHORT_RETENTION, ManualClock, check_restorable, history, prune
-from tests.operations.upkeep.test_prune_failures import AdvancingClock, StoreView, paused_prune, stores_with, upload
+from tests.support.storage.interrupted_prunes import AdvancingClock, StoreView, paused_prune, stores_with, upload
+from tests.support.storage.pruning import DAY, SHORT_RETENTION, ManualClock, check_restorable, history, prune
 from tests.support.storage.stored_data import (
     CLOCK,
     KEYRING,

@@ -8,9 +8,9 @@ from datetime import timedelta
 
 import pytest
 
-from tests.engine.protect.test_store_replacement import _JointMembership
-from tests.operations.upkeep.test_locks import LockedSystem, locked_system
-from tests.operations.upkeep.test_prune import DAY, SHORT_RETENTION
+from tests.support.storage.joint_membership import _JointMembership
+from tests.support.storage.locked_system import LockedSystem, locked_system
+from tests.support.storage.pruning import DAY, SHORT_RETENTION
 from tests.support.storage.stored_data import KEYRING, NAMES, SEGMENT, T0, check_unaffected
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn

@@ -7,8 +7,8 @@ from datetime import timedelta
 
 import pytest
 
-from tests.operations.upkeep.test_locks import LockedSystem
 from tests.support.sites.recovery import FaultyStore
+from tests.support.storage.locked_system import LockedSystem
 from tests.support.storage.stored_data import CLOCK, KEYRING, LOG, NAMES, WRAPPED, create_stored_data, initialize_stores
 from threefold.engine.protect.fill import fill
 from threefold.engine.protect.log_init import _key_can_be_recovered

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import json
 from base64 import b64encode
 from collections.abc import Callable
 from datetime import timedelta
@@ -12,13 +11,25 @@ import pytest
 
 from tests.support.sites.recovery import FaultyStore
 from tests.support.storage.stored_data import CLOCK, NAMES
+from tests.support.storage.wrapped_copies import (
+    GOOD,
+    KEY,
+    RIGHT,
+    ROTATED_KEYRING,
+    WRONG,
+    A,
+    first_version,
+    forged,
+    stores_with,
+)
+from tests.support.waiting import HANG_S, delay, next_poll
 from threefold.assembly.bootstrap.keys import unwrap_from_stores
 from threefold.engine.protect.background import background_tasks
 from threefold.kernel import wrapped_keys
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged
-from threefold.kernel.keys import Keyring, Sealer, digest
-from threefold.kernel.wrapped_keys import Passphrase, WrongOpener
+from threefold.kernel.keys import Keyring
+from threefold.kernel.wrapped_keys import WrongOpener
 from threefold.operations.upkeep.renew import Renewal, keep_locked
 from threefold.operations.upkeep.wrapped import copies
 from threefold.storage.quorum.object_keys import wrapped_key
@@ -26,11 +37,6 @@ from threefold.storage.vault.retention import RetentionPolicy
 
 pytestmark = pytest.mark.usefixtures("quick_passphrases")
 
-A = Keyring(bytes(range(32)))
-ROTATED_KEYRING = Keyring(*A.masters(), bytes(range(1, 33)))
-RIGHT, WRONG = Passphrase("right horse battery"), Passphrase("wrong horse battery")
-GOOD = wrapped_keys.wrap(ROTATED_KEYRING, RIGHT, salt=bytes(16))
-KEY = wrapped_key(ROTATED_KEYRING.newest, "0000abcd")
 
 INVALID_FIELDS = {
     "replaces": 5,
@@ -44,38 +50,6 @@ INVALID_FIELDS = {
     "split": "one",
     "vouched": "\ud800é",
 }
-
-
-def forged(body: bytes = GOOD, **other: object) -> bytes:
-    """A copy with other fields and a matching digest."""
-    record = json.loads(body) | other
-    record["digest"] = digest(wrapped_keys._authenticated(record)).hex()
-    return json.dumps(record).encode()
-
-
-def first_version(*, bit: int = 0) -> bytes:
-    """A copy in the format of the first version, with the bits ``bit`` of the encrypted key flipped."""
-    record = {
-        "version": 1,
-        "key_id": A.key_id,
-        "kdf": "scrypt",
-        "n": 2**15,
-        "r": 8,
-        "p": 1,
-        "salt": wrapped_keys._text(bytes(16)),
-    }
-    lock = Sealer(wrapped_keys._lock(record, RIGHT, bytes(16)))
-    sealed = bytearray(lock.seal(A.masters()[0], nonce=bytes(12), header=A.key_id.encode()))
-    sealed[3] ^= bit
-    return json.dumps(record | {"sealed": wrapped_keys._text(bytes(sealed))}).encode()
-
-
-def stores_with(key: str = KEY, **bodies: bytes) -> dict[str, FaultyStore]:
-    """Three stores with a valid copy, or with the given ones."""
-    stores = {name: FaultyStore(name) for name in NAMES}
-    for name, store in stores.items():
-        store.objects[key] = bodies.get(name, GOOD)
-    return stores
 
 
 @pytest.mark.parametrize("name", NAMES)
@@ -106,12 +80,13 @@ async def test_a_wrong_passphrase_is_reported_immediately_with_one_faulty_store(
     assert (await unwrap_from_stores(stores, NeverWaits(), RIGHT)).ids == ROTATED_KEYRING.ids
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_with_only_one_store_the_unwrapping_waits_for_others() -> None:
     stores = stores_with(S1=forged(sealed=b64encode(bytes(140)).decode()))
     stores["S2"].down = stores["S3"].down = True
 
     async def recover() -> None:
-        await asyncio.sleep(0.3)
+        await delay(0.3)
         stores["S2"].down = False
 
     found, _ = await asyncio.gather(unwrap_from_stores(stores, CLOCK, RIGHT), recover())
@@ -175,7 +150,7 @@ async def test_failed_background_tasks_are_logged_and_restarted() -> None:
         logged.append(more)
 
     async with background_tasks({"the locks": work}, NoWaiting(), report):  # type: ignore[arg-type]
-        async with asyncio.timeout(5):
+        async with asyncio.timeout(HANG_S):
             while len(starts) < 3:
                 await asyncio.sleep(0)
     assert [(each["what"], each["level"]) for each in logged] == [("the locks", "error")] * 2
@@ -190,9 +165,9 @@ async def test_locks_are_renewed_despite_an_invalid_copy() -> None:
     renewal = Renewal(dict(stores), NAMES, ROTATED_KEYRING, CLOCK, policy, timedelta(days=30))
     task = asyncio.create_task(keep_locked(renewal, CLOCK, lambda *_, **__: None, timedelta(days=30)))
     try:
-        async with asyncio.timeout(10):
+        async with asyncio.timeout(HANG_S):
             while not all(KEY in store.locks for store in stores.values()):
                 assert not task.done()
-                await asyncio.sleep(0.01)
+                await next_poll(0.01)
     finally:
         task.cancel()

@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.operations.upkeep.test_unwrap import KEY, RIGHT, ROTATED_KEYRING, first_version, forged, stores_with
 from tests.support.storage.stored_data import CLOCK, KEYRING, create_stored_data
+from tests.support.storage.wrapped_copies import KEY, RIGHT, ROTATED_KEYRING, first_version, forged, stores_with
 from threefold.kernel import secret_file
 from threefold.kernel.errors import BadInput
 from threefold.kernel.keys import Keyring

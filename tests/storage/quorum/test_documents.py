@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import asyncio
 import random
-from collections.abc import Sequence
 
 import pytest
 
+from tests.support.storage.documents import KEY, stored_form, three_stores
 from tests.support.storage.scrubbing import DAMAGES, damage
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES
 from threefold.kernel.errors import BadInput, Damaged, Unavailable
@@ -17,45 +17,7 @@ from threefold.storage.quorum.documents import StoredDocuments
 from threefold.storage.quorum.membership import Membership, StoreReplacedError
 from threefold.storage.quorum.object_keys import announcement_key
 from threefold.storage.stores.memory import MemoryStore
-from threefold.storage.stores.store import CreateResult, Gone, Locked, Page, Unknown
-
-KEY = "documents/drills/a"
-
-
-class FailingStore(MemoryStore):
-    """``down``: every answer is unknown. ``hanging``: there is no answer."""
-
-    down = hanging = False
-    may_delete = True
-
-    async def fails(self) -> bool:
-        while self.hanging:
-            await CLOCK.sleep(0.05)
-        return self.down
-
-    async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
-        return Unknown("down") if await self.fails() else await super().create(key, body)
-
-    async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:
-        return Unknown("down") if await self.fails() else await super().read(key, start=start, length=length)
-
-    async def list(self, prefix: str, *, after: str = "", limit: int = 1000) -> Page | Unknown:
-        return Unknown("down") if await self.fails() else await super().list(prefix, after=after, limit=limit)
-
-    async def delete(self, keys: Sequence[str]) -> None | Locked | Unknown:
-        return Unknown("denied") if await self.fails() or not self.may_delete else await super().delete(keys)
-
-
-def three_stores(kind: str = "drills") -> tuple[dict[str, FailingStore], StoredDocuments]:
-    stores = {name: FailingStore(name) for name in NAMES}
-    return stores, StoredDocuments(stores, KEYRING, CLOCK, kind)
-
-
-async def stored_form(body: bytes) -> bytes:
-    """The object `KEY` as one writer encrypts it."""
-    stores, documents = three_stores()
-    await documents.put("a", body)
-    return stores["S1"].objects[KEY]
+from threefold.storage.stores.store import CreateResult, Gone, Unknown
 
 
 async def test_a_name_keeps_its_first_body_and_the_stores_see_only_ciphertext() -> None:
@@ -84,6 +46,7 @@ async def test_one_store_is_enough_to_read_but_not_to_write_or_to_call_a_documen
             await unknown
 
 
+@pytest.mark.usefixtures("virtual_time")
 async def test_a_hanging_store_delays_little() -> None:
     stores, documents = three_stores()
     stores["S1"].hanging = True

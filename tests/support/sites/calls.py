@@ -10,8 +10,8 @@ from typing import cast
 
 import pytest
 
-from tests.storage.quorum.test_documents import FailingStore
 from tests.support.ports import free_port
+from tests.support.storage.documents import FailingStore
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES
 from threefold.assembly.bootstrap.calls import call_switch_of
 from threefold.assembly.bootstrap.components import Components
