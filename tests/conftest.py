@@ -11,6 +11,7 @@ from pathlib import Path
 import psutil
 import pytest
 from hypothesis import HealthCheck, settings
+from hypothesis.internal.conjecture import providers
 
 from tests.support import certificates, key_derivation
 
@@ -18,6 +19,7 @@ pytest_plugins = ["tests.support.ci_rules", "tests.support.time_limit", "tests.s
 
 _IN_MEMORY = "/dev/shm"
 _ROOM = 6 * 2**30
+_SLOW_FIRST = ("system", "engine", "crm", "operations", "postgres", "assembly", "project", "service", "storage")
 
 # `make soak` uses the second profile: new examples each time, and more of them.
 _NO_DEADLINE = settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
@@ -35,6 +37,18 @@ def pytest_collection() -> Iterator[None]:
     finally:
         gc.freeze()
         gc.enable()
+
+
+def pytest_configure(config: pytest.Config) -> None:
+    """Hypothesis parses all loaded modules for constants to try. That takes seconds, and changes the examples."""
+    if not config.getoption("hypothesis_profile"):
+        providers._get_local_constants = lambda: providers._local_constants
+
+
+def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
+    """The folders with slow files run first, so that no worker is left with one at the end."""
+    rank = {f"tests/{folder}": place for place, folder in enumerate(_SLOW_FIRST)}
+    items.sort(key=lambda item: rank.get("/".join(item.nodeid.split("/")[:2]), len(rank)))
 
 
 def _has_room() -> bool:

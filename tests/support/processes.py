@@ -29,7 +29,7 @@ from pathlib import Path
 from threefold.storage.server.engine import EngineOptions
 from threefold.storage.server.serve import ServeConfig, create_bucket, serve
 folder, port, min_free = Path(sys.argv[1]), int(sys.argv[2]), int(sys.argv[3])
-engine = EngineOptions(min_free_bytes=min_free)
+engine = EngineOptions(min_free_bytes=min_free, journal_file_bytes=4 * 2**20)  # smaller files are quicker to create
 create_bucket(folder, "crm-dr", options=engine)
 serve(ServeConfig(data_dir=folder, port=port, engine=engine), on_ready=lambda *_: print("serving", flush=True))
 """

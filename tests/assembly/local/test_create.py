@@ -12,6 +12,8 @@ from threefold.assembly.local.create import create_home, ports_with
 from threefold.assembly.local.home import Home
 from threefold.kernel.errors import BadInput, Refused
 
+pytestmark = pytest.mark.usefixtures("quick_passphrases")
+
 
 def test_the_other_ports_follow_the_crms_and_skip_used_ones(tmp_path: Path) -> None:
     crm = free_port(10)

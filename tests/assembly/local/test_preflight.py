@@ -16,6 +16,8 @@ from threefold.assembly.local.preflight import Listener, Obstacle, port_obstacle
 from threefold.assembly.local.survey import obstacles
 from threefold.kernel.errors import BadInput, Refused
 
+pytestmark = pytest.mark.usefixtures("quick_passphrases")
+
 
 @pytest.fixture
 def home(tmp_path: Path) -> Home:

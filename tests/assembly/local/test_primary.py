@@ -15,6 +15,8 @@ from threefold.assembly.local.lost_primary import FolderContents, check_primary_
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 
+pytestmark = pytest.mark.usefixtures("quick_passphrases")
+
 done: list[str] = []
 
 

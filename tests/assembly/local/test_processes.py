@@ -11,7 +11,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from tests.support.processes import until
+from tests.support.waiting import HANG_S, until
 from threefold.assembly.local.processes import Child, accepts_connections, refuse_if_in_use, start, wait_until_ready
 from threefold.kernel.errors import Refused, Unavailable
 
@@ -88,10 +88,10 @@ async def test_stop_ends_although_a_worker_outlives_the_child_and_holds_its_outp
         return False
 
     try:
-        await asyncio.wait_for(child.stop(within=0.5), 20)
+        await asyncio.wait_for(child.stop(within=0.5), HANG_S)
         assert not child.running
-        await until(lambda: worker_runs() == (place == "own session"), "end of the process group", 10)
+        await until(lambda: worker_runs() == (place == "own session"), "end of the process group")
     finally:
         with suppress(psutil.NoSuchProcess):
             worker.kill()
-        await until(lambda: child._process.stdout.at_eof() and child._process.stderr.at_eof(), "end of the output", 10)
+        await until(lambda: child._process.stdout.at_eof() and child._process.stderr.at_eof(), "end of the output")

@@ -14,6 +14,8 @@ from threefold.assembly.local.records_commands import records_commands
 from threefold.assembly.local.survey import obstacles
 from threefold.kernel.errors import BadInput
 
+pytestmark = pytest.mark.usefixtures("quick_passphrases")
+
 
 def test_the_settings_decide_which_records_processes_run(tmp_path: Path) -> None:
     created = create_home(tmp_path / "crm", ports=random_ports())

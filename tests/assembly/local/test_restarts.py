@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.waiting import outlast
 from threefold.assembly.local import restarts
 from threefold.assembly.local.create import create_home, random_ports
 from threefold.assembly.local.home import Home
@@ -15,6 +16,8 @@ from threefold.assembly.local.restarts import RestartCallbacks, keep_running, re
 from threefold.assembly.local.stack import Stack
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, Refused
+
+pytestmark = pytest.mark.usefixtures("quick_passphrases")
 
 
 class _Child:
@@ -68,7 +71,7 @@ async def _run(*starts: int | None | Exception, broken: BaseException | None = N
 
     task = asyncio.create_task(keep_running(_Child(1, -9), start, RestartCallbacks(report, report), clock))
     await all_started.wait()
-    await asyncio.sleep(0.05)  # longer than STABLE_S, where a test sets that
+    await outlast(0.05)  # longer than STABLE_S, where a test sets that
     task.cancel()
     await asyncio.gather(task, return_exceptions=True)
     return reports, clock.pauses

@@ -12,6 +12,7 @@ from pathlib import Path
 import psutil
 import pytest
 
+from tests.support.waiting import HANG_S
 from threefold.assembly.local.shutdown import servers, stop
 from threefold.assembly.local.up_lock import hold_up_lock, is_free, read_holder
 from threefold.kernel.errors import Refused
@@ -109,7 +110,7 @@ def test_the_servers_of_a_killed_up_are_stopped_before_the_lock_is_free(
     server = psutil.Process(started[1].pid)
     up.kill()
     up.wait()
-    assert started[1].wait(30) == 0
+    assert started[1].wait(HANG_S) == 0
     assert not server.is_running()
     for _ in range(300):
         if is_free(folder):

@@ -12,12 +12,15 @@ from typing import Any
 
 import pytest
 
+from tests.support.waiting import forever
 from threefold.assembly.local import stack as stack_module
 from threefold.assembly.local.create import create_home
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.stack import Stack
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, Refused, ThreefoldError, Unavailable
+
+pytestmark = pytest.mark.usefixtures("quick_passphrases")
 
 _RESULT = json.dumps({"type": "result", "answer": 1})
 
@@ -37,7 +40,7 @@ class _Child:
             self._callback("verb", line)
         if self._hangs is not None:
             self._hangs.set()
-            await asyncio.sleep(60)
+            await forever()
         return 0
 
     async def stop(self, within: float = 15, number: signal.Signals = signal.SIGTERM) -> None:

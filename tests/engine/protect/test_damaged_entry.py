@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import asyncio
 
+import pytest
+
 from tests.support.sites.protect_process import Site, site
 from threefold.storage.quorum import object_keys
 from threefold.storage.stores.store import CreateResult, Page
@@ -31,6 +33,7 @@ async def _insert_rows(env: Site, rows: int = SLOTS + 2) -> None:
         await env.primary.sql("INSERT INTO t VALUES (1)")
 
 
+@pytest.mark.long
 async def test_commits_continue_with_damaged_entries_on_two_stores() -> None:
     async with site(15) as env:
         protecting = await env.protect()

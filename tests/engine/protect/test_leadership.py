@@ -33,6 +33,7 @@ async def test_acknowledged_changes_survive_the_loss_of_the_primary_and_a_store(
         await clients.check_commits()
 
 
+@pytest.mark.long
 async def test_standby_server_takes_over_when_the_leader_is_silent() -> None:
     async with site() as env:
         first = await env.protect()

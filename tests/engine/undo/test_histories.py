@@ -46,7 +46,7 @@ async def _play(engine: harness.Engine, seeds: Iterable[int]) -> Counter[str]:
     return seen
 
 
-@pytest.mark.parametrize("first", sampled(range(0, HISTORIES, BATCH), quick=1))
+@pytest.mark.parametrize("first", sampled(range(0, HISTORIES, BATCH), quick=0, long=1))
 async def test_no_newer_value_is_lost(engine, first) -> None:
     engine.client.execute("VACUUM")  # temporary tables leave dead rows in the catalog
     seen = await _play(engine, range(first, first + BATCH))

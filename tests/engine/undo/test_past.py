@@ -15,14 +15,14 @@ import pytest
 import pytest_asyncio
 
 from tests.support.postgres.cluster import BOTH, BOTH_AT_NIGHT, SUPERUSER
-from tests.support.processes import until
 from tests.support.undo.site import SILENT, records_site, transaction_id
+from tests.support.waiting import until
 from threefold.engine.undo.past.copy import Login, PastCopy
 from threefold.engine.undo.session import Session
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.time_text import iso
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
 
 
 def own_folder(site, name):
@@ -82,7 +82,6 @@ async def test_a_tablespace_that_is_newer_than_the_snapshot_stays_untouched(here
     assert await here.sql("TABLE moved") == [(1,)]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(("major", "megabytes"), [(18, 64), pytest.param(15, 1024, marks=pytest.mark.nightly)])
 async def test_the_copy_opens_on_an_unusual_server(major, megabytes):
     """Large segments, and more replication origins than PostgreSQL allows by default."""
@@ -101,7 +100,6 @@ async def test_the_copy_opens_on_an_unusual_server(major, megabytes):
         assert await here.sql("TABLE t") == [(1,)]
 
 
-@pytest.mark.long
 async def test_a_role_that_cannot_log_in_is_reported_when_the_whole_log_is_replayed(here):
     await here.records.release()
     past, login = here.records._past, Login("postgres", 5, ["absent"], {})
@@ -111,7 +109,6 @@ async def test_a_role_that_cannot_log_in_is_reported_when_the_whole_log_is_repla
     assert attempts.call_count > 1
 
 
-@pytest.mark.long
 async def test_databases_and_tablespaces_are_moved_and_dropped_around_the_transaction(here):
     await here.records.release()
     space = own_folder(here.site, "passing")
@@ -139,7 +136,6 @@ async def test_databases_and_tablespaces_are_moved_and_dropped_around_the_transa
     assert (space.stat().st_ctime_ns, list(space.iterdir())) == (changed, [])
 
 
-@pytest.mark.long
 async def test_a_record_returns_from_the_moment_before_its_database_was_dropped(here):
     async def create(rows):
         await here.sql("CREATE DATABASE shop")
@@ -221,7 +217,6 @@ def spy(owner, name):
     return patch.object(owner, name, autospec=True, side_effect=getattr(owner, name))
 
 
-@pytest.mark.long
 async def test_history_has_an_insert_that_waited_for_the_delete(here):
     await here.sql("CREATE TABLE raced (id int PRIMARY KEY, v text); INSERT INTO raced VALUES (177, 'a')")
     since = await here.now()
@@ -233,7 +228,6 @@ async def test_history_has_an_insert_that_waited_for_the_delete(here):
     assert await actions(here, "raced", "177", since) == [("existed", "a"), ("deleted", None), ("inserted", "b")]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize(
     ("end", "key", "first"), [("COMMIT", "1", "existed"), ("ROLLBACK", "1", "existed"), ("COMMIT", "2", "inserted")]
 )
@@ -248,7 +242,6 @@ async def test_history_of_a_table_that_is_locked_at_its_start(here, end, key, fi
     assert await actions(here, "l", key, since) == [(first, "a"), ("updated", "b")]
 
 
-@pytest.mark.long
 async def test_history_skips_other_rows_and_keeps_its_session_until_the_schema_changes(here):
     await here.sql("CREATE TABLE small (a int2, id int8, n int8, PRIMARY KEY (id, a)); INSERT INTO small VALUES (1, 3)")
     since = await here.now()
@@ -266,7 +259,6 @@ async def test_history_skips_other_rows_and_keeps_its_session_until_the_schema_c
     assert sessions.call_count < steps.call_count < 10
 
 
-@pytest.mark.long
 async def test_the_first_moment_is_accepted_as_it_is_shown(here):
     await here.sql("CREATE TABLE early (id int PRIMARY KEY)")
     shown = (await here.records.history(SILENT, "early", "1")).since.replace(microsecond=0)
@@ -279,7 +271,6 @@ async def test_the_first_moment_is_accepted_as_it_is_shown(here):
     assert "later time" not in refused.value.hint
 
 
-@pytest.mark.long
 async def test_find_allows_accents_if_no_row_has_the_words_as_typed(here):
     await here.sql("""CREATE TABLE names (id int PRIMARY KEY, v text, city text);
         INSERT INTO names VALUES (1, 'MÜLLER', 'Bonn'), (2, 'René', 'Łódź'), (3, 'Rene', NULL)""")
@@ -288,7 +279,6 @@ async def test_find_allows_accents_if_no_row_has_the_words_as_typed(here):
         assert [row.key for row in (await here.records.find(SILENT, text, moment, "names")).rows] == keys
 
 
-@pytest.mark.long
 async def test_find_scans_a_large_table_in_parallel_and_folds_only_texts(here):
     await here.sql("""CREATE TABLE large (id int PRIMARY KEY, v text) WITH (fillfactor = 10);
         INSERT INTO large SELECT n, repeat('Word ', 99) FROM generate_series(1, 1200) n; ANALYZE large""")
@@ -305,7 +295,6 @@ async def test_find_scans_a_large_table_in_parallel_and_folds_only_texts(here):
     assert (match.key, "Parallel Seq Scan" in plan, plan.count("lower(")) == ("1199", True, 1)
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("major", BOTH_AT_NIGHT)
 async def test_a_snapshot_during_many_subtransactions_is_replaced_by_an_older_one_or_reported(major):
     writers = []
@@ -328,7 +317,6 @@ async def test_a_snapshot_during_many_subtransactions_is_replaced_by_an_older_on
         assert (await here.undo(wrong)).rows_written == 70
 
 
-@pytest.mark.long
 @pytest.mark.nightly
 async def test_a_slow_replay_is_awaited(here):
     await here.records.release()
@@ -347,7 +335,6 @@ async def test_a_slow_replay_is_awaited(here):
         assert (await here.records.find(SILENT, "absent", await here.now())).rows == ()
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("major", BOTH_AT_NIGHT)
 async def test_undo_across_a_snapshot_higher_limits_and_a_recovery_with_one_store_lost(major):
     async with records_site(major) as here:

@@ -7,20 +7,20 @@ import re
 import signal
 from datetime import timedelta
 from functools import partial
-from pathlib import Path
 
 import pytest
 import pytest_asyncio
 
+from tests.support import ROOT
 from tests.support.postgres.cluster import BOTH, cluster
 from tests.support.postgres.wal_log import commit
-from tests.support.processes import until
 from tests.support.undo.site import SILENT, counts, records_site, transaction_id
+from tests.support.waiting import until
 from threefold.cli.records.view import write_report
 from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError, Unavailable
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
-HOWTO = Path(__file__).parents[3] / "docs/howto/take-back-a-wrong-change.md"
+pytestmark = [pytest.mark.asyncio(loop_scope="module"), pytest.mark.long]
+HOWTO = ROOT / "docs/howto/take-back-a-wrong-change.md"
 ORIGINAL = [(1, "a"), (2, "b"), (3, "c")]
 
 
@@ -239,7 +239,6 @@ async def test_the_terminal_shows_values_as_text_within_80_columns(here):
     assert command == f"  threefold records undo {wrong} --apply --config {here.site.config}"
 
 
-@pytest.mark.long
 async def test_all_kept_rows_are_listed_with_their_names_and_differences(here):
     await here.sql("""ALTER TABLE t ADD name text;
         INSERT INTO t SELECT n, repeat('ä', 310) || 1234 || repeat('z', 300), 'No ' || n
@@ -254,7 +253,6 @@ async def test_all_kept_rows_are_listed_with_their_names_and_differences(here):
     assert [process.output.count(each) for each in ("ä9999z", "ä5555z", "key 29 (No 29)", "--rows")] == [1, 50, 1, 0]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("shared", [18], indirect=True)
 async def test_an_interrupt_says_what_is_known(here):
     wrong, protect = await here.commit("UPDATE t SET v = 'x'"), here.site.processes[0]
@@ -279,7 +277,6 @@ async def test_an_interrupt_says_what_is_known(here):
                 protect.signal(signal.SIGCONT)
 
 
-@pytest.mark.long
 async def test_the_only_database_with_tables_is_used_and_its_changes_are_marked():
     async def prepare(site):
         await site.primary.sql("CREATE DATABASE shop")
@@ -301,7 +298,6 @@ async def test_the_only_database_with_tables_is_used_and_its_changes_are_marked(
         assert "shop, wiki" in unclear.value.hint
 
 
-@pytest.mark.long
 async def test_another_server_is_refused(here):
     async with cluster(18, fresh=True) as other:
         dsn = f"host=127.0.0.1 port={other.server.port} user=admin dbname=postgres"
@@ -309,7 +305,6 @@ async def test_another_server_is_refused(here):
     assert "another server" in error["error"]
 
 
-@pytest.mark.long
 @pytest.mark.parametrize("encoding", ["LATIN1", "SQL_ASCII"])
 async def test_another_database_with_its_own_encoding_and_formats(here, encoding):
     name = encoding.lower()

@@ -97,6 +97,7 @@ async def _text(env: Site, *arguments: str) -> str:
     return process.output
 
 
+@pytest.mark.long
 @pytest.mark.parametrize("major", BOTH)
 async def test_mass_changes_reach_log_status_and_webhook(major, receiver) -> None:
     async with site(major) as env:

@@ -16,13 +16,14 @@ from collections.abc import AsyncIterator, Iterator, Mapping
 from contextlib import asynccontextmanager, contextmanager
 from dataclasses import dataclass
 from datetime import UTC, datetime
+from functools import cache
 from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 from uuid import UUID
 
 import psycopg
-from fastapi import FastAPI
+from fastapi import APIRouter, FastAPI
 from starlette.types import Message, Receive, Scope, Send
 
 from tests.support.crm.services import NO_EDGE, services
@@ -78,6 +79,15 @@ def recorded() -> Iterator[list[Sent]]:
         yield sent
 
 
+@cache
+def _router() -> APIRouter:
+    """Including the routes takes a second, so all worlds share them."""
+    app = FastAPI()
+    app.include_router(api.router)
+    app.include_router(pages.router)
+    return app.router
+
+
 class World:
     def __init__(self, database: Database, actor: Actor, live: ChangeHub, erasures: Path) -> None:
         clock = SystemClock()
@@ -86,8 +96,7 @@ class World:
         self._audit = AuditBuffer(database, clock)
         self._app = FastAPI()
         provide(self._app, services(database, live, erasures), NO_EDGE)
-        self._app.include_router(api.router)
-        self._app.include_router(pages.router)
+        self._app.router = _router()
 
     async def ask(
         self, method: str, target: str, body: Any = None, *, key: str = "", headers: Mapping[str, str] | None = None

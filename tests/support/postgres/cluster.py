@@ -14,6 +14,7 @@ from __future__ import annotations
 
 import asyncio
 import atexit
+import fcntl
 import os
 import shutil
 import subprocess
@@ -30,6 +31,7 @@ import psycopg
 import pytest
 from psycopg.conninfo import make_conninfo
 
+from tests.support.key_derivation import RUN_FOLDER
 from tests.support.ports import free_port
 from tests.support.waiting import Polls, TimedOut, until
 from threefold.kernel.errors import NotFound, Unavailable
@@ -52,8 +54,6 @@ QUICK = {
 # `make test` uses the newest PostgreSQL only. Tests that take long use the other one at night.
 BOTH = [pytest.param(15, marks=[pytest.mark.postgres15, pytest.mark.long]), 18]
 BOTH_AT_NIGHT = [pytest.param(15, marks=[pytest.mark.postgres15, pytest.mark.nightly]), 18]
-
-_templates: dict[tuple[int, int, bool], Path] = {}
 
 
 def folder(prefix: str = "tf-test-") -> Path:
@@ -140,7 +140,7 @@ async def cluster(
             await _initdb(server, wal_segment_size)
         else:
             template = await _template(major, wal_segment_size, all_databases)
-            await asyncio.to_thread(shutil.copytree, template, server.data_dir, symlinks=True)
+            await asyncio.to_thread(subprocess.run, ["cp", "-pR", template, server.data_dir], check=True)
         if start:
             await server.start()
         yield Cluster(server, home)
@@ -159,24 +159,38 @@ async def _stop(server: Server) -> None:
 
 async def _template(major: int, wal_segment_size: int, all_databases: bool) -> Path:
     key = (major, wal_segment_size, all_databases)
-    if key not in _templates:
-        home = folder(f"tf-template{major}-")
-        atexit.register(_remove, os.getpid(), home)
-        server = Server(binaries(major), home / "data", 1)
-        await _initdb(server, wal_segment_size)
-        if not all_databases:
-            _shrink(server)
-        _templates[key] = home / "data"
-    return _templates[key]
+    template = _templates() / "-".join(map(str, ["template", *key]))
+    with template.with_suffix(".lock").open("w") as lock:
+        await asyncio.to_thread(fcntl.flock, lock, fcntl.LOCK_EX)
+        if not template.exists():
+            home = folder(f"tf-template{major}-")
+            try:
+                server = Server(binaries(major), home / "data", 1)
+                await _initdb(server, wal_segment_size)
+                _make_quick(server, all_databases)
+                shutil.move(server.data_dir, template)
+            finally:
+                shutil.rmtree(home)
+    return template
+
+
+@cache
+def _templates() -> Path:
+    """The workers of a test run share their templates."""
+    if RUN_FOLDER in os.environ:
+        return Path(os.environ[RUN_FOLDER])
+    atexit.register(_remove, os.getpid(), home := folder("tf-templates-"))
+    return home
 
 
 async def _initdb(server: Server, wal_segment_size: int) -> None:
     await server.initdb(superuser=SUPERUSER, password=PASSWORD, wal_segment_size=wal_segment_size, sync=False)
 
 
-def _shrink(server: Server) -> None:
+def _make_quick(server: Server, all_databases: bool) -> None:
     """Drops the template databases, and makes the password quick to check where PostgreSQL has a setting for it."""
-    statements = ["UPDATE pg_database SET datistemplate = false", "DROP DATABASE template0", "DROP DATABASE template1"]
+    drops = ["UPDATE pg_database SET datistemplate = false", "DROP DATABASE template0", "DROP DATABASE template1"]
+    statements = [] if all_databases else drops
     if server.binaries.major >= 16:
         statements += ["SET scram_iterations = 1", f"ALTER ROLE {SUPERUSER} PASSWORD '{PASSWORD}'"]
     options = ["--single", "-F", "-D", server.data_dir, "-c", "exit_on_error=on", "postgres"]
