@@ -247,6 +247,16 @@ async def test_error_names_the_newest_recoverable_point_if_all_copies_are_damage
     assert max(ends.values()) > 6 * SEGMENT
 
 
+async def test_a_segment_without_any_valid_header_is_reported_as_damaged(whole: StoredData, tmp_path: Path) -> None:
+    env = copy_of(whole)
+    key = max(key for key in env.stores["S1"].objects if key.startswith("wal/"))
+    damage_objects(env, key, NAMES, ["first byte"] * 3)
+    error = await recovery_result(env, tmp_path / "into")
+    assert isinstance(error, ThreefoldError)
+    assert f"{key} is damaged" in error.message
+    assert await follow_hint(env, error, tmp_path / "into", minimum=1) > SEGMENT
+
+
 async def test_locked_segments_are_recoverable_after_all_other_objects_were_deleted(
     whole: StoredData, tmp_path: Path
 ) -> None:

@@ -84,7 +84,10 @@ def _last_segment(scope: Scope, newest: SegmentAt) -> Procedure[SegmentAt]:
 
 
 def _segment(scope: Scope, timeline: int, number: int) -> Procedure[SegmentAt | None]:  # noqa: C901, RUF100 - a protocol step, easier to verify in one function
-    """Read the header of a segment by key; None if enough stores say that it is absent."""
+    """Read the header of a segment by key; None if enough stores say that it is absent.
+
+    A reader (`Scope.thorough`) gets Damaged if all stores answer and none has a valid header. A leader keeps trying.
+    """
     key = object_keys.segment_key(timeline, number)
     requests = tuple(Read(store, key, HEADER_BYTES) for store in scope.stores)
 
@@ -112,6 +115,8 @@ def _segment(scope: Scope, timeline: int, number: int) -> Procedure[SegmentAt | 
                 if found is not None:
                     return SegmentAt(timeline, number, found.start, found.end, found.epoch, found.slot)
             return None
+        if scope.thorough and absent(answers) + sum(isinstance(each, bytes) for each in answers.values()) == STORES:
+            raise Damaged(f"{key} is damaged, and no store has an undamaged copy", hint="recover to an earlier point")
         yield Pause(RETRY_PAUSE_S)
 
 
