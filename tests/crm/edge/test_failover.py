@@ -20,6 +20,7 @@ from tests.support.waiting import Polls, until
 from threefold.crm.model.actor import SYSTEM
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.crm.records import service as records
+from threefold.crm.sql import server_monitor
 from threefold.crm.sql.database import Database
 from threefold.crm.sql.migrate import migrate
 from threefold.crm.sql.server_monitor import ServerStatus, choose_servers, split_conninfo
@@ -55,7 +56,8 @@ async def tag_names(database: Database) -> list[str]:
     return [row["name"] for row in rows]
 
 
-async def test_query_on_a_suspended_server_fails_and_reads_continue_at_the_standby() -> None:
+async def test_query_on_a_suspended_server_fails_and_reads_continue_at_the_standby(monkeypatch) -> None:
+    monkeypatch.setattr(server_monitor, "_MAX_SILENCE_S", 2.0)
     async with pair() as servers:
         with psycopg.connect(servers.primary.dsn()) as connection:
             migrate(connection)
