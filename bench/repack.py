@@ -15,6 +15,8 @@ from dataclasses import dataclass
 from datetime import datetime, timedelta
 from typing import Any, Final
 
+from tests.support.storage.memory import MemoryStore
+
 from bench.scale_data import SYSTEM, T0, WAL_SEGMENT, Churn, Shape, write_epochs, write_snapshots
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import Keyring
@@ -26,7 +28,6 @@ from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.objects import Codec
 from threefold.storage.quorum.store_status import Format
 from threefold.storage.quorum.timelines import seal_history
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.retention import RetentionPolicy
 

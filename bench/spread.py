@@ -12,8 +12,9 @@ import time
 from collections.abc import Callable
 from typing import Any, Final
 
+from tests.support.storage.memory import MemoryStore
+
 from threefold.kernel.clock import SystemClock
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.reads import Reader
 from threefold.storage.stores.store import Gone, Unknown
 

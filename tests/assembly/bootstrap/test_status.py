@@ -13,12 +13,12 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from tests.support.storage.memory import MemoryStore
 from threefold.assembly.bootstrap import status
 from threefold.assembly.local.create import create_home
 from threefold.assembly.local.home import Home
 from threefold.kernel.errors import Damaged, ThreefoldError, Unavailable
 from threefold.operations.status.json_form import status_json
-from threefold.storage.stores.memory import MemoryStore
 
 
 async def _json_with_empty_stores(folder: Path) -> dict[str, Any]:

@@ -10,6 +10,7 @@ from typing import Any, cast
 
 import pytest
 
+from tests.support.storage.memory import MemoryStore
 from threefold.assembly.bootstrap.components import Components
 from threefold.cli.store import replace as store_replace
 from threefold.cli.store.options import ReplaceOptions
@@ -29,7 +30,6 @@ from threefold.storage.quorum.objects import Codec
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.start import opening, start
 from threefold.storage.quorum.store_status import Format
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import Gone, Unknown
 
 KEYRING, CLOCK = Keyring(bytes(32)), SystemClock()

@@ -13,6 +13,7 @@ from uuid import UUID
 import pytest
 
 from tests.support.crm.sent_files import MULTIPART, multipart
+from tests.support.storage.memory import MemoryStore
 from threefold.crm.edge import deferrable, intake_pieces
 from threefold.crm.edge.deferrable import Envelope
 from threefold.crm.edge.errors import TooMany
@@ -23,7 +24,6 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.storage.quorum.intake import StoreIntake
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import Unknown
 
 NOW = datetime(2026, 11, 24, 20, tzinfo=UTC)

@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 
 from tests.support.sites.recovery import CLOCK, KEYRING
+from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import forever
 from threefold.engine.failover.switching.journal import SwitchJournal
 from threefold.engine.failover.switching.steps import StepKind, Switch, Switches
 from threefold.kernel.errors import Refused, Unavailable
 from threefold.storage.quorum.object_keys import FORMAT, epoch_key
 from threefold.storage.quorum.store_status import Format
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import CreateResult, Gone, Unknown
 
 NAMES = ("S1", "S2", "S3")

@@ -16,6 +16,7 @@ import pytest
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster, cluster
 from tests.support.sites.protect_process import site, until
+from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import Polls, observe
 from threefold.engine.failover.detection.awake_clock import AwakeClock
 from threefold.engine.failover.detection.diagnosis import Diagnosis, DiagnosisKind
@@ -33,7 +34,6 @@ from threefold.engine.failover.detection.postgres_monitor import PostgresMonitor
 from threefold.engine.failover.detection.store_monitor import read_reports
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import Keyring
-from threefold.storage.stores.memory import MemoryStore
 
 TIMEOUTS = FailoverTimeouts(site_gone_s=4)
 

@@ -9,6 +9,7 @@ import pytest
 from tests.support.sites.protect_process import SYNC, Process, commit_clients
 from tests.support.sites.recovery import CLOCK, KEYRING
 from tests.support.sites.two_sites import AWAY, DIES, HOME, steps_of, two_sites
+from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import HANG_S, next_poll
 from threefold.engine.failover.agent_beacon import AgentStatus, write_agent
 from threefold.engine.failover.switching.journal import SwitchJournal
@@ -16,7 +17,6 @@ from threefold.engine.failover.switching.stale_switch import StaleSwitchMonitor,
 from threefold.engine.failover.switching.steps import StepKind, Switch
 from threefold.storage.quorum.object_keys import FORMAT, epoch_key
 from threefold.storage.quorum.store_status import Format
-from threefold.storage.stores.memory import MemoryStore
 
 NAMES = ("S1", "S2", "S3")
 TIMEOUT_S = 1.2

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.storage.memory import MemoryStore
 from threefold.engine.protect.fill import fill, fill_joined
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
@@ -13,7 +14,6 @@ from threefold.storage.quorum.deferred_entries import first_deferred_key
 from threefold.storage.quorum.history import Span
 from threefold.storage.quorum.objects import Codec, Header, LogObject, ObjectKind
 from threefold.storage.quorum.validation import entry_filter
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import CreateResult, Unknown
 
 _KEYRING = Keyring(bytes(32))

@@ -9,6 +9,7 @@ from typing import Any, cast
 
 import pytest
 
+from tests.support.storage.memory import MemoryStore
 from threefold.engine.failover.switching.steps import Step, StepKind, encode, key_of
 from threefold.engine.health import beacon
 from threefold.engine.health.active_site import ActiveSite, PrimaryAddress, ReadActiveSite, SiteChangedError
@@ -37,7 +38,6 @@ from threefold.storage.quorum.objects import Codec, Header, ObjectKind
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.store_status import Format
 from threefold.storage.stores.health import HealthBook
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import CreateResult, Gone, Page, Unknown
 
 _KEYRING = Keyring(bytes(32))

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.storage.joint_membership import JOINT, KEYRING, _JointMembership
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import KEYRING as STORED
 from tests.support.storage.stored_data import create_stored_data
 from threefold.engine.failover.switching.journal import SwitchJournal
@@ -17,7 +18,6 @@ from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.announcements import encode_announcement, newest_announcement
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
-from threefold.storage.stores.memory import MemoryStore
 
 
 async def test_an_incomplete_notice_is_completed_before_the_last_filling() -> None:

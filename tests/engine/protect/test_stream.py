@@ -9,6 +9,7 @@ import pytest
 from bench.tls import make_certificate
 
 from tests.support.postgres.cluster import cluster
+from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import HANG_S
 from threefold.engine.protect.stream import Durability, Stream
 from threefold.kernel.clock import SystemClock
@@ -21,7 +22,6 @@ from threefold.storage.quorum.history import encode_start
 from threefold.storage.quorum.log_writer import LogWriter
 from threefold.storage.quorum.objects import Codec, Header, ObjectKind
 from threefold.storage.quorum.slot_view import Scope
-from threefold.storage.stores.memory import MemoryStore
 
 CLOCK = SystemClock()
 SIZES = [*range(0, 40_000, 500), 130_000, 10_000_000, 1]  # around a read, a TLS record, a message, and the buffer

@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import (
     CLOCK,
     KEYRING,
@@ -30,7 +31,6 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.keys import Keyring
 from threefold.kernel.progress import NoProgress
 from threefold.storage.quorum import object_keys
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import Gone, Unknown
 
 DAMAGES: dict[str, Callable[[bytes], bytes | None]] = {

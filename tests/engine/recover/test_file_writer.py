@@ -13,13 +13,13 @@ from typing import Any
 import pytest
 
 from tests.support.sites.recovery import CLOCK, KEYRING
+from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import HANG_S, run_ready_tasks
 from threefold.engine.recover.file_writer import FilePosition, NeededChunk, write_files
 from threefold.engine.recover.wal_files import BackgroundWal
 from threefold.kernel.errors import Damaged
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.chunker import ChunkNamer

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pytest
 
 from tests.support.sites.recovery import CLOCK
+from tests.support.storage.memory import MemoryStore
 from threefold.engine.protect.log_init import NewLog, open_or_create_log
 from threefold.engine.recover.partial_log import read_partial_log
 from threefold.kernel.errors import Damaged, Refused
@@ -17,7 +18,6 @@ from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership
 from threefold.storage.quorum.objects import Codec, Header, ObjectKind
 from threefold.storage.quorum.recovery_reader import read_extent
 from threefold.storage.quorum.store_status import Format
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import Unknown
 
 OLD, NEW = bytes(32), bytes([1]) * 32

@@ -6,13 +6,13 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import delay, outlast
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import NONCE_BYTES, Keyring
 from threefold.operations.cost.traffic import Count, TrafficRecord, encode, key_of
 from threefold.operations.cost.traffic_recorder import TrafficRecorder, read_record
 from threefold.storage.stores.health import HealthBook, StoreOperation
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.observed import ObservedStore
 from threefold.storage.stores.store import Gone, Unknown
 

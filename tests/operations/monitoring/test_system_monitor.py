@@ -11,6 +11,7 @@ from itertools import count
 
 import pytest
 
+from tests.support.storage.memory import MemoryStore
 from threefold.engine.failover.agent_beacon import AgentStatus, write_agent
 from threefold.engine.health.beacon import LEADER, LeaderStatus, StoreLine, write_leader
 from threefold.engine.health.commit_wait import CommitReport, CommitWaitProblem, Effect
@@ -26,7 +27,6 @@ from threefold.operations.monitoring.stored_facts import StoreAccess
 from threefold.operations.monitoring.system_monitor import MonitorLimits, SystemMonitor
 from threefold.operations.upkeep.scrub_record import ScrubRecord, write_record
 from threefold.storage.stores.health import HealthBook
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import Unknown
 
 NAMES = ("S1", "S2", "S3")

@@ -22,6 +22,7 @@ from tests.support.sites.incident_readings import (
     reading,
     switch,
 )
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES
 from threefold.assembly.settings.plan import Plan
 from threefold.engine.failover.switching.steps import Switches
@@ -32,7 +33,6 @@ from threefold.operations.offsite_plan.copies import Position
 from threefold.operations.offsite_plan.stored_plan import Saved, StoredPlan
 from threefold.operations.offsite_plan.timeline import Entry
 from threefold.operations.offsite_plan.web.phone_links import with_phone_links
-from threefold.storage.stores.memory import MemoryStore
 
 
 def stored_plans(count: int = 1) -> list[StoredPlan]:

@@ -14,6 +14,7 @@ from typing import Any
 import psutil
 import pytest
 
+from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import HANG_S, delay
 from threefold.engine.failover.upgrade_hold import UpgradeHold
 from threefold.engine.protect.succession import part_for_successor
@@ -27,7 +28,6 @@ from threefold.operations.upgrade import liveness, registration, registry
 from threefold.operations.upgrade.registration import register
 from threefold.operations.upgrade.registry import Registry
 from threefold.storage.quorum.upgrade_notice import KEY, Successor, UpgradeNotice, read_notice, write_notice
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import Unknown
 
 KEYRING, CLOCK = Keyring(bytes(32)), SystemClock()

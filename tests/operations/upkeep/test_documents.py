@@ -11,6 +11,7 @@ import pytest
 from tests.support.storage.documents import KEY, FailingStore, stored_form
 from tests.support.storage.joint_membership import JOINT
 from tests.support.storage.locked_system import LockedSystem
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.scrubbing import DAMAGES, damage, scrub
 from tests.support.storage.stored_data import (
     CLOCK,
@@ -29,7 +30,6 @@ from threefold.operations.upkeep.scrub_record import ScrubRecord, read_record, w
 from threefold.storage.quorum.documents import StoredDocuments, open_document
 from threefold.storage.quorum.objects import Codec
 from threefold.storage.quorum.store_status import Format
-from threefold.storage.stores.memory import MemoryStore
 
 
 async def with_copies(*bodies: bytes | None) -> StoredData:

@@ -8,6 +8,7 @@ from datetime import datetime, timedelta
 import pytest
 
 from tests.support.storage.locked_system import LockedSystem, locked_system
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.pruning import DAY, SHORT_RETENTION, ManualClock
 from tests.support.storage.stored_data import (
     KEYRING,
@@ -26,7 +27,6 @@ from threefold.storage.quorum.object_keys import LOCKED_PREFIXES
 from threefold.storage.quorum.objects import Codec
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.locking import LockingStore
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import CreateResult, Locked, NotLocked, Unknown
 from threefold.storage.vault.manifest import snapshot_key
 

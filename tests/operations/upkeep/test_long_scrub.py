@@ -5,13 +5,13 @@ from __future__ import annotations
 import asyncio
 
 from tests.support.storage.interrupted_prunes import StoreView, stores_with
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.pausing_store import PausingStore
 from tests.support.storage.pruning import DAY, ManualClock, history, prune
 from tests.support.storage.stored_data import KEYRING, T0
 from threefold.kernel.progress import NoProgress
 from threefold.operations.upkeep.scrub import Scrub
 from threefold.storage.stores.health import HealthBook
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import Gone, ListedObject, Page, Unknown
 from threefold.storage.vault.manifest import snapshot_key
 

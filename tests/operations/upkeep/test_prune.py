@@ -8,6 +8,7 @@ from collections.abc import Sequence
 
 import pytest
 
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.pruning import DAY, SHORT_RETENTION, ManualClock, check_restorable, history, prune
 from tests.support.storage.stored_data import (
     CLOCK,
@@ -28,7 +29,6 @@ from threefold.operations.upkeep.prune import Prune
 from threefold.operations.upkeep.scrub import Scrub
 from threefold.storage.quorum.objects import Codec
 from threefold.storage.stores.health import HealthBook
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import Page, Unknown
 from threefold.storage.vault.manifest import snapshot_key
 from threefold.storage.vault.retention import RetentionPolicy

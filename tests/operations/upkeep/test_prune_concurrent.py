@@ -10,6 +10,7 @@ from datetime import timedelta
 import pytest
 
 from tests.support.sampling import sampled
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.pausing_store import PausingStore
 from tests.support.storage.pruning import DAY, SHORT_RETENTION, ManualClock, check_restorable, history, prune
 from tests.support.storage.stored_data import (
@@ -26,7 +27,6 @@ from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
 from threefold.operations.upkeep.prune import Prune
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import CreateResult, Gone, Page, Unknown
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Summary, snapshot_key

@@ -9,6 +9,7 @@ from datetime import datetime, timedelta
 import pytest
 
 from tests.support.storage.interrupted_prunes import AdvancingClock, StoreView, paused_prune, stores_with, upload
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.pausing_store import PausingStore
 from tests.support.storage.pruning import DAY, SHORT_RETENTION, ManualClock, history, prune
 from tests.support.storage.stored_data import CLOCK, KEYRING, LOG, SEGMENT, T0, StoredData, check_unaffected, keys_of
@@ -27,7 +28,6 @@ from threefold.storage.quorum.recovery_reader import read_extent
 from threefold.storage.quorum.store_status import Format
 from threefold.storage.quorum.validation import entry_filter
 from threefold.storage.stores.health import HealthBook
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import CreateResult, Gone, ObjectStore, Page, Unknown
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.delete_intents import read_marks

@@ -7,6 +7,7 @@ from collections.abc import Mapping
 import pytest
 
 from tests.support.storage.interrupted_prunes import AdvancingClock, StoreView, paused_prune, stores_with, upload
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.pruning import DAY, SHORT_RETENTION, ManualClock, check_restorable, history, prune
 from tests.support.storage.stored_data import (
     CLOCK,
@@ -28,7 +29,6 @@ from threefold.operations.upkeep.survey import Surveyor
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.timelines import seal_history
 from threefold.storage.stores.health import HealthBook
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import Gone, Unknown
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Manifest, snapshot_key

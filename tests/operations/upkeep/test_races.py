@@ -10,6 +10,7 @@ import pytest
 
 from tests.support.storage.joint_membership import _JointMembership
 from tests.support.storage.locked_system import LockedSystem, locked_system
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.pruning import DAY, SHORT_RETENTION
 from tests.support.storage.stored_data import KEYRING, NAMES, SEGMENT, T0, check_unaffected
 from threefold.kernel.errors import Unavailable
@@ -19,7 +20,6 @@ from threefold.operations.upkeep.prune import Prune
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.object_keys import LOCKED_PREFIXES
 from threefold.storage.stores.locking import LockingStore
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import Gone, Locked, Page, Unknown
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Manifest, snapshot_key

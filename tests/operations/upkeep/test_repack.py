@@ -10,6 +10,7 @@ import pytest
 
 from tests.support.sampling import sampled
 from tests.support.storage.changing_database import DAY, EAGER, HOUR, ChangingDatabase, ProcessLife, sparse_database
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import KEYRING, NAMES, SEGMENT, T0, check_unaffected, flip_bit, keys_of
 from threefold.engine.recover.log import open_quorum_log
 from threefold.engine.recover.verify import verify_stored
@@ -19,7 +20,6 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
 from threefold.operations.upkeep.prune import Prune
 from threefold.operations.upkeep.sparse import Thresholds, plan_repack
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import CreateResult, Unknown
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault.delete_intents import Mark, encode

@@ -9,6 +9,7 @@ import pytest
 
 from tests.support.sites.recovery import FaultyStore
 from tests.support.storage.locked_system import LockedSystem
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import CLOCK, KEYRING, LOG, NAMES, WRAPPED, create_stored_data, initialize_stores
 from threefold.engine.protect.fill import fill
 from threefold.engine.protect.log_init import _key_can_be_recovered
@@ -24,7 +25,6 @@ from threefold.operations.upkeep.wrapped import copies, put
 from threefold.storage.quorum.object_keys import wrapped_key
 from threefold.storage.quorum.objects import Codec
 from threefold.storage.stores.health import HealthBook
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import ObjectStore
 
 pytestmark = pytest.mark.usefixtures("quick_passphrases")

@@ -8,12 +8,12 @@ from collections.abc import Sequence
 
 import pytest
 
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.scrubbing import DAMAGES, damage, scrub
 from tests.support.storage.stored_data import KEYRING, NAMES, SEGMENT, EpochWriter, create_stored_data, keys_of
 from threefold.operations.upkeep.repair import Defect
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.objects import SEAL_BYTES, Codec
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import Gone, Unknown
 
 

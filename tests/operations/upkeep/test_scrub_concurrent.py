@@ -6,6 +6,7 @@ import asyncio
 import random
 from collections.abc import Sequence
 
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.scrubbing import damage
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES, EpochWriter, create_stored_data
 from tests.support.waiting import HANG_S
@@ -15,7 +16,6 @@ from threefold.operations.upkeep.scrub import Scrub
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.objects import SEAL_BYTES, Codec
 from threefold.storage.stores.health import HealthBook
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import CreateResult, Gone, Unknown
 
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.scrubbing import damage, scrub
 from tests.support.storage.stored_data import T0, StoredData, create_stored_data, flip_bit, keys_of
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum import object_keys
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import Gone, Unknown, Unreadable
 
 

@@ -9,6 +9,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.storage.memory import MemoryStore
 from tests.system.simulation.world import World, run_immediately
 from threefold.engine.failover.switching.step_consensus import DecisionStores, Unclear, Undecided, decide, read_key
 from threefold.engine.failover.switching.steps import Step, StepKind, encode, key_of
@@ -21,7 +22,6 @@ from threefold.storage.quorum.intake import StoreIntake
 from threefold.storage.quorum.membership import INITIAL_MEMBERSHIP, Membership, StoreReplacedError, encode_membership
 from threefold.storage.quorum.requests import Pause, Read
 from threefold.storage.quorum.store_status import Format
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import Unknown
 
 JOINT = Membership(1, ("S1", "S2"), "S3", "S4")

@@ -8,6 +8,7 @@ import random
 import pytest
 
 from tests.support.storage.documents import KEY, stored_form, three_stores
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.scrubbing import DAMAGES, damage
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES
 from threefold.kernel.errors import BadInput, Damaged, Unavailable
@@ -16,7 +17,6 @@ from threefold.storage.quorum.announcements import encode_announcement
 from threefold.storage.quorum.documents import StoredDocuments
 from threefold.storage.quorum.membership import Membership, StoreReplacedError
 from threefold.storage.quorum.object_keys import announcement_key
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import CreateResult, Gone, Unknown
 
 

@@ -8,6 +8,7 @@ from contextlib import contextmanager
 
 import pytest
 
+from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import HANG_S, delay, delay_thread, forever, next_poll
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
@@ -20,7 +21,6 @@ from threefold.storage.quorum.log_writer import LogWriter
 from threefold.storage.quorum.objects import Codec, Frame, Header, ObjectKind
 from threefold.storage.quorum.requests import FanOut, Pause, Procedure, Read
 from threefold.storage.quorum.slot_view import Scope
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import ABSENT, Gone, Unknown
 
 _TIMEOUT_S = 0.5

@@ -6,6 +6,7 @@ import asyncio
 
 import pytest
 
+from tests.support.storage.memory import MemoryStore
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
@@ -17,7 +18,6 @@ from threefold.storage.quorum.objects import Codec, Header, ObjectKind
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.takeover import take_over
 from threefold.storage.stores.health import HealthBook
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.observed import ObservedStore
 from threefold.storage.stores.store import CreateResult, Gone, Page, Unknown
 

@@ -16,12 +16,12 @@ from uuid import UUID
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.support.storage.memory import MemoryStore
 from threefold.crm.edge.deferrable import Envelope, acceptance_time, choose_copy, deferrable, name_of, title_of
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.storage.quorum.intake import StoreIntake
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import Unknown
 
 NOW = datetime(2026, 11, 24, 20, tzinfo=UTC)

@@ -6,6 +6,7 @@ import json
 
 import pytest
 
+from tests.support.storage.memory import MemoryStore
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, Refused
 from threefold.kernel.keys import Keyring
@@ -18,7 +19,6 @@ from threefold.storage.quorum.objects import Codec, Header, LogObject, ObjectKin
 from threefold.storage.quorum.parts import PART_MAX, TIMELINE_MAX, line_of, part_of, timeline_of
 from threefold.storage.quorum.read_procedure import read_part
 from threefold.storage.quorum.slot_view import Scope
-from threefold.storage.stores.memory import MemoryStore
 
 FIRST = EarlierPart((Span(1, 4, 1, Lsn(0), Lsn(90)), Span(2, 7, 2, Lsn(80), Lsn(200))), 3, "2026-01-02T03:04:05Z", "a")
 SECOND = EarlierPart((Span(3, 0, line_of(1, 1), Lsn(50), Lsn(50)),), 9, "2026-01-03T03:04:05Z", "b")

@@ -6,6 +6,7 @@ import os
 
 import pytest
 
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import EpochWriter, initialize_stores
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Damaged, Unavailable
@@ -16,7 +17,6 @@ from threefold.storage.quorum.history import encode_start
 from threefold.storage.quorum.objects import Codec, Header, ObjectKind
 from threefold.storage.quorum.recovery_reader import read_extent, read_wal
 from threefold.storage.quorum.store_status import Format
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import Gone, Unknown
 
 KEYRING = Keyring(bytes(range(32)))

@@ -6,6 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from tests.support.storage.memory import MemoryStore
 from threefold.engine.failover.switching.step_consensus import DecisionStores, read_settled
 from threefold.engine.failover.switching.steps import Step, StepKind, encode, key_of
 from threefold.engine.health.beacon import LEADER, read_leaders
@@ -23,7 +24,6 @@ from threefold.storage.quorum.requests import Create, Read
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.store_status import Format
 from threefold.storage.quorum.timelines import open_history, seal_history
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import CreateResult
 
 M0, M1 = bytes(range(32)), bytes(range(60, 92))

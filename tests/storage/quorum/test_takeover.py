@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.storage.memory import MemoryStore
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.keys import Keyring
@@ -14,7 +15,6 @@ from threefold.storage.quorum.history import Span, encode_start
 from threefold.storage.quorum.objects import Codec, Header, ObjectKind
 from threefold.storage.quorum.slot_view import Scope
 from threefold.storage.quorum.takeover import take_over
-from threefold.storage.stores.memory import MemoryStore
 
 STORES = ("S1", "S2", "S3")
 WRITER = "0123456789abcdef" * 2

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
+from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import delay
 from threefold.kernel.errors import Damaged, UnknownMasterKey
 from threefold.storage.stores.beacons import list_beacons, read_beacon, write_beacon
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import Gone, Unknown
 
 KEY = "beacons/agent-office"

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
+from tests.support.storage.memory import MemoryStore
 from threefold.storage.stores.confirm import KeyTaken, Stored, create_confirmed
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import ABSENT, CreateResult, Gone, Unknown
 
 LATE = Unknown("S1 did not answer in time")

@@ -6,12 +6,12 @@ import asyncio
 
 import pytest
 
+from tests.support.storage.memory import MemoryStore
 from threefold.kernel.clock import SystemClock
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.requests import FanOut, Procedure, Read
 from threefold.storage.stores.fan_out import answers_before_deadline
 from threefold.storage.stores.health import HealthBook
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.observed import HANGS_S, ObservedStore
 from threefold.storage.stores.store import Gone, Unknown
 

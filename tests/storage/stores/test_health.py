@@ -4,10 +4,10 @@ import asyncio
 
 import pytest
 
+from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import forever
 from threefold.kernel.clock import SystemClock
 from threefold.storage.stores.health import WINDOW, HealthBook, StoreOperation
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.observed import ObservedStore
 from threefold.storage.stores.store import Gone, Unknown
 

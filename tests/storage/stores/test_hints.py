@@ -7,10 +7,10 @@ import ssl
 import pytest
 
 from tests.support.fault_proxy import Fault, FaultProxy
+from tests.support.storage.memory import MemoryStore
 from threefold.kernel.clock import SystemClock
 from threefold.storage.stores import hints
 from threefold.storage.stores.failures import not_connected, of_status
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.opening import StoreConfig, open_store
 from threefold.storage.stores.probe import probe
 from threefold.storage.stores.store import Unknown

@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
+from tests.support.storage.memory import MemoryStore
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import Keyring
 from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.list_procedure import list_on_stores
 from threefold.storage.quorum.objects import Codec
 from threefold.storage.quorum.slot_view import Scope
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import Page, Unknown, list_keys, list_pages
 
 KEYS = {f"packs/{number}" for number in range(7)}

@@ -6,9 +6,9 @@ import asyncio
 
 import pytest
 
+from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import delay
 from threefold.kernel.clock import SystemClock
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.reads import Reader
 from threefold.storage.stores.store import Gone, Unknown
 

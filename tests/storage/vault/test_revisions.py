@@ -7,6 +7,7 @@ from itertools import combinations
 import pytest
 
 from tests.support.storage.changing_database import DAY, ChangingDatabase, UnavailableStore, sparse_database
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import KEYRING, NAMES, flip_bit
 from threefold.engine.recover.log import open_quorum_log
 from threefold.engine.recover.verify import verify_stored
@@ -14,7 +15,6 @@ from threefold.kernel.errors import Damaged, NotFound, Unavailable
 from threefold.kernel.progress import NoProgress
 from threefold.operations.upkeep.scrub import Scrub
 from threefold.storage.stores.health import HealthBook
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import Gone, Unknown
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault.chunk_store import Vault

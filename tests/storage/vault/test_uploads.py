@@ -6,9 +6,9 @@ import asyncio
 
 import pytest
 
+from tests.support.storage.memory import MemoryStore
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import CreateResult, Unknown
 from threefold.storage.vault.uploads import Uploads
 

@@ -14,6 +14,7 @@ import psycopg
 
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import SUPERUSER, Cluster, folder
+from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import delay
 from threefold.engine.recover.log import LogOpener, OpenLog
 from threefold.engine.recover.run import RecoveryRequest, RecoveryResult, ServerOptions, recover
@@ -30,7 +31,6 @@ from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.wal.layout import segment_name
 from threefold.postgres.wal.timeline import parse_history
 from threefold.storage.quorum.history import EarlierPart
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import ABSENT, CreateResult, Gone, ListedObject, ObjectStore, Page, Unknown
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.presence import Presence

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from datetime import datetime, timedelta
 from typing import TypeVar
 
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import (
     KEYRING,
     LOG,
@@ -31,7 +32,6 @@ from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
 from threefold.operations.upkeep.prune import Prune, PruneReport
 from threefold.operations.upkeep.sparse import Thresholds
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import CreateResult, Gone, ObjectStore, Page, Unknown
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault.chunk_store import Vault

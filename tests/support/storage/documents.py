@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES
 from tests.support.waiting import delay
 from threefold.storage.quorum.documents import StoredDocuments
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import CreateResult, Gone, Locked, Page, Unknown
 
 KEY = "documents/drills/a"

@@ -6,11 +6,11 @@ import asyncio
 from collections.abc import Mapping
 from datetime import timedelta
 
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.pausing_store import PausingStore
 from tests.support.storage.pruning import DAY, ManualClock, prune
 from tests.support.storage.stored_data import T0, StoredData
 from threefold.operations.upkeep.prune import PruneReport
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import ObjectStore
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from tests.support.storage.memory import MemoryStore
 from threefold.engine.protect.store_replacement import JoiningStore
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import Keyring
@@ -11,7 +12,6 @@ from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.membership import Membership
 from threefold.storage.quorum.objects import Codec
 from threefold.storage.quorum.store_status import Format
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import CreateResult, Gone, Unknown
 
 JOINT = Membership(1, ("S1", "S2"), "S3", "S4")

@@ -6,6 +6,7 @@ import random
 from collections.abc import Mapping
 from datetime import timedelta
 
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.pruning import DAY, SHORT_RETENTION, ManualClock
 from tests.support.storage.stored_data import (
     KEYRING,
@@ -22,7 +23,6 @@ from threefold.operations.upkeep.prune import Prune, PruneReport
 from threefold.operations.upkeep.renew import Renewal, RenewalResult
 from threefold.storage.quorum.object_keys import LOCKED_PREFIXES
 from threefold.storage.stores.locking import LockingStore
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Sequence
 
-from threefold.storage.stores.memory import MemoryStore
+from tests.support.storage.memory import MemoryStore
 from threefold.storage.stores.store import Unknown
 
 

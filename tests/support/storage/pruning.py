@@ -7,6 +7,7 @@ import itertools
 import random
 from datetime import datetime, timedelta
 
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import (
     CLOCK,
     KEYRING,
@@ -22,7 +23,6 @@ from threefold.kernel.progress import NoProgress
 from threefold.operations.upkeep.lost_objects import wal_begin
 from threefold.operations.upkeep.prune import Prune, PruneReport
 from threefold.storage.quorum.recovery_reader import read_extent, read_wal
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.vault.manifest import Summary, snapshot_key
 from threefold.storage.vault.retention import RetentionPolicy
 

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES, StoredData, flip_bit
 from threefold.kernel.progress import NoProgress
 from threefold.operations.upkeep.scrub import Scrub, ScrubReport
 from threefold.storage.stores.health import HealthBook
-from threefold.storage.stores.memory import MemoryStore
 
 
 async def scrub(here: StoredData, *, only: str | None = None, fresh: bool = False, **more: Any) -> ScrubReport:

@@ -11,6 +11,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import UTC, datetime, timedelta
 
+from tests.support.storage.memory import MemoryStore
 from threefold.engine.snapshot.needed_log import SnapshotLog
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import Keyring
@@ -28,7 +29,6 @@ from threefold.storage.quorum.start import opening, start
 from threefold.storage.quorum.store_status import Format
 from threefold.storage.quorum.timelines import seal_history
 from threefold.storage.quorum.trim import trim
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault import pack as packs
 from threefold.storage.vault.chunk_store import Vault

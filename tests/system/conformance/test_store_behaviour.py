@@ -8,8 +8,8 @@ from dataclasses import replace
 
 import pytest
 
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.store_servers import GOOD, Server
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.opening import open_store
 from threefold.storage.stores.store import ABSENT, CreateResult, ListedObject, ObjectStore, Page
 

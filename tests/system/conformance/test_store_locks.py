@@ -9,12 +9,12 @@ from datetime import datetime, timedelta
 
 import pytest
 
+from tests.support.storage.memory import MemoryStore
 from tests.support.storage.store_servers import Server
 from tests.support.waiting import outlast
 from threefold.kernel.clock import SystemClock
 from threefold.storage.stores.lock_proof import probe_lock
 from threefold.storage.stores.locking import LockingStore
-from threefold.storage.stores.memory import MemoryStore
 from threefold.storage.stores.opening import open_store
 from threefold.storage.stores.store import ABSENT, CreateResult, Locked, NotLocked, ObjectStore, Unknown
 
