@@ -46,8 +46,8 @@ def _too_little_measured(report: CostReport) -> list[str]:
 
 
 def money(value: float) -> str:
-    """``1 234``, ``12.30``, ``0.05``: amounts from 100 on have no decimals."""
-    return f"{value:,.0f}".replace(",", " ") if value >= 100 else f"{value:.2f}"
+    """``1,234``, ``12.30``, ``0.05``: amounts from 100 on have no decimals."""
+    return f"{value:,.0f}" if value >= 100 else f"{value:.2f}"
 
 
 def _heading(report: CostReport) -> list[str]:

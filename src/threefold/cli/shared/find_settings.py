@@ -64,7 +64,7 @@ def system_file(name: str) -> Path:
     hint = f"did you mean {near[0]}?" if near else f"its systems: {_some_of(list(files))}"
     raise BadInput(
         f"{systems_folder()} has no system {name!r}",
-        hint=hint if files else "put the system's settings there as NAME.toml, or name a file with --config FILE",
+        hint=hint if files else "put the system's settings there as NAME.toml, or set THREEFOLD_SYSTEMS_DIR",
     )
 
 

@@ -55,9 +55,9 @@ def changed_rows(counts: TableCounts) -> int:
 
 
 def describe_counts(counts: TableCounts) -> str:
-    """``1 200 updated, 3 deleted``."""
+    """``1,200 updated, 3 deleted``."""
     numbers = {"updated": counts.updated, "deleted": counts.deleted, "inserted": counts.inserted}
-    parts = [f"{number:,} {action}".replace(",", " ") for action, number in numbers.items() if number]
+    parts = [f"{number:,} {action}" for action, number in numbers.items() if number]
     return ", ".join(["truncated or dropped", *parts] if counts.replaced else parts)
 
 
