@@ -75,9 +75,8 @@ format: $(STAMP)  ## format the code, and apply the automatic fixes of ruff
 	$(BIN)/ruff format .
 	$(BIN)/ruff check --fix .
 
-soak: $(STAMP)  ## run all random histories, then simulate the log until stopped; ARGS="--seed 7 -v"
-	@$(if $(ARGS),,$(BIN)/python -m pytest -n $(JOBS) --dist worksteal --hypothesis-profile soak --time-limit 0 \
-	  -m "not (long or scenarios)")
+soak: $(STAMP)  ## run the tests with all random histories, then simulate the log until stopped; ARGS="--seed 7 -v"
+	@$(if $(ARGS),,$(BIN)/python -m pytest -n $(JOBS) --dist worksteal --hypothesis-profile soak --time-limit 0 -m "not scenarios")
 	@$(BIN)/python -m tests.system.simulation.soak $(ARGS)
 
 # WORLD=sites: two sites, three stores and the links between them; needs root and /dev/net/tun.
