@@ -63,7 +63,7 @@ async def test_take_over_option_fences_the_leader_immediately() -> None:
             await clients.progress()
             second = env.begin_protecting("--take-over")
             assert await first.ended(300) == 4  # both servers share two cores
-            assert "hint: this server has stopped and acknowledges nothing more" in first.output
+            assert '"hint": "this server has stopped and acknowledges nothing more' in first.output
             await second.wait_for_output('"streaming"')
             await clients.progress(50)
             third = env.begin_protecting()  # the beacon of the fenced server is ignored
