@@ -8,7 +8,7 @@ from typing import Any
 
 import typer
 
-from tests.cli.shared.test_help import commands
+from tests.support.command_tree import commands
 from threefold.cli.main import make_app
 
 

@@ -12,9 +12,9 @@ from pathlib import Path
 import pytest
 from packaging.version import Version
 
+from tests.support import ROOT
 from threefold.kernel.version import RELEASE, is_newer, is_same
 
-ROOT = Path(__file__).parents[2]
 MODULE = "src/threefold/kernel/version.py"
 NOON = "2027-01-02T12:00:00Z"
 

@@ -13,9 +13,9 @@ import pytest
 import zstandard
 from hypothesis import given
 
-from tests.postgres.wal.test_heap import WORK
 from tests.support.damaged_input import SEEDS, damaged, outcome
 from tests.support.postgres.cluster import BOTH_AT_NIGHT, binaries, cluster
+from tests.support.postgres.heap_work import WORK
 from tests.support.postgres.wal_log import KEEP_WAL, begin_log, wal_log
 from tests.support.postgres.wal_pages import BASE, MB, PAGE, Log
 from threefold.kernel.errors import Damaged

@@ -13,8 +13,8 @@ from pathlib import Path
 import pytest
 import yaml
 
+from tests.support import ROOT
 from tests.support.docs.grammar import problem
-from tests.support.docs.pages import ROOT
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import SUPERUSER
 from tests.support.service.command import write_certificate, write_secret

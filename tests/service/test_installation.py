@@ -12,8 +12,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import ROOT
 from tests.support.docs.guide import why_not_run
-from tests.support.docs.pages import ROOT, commands
+from tests.support.docs.pages import commands
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD, SUPERUSER
 from tests.support.service.clean_root import CleanRoot, clean_root, running

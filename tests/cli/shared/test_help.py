@@ -6,7 +6,6 @@ import os
 import re
 import subprocess
 import sys
-from collections.abc import Iterator
 from pkgutil import resolve_name
 from typing import Any, get_type_hints
 
@@ -14,6 +13,7 @@ import pytest
 import typer
 from typer.core import TyperGroup
 
+from tests.support.command_tree import commands
 from threefold.cli.main import commands_of, make_app
 from threefold.cli.shared.help import plain, summary
 
@@ -40,12 +40,6 @@ def pages(group: Any, above: Any = None) -> dict[str, str]:
         for each in group.commands.values():
             found |= pages(each, context)
     return found
-
-
-def commands(group: Any, path: str = "threefold") -> Iterator[tuple[str, Any]]:
-    yield path, group
-    for name, each in group.commands.items() if isinstance(group, TyperGroup) else ():
-        yield from commands(each, f"{path} {name}")
 
 
 @pytest.fixture(scope="module")

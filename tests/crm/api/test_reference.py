@@ -5,14 +5,14 @@ from __future__ import annotations
 import asyncio
 import re
 import time
-from pathlib import Path
 from typing import Any
 
+from tests.support import ROOT
 from tests.support.crm.api_world import api
 from threefold.crm.model.record_types import RECORD_TYPES
 from threefold.kernel.webhook import sign
 
-REFERENCE = Path(__file__).parents[3] / "docs/reference"
+REFERENCE = ROOT / "docs/reference"
 PAGE = (REFERENCE / "crm-api.md").read_text()
 CLIENT = (REFERENCE / "crm_client.py").read_text()
 USE, WEBHOOK = re.findall(r"```python\n(.*?)```", PAGE, re.DOTALL)[-2:]

@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import re
 from itertools import product
-from pathlib import Path
 
 import pytest
 
+from tests.support import ROOT
 from threefold.engine.failover.states import (
     TABLE,
     SystemEvent,
@@ -110,7 +110,7 @@ def test_every_state_can_lead_back_to_protected() -> None:
 
 
 def test_the_manual_has_the_same_table() -> None:
-    page = (Path(__file__).parents[3] / "docs/explanation/failover.md").read_text()
+    page = (ROOT / "docs/explanation/failover.md").read_text()
     rows = re.findall(r"^\| (.+) \| (.+) \| (.+) \|$", page.split("\n## States\n")[1].split("\n## ")[0], re.MULTILINE)
     shown = [((state, event), then) for event, states, then in rows[1:] for state in states.split(", ")]
     assert sorted(shown) == sorted(TABLE.items())

@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from tests.support.postgres.managed import ORDER, ManagedSite, managed_site
+from tests.support.postgres.releases import RELEASES
 from tests.support.waiting import delay, next_poll
 
-RELEASES = re.split(r"(?m)^(?=-- )", Path(__file__).with_name("migrations.sql").read_text())[2:]
 _UNUSUAL = re.split(r"(?m)^(?=-- )", Path(__file__).with_name("unusual.sql").read_text())[2:]
 _WRITTEN = ("public.orders", "public.totals", "public.visits")
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import psycopg
 import pytest
 
-from tests.engine.source.test_migrations import RELEASES
 from tests.support.postgres.cluster import cluster
 from tests.support.postgres.managed import APP_PASSWORD, TIMEOUT_S, managed_site
+from tests.support.postgres.releases import RELEASES
 from threefold.engine.source.rows.changes import ChangeTarget
 from threefold.engine.source.rows.pgoutput import RowChange, SentColumn, SentTable
 

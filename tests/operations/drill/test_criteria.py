@@ -7,6 +7,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
+from tests.support.sites.drill_plan import PLAN
 from threefold.assembly.settings.drill import Drill, DrillPlan
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.commit_wait import CommitReport, CommitWaitProblem, Effect
@@ -19,14 +20,6 @@ from threefold.operations.drill.result import Criteria, DrillResult, Participant
 NOW = datetime(2027, 1, 1, tzinfo=UTC)
 BEGUN = DrillResult("id", "passed", "", "", Scope("crm"), Criteria("", ""))
 TERMS = Terms("default", "The site is lost.", "root on db1")
-PLAN = {
-    "version": 3,
-    "approved_by": "Ada",
-    "approved_at": "2026-12-01T00:00:00Z",
-    "changed_since_approval": False,
-    "objectives": {"rto_seconds": 900, "rpo_seconds": 60},
-    "board": [{"role": "Lead", "name": "Bilal"}],
-}
 LEADER = LeaderStatus(1, "", "", "", 1, 1, NOW.isoformat(), "streaming", "", 1, 1, Lsn(0), Lsn(0), "sync", 0.0)
 LEADER = replace(LEADER, commits=CommitReport(answered_s=0.0))
 

@@ -13,9 +13,9 @@ from pathlib import Path
 import psycopg
 import pytest
 
-from tests.operations.drill.test_criteria import PLAN
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import binaries
+from tests.support.sites.drill_plan import PLAN
 from tests.support.sites.drill_site import answer, command, configure, drill, psql, start
 from tests.support.sites.protect_process import site, until
 from threefold.assembly.bootstrap import crm

@@ -10,7 +10,7 @@ from types import SimpleNamespace
 
 import pytest
 
-from tests.operations.monitoring.test_system_monitor import KEYRING, NAMES, Link, Node, World, world
+from tests.support.monitoring.simulation import KEYRING, NAMES, Link, Node, World, world
 from threefold.assembly.bootstrap.monitoring import Monitors
 from threefold.assembly.settings.sections import load
 from threefold.kernel.errors import BadInput

@@ -4,17 +4,17 @@ from __future__ import annotations
 
 import re
 from datetime import timedelta
-from pathlib import Path
 
 import pytest
 from pydantic_core import PydanticUndefined
 
+from tests.support import ROOT
 from threefold.assembly.settings.crm_mail import CrmMail
 from threefold.assembly.settings.drill import DrillPlan
 from threefold.assembly.settings.sections import Settings, section_of
 from threefold.assembly.settings.values import duration
 
-PAGE = (Path(__file__).parents[3] / "docs/reference/configuration.md").read_text()
+PAGE = (ROOT / "docs/reference/configuration.md").read_text()
 SETTINGS = [
     (section, name, field)
     for section, outer in Settings.model_fields.items()

@@ -11,7 +11,8 @@ from pathlib import Path
 import grimp
 import pytest
 
-ROOT = Path(__file__).parents[3]
+from tests.support import ROOT
+
 SOURCES = sorted((ROOT / "src").rglob("*.py"))
 PAGES = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
 IMPURE = ("asyncio", "obstore", "psycopg", "random", "time", "threefold.kernel.clock")
@@ -129,7 +130,7 @@ def test_the_sources_have_no_todo_marks() -> None:
 
 def test_every_command_names_itself_for_the_traffic_record() -> None:
     """Otherwise `threefold cost` does not count its requests."""
-    folder = Path(__file__).parents[3] / "src/threefold/cli"
+    folder = ROOT / "src/threefold/cli"
     calls = {
         f"{path.name}: {line.strip()}"
         for path in folder.rglob("*.py")

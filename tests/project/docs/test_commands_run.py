@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import re
 
+from tests.support import ROOT
 from tests.support.docs.guide import NOT_RUN, form, missing, why_not_run
-from tests.support.docs.pages import ROOT, commands, guides
+from tests.support.docs.pages import commands, guides
 
 
 def test_each_page_is_followed() -> None:

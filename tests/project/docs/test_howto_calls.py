@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.project.docs.test_howto_own import own
 from tests.support.docs.guide import Guide
+from tests.support.docs.own_site import own
 from tests.support.docs.pages import blocks
 from tests.support.sites.calls import kamailio, needs_kamailio
 from threefold.assembly.settings.calls import Calls

@@ -2,29 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
-
 import pytest
 
 from tests.support.docs.guide import Guide
+from tests.support.docs.own_site import own
 from tests.support.docs.pages import blocks
 from tests.support.docs.terminal import Terminal, Typed, terminal
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD
-from tests.support.sites.protect_process import Site, site
+from tests.support.sites.protect_process import Site
 
 STREAMING = '"streaming"'
-
-
-@asynccontextmanager
-async def own() -> AsyncIterator[tuple[Site, Terminal]]:
-    """PostgreSQL and three storage servers, and a terminal whose commands find their settings."""
-    async with (
-        site(settings={"fsync": "on"}) as here,
-        terminal(**here.environment(), THREEFOLD_CONFIG=str(here.config)) as shell,
-    ):
-        yield here, shell
 
 
 @pytest.mark.long

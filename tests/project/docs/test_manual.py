@@ -9,7 +9,8 @@ from pathlib import Path
 from tools.manual import generated, pages
 from tools.manual.__main__ import differences, stage
 
-from tests.support.docs.pages import ROOT, table_rows
+from tests.support import ROOT
+from tests.support.docs.pages import table_rows
 
 MANUAL = sorted(str(path.relative_to(ROOT)) for path in (ROOT / "docs").rglob("*.md"))
 INDEX = (ROOT / pages.INDEX).read_text()

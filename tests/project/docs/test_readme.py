@@ -8,8 +8,8 @@ from pathlib import Path
 
 import pytest
 
+from tests.support import ROOT
 from tests.support.docs.guide import Guide
-from tests.support.docs.pages import ROOT
 from tests.support.docs.terminal import Terminal, terminal
 from tests.support.ports import free_port
 from tests.support.sites.protect_process import site

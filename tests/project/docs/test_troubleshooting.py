@@ -5,7 +5,8 @@ from __future__ import annotations
 import ast
 from collections.abc import Iterator
 
-from tests.support.docs.pages import ROOT, code_in, table_rows
+from tests.support import ROOT
+from tests.support.docs.pages import code_in, table_rows
 from tests.support.postgres.cluster import binaries
 
 PAGE = "docs/howto/troubleshoot.md"

@@ -14,7 +14,8 @@ from pathlib import Path
 
 from markdown_it import MarkdownIt
 
-ROOT = Path(__file__).parents[3]
+from tests.support import ROOT
+
 _FENCE = re.compile(r" *```.*")
 _SPAN = re.compile(r"(?<!`)`([^`]+)`(?!`)")
 _SEPARATORS = re.compile(r"[;&|()]+")

@@ -13,7 +13,7 @@ from typing import Any
 
 import psutil
 
-from tests.support.docs.pages import ROOT
+from tests.support import ROOT
 from tests.support.service.clean_root import CleanRoot, clean_root, running
 
 

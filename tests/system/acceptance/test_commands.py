@@ -11,7 +11,6 @@ import socket
 import stat
 import subprocess
 import sys
-import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -23,6 +22,7 @@ import pytest
 import typer
 from typer.core import TyperGroup
 
+from tests.support.command_line import last_line, place, threefold
 from tests.support.invariant import check_invariant
 from tests.support.waiting import HANG_S, Polls
 from threefold.assembly.bootstrap.keys import keyring_from
@@ -31,32 +31,7 @@ from threefold.assembly.local.home import Home
 from threefold.cli.main import make_app, run
 from threefold.kernel.wrapped_keys import Passphrase, unwrap
 
-
-def threefold(*arguments: str, cwd: Path | None = None, **environment: str) -> subprocess.CompletedProcess[str]:
-    clean = {name: value for name, value in os.environ.items() if not name.startswith("THREEFOLD_")}
-    return subprocess.run(
-        [sys.executable, "-m", "threefold", *arguments],
-        cwd=cwd,
-        capture_output=True,
-        text=True,
-        timeout=570,  # before the limit of the test, whose report lacks the output
-        check=False,
-        env={**clean, **environment},
-    )
-
-
-def last_line(done: subprocess.CompletedProcess[str]) -> dict[str, Any]:
-    found: dict[str, Any] = json.loads(done.stdout.splitlines()[-1])
-    return found
-
-
-@pytest.fixture
-def place() -> Iterator[Path]:
-    """A folder that PostgreSQL's user can access, unlike pytest's own."""
-    folder = Path(tempfile.mkdtemp(prefix="threefold-commands-", dir="/tmp"))
-    folder.chmod(0o755)
-    yield folder
-    shutil.rmtree(folder)
+__all__ = ["place"]  # a fixture
 
 
 def verbs(group: TyperGroup, *before: str) -> Iterator[tuple[str, ...]]:

@@ -17,9 +17,9 @@ from typing import Any
 import psycopg
 import pytest
 
+from tests.support.command_line import last_line, place, threefold
 from tests.support.crm.edge_client import Client
 from tests.support.ports import free_port
-from tests.system.acceptance.test_commands import last_line, place, threefold
 from threefold.assembly.local.home import Home
 
 __all__ = ["place"]  # the fixture

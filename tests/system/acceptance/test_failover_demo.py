@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.system.acceptance.test_commands import last_line, place, threefold
+from tests.support.command_line import last_line, place, threefold
 
 __all__ = ["place"]  # a fixture
 

@@ -10,8 +10,8 @@ import psutil
 import pytest
 from pypdf import PdfReader
 
+from tests.support.command_line import last_line, place, threefold
 from tests.support.invariant import InvariantViolation
-from tests.system.acceptance.test_commands import last_line, place, threefold
 
 __all__ = ["place"]  # a fixture
 

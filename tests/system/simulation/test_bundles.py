@@ -3,41 +3,19 @@
 from __future__ import annotations
 
 from dataclasses import replace
-from typing import Any
 
 import pytest
 
-from tests.system.simulation.leader import CachingCodec
-from tests.system.simulation.world import STORES, World, run_immediately
+from tests.system.simulation.short_log import LAST, WRITER, read_with_requests, short_log, small_scope, world_with
+from tests.system.simulation.world import STORES, run_immediately
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum import bundles, object_keys
 from threefold.storage.quorum.bundles import BUNDLE_BYTES, Bundler, read_bundles
-from threefold.storage.quorum.history import encode_start
 from threefold.storage.quorum.objects import Header, LogObject, ObjectKind
-from threefold.storage.quorum.read_procedure import read_log
-from threefold.storage.quorum.requests import FanOut, Read
+from threefold.storage.quorum.requests import FanOut
 from threefold.storage.quorum.slot_view import Scope, SlotView, read_slots
-from threefold.storage.quorum.store_status import Format
 from threefold.storage.quorum.trim import trim
 from threefold.storage.stores.store import ABSENT
-
-WRITER = "0123456789abcdef" * 2
-LAST = 21
-
-
-def _scope() -> Scope:
-    return Scope(STORES, CachingCodec(), WRITER, segment_bytes=1 << 20, bundle_slots=8)
-
-
-def _log(scope: Scope) -> list[LogObject]:
-    """Returns slot 0 and the slots 1 to LAST of epoch 1, with ten bytes each."""
-    begin = Header(ObjectKind.START, 1, 0, WRITER, 1, Lsn(1000), Lsn(1000))
-    log = [scope.codec.encode(begin, encode_start((), b""))]
-    for slot in range(1, LAST + 1):
-        start = Lsn(990 + 10 * slot)
-        header = Header(ObjectKind.ENTRY, 1, slot, WRITER, 1, start, Lsn(start + 10), log[-1].digest)
-        log.append(scope.codec.encode(header, bytes([slot]) * 10))
-    return log
 
 
 def _bundles(scope: Scope, log: list[LogObject]) -> dict[int, LogObject]:
@@ -49,39 +27,13 @@ def _bundles(scope: Scope, log: list[LogObject]) -> dict[int, LogObject]:
     return made
 
 
-def _world(scope: Scope, log: list[LogObject], made: dict[int, LogObject]) -> World:
-    world = World(1)
-    for store in world.stores.values():
-        store.put(object_keys.FORMAT, Format(scope.codec.log, "key", "0").encode(), 0.0)
-        store.put(object_keys.epoch_key(1), b"writer", 0.0)
-        for entry in log:
-            store.put(object_keys.slot_key(*entry.position), entry.body, 0.0)
-        for number, bundle in made.items():
-            store.put(object_keys.bundle_key(1, number), bundle.body, 0.0)
-    return world
-
-
-def _read(world: World, scope: Scope) -> tuple[Any, list[Read]]:
-    """Returns what a reader finds, and its read requests."""
-    procedure, requests, value = read_log(scope), [], None
-    while True:
-        try:
-            step = procedure.send(value)
-        except StopIteration as done:
-            return done.value, requests
-        value = None
-        if isinstance(step, FanOut):
-            requests += [request for request in step.requests if isinstance(request, Read)]
-            value = {n: world.stores[r.store].perform(r, 0.0, stale=False) for n, r in enumerate(step.requests)}
-
-
 def test_reader_uses_bundles_and_finds_the_same_log() -> None:
-    scope = _scope()
-    log = _log(scope)
+    scope = small_scope()
+    log = short_log(scope)
     made = _bundles(scope, log)
     assert set(made) == {0, 1}, "slots 1 to 7, and 8 to 15"
-    without, all_slots = _read(_world(scope, log, {}), scope)
-    found, requests = _read(_world(scope, log, made), scope)
+    without, all_slots = read_with_requests(world_with(scope, log, {}), scope)
+    found, requests = read_with_requests(world_with(scope, log, made), scope)
     assert found == without
     assert [entry.header.slot for entry in found.recent] == list(range(LAST + 1))
     single = {request.key for request in requests if request.key.startswith(object_keys.LOG)}
@@ -92,8 +44,8 @@ def test_reader_uses_bundles_and_finds_the_same_log() -> None:
 
 @pytest.mark.parametrize("defect", ["damaged", "another number", "entry missing", "another epoch", "not entries"])
 def test_invalid_bundle_is_ignored(defect: str) -> None:
-    scope = _scope()
-    log = _log(scope)
+    scope = small_scope()
+    log = short_log(scope)
     made = _bundles(scope, log)
     body = made[1].body
     if defect == "damaged":
@@ -107,18 +59,18 @@ def test_invalid_bundle_is_ignored(defect: str) -> None:
         body = scope.codec.encode(bundles.header(scope, 2, 1), made[1].payload).body
     else:
         body = scope.codec.encode(bundles.header(scope, 1, 1), b"\x00\x00\x00\xffnothing").body
-    world = _world(scope, log, made)
+    world = world_with(scope, log, made)
     for store in world.stores.values():
         store.objects[object_keys.bundle_key(1, 1)] = body
     assert set(run_immediately(world, read_bundles(scope, 1, [0, 1]), STORES)) == {0}
-    found, _ = _read(world, scope)
+    found, _ = read_with_requests(world, scope)
     assert [entry.header.slot for entry in found.recent] == list(range(LAST + 1))
 
 
 def test_one_intact_copy_is_enough_and_a_silent_store_causes_no_wait() -> None:
-    scope = _scope()
-    log = _log(scope)
-    world = _world(scope, log, _bundles(scope, log))
+    scope = small_scope()
+    log = short_log(scope)
+    world = world_with(scope, log, _bundles(scope, log))
     world.stores["S1"].objects[object_keys.bundle_key(1, 1)] = b"damaged"
     del world.stores["S2"].objects[object_keys.bundle_key(1, 1)]
     assert set(run_immediately(world, read_bundles(scope, 1, [0, 1, 2]), STORES)) == {0, 1}
@@ -130,8 +82,8 @@ def test_one_intact_copy_is_enough_and_a_silent_store_causes_no_wait() -> None:
 
 
 def test_reader_waits_for_an_intact_copy_after_a_damaged_one() -> None:
-    scope = _scope()
-    whole = _bundles(scope, _log(scope))[0].body
+    scope = small_scope()
+    whole = _bundles(scope, short_log(scope))[0].body
     procedure = read_bundles(scope, 1, [0])
     ask = next(procedure)
     assert isinstance(ask, FanOut)
@@ -146,16 +98,16 @@ def test_reader_waits_for_an_intact_copy_after_a_damaged_one() -> None:
 
 def test_bundle_in_a_slot_is_not_an_entry() -> None:
     """The headers of bundles and entries have the same fields, but one must not be accepted as the other."""
-    scope = _scope()
+    scope = small_scope()
     view = SlotView(1, 1)
-    view.learn(scope.codec, "S1", _bundles(scope, _log(scope))[1].body)
+    view.learn(scope.codec, "S1", _bundles(scope, short_log(scope))[1].body)
     assert view.entry is None
     assert view.damaged == {"S1"}
 
 
 def test_equal_copies_of_a_slot_are_decoded_once_and_a_different_one_on_its_own(monkeypatch) -> None:
-    scope = _scope()
-    body, opened, decode = _log(scope)[1].body, [], scope.codec.open
+    scope = small_scope()
+    body, opened, decode = short_log(scope)[1].body, [], scope.codec.open
     monkeypatch.setattr(scope.codec, "open", lambda body: opened.append(body) or decode(body))
     procedure = read_slots(scope, 1, [1])
     answers = {0: body, 1: body[:-1], 2: bytes(bytearray(body))}
@@ -178,9 +130,9 @@ def test_large_entries_are_not_bundled() -> None:
 
 
 def test_trim_deletes_bundles_that_segments_cover() -> None:
-    scope = _scope()
-    log = _log(scope)
-    world = _world(scope, log, _bundles(scope, log))
+    scope = small_scope()
+    log = short_log(scope)
+    world = world_with(scope, log, _bundles(scope, log))
     run_immediately(world, trim(scope, (), 1, (1, 15)), STORES)
     left = [key for key in world.stores["S1"].objects if key.startswith(object_keys.BUNDLES)]
     assert left == [object_keys.bundle_key(1, 1)], "slot 15 is not covered, and this bundle contains it"
@@ -189,20 +141,20 @@ def test_trim_deletes_bundles_that_segments_cover() -> None:
 
 
 def test_reader_continues_from_a_segment_that_ends_inside_a_bundle() -> None:
-    scope = replace(_scope(), segment_bytes=1024)
-    log = _log(scope)
-    world = _world(scope, log, _bundles(scope, log))
+    scope = replace(small_scope(), segment_bytes=1024)
+    log = short_log(scope)
+    world = world_with(scope, log, _bundles(scope, log))
     covered = b"".join(entry.payload for entry in log[1:4])[:24]
     segment = scope.codec.encode(Header(ObjectKind.SEGMENT, 1, 4, WRITER, 1, Lsn(1000), Lsn(1030)), covered)
     for store in world.stores.values():
         store.put(object_keys.segment_key(1, 0), segment.body, 0.0)
-    found, _ = _read(world, scope)
+    found, _ = read_with_requests(world, scope)
     assert [entry.header.slot for entry in found.recent] == list(range(4, LAST + 1))
 
 
 def test_a_bundle_counts_only_undamaged_and_under_its_own_key() -> None:
-    scope = _scope()
-    log = _log(scope)
+    scope = small_scope()
+    log = short_log(scope)
     made = _bundles(scope, log)
     whole = made[1].body
     first = bundles._entries(scope, 1, 1, whole)

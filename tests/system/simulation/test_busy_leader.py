@@ -8,8 +8,8 @@ from typing import Any
 import pytest
 
 from tests.support.sampling import sampled
+from tests.system.simulation.short_log import WRITER, short_log, small_scope, world_with
 from tests.system.simulation.soak import check_seed
-from tests.system.simulation.test_bundles import WRITER, _log, _scope, _world
 from tests.system.simulation.world import STORES
 from threefold.kernel.lsn import Lsn
 from threefold.storage.quorum.leader_change import fence
@@ -24,9 +24,9 @@ MAX_ROUND_TRIPS = 120
 
 class BusyLeader:
     def __init__(self, slots_per_round_trip: int) -> None:
-        self.scope = replace(_scope(), bundle_slots=BUNDLE_SLOTS)
-        self.log = _log(self.scope)
-        self.stores = _world(self.scope, self.log, {}).stores
+        self.scope = replace(small_scope(), bundle_slots=BUNDLE_SLOTS)
+        self.log = short_log(self.scope)
+        self.stores = world_with(self.scope, self.log, {}).stores
         self.rate, self.fenced = slots_per_round_trip, False
 
     def append(self) -> None:
