@@ -19,39 +19,27 @@ _VIRTUAL = re.compile(r"(pytestmark = .*)?pytest\.mark\.usefixtures\('virtual_ti
 # The position of the time-out among the arguments of a function.
 _TIMEOUT_AT = {"timeout": 0, "wait_for": 1, "wait": 0, "until": 2, "ended": 0, "wait_for_output": 1, "progress": 1}
 
-# The places that still depend on time, by file. The numbers may only fall.
-_REMAINING: dict[str, int] = {
-    "crm/edge/test_authentication.py": 1,
-    "crm/exchange/test_import_size.py": 1,
-    "crm/exchange/test_imports.py": 1,
-    "crm/notifications/test_query_plans.py": 1,
-    "crm/readiness/test_outreach_faults.py": 1,
-    "engine/failover/test_sentinel.py": 1,
-    "engine/failover/test_switch.py": 1,
-    "engine/failover/test_switch_operator.py": 1,
-    "engine/protect/test_spool.py": 1,
-    "engine/protect/test_stores.py": 2,
-    "engine/protect/test_stream.py": 1,
-    "engine/protect/test_switch.py": 2,
-    "engine/recover/test_faults.py": 1,
-    "engine/snapshot/test_snapshot.py": 1,
-    "engine/source/test_protection.py": 2,
-    "kernel/test_event_loop.py": 1,
-    "operations/drill/test_run.py": 1,
-    "postgres/replication/test_connection.py": 1,
-    "project/test_bench_relay.py": 1,
-    "storage/server/test_clients.py": 2,
-    "storage/server/test_frames_log.py": 1,
-    "support/postgres/commit_clients.py": 1,
-    "support/undo/history_writer.py": 1,
-    "system/acceptance/http_faults.py": 1,
-    "system/browser/test_outreach.py": 1,
-    "system/scenarios/actions.py": 1,
-    "system/scenarios/clients.py": 1,
-    "system/scenarios/observer.py": 1,
-    "system/scenarios/test_scenarios.py": 1,
-    "system/scenarios/testbed.py": 1,
+# The places that stay, one in each file, and why. A slow machine cannot fail a test at these.
+_HARMLESS: dict[str, str] = {
+    "engine/source/test_protection.py": "the pace of a workload; a dead worker sends no event to wait for",
+    "kernel/test_event_loop.py": "a simulated client gives up on names that never get an answer",
+    "operations/drill/test_run.py": "a drill reports nothing when a poll misses one store",
+    "postgres/replication/test_connection.py": "the time-out is the injected fault: it cancels a receive",
+    "support/postgres/commit_clients.py": "a simulated client stops, and gives up on a commit that waits",
+    "support/undo/history_writer.py": "the interval of a poll; the loop ends by a condition",
+    "system/acceptance/http_faults.py": "the workload kills a scrub that takes long; both ends are valid",
+    "system/browser/test_outreach.py": "the sender reports nothing when it skips a round in read-only mode",
+    "system/scenarios/clients.py": "a simulated client gives up on a connection, and tries again",
+    "system/scenarios/observer.py": "the observer gives up on stores that are cut off, and asks again",
+    "system/scenarios/testbed.py": "clients that do not stop are killed; their ledgers hold either way",
 }
+# A very slow machine can fail a test at these. The list may only get shorter.
+_NEEDS_SPEED: dict[str, str] = {
+    "engine/recover/test_faults.py": "the bound is the stores' time-out of 60 s, which no setting can make endless",
+    "project/test_bench_relay.py": "throughput in real time is what the benchmarks need from the relay",
+    "system/scenarios/test_scenarios.py": "the fault lasts a fixed time; earlier acknowledgements get 1 s to arrive",
+}
+_REMAINING = Counter([*_HARMLESS, *_NEEDS_SPEED])
 
 
 def _is_short(node: ast.expr) -> bool:
@@ -110,9 +98,9 @@ def test_no_new_test_depends_on_time() -> None:
         for fault in _faults(ast.parse(text))
     ]
     counts = Counter(file for file, *_ in found)
-    new = [f"{file}:{line}: {fault}" for file, line, fault in found if counts[file] > _REMAINING.get(file, 0)]
+    new = [f"{file}:{line}: {fault}" for file, line, fault in found if counts[file] > _REMAINING[file]]
     assert not new, "\n".join(["use a helper of tests/support/waiting.py:", *new])
-    assert counts == _REMAINING, "lower the numbers in _REMAINING"
+    assert counts == _REMAINING, "remove the entries of places that are gone"
 
 
 @pytest.mark.parametrize(

@@ -6,7 +6,6 @@ import asyncio
 import http.client
 import json
 import socket
-import time
 from collections.abc import AsyncIterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import asynccontextmanager
@@ -17,7 +16,7 @@ import pytest_asyncio
 
 from tests.support.crm.edge_client import Answer, Client
 from tests.support.crm.edge_server import PASSWORD, Crm, edge_crm, recorded_proofs, until_admitted
-from tests.support.waiting import until
+from tests.support.waiting import HANG_S, until
 from threefold.crm.edge import running_requests
 
 pytestmark = pytest.mark.asyncio(loop_scope="module")
@@ -26,7 +25,7 @@ PAGE = {"Accept": "text/html", "DPoP": None, "Sec-Fetch-Mode": "navigate"}
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")
 async def crm() -> AsyncIterator[Crm]:
-    async with edge_crm() as running:
+    async with edge_crm(linger=3600) as running:  # a response that waits for this time-out never comes
         yield running
 
 
@@ -209,17 +208,15 @@ async def test_chunked_body_has_the_same_size_limit(crm: Crm, admin: Client) -> 
 @pytest.mark.parametrize("announced", [True, False])
 async def test_too_large_upload_gets_a_response_instead_of_a_reset(crm: Crm, admin: Client, announced: bool) -> None:
     """A connection reset during the upload would discard the response, and a page would show "no connection"."""
-    connection = http.client.HTTPConnection("localhost", crm.port, timeout=20)
+    connection = http.client.HTTPConnection("localhost", crm.port, timeout=HANG_S)
     headers = {**admin.headers("POST", "/t/do"), "Content-Type": "application/json"}
     pieces = (b"x" * 65536 for _ in range(16 * 20))
     if announced:
         headers["Content-Length"] = str(20 * 2**20)
-    began = time.monotonic()
     connection.request("POST", "/t/do", pieces, headers, encode_chunked=not announced)
     answer = connection.getresponse()
     assert answer.status == 413
     assert json.loads(answer.read())["hint"]
-    assert time.monotonic() - began < 4, "the response must not wait for a timeout"
     connection.close()
 
 

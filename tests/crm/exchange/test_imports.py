@@ -13,6 +13,7 @@ import pytest
 import pytest_asyncio
 
 from tests.support.crm.database import EMPLOYEE, Crm, crm, customer
+from tests.support.waiting import HANG_S
 from threefold.crm.datalog import verification
 from threefold.crm.exchange import exports, import_files, import_rules, imports
 from threefold.crm.exchange.imports import Choices
@@ -239,7 +240,7 @@ async def test_late_progress_report_does_not_block_the_import(env: Crm) -> None:
     row = await _upload(env, f"name,email\nA,{uuid4().hex}@x.example\n")
     async with env.database.write(EMPLOYEE) as tx:
         done = await imports.run(tx, row["id"])
-        await asyncio.wait_for(imports.note_progress(env.database, EMPLOYEE, row["id"], "checking", 1), 3)
+        await asyncio.wait_for(imports.note_progress(env.database, EMPLOYEE, row["id"], "checking", 1), HANG_S)
     assert done["status"] == "done"
     async with env.database.read() as connection:
         assert (await imports.get(connection, EMPLOYEE, row["id"]))["status"] == "done"

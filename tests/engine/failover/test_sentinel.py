@@ -17,7 +17,7 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster, cluster
 from tests.support.sites.protect_process import site, until
 from tests.support.storage.memory import MemoryStore
-from tests.support.waiting import Polls, observe
+from tests.support.waiting import Polls
 from threefold.engine.failover.detection.awake_clock import AwakeClock
 from threefold.engine.failover.detection.diagnosis import Diagnosis, DiagnosisKind
 from threefold.engine.failover.detection.diagnosis_rules import FailoverTimeouts
@@ -300,11 +300,14 @@ async def test_sentinel_name_is_validated(name: str) -> None:
 async def test_an_unused_address_gets_few_connections_until_a_server_starts(monkeypatch) -> None:
     attempts, connect = [], MonitoringSession.open
     monkeypatch.setattr(MonitoringSession, "open", lambda *given: attempts.append(given) or connect(*given))
+    requests, start = [], PostgresMonitor._start_ssl_request
+    monkeypatch.setattr(PostgresMonitor, "_start_ssl_request", lambda probe: requests.append(probe) or start(probe))
     async with cluster(18) as primary:
         await primary.server.stop()
         async with monitoring(primary.dsn()) as probe:
             await until_observed(probe, lambda seen: seen.process is ProbeResult.REFUSED)
-            await observe(2.5)
+            # Each failed connection starts one SSLRequest too. The others come once a second.
+            await until(lambda: len(requests) - len(attempts) >= 4, "four periodic SSLRequests")
             assert len(attempts) <= 2
             assert probe.seen().sql is ProbeResult.FAILED
             await primary.server.start()

@@ -124,15 +124,16 @@ async def test_automatic_failover_and_rebuild_of_the_old_primary() -> None:
 
             old.server.settings.update({"synchronous_standby_names": SYNC, "fsync": "off"})
             await old.server.start()
-            async with await psycopg.AsyncConnection.connect(old.dsn(), autocommit=True) as connection:
-                with pytest.raises(TimeoutError):
-                    await asyncio.wait_for(connection.execute("CREATE TABLE never_confirmed ()"), 2)
+            writing = await old.begin_unconfirmed("CREATE TABLE never_confirmed ()")
             status = await sites.here.done("status")
             assert status["active_site"] == AWAY
             assert status["former_primary"]["site"] == HOME
             refused = await sites.here.refused("failback")
             assert f"threefold standby --site {HOME}" in refused["hint"]
+            assert not writing.done()
             await old.server.stop("immediate")
+            with pytest.raises(psycopg.OperationalError):
+                await writing
 
             await sites.step("protected")
             await sites.agent(HOME, "--rebuild")

@@ -96,9 +96,14 @@ async def test_strict_setting_decides_whether_the_new_site_accepts_writes_before
         sites.here.processes[0].kill()
         await sites.here.done("failover", "--yes", "--until", "serving")
         cluster = sites.cluster(AWAY)
-        writing = asyncio.create_task(cluster.sql("CREATE TABLE taken ()"))
-        done, _ = await asyncio.wait({writing}, timeout=4)
-        assert bool(done) is not strict
+        if strict:
+            writing = await cluster.begin_unconfirmed("CREATE TABLE taken ()")
+            await sites.here.run("status").ended()
+            assert await cluster.sql("SHOW synchronous_standby_names") == [(SYNC,)]
+            assert not writing.done()
+        else:
+            writing = asyncio.create_task(cluster.sql("CREATE TABLE taken ()"))
+            await asyncio.wait_for(writing, HANG_S)
         await sites.here.protect("--take-over")
         await asyncio.wait_for(writing, HANG_S)
         await sites.step("protected")

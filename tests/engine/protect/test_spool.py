@@ -10,7 +10,7 @@ import pytest
 
 from tests.support.postgres.cluster import small_disk
 from tests.support.sites.protect_process import Site, commit_clients, site, until
-from tests.support.waiting import HANG_S, delay, observe
+from tests.support.waiting import HANG_S, Polls, delay
 from threefold.storage.quorum import degraded
 from threefold.storage.stores.store import Page
 
@@ -204,7 +204,12 @@ async def test_commits_wait_without_a_quorum_by_default() -> None:
             await _stop_two_stores(env)
             tried = set(clients.tried)
             await protecting.wait_for_output("commits wait: too few stores answer")
-            await observe(6)  # a spool would have taken over
+            beats = set()
+            async for _ in Polls("three beacons of the waiting leader", every=0.5):  # a spool takes over within one
+                if (leader := await env.leader()) and leader.state == "waiting-for-stores":
+                    beats.add(leader.beat)
+                if len(beats) == 3:
+                    break
             assert clients.acked <= tried
             await _restart_two_stores(env)
             await clients.progress(30)

@@ -7,7 +7,7 @@ import pytest
 
 from tests.support.fault_proxy import Fault, FaultProxy
 from tests.support.sites.protect_process import NAMES, Site, commit_clients, site, until
-from tests.support.waiting import observe, outlast
+from tests.support.waiting import outlast
 from threefold.kernel.lsn import Lsn
 
 MEMORY_MAX = 300 * 10**6
@@ -167,30 +167,40 @@ async def test_restart_of_the_primary_keeps_the_epoch() -> None:
         assert (leader.epoch, leader.pid) == (1, protecting.pid)
 
 
+async def _until_sender(env: Site, condition: str) -> None:
+    await until(lambda: env.primary.sql(f"SELECT FROM pg_stat_replication WHERE {condition}"), condition)
+
+
 @pytest.mark.long
-async def test_async_commits_wait_only_when_the_stores_exceed_max_lag() -> None:
+@pytest.mark.parametrize("max_lag", ["3s", "1h"])
+async def test_async_commits_wait_only_when_the_stores_exceed_max_lag(max_lag: str) -> None:
     async with site(settings={"synchronous_commit": "remote_write"}) as env:
         proxies = {name: FaultProxy(env.stores[name].port) for name in NAMES}
         for name, proxy in proxies.items():
             proxy.__enter__()
             env.ports[name] = proxy.port
         try:
-            env.configure(system='durability = "async"\nmax_lag = "3s"')
+            env.configure(system=f'durability = "async"\nmax_lag = "{max_lag}"')
             await env.protect()
             async with commit_clients(env, level="remote_write") as clients:
                 await clients.progress(50)
-                for proxy in proxies.values():
-                    proxy.do(Fault.DELAY, seconds=1.0)
-                await outlast(0.5)
-                before = len(clients.times)
-                await clients.progress(200)
-                assert max(took for _, took in clients.times[before:]) < 0.9  # no commit waited for a store
+                if max_lag == "3s":
+                    for proxy in proxies.values():
+                        proxy.do(Fault.DELAY, seconds=1.0)
+                    await outlast(4.5)  # the lag is that of each change, not the time since the stores fell behind
+                    await _until_sender(env, "write_lsn > flush_lsn")
                 for proxy in proxies.values():
                     proxy.do(Fault.BLACK_HOLE)
-                await outlast(4.5)
-                acked = len(clients.acked)
-                await observe(2)
-                assert len(clients.acked) <= acked + 4  # each connection may have one more commit
+                if max_lag == "3s":
+                    await outlast(4.5)
+                    await _until_sender(env, "write_lsn = flush_lsn AND flush_lsn < sent_lsn")
+                    acked = len(clients.acked)
+                    for _ in range(2):  # only a status message can release a commit
+                        ((replied,),) = await env.primary.sql("SELECT max(reply_time) FROM pg_stat_replication")
+                        await _until_sender(env, f"reply_time > '{replied}'")
+                    assert len(clients.acked) <= acked + 4  # each connection may have one more commit
+                else:
+                    await clients.progress(50)  # a commit that waited for a store would never return
                 for proxy in proxies.values():
                     proxy.heal()
                     proxy.do(Fault.CUT)

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 
+import psutil
 import psycopg
 import pytest
 from bench.tls import make_certificate
@@ -25,6 +26,7 @@ from threefold.storage.quorum.slot_view import Scope
 
 CLOCK = SystemClock()
 SIZES = [*range(0, 40_000, 500), 130_000, 10_000_000, 1]  # around a read, a TLS record, a message, and the buffer
+_BACKGROUND_WRITER = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'background writer'"
 
 
 async def _stream(link, max_lag):
@@ -46,18 +48,22 @@ async def _stream(link, max_lag):
 @pytest.mark.postgres15  # the wheel's PostgreSQL may lack TLS
 @pytest.mark.parametrize(("sslmode", "max_lag"), [("disable", None), ("require", None), ("require", 1.0)])
 async def test_commits_of_all_sizes_return_and_the_primary_shuts_down(monkeypatch, sslmode, max_lag):
-    monkeypatch.setattr("threefold.postgres.liveness.TICK_S", 600)  # a keepalive would hide a lost wake-up
-    async with cluster(15, settings={"synchronous_standby_names": "threefold"}) as primary:
+    monkeypatch.setattr("threefold.postgres.liveness.TICK_S", 3600)  # a keepalive would hide a lost wake-up
+    quiet = {"wal_sender_timeout": "0", "autovacuum": "off", "checkpoint_timeout": "1d"}  # as would other WAL
+    async with cluster(15, settings={"synchronous_standby_names": "threefold", **quiet}) as primary:
         tls = make_certificate(primary.folder / "tls")
         chown_tree(tls.key.parent, primary.server.account)
         await primary.set(ssl_cert_file=str(tls.certificate), ssl_key_file=str(tls.key), ssl="on")
         async with await ReplicationLink.connect(primary.dsn(sslmode=sslmode), application_name="threefold") as link:
             writer, running = await _stream(link, max_lag)
             async with await psycopg.AsyncConnection.connect(primary.dsn(), autocommit=True) as client:
+                ((pid,),) = await primary.sql(_BACKGROUND_WRITER)
+                psutil.Process(pid).suspend()  # it logs the running transactions every 15 s
                 for size in SIZES:
                     query = "SELECT pg_logical_emit_message(true, '', repeat('x', %s)) - '0/0'"
-                    cursor = await asyncio.wait_for(client.execute(query, [size]), 8)
+                    cursor = await asyncio.wait_for(client.execute(query, [size]), HANG_S)
                     assert writer.appender.settled > (await cursor.fetchone())[0]
+            psutil.Process(pid).resume()
             await primary.server.stop()
             assert await asyncio.wait_for(running, HANG_S) == StreamEnd(None, None)
             assert writer.appender.settled == writer.appender.received

@@ -2,15 +2,12 @@
 
 from __future__ import annotations
 
-import asyncio
-
 import psycopg
 import pytest
 
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import SUPERUSER, Cluster, folder
 from tests.support.sites.protect_process import SYNC, Process, Site, commit_clients, site, until
-from tests.support.waiting import observe
 from threefold.assembly.bootstrap.components import journal_of
 from threefold.engine.failover.switching.steps import StepKind
 from threefold.postgres.server.process import Server
@@ -73,12 +70,6 @@ async def _says_times(process: Process, text: str, times: int) -> None:
     await until(lambda: process.output.count(text) >= times, f"{text!r} {times} times", output=lambda: process.output)
 
 
-async def _commit_at_old_site(office: Cluster) -> None:
-    async with await psycopg.AsyncConnection.connect(office.dsn()) as connection:
-        await connection.execute("INSERT INTO saved VALUES (99, 99, 'at the office')")
-        await connection.commit()
-
-
 @pytest.mark.parametrize("old", [pytest.param("runs", marks=pytest.mark.nightly), "is down"])
 async def test_server_waits_during_a_switch_and_leads_for_the_new_site(old: str) -> None:
     async with site() as env:
@@ -96,9 +87,9 @@ async def test_server_waits_during_a_switch_and_leads_for_the_new_site(old: str)
                 await protecting.wait_for_output("ended by a switch")
                 await protecting.wait_for_output("waiting: a switch is under way")
             acked = len(clients.acked)
-            await observe(1)
+            promoted = await serve_at_the_other_site(env, port)
             assert len(clients.acked) == acked
-            env.primary = await serve_at_the_other_site(env, port)
+            env.primary = promoted
             await _says_times(protecting, '"streaming"', 2)
             await env.primary.set(synchronous_standby_names=SYNC)
             leader = await env.leader()
@@ -110,9 +101,12 @@ async def test_server_waits_during_a_switch_and_leads_for_the_new_site(old: str)
                 assert process.code in {None, 0}, process.output
             if old == "runs":
                 # A client that still writes at the old site gets no confirmation.
-                with pytest.raises(TimeoutError):
-                    await asyncio.wait_for(_commit_at_old_site(office), 2)
+                writing = await office.begin_unconfirmed("INSERT INTO saved VALUES (99, 99, 'at the office')")
+                await env.primary.sql("CREATE TABLE confirmed_later ()")
+                assert not writing.done()
                 office.server.kill()
+                with pytest.raises(psycopg.OperationalError):
+                    await writing
             await clients.progress(30)
             clients.pause()
             await clients.check_commits()

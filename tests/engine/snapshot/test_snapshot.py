@@ -21,6 +21,7 @@ from tests.support.sites.recovery import (
     three_stores,
     whole_log,
 )
+from tests.support.waiting import until
 from threefold.engine.recover.targets import Latest
 from threefold.engine.snapshot.run import take_snapshot
 from threefold.kernel.errors import Damaged, NotFound, Unavailable
@@ -86,15 +87,18 @@ async def test_store_that_is_down_or_slow_does_not_delay_a_snapshot(fault: str) 
 
 
 async def test_snapshot_needs_its_packs_on_two_stores_and_its_wal() -> None:
-    stores = three_stores()
+    stores, steps = three_stores(), []
+
+    class Steps(NoProgress):
+        def step(self, name: str, text: str, **_: object) -> None:
+            steps.append(name)
+
     async with cluster(18) as primary:
 
         async def take(settled: Callable[[Lsn], Awaitable[None]]) -> None:
             vault = Vault(stores, KEYRING, CLOCK)
             async with await ReplicationLink.connect(primary.dsn(), application_name="snapshot") as link:
-                await take_snapshot(
-                    link, vault, settled=settled, needed_log=whole_log, clock=CLOCK, progress=NoProgress()
-                )
+                await take_snapshot(link, vault, settled=settled, needed_log=whole_log, clock=CLOCK, progress=Steps())
 
         async def too_early(lsn: Lsn) -> None:
             raise AssertionError("the snapshot must wait for its packs before its WAL")
@@ -103,8 +107,13 @@ async def test_snapshot_needs_its_packs_on_two_stores_and_its_wal() -> None:
             raise Unavailable(f"the log stops before {lsn}")
 
         stores["S2"].down = stores["S3"].down = True
-        with pytest.raises(TimeoutError):
-            await asyncio.wait_for(take(too_early), 4)
+        taking = asyncio.create_task(take(too_early))
+        await until(lambda: "snapshot-settle" in steps or taking.done(), "end of the backup")
+        refused = stores["S2"].refused
+        await until(lambda: stores["S2"].refused >= refused + 3 or taking.done(), "further attempts")
+        taking.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await taking
         stores["S2"].down = False
         with pytest.raises(Unavailable, match="the log stops"):
             await take(never)

@@ -185,7 +185,8 @@ async def test_no_confirmed_order_is_lost_with_the_source_and_the_copy() -> None
             )
             await application.more(50)
             managed.protect.kill()
-            await observe(0.5)  # an application that did not wait would now get confirmations
+            await managed.site.primary.until_waiting("SyncRep")  # an order is on the copy, but not in the stores
+            await managed.source.until_waiting("SyncRep")
             for process in psutil.Process(managed.site.primary.server.pid).children():
                 with suppress(psutil.NoSuchProcess):
                     process.suspend()  # a host loses all its processes at once

@@ -9,6 +9,7 @@ import os
 import socket
 import ssl
 import time
+from concurrent.futures import FIRST_COMPLETED, ThreadPoolExecutor, wait
 from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address
 from pathlib import Path
@@ -26,11 +27,12 @@ from obstore.exceptions import AlreadyExistsError, NotFoundError, PreconditionEr
 
 from tests.support.storage.clients import open_boto, open_obstore
 from tests.support.storage.server_process import BUCKET, Launch
-from tests.support.waiting import delay_thread
+from tests.support.waiting import HANG_S, delay_thread
 from threefold.kernel.errors import Refused
 from threefold.storage.server.credentials import ENV_KEY, ENV_SECRET
 from threefold.storage.server.http import CONNECTIONS_MAX
 from threefold.storage.server.serve import ServeConfig, serve
+from threefold.storage.server.throttle import FREE_FAILURES, HOLD_FIRST_S
 
 ODD_KEYS = ["a b/c+d", "ä/€/😀", "x%2Fy", "tilde~dots..", "q?a=b&c#d", "..."]
 SIZES = [0, 1, 8192, 64 << 10, (64 << 10) + 1, 3 << 20]
@@ -250,22 +252,45 @@ async def test_one_of_twenty_concurrent_creates_wins(launch: Launch) -> None:
         assert all(seen == winners[0] for body, seen in answers if body is None)
 
 
-def test_wrong_secret_is_refused_and_delayed_but_the_owner_is_not(launch: Launch) -> None:
-    server = launch()
-    unauthorized, owner = open_boto(server, aws_secret_access_key="guess"), open_boto(server)
-    durations = []
-    for _ in range(9):
-        began = time.monotonic()
-        with pytest.raises(ClientError) as error:
-            unauthorized.put_object(Bucket=BUCKET, Key="k", Body=b"v")
-        assert code(error) == ("SignatureDoesNotMatch", 403)
-        durations.append(time.monotonic() - began)
-    assert durations[-1] > 0.7 > 0.35 > durations[0]
-    began = time.monotonic()
+def _refusal(client: Any) -> tuple[str, int]:
     with pytest.raises(ClientError) as error:
-        owner.get_object(Bucket=BUCKET, Key="k")
-    assert code(error) == ("NoSuchKey", 404)
-    assert time.monotonic() - began < 0.35
+        client.put_object(Bucket=BUCKET, Key="k", Body=b"v")
+    return code(error)
+
+
+def test_wrong_secret_is_refused_and_delayed(launch: Launch) -> None:
+    unauthorized = open_boto(launch(), aws_secret_access_key="guess")
+    for _ in range(FREE_FAILURES + 2):
+        began = time.monotonic()
+        assert _refusal(unauthorized) == ("SignatureDoesNotMatch", 403)
+    assert time.monotonic() - began >= 2 * HOLD_FIRST_S
+
+
+def test_first_failures_and_the_owner_are_not_delayed(launch: Launch, tmp_path: Path) -> None:
+    """The server delays one response at most, and that one endlessly."""
+    script = tmp_path / "endless.py"
+    script.write_text(
+        "from tests.support.storage import server_process\n"
+        "from threefold.storage.server import app, throttle\n"
+        "throttle.HOLD_FIRST_S = throttle.HOLD_MAX_S = throttle.EXPIRY_S = 3600\n"
+        "app.HELD_MAX = 1\n"
+        "server_process.main()\n"
+    )
+    server = launch(script=str(script))
+    unauthorized, owner = open_boto(server, aws_secret_access_key="guess"), open_boto(server)
+    for _ in range(FREE_FAILURES):
+        assert _refusal(unauthorized) == ("SignatureDoesNotMatch", 403)
+    with ThreadPoolExecutor() as pool:
+        try:
+            attempts = [pool.submit(_refusal, unauthorized) for _ in range(2)]
+            (answered,), (delayed,) = wait(attempts, HANG_S, FIRST_COMPLETED)
+            assert answered.result() == ("SlowDown", 503)
+            with pytest.raises(ClientError) as error:
+                owner.get_object(Bucket=BUCKET, Key="k")
+            assert code(error) == ("NoSuchKey", 404)
+            assert not delayed.done()
+        finally:
+            server.kill()
 
 
 def test_nearly_full_disk_refuses_only_puts(launch: Launch) -> None:

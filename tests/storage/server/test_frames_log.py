@@ -12,7 +12,7 @@ from bench.tls import make_certificate
 
 from tests.support.fault_proxy import Act, Fault, FaultProxy
 from tests.support.storage.server_process import BUCKET, KEY, SECRET
-from tests.support.waiting import HANG_S, next_poll, observe, run_ready_tasks, until
+from tests.support.waiting import HANG_S, next_poll, run_ready_tasks, until
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
@@ -132,8 +132,12 @@ async def test_one_stopped_store_delays_no_commit_and_two_confirm_none(launch):
         for server in servers[:2]:
             server.process.send_signal(signal.SIGSTOP)
         await _until_stopped(*servers[:2])
+        key = slot_key(1, log.appender.settled_slot + 1)
         waiting = asyncio.create_task(log.commit())
-        await observe(0.2)
+        while not isinstance(await log.stores["S3"].read(key), bytes):
+            await next_poll(0.01)
+        await log.stores["S3"].read(key)  # its acknowledgement arrives before this response
+        await run_ready_tasks()
         assert not waiting.done()
         for server in servers[:2]:
             server.process.send_signal(signal.SIGCONT)

@@ -31,7 +31,7 @@ from tests.support.ports import free_port
 from tests.support.postgres.cluster import Cluster, cluster
 from tests.support.waiting import Polls, TimedOut, forever
 from threefold.assembly import telemetry
-from threefold.crm.edge import invitations, passwords
+from threefold.crm.edge import gate, invitations, passwords
 from threefold.crm.edge.app import AppDeps, Pages, create_app, edge_migrations
 from threefold.crm.edge.components import Rates
 from threefold.crm.edge.limits import Rate
@@ -188,6 +188,7 @@ def serve(dsn: str, port: int, origin: str, settings: dict[str, Any]) -> None:
     telemetry.configure(quiet=True)
     if settings.get("real_password_hash"):
         passwords._HASHER = REAL_PASSWORD_HASHER
+    gate.LINGER_SECONDS = settings.get("linger", gate.LINGER_SECONDS)
     clock = SystemClock()
     rates = Rates(
         begin=Rate(settings.get("begin", 1e6), 1),

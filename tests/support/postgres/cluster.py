@@ -105,6 +105,16 @@ class Cluster:
         query = "SELECT FROM pg_stat_activity WHERE %s IN (wait_event, wait_event_type) OFFSET %s"
         await until(lambda: self.sql(query, (event, count - 1)), f"backend that waits for {event}")
 
+    async def begin_unconfirmed(self, statement: str) -> asyncio.Task[Any]:
+        """Starts a statement, and returns its task when its commit waits for a standby. Fails if it ends instead."""
+        task = asyncio.create_task(self.sql(statement))
+        waits = "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query = %s"
+        async for _ in Polls("commit that waits"):
+            assert not task.done(), f"the commit did not wait: {task.result()}"
+            if await self.sql(waits, (statement,)):
+                break
+        return task
+
     def run(
         self, program: str, *args: str | Path, check: bool = True, stdin: str | None = None
     ) -> subprocess.CompletedProcess[str]:

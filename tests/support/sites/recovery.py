@@ -53,11 +53,13 @@ class FaultyStore(MemoryStore):
     def __init__(self, name: str) -> None:
         super().__init__(name)
         self.down = False
+        self.refused = 0  # calls of `create`
         self.delay = 0.0
         self.reads_left: int | None = None
 
     async def create(self, key: str, body: bytes) -> CreateResult | Unknown:
         await delay(self.delay)
+        self.refused += self.down
         return Unknown("down") if self.down else await super().create(key, body)
 
     async def read(self, key: str, *, start: int = 0, length: int | None = None) -> bytes | Gone | Unknown:

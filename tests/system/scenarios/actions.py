@@ -119,8 +119,9 @@ def set_clock_offset(host: str, seconds: int) -> Action:
     async def shift(testbed: TwoSiteTestbed) -> None:
         testbed.clocks[host].set_offset(seconds)
         if host == "primary":
+            before = time.time()
             ((now,),) = await testbed.sql(host, "SELECT extract(epoch FROM clock_timestamp())::float")
-            assert abs(now - time.time() - seconds) < 60, "PostgreSQL does not use the clock of its host"
+            assert before - 1 < now - seconds < time.time() + 1, "PostgreSQL does not use the clock of its host"
 
     return Action(f"the clock of {host} is off by {seconds} s", shift)
 
