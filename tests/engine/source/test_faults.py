@@ -12,6 +12,7 @@ import pytest
 
 from tests.support.postgres.managed import APP_PASSWORD, TIMEOUT_S, ManagedSite, as_application, managed_site
 from tests.support.waiting import delay, next_poll, until
+from threefold.engine.source.observation import _COMPLETE_AT
 
 pytestmark = pytest.mark.long
 _AWAY_S = float(os.environ.get("SOURCE_AWAY_S", "0"))  # 3600 for a real hour
@@ -128,6 +129,8 @@ async def test_a_subscriber_that_was_away_for_an_hour() -> None:
         managed.configure('max_lag = "3s"')
         await managed.follow()
         slots = await managed.source.sql(_SLOTS)
+        measured = f"SELECT 1 FROM pg_stat_activity WHERE application_name LIKE '%{_COMPLETE_AT}%'"
+        await until(lambda: managed.on_copy(measured), "first measurement")  # without it, the lag stays unknown
         async with managed.application(pause_s=0.5):
             ((worker,),) = await managed.on_copy("SELECT pid FROM pg_stat_subscription")
             os.kill(worker, signal.SIGSTOP)

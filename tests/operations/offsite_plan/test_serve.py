@@ -151,7 +151,7 @@ async def test_entries_and_requests_arrive_once_with_two_processes_and_kill_9() 
 async def test_only_changes_are_written_and_an_emptied_database_keeps_the_approved_plan() -> None:
     async with plan_site() as here:
         pages = await serve(here)
-        first = await pages.status(lambda status: status["plan"])
+        first = await pages.status(lambda status: status["plan"] and (status["copy"] or "").startswith("current-"))
         await here.primary.sql("CREATE TABLE other_work AS SELECT 1")
         assert not (await here.done("plan", "save"))["saved"]
 
