@@ -394,6 +394,9 @@ async def running_testbed(
     home = folder("tf-world-")
     try:
         subprocess.run(["cp", "-a", "--reflink=auto", f"{template}/.", home], check=True)  # owners as well
+        # An earlier standby may have left its socket in the template: the primary's settings name that folder.
+        for left in home.glob("*/socket/.s.PGSQL.*"):
+            left.unlink()
         if prepare is not None:
             prepare(home)
         with Network() as net:
