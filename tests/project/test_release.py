@@ -27,6 +27,7 @@ def home() -> Iterator[Path]:
     shutil.rmtree(made)
 
 
+@pytest.mark.long
 def test_the_packages_have_all_files_and_one_version_also_without_a_compiler(tmp_path: Path, monkeypatch) -> None:
     (tmp_path / "mypyc.py").write_text("raise SystemExit(1)")
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))

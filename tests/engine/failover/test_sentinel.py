@@ -123,6 +123,7 @@ def unresponsive_address() -> Iterator[str]:
                 each.close()
 
 
+@pytest.mark.long
 async def test_stalled_host_is_distinguished_from_a_failed_one_with_a_full_connection_queue() -> None:
     """While the server is suspended, the CRM's connections fill its queue, and the kernel drops further connections."""
     async with cluster(18, settings={"max_connections": "5"}) as primary, diagnosing(primary.dsn()) as diagnoser:
@@ -153,6 +154,7 @@ async def test_ended_process_is_detected_and_then_given_up() -> None:
         assert "is not running" in given_up.sentence
 
 
+@pytest.mark.long
 async def test_suspended_postmaster_refuses_new_connections_but_is_not_given_up() -> None:
     async with cluster(18) as primary, diagnosing(primary.dsn(), FailoverTimeouts(stall_s=1)) as diagnoser:
         await until_diagnosis(diagnoser, lambda verdict: verdict.kind is DiagnosisKind.HEALTHY)

@@ -35,6 +35,7 @@ from threefold.postgres.binaries import find_binaries
 from threefold.storage.vault.chunk_store import Vault
 
 
+@pytest.mark.long
 async def test_recovery_continues_when_one_store_fails_and_another_is_slow() -> None:
     stores = three_stores()
     async with cluster(18) as primary:

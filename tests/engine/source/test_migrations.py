@@ -107,6 +107,7 @@ async def test_a_change_that_fails_stops_with_its_statement() -> None:
         await managed.check_equal()
 
 
+@pytest.mark.long
 async def test_rows_around_a_migration_apply_exactly_once_without_a_reload() -> None:
     async with managed_site() as managed:
         await managed.migrate(

@@ -82,6 +82,7 @@ async def test_single_seeds(engine) -> None:
         (harness.skip_updates, "composite_keys", "damage is not undone"),
     ],
 )
+@pytest.mark.long
 async def test_broken_merge_fails_the_same_check(engine, monkeypatch, break_merge, schema, finding) -> None:
     break_merge(monkeypatch)
     with pytest.raises(InvariantViolation, match=finding):
