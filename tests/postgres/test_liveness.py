@@ -13,6 +13,8 @@ from threefold.postgres.replication.backup_events import BackupEvent
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.sql import read_only_session
 
+pytestmark = pytest.mark.long
+
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -15,6 +15,8 @@ from tests.support.invariant import InvariantViolation
 from tests.support.time_limit import TimeLimitExceeded
 from tests.support.waiting import Failed, TimedOut, until
 
+pytestmark = pytest.mark.long
+
 MAKEFILE = (
     f"JOBS ?= 0\ntest:\n\t@{sys.executable} -m pytest -q -p xdist -p tests.support.ci_rules -n $(JOBS) $(PYTEST)\n"
 )

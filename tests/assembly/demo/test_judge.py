@@ -24,6 +24,8 @@ from threefold.crm.sample.generator import Sizes, load
 from threefold.postgres.binaries import find_binaries
 from threefold.postgres.server.process import Server
 
+pytestmark = pytest.mark.long
+
 SMALL = Sizes(accounts=100, contacts=400, products=20, queries=400, requests=300, interactions=800)
 
 
@@ -93,7 +95,6 @@ def last_row(site: Site, table: str, accept: Callable[[Any], bool]) -> str:
     return next(row.id for row in reversed(rows) if row.table == table and row.id not in unsettled and accept(row))
 
 
-@pytest.mark.long
 def test_acknowledged_changes_survive_a_crash(site: Site) -> None:
     verdict = site.judge_after()
     assert verdict.exact, verdict

@@ -27,6 +27,8 @@ from threefold.crm.sql.server_monitor import ServerStatus, choose_servers, split
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import Unavailable
 
+pytestmark = pytest.mark.long
+
 
 @asynccontextmanager
 async def monitored_database(servers: Pair) -> AsyncIterator[Database]:

@@ -37,7 +37,7 @@ from threefold.crm.sql.migrate import crm_set, migrate
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 
 ADMINISTRATOR = Actor(Role.ADMINISTRATOR, user=UUID(int=1), device=UUID(int=2), name="Ada")
 FORM = {"content-type": "application/x-www-form-urlencoded"}

@@ -46,7 +46,7 @@ from threefold.crm.sql.migrate import migrate
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import NotFound, Unavailable
 
-pytestmark = pytest.mark.asyncio(loop_scope="module")
+pytestmark = [pytest.mark.long, pytest.mark.asyncio(loop_scope="module")]
 
 
 @pytest_asyncio.fixture(scope="module", loop_scope="module")

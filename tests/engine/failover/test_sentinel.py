@@ -35,6 +35,8 @@ from threefold.engine.failover.detection.store_monitor import read_reports
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import Keyring
 
+pytestmark = pytest.mark.long
+
 TIMEOUTS = FailoverTimeouts(site_gone_s=4)
 
 
@@ -123,7 +125,6 @@ def unresponsive_address() -> Iterator[str]:
                 each.close()
 
 
-@pytest.mark.long
 async def test_stalled_host_is_distinguished_from_a_failed_one_with_a_full_connection_queue() -> None:
     """While the server is suspended, the CRM's connections fill its queue, and the kernel drops further connections."""
     async with cluster(18, settings={"max_connections": "5"}) as primary, diagnosing(primary.dsn()) as diagnoser:
@@ -154,7 +155,6 @@ async def test_ended_process_is_detected_and_then_given_up() -> None:
         assert "is not running" in given_up.sentence
 
 
-@pytest.mark.long
 async def test_suspended_postmaster_refuses_new_connections_but_is_not_given_up() -> None:
     async with cluster(18) as primary, diagnosing(primary.dsn(), FailoverTimeouts(stall_s=1)) as diagnoser:
         await until_diagnosis(diagnoser, lambda verdict: verdict.kind is DiagnosisKind.HEALTHY)
@@ -242,7 +242,6 @@ async def test_closed_port_unresponsive_host_and_unknown_name_are_distinguished(
         assert seen.host is ProbeResult.UNKNOWN
 
 
-@pytest.mark.long
 async def test_sentinel_reports_distinguish_a_network_failure_from_a_site_failure() -> None:
     async with site(18) as env:
         sentinel = env.run("sentinel", "--name", "third", "--site", "", "--writes", "0s", log="sentinel")

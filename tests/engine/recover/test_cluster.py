@@ -25,6 +25,8 @@ from threefold.engine.recover.database_check import run_amcheck
 from threefold.engine.recover.targets import Latest
 from threefold.kernel.errors import Damaged
 
+pytestmark = pytest.mark.long
+
 
 @pytest.mark.parametrize("major", BOTH)
 async def test_all_contents_of_a_cluster_are_recovered(major: int) -> None:

@@ -11,6 +11,8 @@ from tests.system.simulation.focused_worlds import WORLDS
 from tests.system.simulation.soak import check_seed, command
 from tests.system.simulation.variants import VARIANTS
 
+pytestmark = pytest.mark.long
+
 CORRECT_SEEDS = 40
 
 
