@@ -7,8 +7,13 @@ server. The reference is PostgreSQL's documentation, "Synchronous Replication".
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from enum import Enum
 from typing import Final
+
+from threefold.engine.health.active_site import APPLICATION_NAME
+
+FILES_STANDBY: Final = "threefold_files"  # the default application_name of a files agent
 
 # Other spellings of the values that PostgreSQL accepts, in upper or lower case (config_enum_entry in guc_tables.c).
 _SPELLINGS: Final = {"true": "on", "yes": "on", "1": "on", "false": "off", "no": "off", "0": "off"}
@@ -47,6 +52,24 @@ def our_ack_is_required(names: str, us: str) -> bool:
         return False
     count, listed = parsed
     return us.lower() in listed and "*" not in listed and count >= len(set(listed))
+
+
+def wanted_standby_names(agents: Iterable[str] = (), *, current: str = "", us: str = APPLICATION_NAME) -> str:
+    """The value with which every commit waits for the DRaaS server and for each of the files ``agents``.
+
+    Other standbys that the ``current`` value requires stay required, except files agents that are not in ``agents``.
+    Several names use FIRST, not ANY: the DRaaS server then always counts while it is connected, even if two
+    connections have an agent's name.
+    """
+    listed = (parse_standby_names(current) or (0, ()))[1]
+    kept = (name for name in listed if our_ack_is_required(current, name) and not name.startswith(FILES_STANDBY))
+    names = dict.fromkeys(name.lower() for name in (us, *agents, *kept))
+    return f"{'ANY' if len(names) == 1 else 'FIRST'} {len(names)} ({', '.join(map(_quoted, names))})"
+
+
+def _quoted(name: str) -> str:
+    plain = re.fullmatch("[a-z_][a-z0-9_]*", name) and name not in {"any", "first"}
+    return name if plain else '"' + name.replace('"', '""') + '"'
 
 
 _LIST: Final = r'((?:[^()"]|"(?:[^"]|"")*")*)'
