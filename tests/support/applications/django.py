@@ -49,8 +49,8 @@ class Django(Application):
     async def upload(self, http: httpx.AsyncClient, name: str, content: bytes) -> None:
         (await http.post("/documents", files={"file": (name, content)})).raise_for_status()
 
-    async def download(self, http: httpx.AsyncClient, id: int) -> httpx.Response:
-        return await http.get(f"/documents/{id}")
+    async def download(self, http: httpx.AsyncClient, key: int) -> httpx.Response:
+        return await http.get(f"/documents/{key}")
 
-    async def delete(self, http: httpx.AsyncClient, id: int) -> None:
-        (await http.delete(f"/documents/{id}")).raise_for_status()
+    async def delete(self, http: httpx.AsyncClient, key: int) -> None:
+        (await http.delete(f"/documents/{key}")).raise_for_status()

@@ -79,8 +79,8 @@ class Redmine(Application):
         attached = await http.post("/projects/contracts/files.json", json={"file": {"token": token}}, headers=_LOGIN)
         attached.raise_for_status()
 
-    async def download(self, http: httpx.AsyncClient, id: int) -> httpx.Response:
-        return await http.get(f"/attachments/download/{id}", headers=_LOGIN)
+    async def download(self, http: httpx.AsyncClient, key: int) -> httpx.Response:
+        return await http.get(f"/attachments/download/{key}", headers=_LOGIN)
 
-    async def delete(self, http: httpx.AsyncClient, id: int) -> None:
-        (await http.delete(f"/attachments/{id}.json", headers=_LOGIN)).raise_for_status()
+    async def delete(self, http: httpx.AsyncClient, key: int) -> None:
+        (await http.delete(f"/attachments/{key}.json", headers=_LOGIN)).raise_for_status()

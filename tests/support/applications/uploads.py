@@ -73,7 +73,7 @@ class Uploads:
 
     async def rows(self, database: Cluster) -> dict[str, int]:
         found = await database.sql(self._application.rows, dbname=self._application.name)
-        return {name: id for id, name in found}
+        return {name: key for key, name in found}
 
     async def delete(self, database: Cluster, names: Collection[str]) -> None:
         ids = await self.rows(database)
@@ -87,8 +87,8 @@ class Uploads:
         ids = await self.rows(database)
         faults = [f"{name}: no row" for name in expected if name not in ids]
         async with self._application.client() as http:
-            for name, id in ids.items():
-                answer = await self._application.download(http, id)
+            for name, key in ids.items():
+                answer = await self._application.download(http, key)
                 if (answer.status_code, answer.content) != (200, self._content(name)):
                     faults.append(f"{name}: status {answer.status_code}, {len(answer.content)} bytes")
         assert not faults, "\n".join([f"{len(faults)} of {len(ids)} attachments are lost:", *faults])

@@ -12,8 +12,8 @@ def upload(request):
     return HttpResponse(status=201)
 
 
-def document(request, id):
-    found = get_object_or_404(Document, id=id)
+def document(request, pk):
+    found = get_object_or_404(Document, pk=pk)
     if request.method == "DELETE":
         found.delete()
         found.file.delete(save=False)
@@ -21,4 +21,4 @@ def document(request, id):
     return FileResponse(found.file, filename=Signer().unsign(found.signature))
 
 
-urlpatterns = [path("documents", upload), path("documents/<int:id>", document)]
+urlpatterns = [path("documents", upload), path("documents/<int:pk>", document)]
