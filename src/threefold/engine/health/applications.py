@@ -1,0 +1,125 @@
+"""Recognises applications by their tables, and knows which of their files are outside the database.
+
+Each application is one file in presets/, with the fields of `Preset` and `PresetFiles`. In a preset's texts,
+``{database}`` is the database's name, ``{instance}`` is that name after its first underscore, and ``{schema}`` is the
+schema of its tables.
+"""
+
+from __future__ import annotations
+
+import tomllib
+from collections.abc import Collection, Mapping
+from dataclasses import dataclass, replace
+from functools import cache
+from pathlib import Path
+from typing import Literal
+
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.sql_text import identifier
+from threefold.postgres.sql import SqlLink, read_only_session
+
+
+@dataclass(frozen=True, slots=True)
+class PresetFiles:
+    """A folder or file that an application keeps outside the database."""
+
+    name: str  # of its [[files]] table
+    holds: str  # for messages, such as "attachments"
+    where: str  # how an administrator finds it
+    keys: bool = False  # keys or configuration, to which no row refers
+    optional: bool = False  # a default installation is complete without it
+    paths: Collection[str] = ()  # the usual places; none of them has to exist
+    exclude: Collection[str] = ()
+    references: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Preset:
+    """What is known about an application."""
+
+    name: str
+    evidence: Literal["run", "read"]  # whether the tests run the application, or only its source was read
+    source: str  # what was run or read
+    tables: Collection[str]  # all of them in one schema identify the application
+    files: tuple[PresetFiles, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Application:
+    """An application in one database."""
+
+    preset: Preset
+    database: str
+    schema: str = "public"
+
+    @property
+    def files(self) -> tuple[PresetFiles, ...]:
+        """The preset's files, with the names of this database and schema."""
+        names = {"database": self.database, "instance": self.database.partition("_")[2] or "default"}
+        return tuple(
+            replace(
+                each,
+                where=each.where.format(**names),
+                paths=[path.format(**names) for path in each.paths],
+                references=each.references.replace("{schema}", identifier(self.schema)),
+            )
+            for each in self.preset.files
+        )
+
+    @property
+    def needs_files(self) -> bool:
+        """Whether a default installation loses data if only its database is recovered."""
+        return any(not each.optional for each in self.preset.files)
+
+
+@dataclass(frozen=True, slots=True)
+class Recognised:
+    """The applications of a server."""
+
+    applications: tuple[Application, ...]
+    unseen: tuple[str, ...]  # the databases that could not be read: whether they hold an application is unknown
+
+
+@cache
+def presets() -> Mapping[str, Preset]:
+    """All presets, by the name of their file."""
+    found = {}
+    for file in sorted(Path(__file__).with_name("presets").glob("*.toml")):
+        fields = tomllib.loads(file.read_text())
+        files = tuple(PresetFiles(**each) for each in fields.pop("files"))
+        found[file.stem] = Preset(**fields, files=files)
+    return found
+
+
+async def application_in(sql: SqlLink, database: str) -> Application | None:
+    """The application in the session's database. Reads only pg_class, so it needs no privilege."""
+    rows = await sql.rows(
+        "SELECT nspname, array_agg(relname::text) AS tables FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace"
+        " WHERE relkind IN ('r', 'p') AND relname = ANY(%s) GROUP BY 1 ORDER BY nspname <> 'public', 1",
+        [table for preset in presets().values() for table in preset.tables],
+    )
+    for row in rows:
+        for preset in presets().values():
+            if set(preset.tables) <= set(row["tables"]):
+                return Application(preset, database, row["nspname"])
+    return None
+
+
+async def recognise(dsn: str, *, timeout_s: float = 10) -> Recognised:
+    """Look into each database of the server, beginning with that of ``dsn``.
+
+    Raises BadInput or Unavailable if the connection to the database of ``dsn`` fails.
+    """
+    async with read_only_session(dsn, timeout_s=timeout_s) as sql:
+        rows = await sql.rows(
+            "SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate"
+            " ORDER BY datname <> current_database(), datname"
+        )
+    found, unseen = [], []
+    for database in (row["datname"] for row in rows):
+        try:
+            async with read_only_session(dsn, dbname=database, timeout_s=timeout_s) as sql:
+                found.append(await application_in(sql, database))
+        except ThreefoldError:
+            unseen.append(database)
+    return Recognised(tuple(filter(None, found)), tuple(unseen))
