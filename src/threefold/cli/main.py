@@ -32,13 +32,14 @@ _EPILOG = "Documentation: docs/tutorial/first-evening.md. Begin with: threefold 
 
 _HEADINGS: Final = {
     "Begin": "demo init up down",
-    "Every day": "check protect status snapshot prune drill cost sentinel service upgrade alerts source keys storage "
-    "store crm",
+    "Every day": "check protect files status snapshot prune drill cost sentinel service upgrade alerts source keys "
+    "storage store crm",
     "Disaster": "plan calls records list failover failback standby recover verify eject",
 }
 _VERBS: Final = {verb: heading for heading, verbs in _HEADINGS.items() for verb in verbs.split()}
 # The verbs that have subcommands, with their help.
 _GROUPS: Final = {
+    "files": "Protect, list and restore the application's files.",
     "service": "Install, list and remove systemd services.",
     "upgrade": "Upgrade Threefold or the protected PostgreSQL.",
     "alerts": "Test e-mail and webhook; print the rules for Prometheus and the dashboard for Grafana.",

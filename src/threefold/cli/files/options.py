@@ -1,0 +1,55 @@
+"""The options and the help of `threefold files`."""
+
+from pathlib import Path
+from typing import Annotated
+
+import typer
+
+from threefold.cli.shared.options import (
+    KeyOptions,
+)
+
+At = Annotated[
+    str | None,
+    typer.Option(help="Use the state at this time, which needs its zone. Default: the newest.", metavar="TIME"),
+]
+FromStore = Annotated[str | None, typer.Option("--from", help="Read this store only.", metavar="STORE")]
+
+
+class ListOptions(KeyOptions, work="run:list_files"):
+    """List the protected sets of files, a folder, or the versions of one file.
+
+    Reads only the stores. A folder's list includes its deleted files, as long as the stores have them.
+
+    [bold]Examples:[/]
+
+    threefold files list
+
+    threefold files list attachments/2026/11 --at 2026-11-22T10:15:00Z
+    """
+
+    path: Annotated[
+        str | None, typer.Argument(help="A set, or a folder or file in it.", metavar="[NAME/PATH]", show_default=False)
+    ] = None
+    at: At = None
+    from_store: FromStore = None
+
+
+class RestoreOptions(KeyOptions, work="run:restore"):
+    """Restore a file, a folder or a whole set from the stores into DIR, under its own name.
+
+    Never overwrites a file. A deleted file or folder gets its last content. To continue an interrupted restore, run
+    the same command again. Exit code 1 if a file was not restored.
+
+    [bold]Examples:[/]
+
+    threefold files restore attachments/2026/11/offer.pdf --into .
+
+    threefold files restore attachments --at 2026-11-22T10:15:00Z --into /srv/old
+    """
+
+    path: Annotated[str, typer.Argument(help="A set, or a folder or file in it.", metavar="NAME/PATH")]
+    into: Annotated[Path, typer.Option(help="The folder to write into. It is created if necessary.", metavar="DIR")]
+    at: At = None
+    deleted: Annotated[bool, typer.Option("--deleted", help="Also restore the deleted files of a folder.")] = False
+    from_store: FromStore = None
