@@ -71,12 +71,17 @@ class _Peak(Thread):
 
     def __init__(self, pid: int) -> None:
         super().__init__(daemon=True)
-        self._status = Path(f"/proc/{pid}/status")
+        self._pid = pid
         self.over = Event()
         self.mb = 0.0
 
     def run(self) -> None:
         while not self.over.wait(_LOOK_S):
             with contextlib.suppress(OSError, StopIteration):
-                line = next(each for each in self._status.read_text().splitlines() if each.startswith("VmHWM:"))
-                self.mb = max(self.mb, int(line.split()[1]) * 1024 / 1e6)
+                self.mb = max(self.mb, peak_mb(self._pid))
+
+
+def peak_mb(pid: int) -> float:
+    """The peak memory of a running process."""
+    line = next(each for each in Path(f"/proc/{pid}/status").read_text().splitlines() if each.startswith("VmHWM:"))
+    return int(line.split()[1]) * 1024 / 1e6

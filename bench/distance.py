@@ -46,11 +46,17 @@ def _receivers(rig: Rig, delay: float) -> Iterator[None]:
 
 @contextmanager
 def _ours(rig: Rig, delay: float) -> Iterator[None]:
+    with distant_stores(rig, delay), rig.ours():
+        yield
+
+
+@contextmanager
+def distant_stores(rig: Rig, delay: float) -> Iterator[None]:
+    """Processes that start within this context reach the stores through the relay."""
     ports = dict(zip(STORES, free_ports(len(STORES)), strict=True))
     pairs = [(port, int(rig.address(name).rpartition(":")[2])) for name, port in ports.items()]
     with (
         relay(rig, pairs, delay=delay),
         rig.with_addresses({name: f"127.0.0.1:{port}" for name, port in ports.items()}),
-        rig.ours(),
     ):
         yield
