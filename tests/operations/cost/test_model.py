@@ -28,6 +28,7 @@ from threefold.operations.cost.model import (
     ProtectionPlan,
     costs,
     quorum_loss_probability,
+    recovery_bytes,
     retained_data,
     storage_cost,
     transfer_cost,
@@ -216,6 +217,15 @@ def test_counts_are_stored_and_added() -> None:
     assert bandwidth([record]) == pytest.approx(100.0)
     assert last_recovery([TrafficRecord(), record]) == Recovered("2026", 4.0, 9)
     assert last_recovery([TrafficRecord()]) is None
+
+
+def test_files_add_their_size_and_the_requests_of_an_agent_that_is_mostly_idle() -> None:
+    record = TrafficRecord()
+    record.add(NOW, NOW + timedelta(hours=1), {("S1", purpose_of("files", "files"), StoreOperation.CREATE): Count(10)})
+    assert yearly({"files": record}, NOW + timedelta(days=10))[1]["S1"]["files"].put == pytest.approx(365.25)
+    assert purpose_of("protect", "files") == "files"
+    grows = growth(StoreContents(files=5000), {})
+    assert retained_data(grows, RetentionPolicy(timedelta(days=7))).bytes == recovery_bytes(grows) == 5000
 
 
 def test_old_days_are_removed_with_their_time() -> None:

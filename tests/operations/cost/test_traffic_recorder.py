@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -12,6 +13,8 @@ from threefold.kernel.clock import SystemClock
 from threefold.kernel.keys import NONCE_BYTES, Keyring
 from threefold.operations.cost.traffic import Count, TrafficRecord, encode, key_of
 from threefold.operations.cost.traffic_recorder import TrafficRecorder, read_record
+from threefold.operations.upgrade.registration import registered
+from threefold.operations.upgrade.registry import Registry
 from threefold.storage.stores.health import HealthBook, StoreOperation
 from threefold.storage.stores.observed import ObservedStore
 from threefold.storage.stores.store import Gone, Unknown
@@ -64,6 +67,26 @@ class System:
 
 def requests(record: TrafficRecord) -> int:
     return sum(cells[CELL].requests for cells in record.days.values() if CELL in cells)
+
+
+@pytest.mark.usefixtures("virtual_time")
+async def test_the_files_agent_registers_and_saves_its_counts_only_while_it_works() -> None:
+    stores = System().observed
+    recording = asyncio.create_task(TrafficRecorder("files", stores, HealthBook(NAMES), KEYRING, CLOCK).run())
+    async with registered("files", stores, KEYRING, CLOCK):
+        for _ in range(2):
+            await CLOCK.sleep(5)
+            before = stores["S1"].requests(*StoreOperation)
+            await CLOCK.sleep(1900)
+            assert stores["S1"].requests(*StoreOperation) == before
+            await stores["S1"].create(f"files/journal/a/{CLOCK.new_id()}", b"entry")
+        await CLOCK.sleep(5)
+    recording.cancel()
+    (agent,) = await Registry(stores, KEYRING, CLOCK).processes()
+    assert agent.role == "files"
+    assert CLOCK.now() - datetime.fromisoformat(agent.seen) < timedelta(seconds=10)
+    days = (await read_record(stores, "files", KEYRING)).days.values()
+    assert sum(cells.get(("S1", "files", StoreOperation.CREATE), Count()).requests for cells in days) == 2
 
 
 async def test_a_late_reply_does_not_count_as_a_missing_record() -> None:

@@ -31,6 +31,7 @@ from threefold.operations.cost.measurements import (
 )
 from threefold.operations.cost.objectives import Objectives
 from threefold.operations.cost.prices import Prices, parse_prices
+from threefold.operations.cost.traffic import FILES
 from threefold.operations.cost.traffic_recorder import read_traffic
 from threefold.operations.upkeep.listing import holdings, union
 from threefold.storage.vault.chunk_store import Vault
@@ -133,16 +134,18 @@ async def _stored(parts: Components, notes: list[str]) -> StoreContents:
     unreadable: dict[str, str] = {}
     packs = {seen.key: max(seen.sizes.values()) async for seen in union(parts.stores, "packs", parts.clock, unreadable)}
     manifests = {original(seen.key) async for seen in union(parts.stores, "snapshots", parts.clock, unreadable)}
-    holdings_by_prefix = [
-        await holdings(parts.stores, prefix, parts.clock, unreadable) for prefix in ("snapshots", "log", "bundles")
-    ]
+    largest = {
+        prefix: max(each.bytes for each in (await holdings(parts.stores, prefix, parts.clock, unreadable)).values())
+        for prefix in ("snapshots", "log", "bundles", FILES)
+    }
     notes += [f"{name} could not be listed completely: {why}" for name, why in unreadable.items()]
     timed_packs = [(_time_in(key), size) for key, size in packs.items()]
     snapshot_times = [at for key in sorted(manifests) if (at := _time_in(key)) is not None]
     return StoreContents(
         packs=[(at, size) for at, size in timed_packs if at is not None],
         snapshots=snapshot_times,
-        other=sum(max((each.bytes for each in by_store.values()), default=0) for by_store in holdings_by_prefix),
+        other=sum(largest.values()) - largest[FILES],
+        files=largest[FILES],
     )
 
 

@@ -259,4 +259,6 @@ def _assumptions(report: CostReport) -> list[str]:
         f"[bold]Measured:[/] the first snapshot {size(growth.base)}, each further one {size(growth.delta)}, "
         f"one every {duration(growth.interval_days * 86400)}; {size(growth.wal_day)} of log a day in {entries} entries."
     )
+    if growth.files:
+        measured += f" Files take {size(growth.files)} on each store; their future growth is not included."
     return [assumed, measured]

@@ -27,7 +27,9 @@ from threefold.storage.stores.confirm import create_confirmed
 from threefold.storage.stores.probe import probe
 from threefold.storage.stores.store import ObjectStore, Page, Unknown
 
-_LEFT_BEHIND = (object_keys.WAL, "snapshots", "packs", object_keys.TIMELINES, "switches", object_keys.MEMBERS)
+_LEFT_BEHIND = (
+    object_keys.WAL, "snapshots", "packs", object_keys.FILES, object_keys.TIMELINES, "switches", object_keys.MEMBERS,
+)  # fmt: skip
 
 
 @dataclass(frozen=True, slots=True)

@@ -14,6 +14,7 @@ from statistics import median
 from typing import Final
 
 from threefold.operations.cost.traffic import (
+    FILES,
     LOG,
     PERMANENT_VERBS,
     PROBE,
@@ -77,6 +78,7 @@ class Growth:
     wal_day: float = 0.0  # segments for each day
     short_lived_day: float = 0.0  # entries and bundles for each day; deleted when their WAL is in segments
     other: float = 0.0  # manifests, claims, current entries
+    files: float = 0.0  # the application's files, with their earlier versions, as stored now
 
 
 @dataclass(frozen=True, slots=True)
@@ -114,7 +116,8 @@ def yearly(records: Mapping[str, TrafficRecord], now: datetime) -> tuple[float, 
     """Extrapolate to a year. Returns the duration of the measurement, and store → purpose → traffic.
 
     The counts of a command that always runs (`PERMANENT_VERBS`) are divided by the time until its last update. Those of
-    other commands are divided by the time since the start of the whole measurement.
+    other commands are divided by the time since the start of the whole measurement. The files agent updates its counts
+    only while it works, so they are divided by the time until now.
     """
     first = first_day(now)
     begun = {verb: max(datetime.fromisoformat(each.since), first) for verb, each in records.items() if each.since}
@@ -128,7 +131,7 @@ def yearly(records: Mapping[str, TrafficRecord], now: datetime) -> tuple[float, 
         days = [counts for day, counts in record.days.items() if day >= f"{first:%Y-%m-%d}"]
         if not days:
             continue
-        ran = (datetime.fromisoformat(record.until) - since).total_seconds()
+        ran = ((now if verb == FILES else datetime.fromisoformat(record.until)) - since).total_seconds()
         seconds = max(ran, 1.0) if verb in PERMANENT_VERBS else whole
         counted = max(counted, seconds if verb in PERMANENT_VERBS else 0.0)
         for counts in days:
@@ -164,14 +167,15 @@ def last_recovery(records: Iterable[TrafficRecord]) -> Recovered | None:
 class StoreContents:
     """The objects in the listing of one store.
 
-    ``packs``: the time in the id of each pack, and its size. ``snapshots``: the time of each snapshot. ``other``: the
-    size of all other objects.
+    ``packs``: the time in the id of each pack, and its size. ``snapshots``: the time of each snapshot. ``files``: the
+    size of the application's files. ``other``: the size of all other objects.
     """
 
     packs: Sequence[tuple[datetime, int]] = ()
     snapshots: Sequence[datetime] = ()
     other: int = 0
     days: float = 0.0  # the duration of the measurement
+    files: int = 0
 
 
 def growth(stored: StoreContents, flows: Mapping[str, Flow]) -> Growth:
@@ -193,4 +197,5 @@ def growth(stored: StoreContents, flows: Mapping[str, Flow]) -> Growth:
         wal_day=wal.bytes_out / (YEAR_S / DAY_S),
         short_lived_day=short / (YEAR_S / DAY_S),
         other=float(stored.other),
+        files=float(stored.files),
     )

@@ -122,7 +122,7 @@ def retained_data(grows: Growth, policy: RetentionPolicy) -> RetainedData:
     old = sum(min(grows.base, grows.delta * gap / interval) for gap in gaps)
     # The oldest snapshot is deleted one interval later, so it can become that much older.
     wal_days = ages[-1] + grows.interval_days
-    return RetainedData(len(ages), wal_days, grows.base + old + grows.wal_day * wal_days + grows.other)
+    return RetainedData(len(ages), wal_days, grows.base + old + grows.wal_day * wal_days + grows.other + grows.files)
 
 
 @lru_cache(maxsize=256)
@@ -231,8 +231,8 @@ def total(purposes: Mapping[str, Flow]) -> Flow:
 
 
 def recovery_bytes(grows: Growth) -> float:
-    """The bytes that one recovery reads: a snapshot, and the log of up to one snapshot interval."""
-    return grows.base + grows.delta + grows.wal_day * grows.interval_days
+    """The bytes that one recovery reads: a snapshot, the log of up to one snapshot interval, and at most all files."""
+    return grows.base + grows.delta + grows.wal_day * grows.interval_days + grows.files
 
 
 def quorum_loss_probability(domains: Sequence[str], each: float) -> float:

@@ -34,8 +34,9 @@ SCRUB: Final = "scrub"
 WARM: Final = "warm standby"
 LOOKS: Final = "looks"
 PROBE: Final = "probe"
+FILES: Final = "files"  # a purpose, the prefix of its objects, and the verb of the files agent
 # The commands that run permanently.
-PERMANENT_VERBS: Final = frozenset({"protect", "standby", "sentinel", "crm", "watch", "plan"})
+PERMANENT_VERBS: Final = frozenset({"protect", "standby", "sentinel", "crm", "watch", "plan", FILES})
 # Commands whose requests all have one purpose, independent of the object key.
 _BY_VERB: Final = {
     "recover": RECOVERY,
@@ -53,6 +54,7 @@ _BY_VERB: Final = {
     "watch": "alerts",
     "plan": "disaster plan",
     "standby": WARM,  # including its beacon, because all these requests are caused by the standby
+    FILES: FILES,
 }
 _BY_PREFIX: Final = {
     "log": LOG,
@@ -64,6 +66,7 @@ _BY_PREFIX: Final = {
     "beacons": BEACONS,
     "intake": "deferred changes",
     "probe": PROBE,
+    FILES: FILES,
 }
 
 

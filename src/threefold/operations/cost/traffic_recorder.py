@@ -8,6 +8,7 @@ few minutes can be lost. A store that does not answer within a second is skipped
 exists" (invariant 7), so at least two answers are needed for a write. Otherwise the counts are added the next time.
 
 `status` is not counted: users run it every two seconds (`watch`), and saving its counts would double its requests.
+The files agent saves its counts only while it works, because an idle one sends no requests.
 """
 
 from __future__ import annotations
@@ -19,6 +20,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.keys import Keyring
 from threefold.kernel.sealed_document import nonce_from
 from threefold.operations.cost.traffic import (
+    FILES,
     PREFIX,
     Cell,
     Count,
@@ -38,6 +40,7 @@ from threefold.storage.stores.store import ObjectStore
 FIRST_S: Final = 60.0
 EVERY_S: Final = 600.0
 NOT_KEPT: Final = frozenset({"", "status"})
+_ACTIVITY_POLL_S: Final = 1.0
 _MIN_ANSWERS: Final = 2  # of three stores: at least one of any two has the newest record
 
 
@@ -66,6 +69,7 @@ class TrafficRecorder:
         pause = FIRST_S
         while True:
             await self._clock.sleep(pause)
+            await while_idle(self._verb, self._stores, self._clock)
             await self.flush()
             pause = EVERY_S
 
@@ -91,6 +95,17 @@ class TrafficRecorder:
         body = encode(record, self._verb, self._keyring, nonce_from(self._clock.new_id()))
         await write_beacon(stores, key_of(self._verb), body, wait_for_all=True)
         self._saved, self._recovered, self._uncounted_since = now, [], at
+
+
+async def while_idle(verb: str, stores: Mapping[str, ObservedStore], clock: Clock) -> None:
+    """In the files agent, wait until it sends a request for a file. In other processes, return immediately."""
+
+    def requests() -> int:
+        return sum(each.requests for store in stores.values() for each in store.traffic() if each.purpose == FILES)
+
+    before = requests()
+    while verb == FILES and requests() == before:
+        await clock.sleep(_ACTIVITY_POLL_S)
 
 
 async def read_record(stores: Mapping[str, ObjectStore], verb: str, keyring: Keyring) -> TrafficRecord:

@@ -2,7 +2,7 @@
 
 A service has an object of its own, so that two versions on one host are both seen. The object stays when the service
 stops, because the same version may start again. The next service of that role and host removes it. All short commands
-of a host share one object.
+of a host share one object. The files agent repeats its registration only while it works.
 """
 
 from __future__ import annotations
@@ -22,9 +22,11 @@ from threefold.kernel.majority import QUORUM
 from threefold.kernel.sealed_document import DocumentFormat, nonce_from
 from threefold.kernel.version import version
 from threefold.operations.cost.traffic import PERMANENT_VERBS
+from threefold.operations.cost.traffic_recorder import while_idle
 from threefold.operations.upgrade.processes import COMMANDS, KnownProcess
 from threefold.storage.stores.beacons import list_beacons, write_beacon
 from threefold.storage.stores.fan_out import answers_before_deadline
+from threefold.storage.stores.observed import ObservedStore
 from threefold.storage.stores.store import ObjectStore
 
 PREFIX: Final = "beacons/version-"  # sorts after the other beacons, whose readers list one page
@@ -42,7 +44,7 @@ _EXIT_WAIT_S: Final = 1.0
 
 @asynccontextmanager
 async def registered(
-    verb: str, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock
+    verb: str, stores: Mapping[str, ObservedStore], keyring: Keyring, clock: Clock
 ) -> AsyncIterator[None]:
     """Register in the background while the block runs."""
     if verb not in PERMANENT_VERBS | COMMAND_VERBS:
@@ -109,7 +111,7 @@ def is_service(process: KnownProcess) -> bool:
     return bool(process.version) and process.role != COMMANDS
 
 
-async def _keep_registered(role: str, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> None:
+async def _keep_registered(role: str, stores: Mapping[str, ObservedStore], keyring: Keyring, clock: Clock) -> None:
     """Repeat the registration: a store may have been replaced, or an operator may have removed it by mistake."""
     while True:
         pause = _FIRST_RETRY_S
@@ -117,6 +119,7 @@ async def _keep_registered(role: str, stores: Mapping[str, ObjectStore], keyring
             await clock.sleep(pause)
             pause = min(pause * 2, _MAX_RETRY_S)
         await clock.sleep(_REFRESH_S)
+        await while_idle(role, stores, clock)
 
 
 def _run_id(process: psutil.Process) -> str:

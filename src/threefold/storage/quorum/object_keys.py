@@ -9,6 +9,7 @@ wal/{timeline}/{segment}      16 MiB of the log in one object; segment = LSN >> 
 timelines/{timeline}          PostgreSQL's .history file
 members/{generation}          announces that a store was replaced, or is being replaced (announcements.py)
 snapshots/{id}, packs/{id}    snapshots (threefold.storage.vault)
+files/{kind}/{set}/...        the application's files (threefold.storage.files)
 documents/{kind}/{name}       drill reports, the plan, incidents and call switches (documents.py)
 beacons/{name}                overwritten regularly by a process to show that it is alive
 """
@@ -26,8 +27,9 @@ TIMELINES: Final = "timelines"
 MEMBERS: Final = "members"
 WRAPPED: Final = "keys"
 DOCUMENTS: Final = "documents"
+FILES: Final = "files"
 # With [locks] in the settings, these objects are created with a retention lock. Manifests are locked later.
-LOCKED_PREFIXES: Final = (WRAPPED, TIMELINES, WAL, "packs", "switches", MEMBERS, DOCUMENTS)
+LOCKED_PREFIXES: Final = (WRAPPED, TIMELINES, WAL, "packs", "switches", MEMBERS, DOCUMENTS, FILES)
 
 SEGMENT_BYTES: Final = 16 * 1024 * 1024
 BUNDLE_SLOTS: Final = 256

@@ -31,9 +31,8 @@ from threefold.storage.stores.traffic import Traffic
 
 T = TypeVar("T")
 HANGS_S: Final = 0.9  # less than the usual timeout of one second in fan_out.py
-_LARGE_PURPOSES: Final = frozenset(
-    {"packs", "wal", "snapshots"}
-)  # large objects: a slow request does not mean that a store hangs
+# Large objects: a slow request does not mean that a store hangs.
+_LARGE_PREFIXES: Final = ("packs", "wal", "snapshots", "files/packs")
 
 
 @dataclass(slots=True)
@@ -205,7 +204,7 @@ class ObservedStore:
             count = self._counts[counted] = _Count()
         count.requests += 1
         count.bytes_out += sent
-        prompt = sent <= SMALL and counted[1] not in _LARGE_PURPOSES  # a response is expected soon
+        prompt = sent <= SMALL and not key.startswith(_LARGE_PREFIXES)  # a response is expected soon
         began = self._clock.monotonic()
         if prompt:
             self._asked_at(began)
