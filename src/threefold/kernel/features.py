@@ -15,6 +15,7 @@ class Feature(StrEnum):
     LOG_PARTS = "log-parts"  # slot 0 lists earlier parts (quorum/parts.py)
     INCREMENTAL_SNAPSHOTS = "incremental-snapshots"  # manifest version 2
     POSTGRESQL_UPGRADES = "postgresql-upgrades"  # quorum/upgrade_notice.py; parts with another system identifier
+    FILES = "files"  # the objects under files/ (storage/files)
 
 
 # Returns why the feature must not be used now; "" if it may be used.

@@ -30,6 +30,7 @@ from threefold.assembly.settings.calls import Calls
 from threefold.assembly.settings.cost import Cost
 from threefold.assembly.settings.crm import Crm
 from threefold.assembly.settings.drill import Drill
+from threefold.assembly.settings.files import FileSet, check_names, waiting_standbys
 from threefold.assembly.settings.plan import Plan
 from threefold.assembly.settings.records import Records
 from threefold.assembly.settings.retention import Locks, Retention
@@ -310,6 +311,7 @@ class Settings(_File):
     store: tuple[Store, ...] = Field(
         min_length=3, max_length=4, description="Three stores, and during a replacement the new one as a fourth."
     )
+    files: Annotated[tuple[FileSet, ...], AfterValidator(check_names)] = ()
     recovery: Recovery = Recovery()
     failover: Failover = Failover()
     retention: Retention = Retention()
@@ -352,6 +354,11 @@ class Settings(_File):
     def locked_stores(self) -> tuple[str, ...]:
         """The names of the stores that have retention locks."""
         return tuple(store.name for store in self.store if store.lock) if self.locks.period else ()
+
+    @property
+    def files_standbys(self) -> tuple[str, ...]:
+        """The standby names of the files agents that commits are meant to wait for. A managed source cannot wait."""
+        return () if self.source else waiting_standbys(self.files)
 
     @property
     def records_token(self) -> str | None:

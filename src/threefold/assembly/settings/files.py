@@ -1,0 +1,67 @@
+"""The tables [[files]]: the application's folders and files outside the database."""
+
+from __future__ import annotations
+
+from datetime import timedelta
+from typing import Annotated
+
+from pydantic import BeforeValidator, Field, model_validator
+
+from threefold.assembly.settings.values import Duration, Name, Section, clean
+
+
+class FileSet(Section):
+    """A folder or a file that is protected with the database."""
+
+    name: Name = Field(
+        description="The set's name in commands, and of its folder after a recovery. Lower-case letters, digits, "
+        "hyphens."
+    )
+    path: str = Field(min_length=1, description="A folder or one file. A link at this path is followed.")
+    exclude: tuple[str, ...] = Field(
+        default=(),
+        description="Patterns of paths below `path` that are not protected. `*` also matches `/`; a pattern without "
+        "`/` also matches a name in any folder.",
+    )
+    database: str | None = Field(default=None, description="The database in which `references` runs.")
+    references: str | None = Field(
+        default=None,
+        description="A query for the files that rows refer to: `path`, relative to the set, and optionally `size` and "
+        "one of `md5`, `sha1`, `sha256`. A drill checks each of them.",
+    )
+    wait: bool = Field(
+        default=True,
+        description="Whether commits can wait for these files. false: the set is scanned, as it always is on a network "
+        "file system or in a bucket.",
+    )
+    scan: Duration = Field(
+        default=timedelta(seconds=10),
+        gt=timedelta(0),
+        description="The pause between two scans of a set that is scanned. A duration.",
+    )
+    standby: Annotated[str, BeforeValidator(clean)] = Field(
+        default="threefold_files",
+        pattern=r"^threefold_files(_[a-z0-9_]{1,40})?$",
+        description="The standby name of the agent for this set: threefold_files, or threefold_files_HOST where "
+        "several hosts have their own folders.",
+    )
+
+    @property
+    def is_bucket(self) -> bool:
+        return self.path.startswith(("s3://", "gs://", "az://"))
+
+    @model_validator(mode="after")
+    def _query_has_database(self) -> FileSet:
+        if self.references is not None and self.database is None:
+            raise ValueError("`references` needs `database`: the name of the database in which the query runs")
+        return self
+
+
+def check_names(sets: tuple[FileSet, ...]) -> tuple[FileSet, ...]:
+    if len({each.name for each in sets}) < len(sets):
+        raise ValueError("two [[files]] tables have the same name")
+    return sets
+
+
+def waiting_standbys(sets: tuple[FileSet, ...]) -> tuple[str, ...]:
+    return tuple(sorted({each.standby for each in sets if each.wait and not each.is_bucket}))

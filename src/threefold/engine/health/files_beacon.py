@@ -1,0 +1,112 @@
+"""The beacon of a files agent: the state of each of its sets.
+
+An idle agent sends no requests, so it writes the beacon only when the state changes, and regularly while changes are
+pending. The beacon's age therefore says nothing. Whether the agent runs is seen in the primary's pg_stat_replication.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import asdict, dataclass, fields
+from enum import StrEnum
+from typing import Any, Final
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.keys import Keyring
+from threefold.kernel.majority import QUORUM
+from threefold.kernel.sealed_document import DocumentFormat, nonce_from
+from threefold.storage.stores.beacons import read_beacon, write_beacon
+from threefold.storage.stores.store import ObjectStore
+
+_FORMAT: Final = DocumentFormat("files beacon")
+
+
+class FilesProblemKind(StrEnum):
+    ROOT_MISSING = "root-missing"  # the set's path is absent or empty; the stored files stay as they were
+    UNREADABLE = "unreadable"  # these files are not protected
+    TOO_FEW_WATCHES = "too-few-watches"  # commits wait for a scan of the folders without a watch
+    MASS_CHANGE = "mass-change"  # many files were deleted or rewritten within a short time
+    FAILING = "failing"  # nothing is stored now: the stores do not answer, or the agent's disk is full
+
+
+@dataclass(frozen=True, slots=True)
+class FilesProblem:
+    """``kind``: a `FilesProblemKind`, or one of a later version."""
+
+    kind: str
+    message: str
+    hint: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class SetStatus:
+    """One set. Times are ISO 8601 by the agent's clock; "" is none.
+
+    ``waits``: the agent confirms a position only when this set's files are stored, except the pending ones. Otherwise
+    the set is scanned, and a change is stored within ``scan_seconds``: the pause and the measured time of a scan.
+    ``files``, ``bytes``: as of the last scan. ``pending_*``: changes that commits do not wait for, and that are not
+    stored yet. ``store_seconds``: the longest measured time from a change until it was stored, among recent ones.
+    """
+
+    name: str
+    path: str
+    waits: bool
+    starting: bool = False  # the first scan of this start is not finished
+    scan_seconds: float = 0.0
+    store_seconds: float = 0.0
+    files: int = 0
+    bytes: int = 0
+    pending_files: int = 0
+    pending_bytes: int = 0
+    pending_since: str = ""
+    pending_paths: tuple[str, ...] = ()  # the first few, escaped
+    first_copy: bool = False  # the pending files were never stored
+    problems: tuple[FilesProblem, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class AgentStatus:
+    """``state``: running, waiting (``reason`` says for what), or stopped. ``at``: ISO 8601 in UTC."""
+
+    standby: str
+    host: str
+    pid: int
+    at: str
+    state: str
+    reason: str = ""
+    sets: tuple[SetStatus, ...] = ()
+
+
+def beacon_key(standby: str) -> str:
+    return f"beacons/files-{standby}"
+
+
+async def write_agent(stores: Mapping[str, ObjectStore], status: AgentStatus, keyring: Keyring, clock: Clock) -> bool:
+    """Returns whether two stores took it."""
+    key = beacon_key(status.standby)
+    answers = await write_beacon(stores, key, _FORMAT.seal(asdict(status), key, keyring, nonce_from(clock.new_id())))
+    return sum(answer is None for answer in answers.values()) >= QUORUM
+
+
+async def find_agent(
+    stores: Mapping[str, ObjectStore], keyring: Keyring, standby: str
+) -> tuple[AgentStatus | None, bool]:
+    """The newest beacon of this agent, and whether the answer is certain: one was read, or two stores have none."""
+    key = beacon_key(standby)
+    copies = await read_beacon(stores, key, lambda body: _FORMAT.open(body, key, keyring, _status))
+    newest = copies.newest(lambda status: status.at)
+    return newest, newest is not None or copies.absent >= QUORUM
+
+
+def _status(record: Mapping[str, Any]) -> AgentStatus:
+    return AgentStatus(**_known(AgentStatus, record) | {"sets": tuple(map(_set, record["sets"]))})
+
+
+def _set(record: Mapping[str, Any]) -> SetStatus:
+    problems = tuple(FilesProblem(**_known(FilesProblem, each)) for each in record["problems"])
+    tuples = {"problems": problems, "pending_paths": tuple(record["pending_paths"])}
+    return SetStatus(**_known(SetStatus, record) | tuples)
+
+
+def _known(kind: type[Any], record: Mapping[str, Any]) -> dict[str, Any]:
+    return {each.name: record[each.name] for each in fields(kind) if each.name in record}

@@ -1,0 +1,212 @@
+"""Chooses the version of each path for a recovery, and the versions that prune keeps. Pure.
+
+**The promise**: a recovery has every file that was closed before a confirmed commit that it replays.
+
+**Positions.** The agent empties the kernel's queue each time it has received WAL, and stamps the changes that it finds
+with ``after``: the position that it had received when the queue was last empty. It confirms a position only when all
+changes found up to then are on two stores. Take a file that was closed before the commit that ends at c. Its event was
+queued before the agent received c, so its version has ``after < c``, and is stored before c is confirmed. Take a change
+that was made after c was confirmed. The queue was empty after c had arrived, so it has ``after >= c``. So the last
+version with ``after < c`` is the content at c. A change that overlaps the commit can be on either side.
+
+A scan finds changes that the queue missed, and stamps them with the last position before which nothing was missed. That
+keeps ``after < c``, but can be long before the change. So the version of a scan does not *replace* another for a time
+before its ctime. It still counts for a path that would be missing otherwise, and for the end of the log. Apart from
+this, times only add files: those that the application deletes before their row, or writes after it.
+
+**Histories.** Positions are comparable only within one history. Each line (part and timeline) on which an agent has run
+is a `Branch`. It inherits its parent's versions up to the position where the histories separate, and only those of
+earlier runs, so what it inherits never changes. Its first scan compares the folder with exactly these versions, and
+stores the difference. So a wrong parent costs uploads but no file, and an abandoned history's versions are never used.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from enum import Enum
+from typing import Final, NamedTuple
+
+from threefold.storage.files.version import Kind, Version, microseconds
+from threefold.storage.quorum.parts import line_of, part_of, timeline_of
+
+NO_LIMIT: Final = 2**63 - 1
+SHORTLY_US: Final = 60_000_000  # how long before its row a file may be deleted, or after its row be written
+_COMMIT_DISORDER_US: Final = 100_000  # the times of concurrent commits are not in the order of their positions
+
+Forks = Sequence[tuple[int, int]]  # each ancestor of a timeline, with the position at which it was left
+Lineage = Mapping[int, tuple[int, int]]  # line → its visible versions: the highest ``after``, and the first hidden run
+
+
+@dataclass(frozen=True, slots=True)
+class Branch:
+    """A line on which an agent has run. ``parent``: the line that it inherits from, up to ``limit``; 0 for none."""
+
+    line: int
+    first_run: int
+    parent: int
+    limit: int
+    began_us: int  # by the primary's clock
+
+
+@dataclass(frozen=True, slots=True)
+class Moment:
+    """The target of a recovery. The WAL is replayed up to ``end``, and its last transaction ends at ``committed``.
+
+    ``committed_at``: the time of that transaction, or of the snapshot if that is later; None adds no extra files.
+    ``at``: the target's time; None for the end of the log.
+    """
+
+    part: int
+    timeline: int
+    forks: Forks = ()
+    end: int = NO_LIMIT
+    committed: int = 0
+    committed_at: datetime | None = None
+    at: datetime | None = None
+
+    @property
+    def line(self) -> int:
+        return line_of(self.part, self.timeline)
+
+
+@dataclass(frozen=True, slots=True)
+class Horizon:
+    """No kept recovery point has a lower line, a lower position or an earlier time."""
+
+    line: int
+    lsn: int
+    time: datetime
+
+
+class Why(Enum):
+    CURRENT = "current"
+    CHANGED_AFTER_LAST_COMMIT = "changed-after-last-commit"  # current, but the rows may describe the version before
+    DELETED_SHORTLY_BEFORE = "deleted-shortly-before"
+    APPEARED_SHORTLY_AFTER = "appeared-shortly-after"
+    DELETED = "deleted"
+
+
+class Chosen(NamedTuple):
+    version: Version
+    why: Why
+
+
+def parent_of(branches: Mapping[int, Branch], part: int, timeline: int, forks: Forks, position: int) -> tuple[int, int]:
+    """The line that a new branch inherits from, and up to which position. ``position``: where the new line is now."""
+    left_at = {**dict(forks), timeline: position}
+    earlier = [line for line in branches if line < line_of(part, timeline)]
+    ancestors = [line for line in earlier if timeline_of(line) in left_at]
+    parent = max(ancestors or earlier, default=0)
+    return parent, left_at.get(timeline_of(parent), min(left_at.values()))
+
+
+def lineage(branches: Mapping[int, Branch], moment: Moment) -> Lineage:
+    """The versions that belong to the history of a moment."""
+    line, limit, hidden = moment.line, NO_LIMIT, NO_LIMIT
+    if line not in branches:
+        line, limit = parent_of(branches, moment.part, moment.timeline, moment.forks, moment.end)
+    found = {}
+    while branch := branches.get(line):
+        found[line] = limit, hidden
+        line, limit, hidden = branch.parent, min(limit, branch.limit), min(hidden, branch.first_run)
+    return found
+
+
+def _visible(versions: Iterable[Version], lines: Lineage) -> list[Version]:
+    return [v for v in versions if (ends := lines.get(v.line)) and v.after <= ends[0] and v.run < ends[1]]
+
+
+class Chooser:
+    """The rule for one moment."""
+
+    def __init__(self, branches: Mapping[int, Branch], moment: Moment) -> None:
+        self._moment = moment
+        self._lines = lineage(branches, moment)
+        self._own_line = next(iter(self._lines), 0)
+        self._at = NO_LIMIT if moment.at is None else microseconds(moment.at)
+        self._committed_at = None if moment.committed_at is None else microseconds(moment.committed_at)
+
+    def choose(self, versions: Sequence[Version], *, deleted: bool = False) -> Chosen | None:
+        """``versions``: of one path, in the order of the journal. ``deleted``: also choose for a deleted path."""
+        history = _visible(versions, self._lines)
+        count = len(history)
+        while count and not self._has_happened(history[count - 1]):
+            count -= 1
+        contents = [each for each in history[:count] if each.kind]
+        if contents and contents[-1] is history[count - 1]:
+            return Chosen(contents[-1], self._why_current(contents))
+        if contents and self._is_recent(history[count - 1]):
+            return Chosen(contents[-1], Why.DELETED_SHORTLY_BEFORE)
+        if late := self._appeared(history[count:], versions):
+            return Chosen(late, Why.APPEARED_SHORTLY_AFTER)
+        return Chosen(contents[-1], Why.DELETED) if contents and deleted else None
+
+    def _has_happened(self, version: Version) -> bool:
+        if version.after < self._moment.committed:
+            return version.watched or version.changed_us - _COMMIT_DISORDER_US <= self._at
+        return version.after <= self._moment.end and version.changed_us <= self._at
+
+    def _why_current(self, contents: Sequence[Version]) -> Why:
+        last, committed = contents[-1], self._moment.committed
+        if committed and last.after >= committed:
+            before = [each for each in contents if each.after < committed]
+            if before and before[-1].data != last.data:
+                return Why.CHANGED_AFTER_LAST_COMMIT
+        return Why.CURRENT
+
+    def _is_recent(self, deletion: Version) -> bool:
+        """Whether the row may still exist. The time of a deletion that a scan found is that of the scan."""
+        if self._committed_at is None:
+            return False
+        return deletion.before >= self._moment.committed or deletion.changed_us >= self._committed_at - SHORTLY_US
+
+    def _appeared(self, later: Sequence[Version], versions: Sequence[Version]) -> Version | None:
+        """A version of a path that does not exist at the moment, but that one of its rows may refer to."""
+        if self._committed_at is None:
+            return None
+        if possible := [each for each in later if each.kind and each.after < self._moment.committed]:
+            return possible[0]
+        until = (self._committed_at if self._moment.at is None else self._at) + SHORTLY_US
+        # Beyond the position where the line was left, too: the agent may have received more WAL than the stores.
+        own = [each for each in versions if each.line == self._own_line and each.after >= self._moment.committed]
+        return next((each for each in reversed(own) if each.kind and each.changed_us <= until), None)
+
+
+def as_tree(chosen: Iterable[Chosen]) -> Iterator[Chosen]:
+    """Leave out what is below a file or a link: it is an extra file of a folder that was replaced. In tree order."""
+    leaf: bytes | None = None
+    for each in chosen:
+        path = each.version.path
+        if leaf is None or not path.startswith(leaf):
+            leaf = None if each.version.kind is Kind.FOLDER else path + b"/" if path else b""
+            yield each
+
+
+class Retention:
+    """Decides which versions a moment from the horizon on can choose. Without a horizon, all are kept.
+
+    For each branch that the log had not left at the horizon, these are its visible versions from the last *old* one on:
+    one that has happened for every such moment. That includes the current versions of the agent's branch.
+    """
+
+    def __init__(self, branches: Mapping[int, Branch], horizon: Horizon | None) -> None:
+        self._lsn = horizon.lsn if horizon else 0
+        self._time = microseconds(horizon.time) - SHORTLY_US if horizon else 0
+        first = max((line for line in branches if horizon and line <= horizon.line), default=0)
+        moments = [Moment(part_of(line), timeline_of(line)) for line in branches if line >= first]
+        self._lineages = [lineage(branches, moment) for moment in moments]
+
+    def kept(self, versions: Sequence[Version]) -> list[Version]:
+        """``versions``: of one path, in the order of the journal."""
+        histories = [self._from_horizon(_visible(versions, lines)) for lines in self._lineages]
+        needed = {id(each) for history in histories for each in history}
+        found = [each for each in versions if id(each) in needed]
+        while found and not found[0].kind:  # a deletion with nothing before it hides nothing
+            del found[0]
+        return found
+
+    def _from_horizon(self, history: list[Version]) -> list[Version]:
+        old = (at for at, each in enumerate(history) if each.before < self._lsn and each.changed_us < self._time)
+        return history[max(old, default=0) :]

@@ -1,0 +1,127 @@
+"""A version: the state of one path, and when the agent saw it. Pure.
+
+A record is `_FIXED`, then the path, the user's name, the group's name and the data. Numbers are big-endian.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+from datetime import UTC, datetime, timedelta
+from enum import IntEnum
+from typing import Final, NamedTuple
+
+from threefold.kernel.errors import Damaged
+from threefold.storage.vault.chunker import CHUNK_ID_BYTES
+
+_FIXED: Final = struct.Struct(">IBBIBHIIQqqQIIQQq?")
+_LENGTHS: Final = struct.Struct(">IBBI")  # of the four parts that follow `_FIXED`
+_EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
+_MICROSECOND: Final = timedelta(microseconds=1)
+
+
+class Kind(IntEnum):
+    DELETED = 0
+    FILE = 1
+    FOLDER = 2
+    LINK = 3
+
+
+_KINDS: Final = tuple(Kind)
+
+
+class Version(NamedTuple):
+    """``path`` is relative to the set; b"" is its root, which is a folder or the set's only file.
+
+    The change happened after the agent had received the WAL up to ``after`` on ``line`` (quorum/parts.py), and was read
+    when it had received it up to ``before``. ``changed_us`` is its time by the primary's clock. ``watched``: the kernel
+    reported the change at once. Otherwise a scan found it, ``after`` may be much earlier, and the time is its ctime.
+    """
+
+    path: bytes
+    user: bytes = b""
+    group: bytes = b""
+    data: bytes = b""  # the names of a file's chunks, or the target of a link
+    kind: Kind = Kind.DELETED
+    mode: int = 0
+    uid: int = 0
+    gid: int = 0
+    size: int = 0
+    mtime_ns: int = 0
+    ctime_ns: int = 0
+    inode: int = 0
+    run: int = 0
+    line: int = 0
+    after: int = 0
+    before: int = 0
+    changed_us: int = 0
+    watched: bool = False
+
+    @property
+    def chunks(self) -> list[bytes]:
+        data = self.data if self.kind is Kind.FILE else b""
+        return [data[at : at + CHUNK_ID_BYTES] for at in range(0, len(data), CHUNK_ID_BYTES)]
+
+    @property
+    def target(self) -> bytes:
+        return self.data
+
+    @property
+    def changed(self) -> datetime:
+        return _EPOCH + self.changed_us * _MICROSECOND
+
+    def restores_as(self, other: Version) -> bool:
+        """Whether a restore of both gives the same. A copy of a file differs from it only in inode and ctime."""
+        return self[:10] == other[:10]
+
+
+def microseconds(moment: datetime) -> int:
+    """A time in the unit of `Version.changed_us`."""
+    return (moment - _EPOCH) // _MICROSECOND
+
+
+def encode(version: Version) -> bytes:
+    parts = version[:4]
+    return b"".join((_FIXED.pack(*map(len, parts), *version[4:]), *parts))
+
+
+def decode(record: bytes) -> Version:
+    path, user, group, _, kind, *numbers = _FIXED.unpack_from(record)
+    path += _FIXED.size
+    user += path
+    group += user
+    parts = record[_FIXED.size : path], record[path:user], record[user:group], record[group:]
+    return Version(*parts, _KINDS[kind], *numbers)
+
+
+def split(records: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """The `sort_key` and the record of each version in a sequence of records. Raises Damaged."""
+    at, fixed = 0, _FIXED.size
+    while at + fixed <= len(records):
+        lengths = _LENGTHS.unpack_from(records, at)
+        end = at + fixed + sum(lengths)
+        yield records[at + fixed : at + fixed + lengths[0]].replace(b"/", b"\0"), records[at:end]
+        at = end
+    if at != len(records):
+        raise Damaged("a list of versions is truncated")
+
+
+def sort_key(path: bytes) -> bytes:
+    """Sorts paths as a tree: everything below a folder directly follows it."""
+    return path.replace(b"/", b"\0")
+
+
+def below(path: bytes) -> tuple[bytes, bytes]:
+    """The range [first, end) of the sort keys of a path and of everything below it."""
+    return (sort_key(path), sort_key(path) + b"\x01") if path else (b"", b"\xff" * 300)
+
+
+def is_safe(path: bytes) -> bool:
+    """Whether the path stays inside its set."""
+    return not path or (b"\0" not in path and not {b"", b".", b".."} & set(path.split(b"/")))
+
+
+def shown(path: bytes) -> str:
+    """A name for people, on one line. Bytes that are not printable UTF-8 are escaped."""
+    text = path.decode(errors="backslashreplace")
+    return text if text.isprintable() else "".join(c if c.isprintable() else ascii(c)[1:-1] for c in text)
