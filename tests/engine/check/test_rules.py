@@ -1,5 +1,6 @@
 """The preflight of a primary: correct settings pass, and each problem has a remedy."""
 
+import re
 from dataclasses import replace
 from datetime import timedelta
 
@@ -113,6 +114,45 @@ def test_before_the_first_stream_missing_standby_names_are_a_warning() -> None:
     assert "once `threefold protect` streams" in finding.detail
     (finding,) = bad(replace(GOOD, standbys=()))
     assert "hang" in finding.detail
+
+
+AGENT = StandbyFacts("threefold_files", "streaming", "sync")
+BOTH = "FIRST 2 (threefold, threefold_files)"
+
+
+@pytest.mark.parametrize(
+    ("names", "agents", "awaited", "expected"),
+    [
+        (BOTH, (AGENT,), True, ""),
+        (BOTH, (AGENT, replace(AGENT, state="startup")), True, ""),
+        ("ANY 1 (threefold)", (AGENT,), False, ""),
+        (BOTH, (), True, "warning .*commits hang until it runs -- shell: threefold files run"),
+        (BOTH, (replace(AGENT, confirms=False),), True, "warning .*until its scan ends"),
+        (BOTH, (), False, r"failed .*commits hang.*'ANY 1 \(threefold\)'"),
+        (BOTH, (AGENT, AGENT), True, "failed 2 standbys have the application_name threefold_files"),
+        ("ANY 1 (threefold)", (AGENT,), True, "warning commits do not wait for the files of \\w+ ALTER.*FIRST 2"),
+        ("ANY 1 (threefold)", (), True, "warning .*once `threefold files run` confirms, or they hang"),
+        ("ANY 1 (threefold, threefold_files)", (AGENT,), True, "failed .*FIRST 2"),
+    ],
+)
+def test_standby_names_with_a_files_agent(
+    names: str, agents: tuple[StandbyFacts, ...], awaited: bool, expected: str
+) -> None:
+    facts, agent = (
+        replace(with_settings(synchronous_standby_names=names), standbys=(DRAAS_SERVER, *agents)),
+        AGENT.application_name,
+    )
+    findings = judge(facts, sync=True, application_name="threefold", agents=(agent,), awaited=(agent,) * awaited)
+    found = [f"{each.level.value} {each.detail} {each.remedy}" for each in findings if each.level is not Level.FINE]
+    assert len(found) == bool(expected)
+    assert re.match(expected, "".join(found)), found
+
+
+def test_an_agent_needs_a_wal_sender_and_a_slot_until_it_is_connected() -> None:
+    full = with_settings(max_wal_senders="2", max_replication_slots="1")
+    findings = judge(full, sync=True, application_name="threefold", agents=("threefold_files",))
+    assert [each.name for each in findings if each.remedy] == ["max_wal_senders", "max_replication_slots"]
+    assert bad(full) == []
 
 
 def test_async_durability_needs_remote_write_only() -> None:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import replace
 from typing import Any
 
 import pytest
 
-from threefold.engine.health.commit_wait import CommitWaitProblem, Effect, PrimaryState, WalSender, problems
+from threefold.engine.health.agent_links import AgentLags, WalSender
+from threefold.engine.health.commit_wait import CommitWaitProblem, Effect, PrimaryState, problems
 from threefold.engine.health.primary_facts import Override
 from threefold.engine.protect.primary_watch import CommitLog
 
@@ -117,6 +119,60 @@ def test_an_override_is_reported_with_its_reset(database: str | None, role: str 
 )
 def test_other_states_that_prevent_the_wait(change: dict[str, Any], effect: Effect) -> None:
     assert _effects(replace(WAITS, **change)) == {effect}
+
+
+AGENT = WalSender("threefold_files", "streaming", "sync", ours=False, flushed=100)
+WITH_FILES = replace(
+    WAITS, standby_names="FIRST 2 (threefold, threefold_files)", senders=(OURS, AGENT), agents=("threefold_files",)
+)
+SCANNING = replace(AGENT, sync_state="async", flushed=None)
+
+
+@pytest.mark.parametrize(
+    ("change", "expected"),
+    [
+        ({}, []),
+        ({"senders": (OURS, AGENT, replace(SCANNING, state="startup"))}, []),
+        ({"standby_names": "ANY 1 (threefold)", "senders": (OURS,)}, []),
+        ({"senders": (OURS,)}, ["blocked: the files agent threefold_files is not connected.*threefold files run"]),
+        ({"senders": (OURS, SCANNING)}, [r"blocked: .*has not confirmed yet.*'ANY 1 \(threefold\)'"]),
+        ({"senders": (OURS,), "agents": ()}, [r"blocked: .*no \[\[files]] here.*'ANY 1 \(threefold\)'"]),
+        ({"senders": (AGENT,)}, ["blocked: no DRaaS server"]),
+        ({"senders": ()}, ["blocked: no DRaaS server", "blocked: the files agent"]),
+        ({"lags_s": {"threefold_files": 11.0}}, ["blocked: .*has stopped confirming"]),
+        ({"senders": (AGENT, AGENT)}, ["unconfirmed: .*share an application_name"]),
+        ({"standby_names": "ANY 1 (threefold, threefold_files)"}, [r"unconfirmed: .*'FIRST 2 \(threefold, threef"]),
+        ({"standby_names": "", "senders": (OURS, SCANNING)}, [r"unconfirmed: .*'ANY 1 \(threefold\)'"]),
+        ({"standby_names": "FIRST 3 (threefold, threefold_files, replica)"}, ["blocked: .*needs 3 standbys, and 2"]),
+        (
+            {"standby_names": "FIRST 3 (threefold, threefold_files, threefold_files_b)"},
+            [r"blocked: the files agent threefold_files_b .*'FIRST 2 \(threefold, threefold_files\)'"],
+        ),
+    ],
+)
+def test_with_a_files_agent_the_problem_names_what_commits_wait_for(
+    change: dict[str, Any], expected: list[str]
+) -> None:
+    found = problems(replace(WITH_FILES, **change), sync=True)
+    texts = [f"{each.effect}: {each.text.removeprefix('commits wait: ')} {each.hint}" for each in found]
+    assert all(re.match(pattern, text) for pattern, text in zip(expected, texts, strict=True)), texts
+
+
+def test_an_agent_is_not_awaited_if_a_second_connection_can_confirm_in_its_place() -> None:
+    replica = WalSender("replica", "streaming", "quorum", ours=False)
+    state = replace(WITH_FILES, standby_names="ANY 3 (threefold, threefold_files, replica)")
+    for replicas, awaited in (((replica,), True), ((replica, replica), False)):
+        (link,) = replace(state, senders=(OURS, AGENT, *replicas)).agent_links or ()
+        assert link.awaited is awaited
+
+
+def test_an_agent_lags_only_while_it_lacks_a_position_that_the_draas_server_confirmed() -> None:
+    lags = AgentLags()
+    seen = [
+        lags.observe((replace(OURS, flushed=ours), replace(AGENT, flushed=agent)), now).get("threefold_files")
+        for now, (ours, agent) in enumerate([(10, 10), (20, 15), (30, 25), (40, 25), (40, 25), (40, 40), (40, None)])
+    ]
+    assert seen == [None, 0, 0, 1, 2, None, None]
 
 
 def test_each_change_is_logged_once() -> None:

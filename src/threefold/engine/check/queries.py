@@ -105,9 +105,10 @@ async def _overrides(sql: SqlLink) -> tuple[Override, ...]:
 
 async def _standbys(sql: SqlLink) -> tuple[StandbyFacts, ...]:
     found = await sql.rows(
-        "SELECT application_name, state, sync_state FROM pg_stat_replication WHERE state IS NOT NULL"
+        "SELECT application_name, state, sync_state, flush_lsn IS NOT NULL AS confirms"
+        " FROM pg_stat_replication WHERE state IS NOT NULL"
     )
-    return tuple(StandbyFacts(row["application_name"], row["state"], row["sync_state"]) for row in found)
+    return tuple(StandbyFacts(**row) for row in found)
 
 
 async def _tablespaces(sql: SqlLink) -> tuple[str, ...]:

@@ -6,9 +6,12 @@ a disaster gives a warning.
 
 The most important setting is synchronous_standby_names: our acknowledgement must be in *every* set of standbys that
 lets a commit return. ``ANY 1 (threefold)`` ensures that; ``ANY 1 (threefold, other)`` does not, and neither does
-``FIRST 1`` with more than one name (PostgreSQL documentation, "Synchronous Replication"). synchronous_commit says what
-a commit waits for. With durability ``sync`` it has to be ``on``. With ``async`` it has to be ``remote_write``, because
-the write position may then be ahead of the settled one, by max_lag at most (protect/stream.py).
+``FIRST 1`` with more than one name (PostgreSQL documentation, "Synchronous Replication"). Each files agent is one more
+required name: ``FIRST 2 (threefold, threefold_files)``.
+
+synchronous_commit says what a commit waits for. With durability ``sync`` it has to be ``on``. With ``async`` it has to
+be ``remote_write``, because the write position may then be ahead of the settled one, by max_lag at most
+(protect/stream.py).
 """
 
 from __future__ import annotations
@@ -19,8 +22,16 @@ from dataclasses import dataclass
 from datetime import timedelta
 from enum import Enum
 
-from threefold.engine.health.commit_rules import canonical, our_ack_is_required, parse_standby_names
-from threefold.engine.health.primary_facts import Facts, Override
+from threefold.engine.health.agent_links import agent_command
+from threefold.engine.health.commit_rules import (
+    FILES_STANDBY,
+    canonical,
+    listed_standbys,
+    our_ack_is_required,
+    set_standby_names,
+    wanted_standby_names,
+)
+from threefold.engine.health.primary_facts import Facts, Override, StandbyFacts
 from threefold.kernel.postgres_versions import MAJORS
 from threefold.kernel.sql_text import identifier
 from threefold.storage.vault.server_record import grant_rules
@@ -51,14 +62,24 @@ class PreflightFinding:
 
 
 def judge(
-    facts: Facts, *, sync: bool, application_name: str, snapshot_interval: timedelta | None = None
+    facts: Facts,
+    *,
+    sync: bool,
+    application_name: str,
+    snapshot_interval: timedelta | None = None,
+    agents: tuple[str, ...] = (),
+    awaited: tuple[str, ...] = (),
 ) -> list[PreflightFinding]:
-    """Return all findings, in the order in which they are best solved."""
+    """Return all findings, in the order in which they are best solved.
+
+    ``agents``: the standby names of all files agents. ``awaited``: those that commits are meant to wait for.
+    """
     return [
         *_primary(facts),
         *_rights(facts),
-        *_capacity(facts, application_name),
-        *_commits_wait(facts, application_name, sync=sync),
+        *_capacity(facts, application_name, agents),
+        *_commits_wait(facts, application_name, awaited, sync=sync),
+        *_shared_names(facts, application_name),
         *_what_commits_wait_for(facts, sync=sync),
         *_safety_of_pages(facts),
         *_slot_and_link(facts),
@@ -102,16 +123,16 @@ def _rights(facts: Facts) -> Iterator[PreflightFinding]:
         yield PreflightFinding("pg_hba.conf", Level.WARNING, detail, grant_rules(who))
 
 
-def _capacity(facts: Facts, us: str) -> Iterator[PreflightFinding]:
+def _capacity(facts: Facts, us: str, agents: tuple[str, ...]) -> Iterator[PreflightFinding]:
     level = facts.settings["wal_level"]
     if level in {"replica", "logical"}:
         yield PreflightFinding("wal_level", Level.FINE, f"wal_level is {level}")
     else:
         yield _set("wal_level", Level.FAILED, f"{level} omits data that recovery needs", "replica", restart=True)
-    streams = _streams(facts, us)
+    absent = sum(not _streams(facts, each) for each in agents)  # each needs a sender and a temporary slot
     for name, used, needed in (
-        ("max_wal_senders", facts.wal_senders, 1 if streams else 2),  # the stream, and a base backup at the same time
-        ("max_replication_slots", len(facts.slots), 0 if facts.slot in facts.slots else 1),
+        ("max_wal_senders", facts.wal_senders, 1 + (not _streams(facts, us)) + absent),  # one for a base backup
+        ("max_replication_slots", len(facts.slots), (facts.slot not in facts.slots) + absent),
     ):
         limit = int(facts.settings[name])
         if limit - used >= needed:
@@ -124,32 +145,72 @@ def _capacity(facts: Facts, us: str) -> Iterator[PreflightFinding]:
 # --- whether commits wait, and for what ---
 
 
-def _commits_wait(facts: Facts, us: str, *, sync: bool) -> Iterator[PreflightFinding]:
+def _commits_wait(facts: Facts, us: str, agents: tuple[str, ...], *, sync: bool) -> Iterator[PreflightFinding]:
     name, names = "synchronous_standby_names", facts.settings["synchronous_standby_names"]
-    wanted = f"ANY 1 ({us if re.fullmatch('[a-z_][a-z0-9_]*', us) else identifier(us)})"
-    listed = us.lower() in (parse_standby_names(names) or (0, ()))[1]
-    streams = _streams(facts, us)
-    if our_ack_is_required(names, us):
-        yield PreflightFinding(name, Level.FINE, f"every commit waits for {us}")
-        if not streams:
-            detail = f"every commit waits for {us}, which is not connected: commits hang until `threefold protect` runs"
-            yield PreflightFinding("standby", Level.WARNING, detail, "-- shell: threefold protect")
-    elif listed or "*" in names:
-        detail = f"{names!r} lets a commit return once another standby confirms it, before it is on two storage servers"
-        yield _set(name, Level.FAILED if sync else Level.WARNING, detail, wanted)
-    elif streams:
-        yield _set(name, Level.FAILED if sync else Level.WARNING, "commits do not wait for Threefold", wanted)
+    listed, streams = listed_standbys(names), _streams(facts, us)
+    wanted = set_standby_names(wanted_standby_names(agents, current=names, us=us))
+    unready = " and ".join(f"`{agent_command(each)}`" for each in agents if not _confirms(facts, each))
+    later = f"; change this once {unready} confirms, or they hang" if unready else ""
+    broken = Level.FAILED if sync else Level.WARNING
+    if not our_ack_is_required(names, us):
+        if us.lower() in listed or "*" in names:
+            detail = "lets a commit return once another standby confirms it, before it is on two storage servers"
+            yield PreflightFinding(name, broken, f"{names!r} {detail}{later}", wanted)
+        elif streams:
+            yield PreflightFinding(name, broken, f"commits do not wait for Threefold{later}", wanted)
+        else:
+            once = "`threefold protect` streams" + (f" and {unready} confirms" if unready else "")
+            detail = f"commits do not wait for Threefold yet; change this once {once}, or they hang"
+            yield PreflightFinding(name, Level.WARNING, detail, wanted)
+        return
+    if unlisted := [each for each in agents if each not in listed]:
+        detail = f"commits do not wait for the files of {', '.join(unlisted)}{later}"
+        yield PreflightFinding(name, Level.WARNING, detail, wanted)
     else:
-        detail = "commits do not wait for Threefold yet; change this once `threefold protect` streams, or they hang"
-        yield _set(name, Level.WARNING, detail, wanted)
-    same_name = sum(standby.application_name == us for standby in facts.standbys)
-    if same_name > 1:
-        detail = f"{same_name} standbys have the application_name {us}: any of them can confirm commits in our place"
-        yield PreflightFinding("application_name", Level.FAILED, detail, "-- give the others another application_name")
+        yield PreflightFinding(name, Level.FINE, f"every commit waits for {' and '.join((us, *agents))}")
+    if not streams:
+        detail = f"every commit waits for {us}, which is not connected: commits hang until `threefold protect` runs"
+        yield PreflightFinding("standby", Level.WARNING, detail, "-- shell: threefold protect")
+    yield from _listed_agents(facts, listed, agents, wanted)
 
 
-def _streams(facts: Facts, us: str) -> bool:
-    return any(standby.application_name == us for standby in facts.standbys)
+def _listed_agents(
+    facts: Facts, listed: tuple[str, ...], agents: tuple[str, ...], wanted: str
+) -> Iterator[PreflightFinding]:
+    for agent in dict.fromkeys(each for each in listed if each.startswith(FILES_STANDBY)):
+        connected = _streams(facts, agent)
+        if agent not in agents:
+            detail = f"every commit waits for {agent}, but no [[files]] here waits for that agent"
+            level, effect = (Level.WARNING, "") if connected else (Level.FAILED, ": commits hang")
+            yield PreflightFinding("synchronous_standby_names", level, detail + effect, wanted)
+        elif not connected:
+            detail = f"every commit waits for {agent}, which is not connected: commits hang until it runs"
+            yield PreflightFinding("standby", Level.WARNING, detail, f"-- shell: {agent_command(agent)}")
+        elif not _confirms(facts, agent):
+            detail = f"every commit waits for {agent}, which has not confirmed yet: commits hang until its scan ends"
+            yield PreflightFinding("standby", Level.WARNING, detail)
+
+
+def _shared_names(facts: Facts, us: str) -> Iterator[PreflightFinding]:
+    """PostgreSQL counts connections: a second one with any listed name can confirm in the place of ours."""
+    for name in dict.fromkeys((us.lower(), *listed_standbys(facts.settings["synchronous_standby_names"]))):
+        same = sum(each.state not in {"startup", "backup"} for each in _named(facts, name))
+        if same > 1:
+            detail = f"{same} standbys have the application_name {name}: they can confirm commits in our place"
+            remedy = "-- give the others another application_name"
+            yield PreflightFinding("application_name", Level.FAILED, detail, remedy)
+
+
+def _named(facts: Facts, name: str) -> list[StandbyFacts]:
+    return [each for each in facts.standbys if each.application_name.lower() == name.lower()]
+
+
+def _streams(facts: Facts, name: str) -> bool:
+    return bool(_named(facts, name))
+
+
+def _confirms(facts: Facts, name: str) -> bool:
+    return any(each.state == "streaming" and each.confirms for each in _named(facts, name))
 
 
 _HANGS = "waits until a standby has replayed the commit, which storage servers never do: every commit would hang"

@@ -21,6 +21,7 @@ class PrimaryAddress:
     dsn: str
     slot: str
     application_name: str = APPLICATION_NAME
+    agents: tuple[str, ...] = ()  # the standby names of the files agents that its commits are meant to wait for
 
 
 @dataclass(frozen=True, slots=True)

@@ -18,6 +18,7 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import asdict, dataclass, field, fields
 from typing import Any, Final
 
+from threefold.engine.health.agent_links import AgentLink
 from threefold.engine.health.commit_wait import CommitReport, CommitWaitProblem
 from threefold.kernel.clock import Clock
 from threefold.kernel.keys import Keyring, outdated_key_file
@@ -103,7 +104,9 @@ def _status_from(record: dict[str, Any]) -> LeaderStatus:
     record |= {name: Lsn.parse(record[name]) for name in ("settled", "received")}
     if (commits := record.get("commits")) is not None:
         problems = tuple(CommitWaitProblem.from_record(each) for each in commits["problems"])
-        record["commits"] = CommitReport(**_known(CommitReport, commits) | {"problems": problems})
+        links = commits.get("agents")
+        agents = None if links is None else tuple(AgentLink(**_known(AgentLink, each)) for each in links)
+        record["commits"] = CommitReport(**_known(CommitReport, commits) | {"problems": problems, "agents": agents})
     if record.get("voters") is not None:
         record["voters"] = tuple(record["voters"])
     return LeaderStatus(**_known(LeaderStatus, record))

@@ -61,10 +61,20 @@ def wanted_standby_names(agents: Iterable[str] = (), *, current: str = "", us: s
     Several names use FIRST, not ANY: the DRaaS server then always counts while it is connected, even if two
     connections have an agent's name.
     """
-    listed = (parse_standby_names(current) or (0, ()))[1]
+    listed = listed_standbys(current)
     kept = (name for name in listed if our_ack_is_required(current, name) and not name.startswith(FILES_STANDBY))
     names = dict.fromkeys(name.lower() for name in (us, *agents, *kept))
     return f"{'ANY' if len(names) == 1 else 'FIRST'} {len(names)} ({', '.join(map(_quoted, names))})"
+
+
+def set_standby_names(value: str) -> str:
+    """The statements that put ``value`` into force."""
+    literal = value.replace("'", "''")
+    return f"ALTER SYSTEM SET synchronous_standby_names = '{literal}'; SELECT pg_reload_conf();"
+
+
+def listed_standbys(names: str) -> tuple[str, ...]:
+    return (parse_standby_names(names) or (0, ()))[1]
 
 
 def _quoted(name: str) -> str:

@@ -7,23 +7,29 @@ see a `SET synchronous_commit` within another session; this is a documented limi
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from enum import StrEnum
 from typing import Any, Final
 
 from threefold.engine.health.active_site import APPLICATION_NAME
+from threefold.engine.health.agent_links import AgentLink, WalSender, agent_command, agent_links
 from threefold.engine.health.commit_rules import (
+    FILES_STANDBY,
     Confirmed,
     canonical,
     confirmed,
+    listed_standbys,
     our_ack_is_required,
     parse_standby_names,
+    set_standby_names,
+    wanted_standby_names,
 )
 from threefold.engine.health.primary_facts import Override
 from threefold.kernel.sql_text import identifier
 
 _RELOAD: Final = "SELECT pg_reload_conf();"
 _SYNC: Final = 'where no confirmed change may be lost: durability = "sync" in [system]'
+_STALLED_S: Final = 10.0  # an agent with this lag counts as stalled
 
 
 class Effect(StrEnum):
@@ -62,16 +68,7 @@ class CommitReport:
     error: str = ""  # why the primary does not answer
     wal_end_at: str = ""  # at this time by the primary's clock, its WAL ended at ``wal_end``, which the slot has passed
     wal_end: int = 0
-
-
-@dataclass(frozen=True, slots=True)
-class WalSender:
-    """A row of pg_stat_replication. ``ours``: it streams from our replication slot."""
-
-    application_name: str
-    state: str
-    sync_state: str
-    ours: bool
+    agents: tuple[AgentLink, ...] | None = None  # the connected files agents; None: unknown
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,6 +77,7 @@ class PrimaryState:
 
     ``synchronous_commit`` is the server's own value, or None if an override for our role hides it. ``overrides`` are
     the values that ALTER ROLE and ALTER DATABASE set for it. ``sees_standbys``: our role may read pg_stat_replication.
+    ``agents``: the files agents that commits are meant to wait for. ``lags_s``: theirs, as the leader measures them.
     """
 
     in_recovery: bool
@@ -92,6 +90,18 @@ class PrimaryState:
     slot: str = "threefold"
     slot_lost: bool = False
     system_identifier: int | None = None
+    agents: tuple[str, ...] = ()
+    lags_s: Mapping[str, float] = field(default_factory=dict)
+
+    @property
+    def agent_links(self) -> tuple[AgentLink, ...] | None:
+        """The connected files agents. None: unknown."""
+        return agent_links(self.standby_names, self.senders, self.lags_s) if self.sees_standbys else None
+
+    def wanted_names(self, us: str = APPLICATION_NAME) -> str:
+        """The value of synchronous_standby_names to advise now. An agent that does not confirm would block commits."""
+        ready = {link.name for link in self.agent_links or () if link.confirms or link.awaited}
+        return wanted_standby_names(sorted(ready.intersection(self.agents)), current=self.standby_names, us=us)
 
 
 def problems(
@@ -115,12 +125,12 @@ def problems(
 
 def _not_required(state: PrimaryState, us: str) -> CommitWaitProblem:
     names = state.standby_names
-    hint = f"on the primary: ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 ({us})'; {_RELOAD}"
+    hint = f"on the primary: {set_standby_names(state.wanted_names(us))}"
     if not any(each.ours and each.state == "streaming" for each in state.senders):  # commits would hang until then
         hint = f"threefold protect; once it streams, {hint}"
     if not names.strip():
         text = "commits do not wait for the stores: synchronous_standby_names is empty"
-    elif us.lower() in (parse_standby_names(names) or (0, ()))[1] or "*" in names:
+    elif us.lower() in listed_standbys(names) or "*" in names:
         text = f"commits do not always wait for the stores: {names!r} accepts another standby's confirmation"
     else:
         text = f"commits do not wait for the stores: synchronous_standby_names is {names!r}"
@@ -167,7 +177,7 @@ def _meaning(effect: Effect, value: str, whose: str) -> str:
 
 
 def _standbys(state: PrimaryState, us: str) -> Iterator[CommitWaitProblem]:
-    """Check the standby with our name, when the setting requires it: is it the DRaaS server, and does it stream?"""
+    """Check the standbys when the setting requires ours: is it the DRaaS server, and do all required ones stream?"""
     if state.slot_lost:
         text = f"commits wait: the primary no longer keeps the WAL for replication slot {state.slot}"
         yield CommitWaitProblem(Effect.BLOCKED, text, "threefold protect, or threefold snapshot")
@@ -175,14 +185,34 @@ def _standbys(state: PrimaryState, us: str) -> Iterator[CommitWaitProblem]:
         text = f"role {state.role} may not read pg_stat_replication"
         yield CommitWaitProblem(Effect.UNKNOWN, text, f"on the primary: GRANT pg_monitor TO {identifier(state.role)};")
         return
-    named = [each for each in state.senders if each.application_name.lower() == us.lower()]
+    named = [each for each in state.senders if each.name == us.lower()]
     if any(not each.ours and each.sync_state in {"sync", "quorum"} for each in named):
         text = f"another standby has the application_name {us}, and commits return on its confirmation"
         yield CommitWaitProblem(Effect.UNCONFIRMED, text, "give that standby another application_name")
         return
-    ours = next((each for each in named if each.ours), None)
+    count, listed = parse_standby_names(state.standby_names) or (1, ())
+    others = [each.name for each in state.senders if each.counts and each.name != us.lower()]
+    if len(others) >= count:
+        text = "commits do not always wait for the stores: several other standbys share an application_name"
+        yield CommitWaitProblem(Effect.UNCONFIRMED, text, "give each standby its own application_name")
+        return
+    yield from _draas_server(next((each for each in named if each.ours), None), slot_lost=state.slot_lost)
+    if len(others) + 1 < count:
+        missing = [name for name in dict.fromkeys(listed) if name not in {us.lower(), *others}]
+        yield from (_missing_agent(state, name, us) for name in missing if name.startswith(FILES_STANDBY))
+        if not missing or not all(name.startswith(FILES_STANDBY) for name in missing):
+            text = f"commits wait: {state.standby_names!r} needs {count} standbys, and {len(others) + 1} are connected"
+            hint = "start the other standby, or take it out of synchronous_standby_names"
+            yield CommitWaitProblem(Effect.BLOCKED, text, hint)
+    for link in state.agent_links or ():
+        if link.awaited and link.lag_s >= _STALLED_S:
+            text = f"commits wait: the files agent {link.name} has stopped confirming"
+            yield CommitWaitProblem(Effect.BLOCKED, text, "see the log of `threefold files run`")
+
+
+def _draas_server(ours: WalSender | None, *, slot_lost: bool) -> Iterator[CommitWaitProblem]:
     if ours is None:
-        if not state.slot_lost:
+        if not slot_lost:
             text = "commits wait: no DRaaS server is connected to the primary"
             yield CommitWaitProblem(Effect.BLOCKED, text, "threefold protect")
     elif ours.state != "streaming":
@@ -190,18 +220,15 @@ def _standbys(state: PrimaryState, us: str) -> Iterator[CommitWaitProblem]:
     elif ours.sync_state not in {"sync", "quorum"}:
         text = f"commits do not wait for the stores: the primary counts the DRaaS server as {ours.sync_state}"
         yield CommitWaitProblem(Effect.UNCONFIRMED, text, "threefold check")
-    else:
-        yield from _other_standbys(state, us)
 
 
-def _other_standbys(state: PrimaryState, us: str) -> Iterator[CommitWaitProblem]:
-    count, _ = parse_standby_names(state.standby_names) or (1, ())
-    present = [each.application_name for each in state.senders if each.sync_state in {"sync", "quorum", "potential"}]
-    if sum(name.lower() != us.lower() for name in present) >= count:
-        text = "commits do not always wait for the stores: several other standbys share an application_name"
-        yield CommitWaitProblem(Effect.UNCONFIRMED, text, "give each standby its own application_name")
-    elif len(present) < count:
-        text = f"commits wait: {state.standby_names!r} needs {count} standbys, and {len(present)} are connected"
-        yield CommitWaitProblem(
-            Effect.BLOCKED, text, "start the other standby, or take it out of synchronous_standby_names"
-        )
+def _missing_agent(state: PrimaryState, name: str, us: str) -> CommitWaitProblem:
+    rest = (each for each in listed_standbys(state.standby_names) if each.startswith(FILES_STANDBY) and each != name)
+    release = "on the primary: " + set_standby_names(wanted_standby_names(rest, current=state.standby_names, us=us))
+    if any(each.name == name for each in state.senders):
+        text = f"commits wait: the files agent {name} has not confirmed yet: it scans its files"
+        return CommitWaitProblem(Effect.BLOCKED, text, f"wait; or to go on without it, {release}")
+    text = f"commits wait: the files agent {name} is not connected to the primary"
+    if name not in state.agents:
+        return CommitWaitProblem(Effect.BLOCKED, f"{text}, and no [[files]] here waits for it", release)
+    return CommitWaitProblem(Effect.BLOCKED, text, f"{agent_command(name)}; or to go on without it, {release}")

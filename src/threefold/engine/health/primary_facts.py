@@ -82,6 +82,7 @@ class StandbyFacts:
     application_name: str
     state: str
     sync_state: str
+    confirms: bool = True  # it has reported a flush position
 
 
 @dataclass(frozen=True, slots=True)

@@ -12,6 +12,7 @@ from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
 
+from threefold.engine.health.agent_links import AgentLink
 from threefold.engine.health.commit_wait import CommitWaitProblem, Effect
 from threefold.engine.health.store_writes import STALE_S
 from threefold.storage.quorum.constants import QUORUM, STORES
@@ -44,11 +45,14 @@ class Commits:
     """What the primary reports. ``problems`` is None if it did not answer; ``error`` says why.
 
     ``since_s``: how long the problems have been the same, or how long the primary has not answered.
+    ``agents``: the connected files agents; None: unknown. ``wanted_names``: see `PrimaryState`; empty: unknown.
     """
 
     problems: tuple[CommitWaitProblem, ...] | None
     error: str = ""
     since_s: float | None = None
+    agents: tuple[AgentLink, ...] | None = None
+    wanted_names: str = ""
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,7 +10,7 @@ import asyncio
 from collections import deque
 from collections.abc import Coroutine, Mapping
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import datetime
 from typing import Any, Final, Protocol, TypeVar
 
@@ -18,14 +18,8 @@ import psycopg
 from psycopg.rows import dict_row
 
 from threefold.engine.health.active_site import PrimaryAddress
-from threefold.engine.health.commit_wait import (
-    CommitReport,
-    CommitWaitProblem,
-    Effect,
-    PrimaryState,
-    WalSender,
-    problems,
-)
+from threefold.engine.health.agent_links import AgentLags, AgentLink, WalSender
+from threefold.engine.health.commit_wait import CommitReport, CommitWaitProblem, Effect, PrimaryState, problems
 from threefold.engine.health.leader_feed import LeaderFeed
 from threefold.engine.health.primary_facts import Override
 from threefold.engine.protect.settings_recorder import SettingsRecorder
@@ -66,11 +60,12 @@ SELECT clock_timestamp() AS clock, pg_is_in_recovery() AS in_recovery, current_u
           LEFT JOIN pg_database d ON d.oid = o.setdatabase LEFT JOIN pg_roles r ON r.oid = o.setrole
          WHERE c.setting LIKE 'synchronous\\_commit=%%' AND coalesce(d.datallowconn, true)
            AND coalesce(r.rolcanlogin, true)) AS overrides,
-       (SELECT coalesce(json_agg(json_build_array(w.application_name, w.state, w.sync_state, l.slot_name IS NOT NULL)), '[]')
+       (SELECT coalesce(json_agg(json_build_array(w.application_name, w.state, w.sync_state, l.slot_name IS NOT NULL,
+                                                  (w.flush_lsn - '0/0')::int8)), '[]')
           FROM pg_stat_replication w
           LEFT JOIN pg_replication_slots l ON l.active_pid = w.pid AND l.slot_name = %(slot)s
          WHERE w.state IS NOT NULL) AS senders
-"""  # noqa: E501 - a query reads best in whole lines
+"""
 # Once for each session, because pg_settings is slow, and a hiding source applies until the session ends.
 _SOURCE_QUERY: Final = "SELECT source FROM pg_settings WHERE name = 'synchronous_commit'"
 
@@ -121,9 +116,7 @@ class PrimaryLink:
         except BaseException:
             self.close()
             raise
-        return PrimaryAnswer(
-            _state(row, self._primary.slot), row["clock"], row["slot_bytes"], row["wal_end"], row["loaded"]
-        )
+        return PrimaryAnswer(_state(row, self._primary), row["clock"], row["slot_bytes"], row["wal_end"], row["loaded"])
 
     def close(self) -> None:
         """Close the connection without a message to the server."""
@@ -174,17 +167,18 @@ def _shut_down(connection: psycopg.AsyncConnection[Any]) -> None:
         shut_down(connection.pgconn.socket)
 
 
-def _state(row: dict[str, Any], slot: str) -> PrimaryState:
+def _state(row: dict[str, Any], primary: PrimaryAddress) -> PrimaryState:
     overrides = (Override(database, role, *setting.split("=", 1)) for database, role, setting in row["overrides"])
     return PrimaryState(
         in_recovery=row["in_recovery"],
         standby_names=row["standby_names"],
         synchronous_commit=row["setting"],
         overrides=tuple(overrides),
-        senders=tuple(WalSender(name or "", state, sync or "", ours) for name, state, sync, ours in row["senders"]),
+        senders=tuple(WalSender(name or "", state, sync or "", *more) for name, state, sync, *more in row["senders"]),
         sees_standbys=row["sees_standbys"],
         role=row["role"],
-        slot=slot,
+        slot=primary.slot,
+        agents=primary.agents,
         slot_lost=row["slot_lost"],
         system_identifier=row["system_identifier"],
     )
@@ -244,6 +238,8 @@ class PrimaryWatch:
         self._sync = sync
         self._system_identifier = system_identifier
         self._problems: tuple[CommitWaitProblem, ...] = ()
+        self._lags = AgentLags()
+        self._agents: tuple[AgentLink, ...] | None = None
         self._answered_at: float | None = None
         self._since: float | None = None  # since when the problems are the same
         self._clock_ahead_s = 0.0
@@ -281,7 +277,9 @@ class PrimaryWatch:
             self._error = error.message
             return False
         now = self._deps.clock.monotonic()
-        found = problems(answer.state, sync=self._sync, us=self._us, expected=self._system_identifier)
+        state = replace(answer.state, lags_s=self._lags.observe(answer.state.senders, now))
+        found = problems(state, sync=self._sync, us=self._us, expected=self._system_identifier)
+        self._agents = state.agent_links
         if self._since is None or found != self._problems:
             self._since = now
         self._problems, self._answered_at, self._error = found, now, ""
@@ -316,4 +314,5 @@ class PrimaryWatch:
             error=self._error,
             wal_end_at=self._passed[0],
             wal_end=self._passed[1],
+            agents=self._agents,
         )

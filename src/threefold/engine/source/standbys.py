@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from typing import Final
 
-from threefold.engine.health.commit_rules import our_ack_is_required, parse_standby_names
+from threefold.engine.health.commit_rules import listed_standbys, our_ack_is_required
 from threefold.engine.source.session import Session
 
 # Senders that start or take a backup confirm nothing. Without pg_monitor, the state is NULL.
@@ -18,12 +18,8 @@ async def is_required(session: Session, name: str) -> bool:
     """PostgreSQL counts senders, not names: a second sender with any listed name confirms in the place of ``name``."""
     names, senders = await session.row(_QUERY)
     connected = Counter(senders)
-    return our_ack_is_required(names, name) and all(connected[each] <= 1 for each in _listed(names))
+    return our_ack_is_required(names, name) and all(connected[each] <= 1 for each in listed_standbys(names))
 
 
 async def is_listed(session: Session, name: str) -> bool:
-    return name in _listed(await session.value("SHOW synchronous_standby_names"))
-
-
-def _listed(names: str) -> tuple[str, ...]:
-    return (parse_standby_names(names) or (0, ()))[1]
+    return name in listed_standbys(await session.value("SHOW synchronous_standby_names"))

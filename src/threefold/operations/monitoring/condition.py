@@ -71,7 +71,12 @@ def condition_of(
     )
     leader = LeaderSeen(status.state, status.reason, feed.age_s(now))
     assessment = assess(
-        _commits(status), leader, stores, snapshots=snapshots, snapshot_pending=status.snapshot_pending, upgrade=upgrade
+        commits_of(status),
+        leader,
+        stores,
+        snapshots=snapshots,
+        snapshot_pending=status.snapshot_pending,
+        upgrade=upgrade,
     )
     return Condition(assessment, {store.name: _store_problem(store) for store in stores})
 
@@ -85,11 +90,11 @@ def _precedes_first_write(status: LeaderStatus) -> bool:
     return not status.accepted_s and all(line.state != "silent" for line in status.stores)
 
 
-def _commits(status: LeaderStatus) -> Commits:
+def commits_of(status: LeaderStatus) -> Commits:
     report = status.commits
     if report is None or report.error or report.answered_s is None or report.answered_s > LEADER_SILENT_S:
         return Commits(None, (report.error if report else "") or "no answer")
-    return Commits(report.problems)
+    return Commits(report.problems, agents=report.agents)
 
 
 def _store_problem(store: StoreSeen) -> str:

@@ -8,12 +8,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Iterable, Mapping
+from dataclasses import replace
 from datetime import datetime
 from pathlib import Path
 from typing import Final, Literal
 
 from threefold.engine.health.beacon import LeaderStatus
-from threefold.engine.health.commit_wait import problems
+from threefold.engine.health.commit_wait import PrimaryState, problems
 from threefold.engine.health.protection import Commits, LeaderSeen, StoreSeen
 from threefold.engine.protect.primary_watch import PrimaryAnswer
 from threefold.kernel.errors import BadInput, ThreefoldError
@@ -54,14 +55,22 @@ def commits_seen(
     since = None if last_report is None or last_report.since_s is None or age is None else last_report.since_s + age
     if isinstance(primary, PrimaryAnswer):
         sync = leader.durability == "sync" if leader is not None else sync
-        current = problems(primary.state, sync=sync, expected=leader.system_identifier if leader else 0)
-        return Commits(current, since_s=since if last_report is not None and current == last_report.problems else None)
+        state = _with_lags(primary.state, leader, seen)
+        current = problems(state, sync=sync, expected=leader.system_identifier if leader else 0)
+        unchanged = last_report is not None and current == last_report.problems
+        return Commits(current, "", since if unchanged else None, state.agent_links, state.wanted_names())
     if last_report is None or last_report.answered_s is None or age is None:
         return Commits(None, primary.message)
     answered_s = last_report.answered_s + age
     if answered_s <= _MAX_ANSWER_AGE_S and (last_report.problems or isinstance(primary, BadInput)):
-        return Commits(last_report.problems, primary.message, since)
+        return Commits(last_report.problems, primary.message, since, last_report.agents)
     return Commits(None, primary.message, answered_s)
+
+
+def _with_lags(state: PrimaryState, leader: LeaderStatus | None, seen: LeaderSeen | None) -> PrimaryState:
+    """Add the lags of the files agents, which one query cannot measure."""
+    links = leader.commits.agents if leader and leader.commits and seen and seen.lives else None
+    return replace(state, lags_s={link.name: link.lag_s for link in links or ()})
 
 
 def stores_seen(
