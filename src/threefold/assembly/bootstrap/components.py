@@ -192,7 +192,9 @@ def primary_of(settings: Settings, dsn: str | None = None) -> PrimaryAddress:
     ``dsn``: the active site's, without the password; by default that of [system].
     """
     slot = f"threefold_{settings.system.name}".replace("-", "_")
-    return PrimaryAddress(dsn=conninfo_of(settings, dsn or settings.system.dsn), slot=slot)
+    return PrimaryAddress(
+        dsn=conninfo_of(settings, dsn or settings.system.dsn), slot=slot, agents=settings.files_standbys
+    )
 
 
 def warm_site(settings: Settings) -> str:
