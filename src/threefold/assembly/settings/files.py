@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from datetime import timedelta
-from typing import Annotated
+from pathlib import Path
+from typing import Annotated, Literal
 
 from pydantic import BeforeValidator, Field, model_validator
 
@@ -45,6 +46,19 @@ class FileSet(Section):
         description="The standby name of the agent for this set: threefold_files, or threefold_files_HOST where "
         "several hosts have their own folders.",
     )
+    on_failover: Literal["copy", "shared", "stay"] = Field(
+        default="copy",
+        description="copy: the standby keeps a copy. shared: both sites reach these files, as they do a bucket. stay: "
+        "their host belongs to neither site, and its agent follows the new primary.",
+    )
+    recovery_path: Path | None = Field(
+        default=None,
+        description="The set's path at the recovery site. Absent: `DATA_DIR.files/NAME` for a copy, else `path`.",
+    )
+
+    @property
+    def is_copied(self) -> bool:
+        return self.on_failover == "copy" and not self.is_bucket
 
     @property
     def is_bucket(self) -> bool:
@@ -56,10 +70,22 @@ class FileSet(Section):
             raise ValueError("`references` needs `database`: the name of the database in which the query runs")
         return self
 
+    @model_validator(mode="after")
+    def _can_move(self) -> FileSet:
+        if self.recovery_path is not None and (self.is_bucket or self.on_failover == "stay"):
+            raise ValueError('`recovery_path` applies neither to a bucket nor with on_failover = "stay"')
+        return self
+
 
 def check_names(sets: tuple[FileSet, ...]) -> tuple[FileSet, ...]:
     if len({each.name for each in sets}) < len(sets):
         raise ValueError("two [[files]] tables have the same name")
+    staying = {each.standby for each in sets if each.on_failover == "stay"}
+    for each in sets:
+        if each.standby in staying and each.on_failover != "stay" and not each.is_bucket:
+            raise ValueError(
+                f'{each.name} needs on_failover = "stay" like the other sets of its agent, or its own `standby`'
+            )
     return sets
 
 
