@@ -32,6 +32,9 @@ class ListOptions(KeyOptions, work="run:list_files"):
         str | None, typer.Argument(help="A set, or a folder or file in it.", metavar="[NAME/PATH]", show_default=False)
     ] = None
     at: At = None
+    deleted: Annotated[bool, typer.Option("--deleted", help="List only a folder's deleted files, at any depth.")] = (
+        False
+    )
     from_store: FromStore = None
 
 

@@ -18,6 +18,7 @@ from threefold.engine.recover.after_upgrade import programs_for
 from threefold.engine.recover.completion import Replay, prepare_replay, unlock
 from threefold.engine.recover.connections import Connections
 from threefold.engine.recover.destination import Destination, disk_errors
+from threefold.engine.recover.files_moment import moment_json, moment_of
 from threefold.engine.recover.first_checks import check_access, check_first, inaccessible_parent
 from threefold.engine.recover.log import LogOpener, OpenLog, open_quorum_log
 from threefold.engine.recover.point_search import PointSearch
@@ -42,6 +43,7 @@ from threefold.kernel.progress import Progress
 from threefold.postgres.binaries import Account, Binaries, account
 from threefold.postgres.server.process import Server
 from threefold.postgres.wal.timeline import parse_history
+from threefold.storage.files.choice import Moment
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.manifest import Manifest
@@ -92,6 +94,7 @@ class RecoveryRequest:
     protected: ProtectedServer | None = None
     production: bool = False
     drill: bool = False
+    files: bool = False  # the caller restores the files next: the marker keeps their moment (file_sets.py)
 
 
 @dataclass(frozen=True, slots=True)
@@ -119,6 +122,7 @@ class RecoveryResult:
     plan: Plan | None = None
     owner: str = ""  # of the files
     tablespaces: Mapping[int, Path] = field(default_factory=dict)
+    moment: Moment | None = None  # selects the files that belong to this database
 
 
 async def recover(
@@ -132,7 +136,7 @@ async def recover(
 ) -> RecoveryResult:
     """Carry out the request. Raises BadInput, Refused, NotFound, Damaged, Unavailable."""
     target, into, start, protected = request.target, request.into, request.start, request.protected
-    selected = _only(stores, request.only)
+    selected = only_store(stores, request.only)
     progress_log = RecordingProgress(progress, clock)
     check_first(into, start.listening if start else None, start.run_as if start else None)
     connections = Connections.of(protected, clock, progress_log, production=request.production, drill=request.drill)
@@ -141,7 +145,7 @@ async def recover(
     work = _Work(vault, search, progress_log, into, connections)
     try:
         plan, destination, binaries = await work.plan(request)
-        fetched, replay = await work.place(plan, destination)
+        fetched, replay, moment = await work.place(plan, destination)
     except (Damaged, NotFound) as error:
         raise await search.with_newest_point(error, into) from error
     finally:
@@ -167,7 +171,8 @@ async def recover(
             f"slots; create it again in database {slot.database}, and restart its consumer from the beginning: "
             f"{slot.statement()}"
         )
-    destination.mark({**_record(plan), "finished": True, "finished_at": clock.now().isoformat()})
+    pending = {"files": {"target": str(target), "moment": moment_json(moment)}} if request.files else {}
+    destination.mark({**_record(plan), "finished": True, "finished_at": clock.now().isoformat(), **pending})
     return RecoveryResult(
         snapshot=plan.snapshot.id,
         target=str(target),
@@ -190,6 +195,7 @@ async def recover(
         plan=plan,
         owner=owner.name if owner else "root",
         tablespaces=replay.tablespaces,
+        moment=moment,
     )
 
 
@@ -297,8 +303,8 @@ class _Work:
             spaces += created_tablespaces(found)
         return Destination.of(self.into, spaces, mapping, wal_dir)
 
-    async def place(self, plan: Plan, destination: Destination) -> tuple[int, Replay]:
-        """Write the snapshot and the WAL. Returns the bytes fetched for the snapshot, and what will be replayed."""
+    async def place(self, plan: Plan, destination: Destination) -> tuple[int, Replay, Moment]:
+        """Write the snapshot and the WAL. Returns the snapshot's fetched bytes, what is replayed, and up to when."""
         if self.log is None or self.manifest is None:
             raise ValueError("the recovery has to be planned before the files are placed")
         async with BackgroundWal(self.log, plan, destination.into) as wal:
@@ -319,7 +325,7 @@ class _Work:
             replay = await prepare_replay(destination, plan, self.log.extent, found, self.progress_log)
             self.record = await self._settings_at(replay.stop, plan, self.manifest, self.log)
             await self.connections.decided()
-        return fetched, replay
+        return fetched, replay, moment_of(plan, replay.stop, self.log.extent, self.search.point_at)
 
     async def _settings_at(self, stop: StopPoint, plan: Plan, manifest: Manifest, log: OpenLog) -> ServerRecord | None:
         history = parse_history(plan.timeline, log.extent.history_files.get(plan.timeline))
@@ -364,7 +370,8 @@ def _server(start: ServerOptions, binaries: Binaries, destination: Destination, 
     )
 
 
-def _only(stores: Mapping[str, ObjectStore], only: str | None) -> Mapping[str, ObjectStore]:
+def only_store(stores: Mapping[str, ObjectStore], only: str | None) -> Mapping[str, ObjectStore]:
+    """The stores to read for ``--from``. Raises BadInput."""
     if only is None:
         return stores
     if only not in stores:
