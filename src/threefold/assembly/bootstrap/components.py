@@ -22,6 +22,7 @@ from threefold.engine.health.active_site import ActiveSite, PrimaryAddress, Read
 from threefold.kernel.clock import Clock, SystemClock
 from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.keys import Keyring
+from threefold.kernel.majority import QUORUM
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.kernel.wrapped_keys import Opener
 from threefold.operations.cost.traffic_recorder import TrafficRecorder
@@ -74,6 +75,7 @@ async def open_parts(
     opener: Opener | None = None,
     ask: Callable[[], Opener | None] = lambda: None,
     verb: str = "",
+    two_suffice: bool = False,
 ) -> AsyncIterator[Components]:
     """Open the stores and read the keys; close the stores on exit.
 
@@ -82,14 +84,18 @@ async def open_parts(
 
     ``opener`` opens the wrapped copy of the keys in the stores, for a site without the key file. Without ``opener`` and
     key file, the environment provides the secret (bootstrap/keys.py), or ``ask`` prompts the user for it.
+
+    ``two_suffice``: accept settings that name only two of the members. Both are then needed for every decision.
     """
     async with open_stores(settings) as (all_stores, health, clock):
         named = named_stores(settings)
         # Reading the membership needs the keys. The joining store may hold another log's keys, so it is left out here.
         known = {name: store for name, store in all_stores.items() if name != named.joining}
         keyring = await load_keyring(settings, known, clock, opener=opener, ask=ask)
-        membership = await _read_membership(all_stores, keyring, clock)
-        stores = {name: all_stores[name] for name in named.voters(membership)}
+        membership = await read_membership(all_stores, keyring, clock)
+        members = [name for name in named.stores if name in membership.stores]
+        voters = members if two_suffice and len(members) >= QUORUM else named.voters(membership)
+        stores = {name: all_stores[name] for name in voters}
         recorder = TrafficRecorder(verb, stores, health, keyring, clock)
         keeping = asyncio.create_task(recorder.run())
         try:
@@ -100,7 +106,7 @@ async def open_parts(
             await recorder.flush()
 
 
-async def _read_membership(stores: Mapping[str, ObservedStore], keyring: Keyring, clock: Clock) -> Membership:
+async def read_membership(stores: Mapping[str, ObservedStore], keyring: Keyring, clock: Clock) -> Membership:
     """The newest membership that the stores report within the timeout, else the initial one.
 
     An outdated membership is safe: an operation that needs a quorum of the log detects it, and raises
