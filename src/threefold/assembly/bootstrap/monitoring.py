@@ -8,6 +8,7 @@ from contextlib import AbstractAsyncContextManager, AsyncExitStack, asynccontext
 
 from threefold.assembly.bootstrap.alerts import channels_of, check_secrets
 from threefold.assembly.bootstrap.components import Components, primary_of, warm_site
+from threefold.assembly.bootstrap.file_sets import wanted_sets
 from threefold.assembly.bootstrap.reports import schedule_of
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.health.leader_feed import LeaderFeed
@@ -18,6 +19,7 @@ from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.report import log_event
 from threefold.operations.monitoring.condition import WorkFailure
 from threefold.operations.monitoring.endpoint import Endpoint, serve_metrics
+from threefold.operations.monitoring.files_faults import FilesFaults
 from threefold.operations.monitoring.notifier import Notifier
 from threefold.operations.monitoring.site_faults import SiteFaults
 from threefold.operations.monitoring.source_fault import SourceFault
@@ -140,6 +142,7 @@ def _configure(monitor: SystemMonitor, settings: Settings) -> None:
     monitor.notifier.channels = channels_of(settings) if alerts.faults else {}
     monitor.source = _source_fault(settings) if monitor.notifier.channels else None
     monitor.sites = _site_faults(settings) if monitor.notifier.channels else None
+    monitor.files = FilesFaults(wanted_sets(settings), SystemClock(), refresh_s, alerts.max_files_lag.total_seconds())
     try:
         if alerts.faults:
             check_secrets(settings)

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Mapping
+from collections.abc import AsyncIterator, Callable, Coroutine, Mapping
 from contextlib import asynccontextmanager
 from dataclasses import replace
 from datetime import datetime
@@ -19,14 +19,18 @@ from threefold.assembly.bootstrap.components import (
     primary_of,
     warm_site,
 )
+from threefold.assembly.bootstrap.file_sets import wanted_sets
 from threefold.assembly.bootstrap.keys import load_keyring
 from threefold.assembly.bootstrap.reports import schedule_of
 from threefold.assembly.bootstrap.systems import load_system
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.engine.failover.agent_beacon import AgentStatus, read_agent
 from threefold.engine.failover.switching.steps import Active, Switches
+from threefold.engine.health.applications import Application, recognise
 from threefold.engine.health.beacon import LEADER, LeaderStatus, decode_each
-from threefold.engine.health.protection import Assessment, Protection, Reason, assess
+from threefold.engine.health.files_beacon import find_agent
+from threefold.engine.health.files_condition import BeaconSeen, assess_files, with_files
+from threefold.engine.health.protection import GRAVEST, Assessment, Protection, Reason, assess
 from threefold.engine.protect.primary_watch import PrimaryAnswer, PrimaryLink
 from threefold.engine.snapshot.damaged_pages import read_damage
 from threefold.engine.undo.alerts.beacon import read_state
@@ -57,11 +61,12 @@ if TYPE_CHECKING:
 _TOTAL_TIMEOUT_S: Final = 1.8  # includes ``used_s``, the time that the start of a command has taken
 _MIN_TIMEOUT_S: Final = 0.8
 _COPY_TIMEOUT_S: Final = 1.5  # for the copy of a managed database and its source
+_RECOGNISE_TIMEOUT_S: Final = 1.0
 _GRACE_S: Final = 0.3  # for the other stores, once two have answered
 _JOURNAL_TIMEOUT_S: Final = 5.0  # for the journal of switches, if two stores answer
 _LOG_TIMEOUT_S: Final = 10.0  # for a long log, if all stores answer
+_NO_BEACONS: Final[Mapping[str, BeaconSeen]] = {}
 _AT_ONCE: Final = 20  # systems; more would use up each other's time limits
-_WORST_FIRST: Final = (Protection.UNPROTECTED, Protection.UNKNOWN, Protection.DEGRADED, Protection.PROTECTED)
 
 T = TypeVar("T")
 U = TypeVar("U")
@@ -86,7 +91,7 @@ async def read_status(
 
 
 async def read_protection(parts: Components, *, used_s: float = 0.0) -> ProtectionStatus:
-    """`read_status` without the recovery points and the watcher."""
+    """`read_status` without the recovery points, the watcher and the search for known applications."""
     return await _Queries(parts, used_s).run()
 
 
@@ -107,7 +112,7 @@ async def read_systems(files: Mapping[str, Path], opener: Opener | None) -> list
 
     with shared_clients():
         systems = await asyncio.gather(*(read(name, file) for name, file in files.items()))
-    return sorted(systems, key=lambda each: _WORST_FIRST.index(each.assessment.protection))
+    return sorted(systems, key=lambda each: GRAVEST.index(each.assessment.protection))
 
 
 @asynccontextmanager
@@ -159,6 +164,7 @@ class _Queries:
         upgrade = asyncio.create_task(self._read_upgrade())
         drills = asyncio.create_task(self._read_drills()) if has_quorum else None
         damage = asyncio.create_task(read_damage(self._parts.stores, self._parts.keyring))
+        agents = asyncio.create_task(self._read_files_agents())
         unknown_sites = Sites(None, Switches(), {}, {}, "too few stores answer")
         # The journal is read only from stores that have just answered. A longer deadline helps slow machines.
         if has_quorum:
@@ -170,11 +176,13 @@ class _Queries:
             source.cancel()
             source = asyncio.create_task(self._query_source(dsn))
         primary = await queries[dsn]
+        applications = asyncio.create_task(self._recognise(dsn, primary)) if note is not None else None
         archiver = await self._before_deadline(self._query_archiver(dsn, primary), list[Finding]())
         seen = leader_seen(leader, primary, self._clock.now())
         stores = stores_seen(voters, answers, beacons, leader, seen.age_s if seen else None)
+        commits = commits_seen(primary, leader, seen, sync=self._settings.system.durability == "sync")
         assessment = assess(
-            commits_seen(primary, leader, seen, sync=self._settings.system.durability == "sync"),
+            commits,
             seen,
             stores,
             snapshots=await snapshots,
@@ -188,13 +196,14 @@ class _Queries:
             assessment = Assessment(Protection.UNPROTECTED, False, (held_back, *assessment.reasons))
         drilled = await self._before_deadline(drills, None) if drills else None
         damaged, now = await self._before_deadline(damage, None), self._clock.now()
-        faults = (*self._of_standbys(sites), *archiver)
-        reasons = [Reason(Protection.DEGRADED, each.text, each.hint) for each in faults if each.present]
-        assessment = degraded(assessment, damage_reasons(damaged, now) + reasons)
+        assessment = degraded(assessment, damage_reasons(damaged, now) + self._site_reasons(sites, archiver))
         assessment, system = copy.added_to(assessment) if copy else assessment, self._settings.system
-        return ProtectionStatus(
-            system.name, system.site, now, assessment, sites, stores, leader, seen, copy, drilled, damaged
+        files = assess_files(
+            wanted_sets(self._settings), await self._before_deadline(agents, _NO_BEACONS), commits, now
         )
+        whole, known = with_files(assessment, files), await applications if applications else ()
+        status = ProtectionStatus(system.name, system.site, now, whole, sites, stores, leader, seen, copy, drilled)
+        return replace(status, damage=damaged, files=files, database=assessment, applications=known)
 
     async def recovery_points(self, *, extend_deadline: bool) -> RecoveryPoints | ThreefoldError:
         """``extend_deadline``: allow more time for a long log, as all stores answer."""
@@ -256,6 +265,22 @@ class _Queries:
         stores = {name: self._all_stores[name] for name in (answered if len(answered) >= QUORUM else voters)}
         return replace(self._parts, stores=stores, membership=membership)
 
+    async def _read_files_agents(self) -> dict[str, BeaconSeen]:
+        names = {each.standby for each in self._settings.files}
+        seen = await asyncio.gather(*(find_agent(self._parts.stores, self._parts.keyring, name) for name in names))
+        return dict(zip(names, seen, strict=True))
+
+    async def _recognise(self, dsn: str, primary: PrimaryAnswer | ThreefoldError) -> tuple[Application, ...]:
+        """The known applications that lack [[files]]. `threefold check` has more time for many databases."""
+        if self._settings.files or isinstance(primary, ThreefoldError):
+            return ()
+        try:
+            async with asyncio.timeout(_RECOGNISE_TIMEOUT_S):
+                found = await recognise(primary_of(self._settings, dsn).dsn, timeout_s=_RECOGNISE_TIMEOUT_S)
+        except (ThreefoldError, TimeoutError):
+            return ()
+        return tuple(each for each in found.applications if each.needs_files)
+
     async def _read_upgrade(self) -> str:
         notice, _ = await find_notice(self._parts.stores, self._parts.keyring)
         return notice.sentence if notice.in_progress else ""
@@ -292,10 +317,12 @@ class _Queries:
         except ThreefoldError as error:
             return error
 
-    def _of_standbys(self, sites: Sites) -> Iterator[Finding]:
+    def _site_reasons(self, sites: Sites, archiver: list[Finding]) -> list[Reason]:
+        faults = archiver
         if sites.active is not None:
             warm = warm_site(self._settings)
-            yield from of_standbys(sites.agents, self._clock.now(), active=sites.active.site, warm=warm)
+            faults = [*of_standbys(sites.agents, self._clock.now(), active=sites.active.site, warm=warm), *archiver]
+        return [Reason(Protection.DEGRADED, each.text, each.hint) for each in faults if each.present]
 
     async def _query_archiver(self, dsn: str, primary: PrimaryAnswer | ThreefoldError) -> list[Finding]:
         if isinstance(primary, ThreefoldError):

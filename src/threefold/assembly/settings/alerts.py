@@ -93,6 +93,10 @@ class Alerts(Section):
         default=timedelta(hours=6),
         description="`threefold upgrade finish` is overdue after this time, by default 6h. 0s: never.",
     )
+    max_files_lag: Duration = Field(
+        default=timedelta(minutes=15),
+        description="A changed file is overdue in the stores after this time, by default 15m. 0s: never.",
+    )
     refresh: Duration = Field(
         default=timedelta(minutes=5),
         ge=timedelta(seconds=1),

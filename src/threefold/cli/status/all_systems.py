@@ -4,34 +4,38 @@ from __future__ import annotations
 
 from collections import Counter
 from shlex import quote
-from typing import Final
 
 from rich.console import RenderableType
 from rich.markup import escape
 
 from threefold.cli.shared.words import table
-from threefold.engine.health.protection import Protection, Reason
+from threefold.cli.status.files import coloured
+from threefold.engine.health.protection import GRAVEST, Protection, Reason
 from threefold.kernel.words import plural
 from threefold.operations.monitoring.faults import Finding
 from threefold.operations.status.system_status import ProtectionStatus
-
-_COLOURS: Final = {"unprotected": "red", "unknown": "yellow", "degraded": "yellow", "protected": "green"}
 
 
 def systems_lines(rows: list[ProtectionStatus]) -> list[RenderableType]:
     states = Counter(row.assessment.protection for row in rows)
     summary = f"{plural(len(rows), 'system')}: " + ", ".join(f"{number} {state}" for state, number in states.items())
-    shown = table("system", "protection", "stores up", "active site", spare=("active site",))
+    has_files = any(row.files for row in rows)
+    shown = table(
+        "system", "protection", "stores up", "active site", *(["files"] if has_files else []), spare=("active site",)
+    )
     for row in rows:
-        state = row.assessment.protection
+        files = min((each.protection for each in row.files), key=GRAVEST.index, default=None)
         stores = f"{sum(each.answers for each in row.stores)} of {len(row.stores)}" if row.stores else "unknown"
         shown.add_row(
             escape(row.system),
-            f"[{_COLOURS[state]}]{state}[/]",
+            coloured(row.assessment.protection),
             stores,
             escape(row.sites.active.site if row.sites.active else "unknown"),
+            *([coloured(files) if files else "not set" if row.stores else "unknown"] if has_files else []),
         )
-    return [shown, *_reasons(rows), summary]
+    without = sum(bool(row.stores) and not row.files for row in rows)
+    note = [f"Files outside the database are not protected in {plural(without, 'system')}."] if without else []
+    return [shown, *_reasons(rows), *note, summary]
 
 
 def _reasons(rows: list[ProtectionStatus]) -> list[str]:

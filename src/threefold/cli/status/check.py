@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from threefold.cli.status.view import PROTECTED_TEXT, with_start
+from threefold.cli.status.view import protected_text, with_start
 from threefold.engine.health.protection import Protection, Reason
 from threefold.operations.status.system_status import ProtectionStatus, degraded
 
@@ -27,7 +27,7 @@ def of_one(status: ProtectionStatus) -> tuple[str, int]:
     drills = [Reason(Protection.DEGRADED, f"{each.text} (hint: {each.hint})") for each in status.drill_faults]
     assessment = degraded(status.assessment, drills)
     code, word = _CODES[assessment.protection]
-    text = "; ".join(with_start(reason, status.at) for reason in assessment.reasons) or PROTECTED_TEXT
+    text = "; ".join(with_start(reason, status.at) for reason in assessment.reasons) or protected_text(status)
     return f"THREEFOLD {word} - {_one_line(f'{status.system}: {text}')} | {_performance_data(status)}", code
 
 
@@ -56,6 +56,9 @@ def _performance_data(status: ProtectionStatus) -> str:
     values = [f"protected={int(assessment.protected)};;;0;1", f"stores={writing};3:;2:;0;{len(stores)}"]
     if leader is not None:
         values.append(f"behind={max(leader.received - leader.settled, 0)}B;;;0")
+    values += [
+        f"rpo_{each.wanted.name}={'U' if each.rpo_s is None else f'{each.rpo_s:.3f}s'};;;0" for each in status.files
+    ]
     return " ".join(values)
 
 

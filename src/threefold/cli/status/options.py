@@ -22,7 +22,8 @@ class StatusOptions(KeyOptions, work="run:status"):
     """Show whether each confirmed change is on two stores, the leader, the active site and the last snapshot.
 
     This is measured now: whether the primary's commits wait for the stores, whether the DRaaS server runs, and whether
-    each store accepts writes. If an answer takes longer than two seconds, the state is shown as unknown.
+    each store accepts writes. If an answer takes longer than two seconds, the state is shown as unknown. Each set of
+    files has its own state and RPO, and the system is protected only if all of them are.
 
     With --all, one table shows every system of this host, the worst first.
 

@@ -79,5 +79,5 @@ def _all_systems(given: StatusOptions) -> list[ProtectionStatus]:
 
 def up_is_stopped(settings: Settings) -> bool:
     """Whether `threefold up` manages the system of these settings, but does not run now."""
-    managed_by_up = all((settings.folder / "storage" / store.name).is_dir() for store in settings.store)
+    managed_by_up = any((settings.folder / "storage" / store.name).is_dir() for store in settings.store)
     return managed_by_up and is_free(settings.folder)

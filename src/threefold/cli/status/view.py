@@ -13,6 +13,7 @@ from rich.table import Table
 
 from threefold.cli.shared.words import facts_table, moment, table
 from threefold.cli.source.view import rpo_of_both_steps
+from threefold.cli.status.files import files_lines
 from threefold.cli.status.sites import sites_lines
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.protection import Assessment, LeaderSeen, Protection, Reason, StoreSeen
@@ -36,16 +37,24 @@ def protection_lines(status: ProtectionStatus, stopped_folder: Path | None) -> l
     active, assessment, leader, seen = status.sites.active, status.assessment, status.leader, status.leader_seen
     site = active.site if active and active.switch else status.site
     name = f"[bold]{status.system}[/]" + (f" at {escape(site)}" if site else "")
-    lines: list[RenderableType] = [_headline(name, assessment, status.at), *_reasons(assessment, status.at)]
+    lines: list[RenderableType] = [_headline(name, status), *_reasons(assessment, status.at)]
     if stopped_folder is not None:
         lines += [
             "  `threefold up` is not running. To start everything:",
             f"    threefold up {quote(str(stopped_folder))}",
         ]
     if leader is not None and seen is not None:
-        lines.append(_leader_table(leader, seen, assessment, rpo_of_both_steps(status.source, assessment, leader)))
+        lines.append(_leader_table(leader, seen, _rpo(status, leader)))
         lines.append(_stores_table(leader, status.stores, lives=seen.lives))
-    return lines
+    return [*lines, *files_lines(status)]
+
+
+def protected_text(status: ProtectionStatus) -> str:
+    """What is true of a system without a fault."""
+    if status.files:
+        return f"{PROTECTED_TEXT}, with its files"
+    names = " and ".join(dict.fromkeys(each.preset.name for each in status.applications))
+    return f"{PROTECTED_TEXT}, but the files of {names} are not" if names else PROTECTED_TEXT
 
 
 def other_lines(whole: SystemStatus) -> list[RenderableType]:
@@ -54,10 +63,12 @@ def other_lines(whole: SystemStatus) -> list[RenderableType]:
     return [*_recovery_lines(whole.points), *drills, *sites_lines(status.sites), *_watcher_lines(whole.watcher)]
 
 
-def _headline(name: str, assessment: Assessment, now: datetime) -> str:
+def _headline(name: str, status: ProtectionStatus) -> str:
     """The state of the protection and its most severe reason, in one line."""
+    assessment, now = status.assessment, status.at
     if not assessment.reasons:
-        return f"{name}: [green]protected[/]: {PROTECTED_TEXT}"
+        state = "[yellow]only the database is protected[/]" if status.applications else "[green]protected[/]"
+        return f"{name}: {state}: {protected_text(status)}"
     first = assessment.reasons[0]
     text, since = escape(first.text), _since(first, now)
     since = f" since {since}" if since else ""
@@ -66,7 +77,7 @@ def _headline(name: str, assessment: Assessment, now: datetime) -> str:
             return f"{name}: [red]unprotected[/]{since}: {text}"
         case Protection.UNKNOWN:
             return f"{name}: [yellow]unknown[/]{since}: {text}"
-        case _ if assessment.protected:
+        case _ if assessment.protected and not status.applications:
             return f"{name}: [yellow]degraded[/]{since}: {PROTECTED_TEXT}, but {text}"
         case _:
             return f"{name}: [yellow]degraded[/]{since}: {text}"
@@ -95,7 +106,7 @@ def _since(reason: Reason, now: datetime) -> str:
     return f"{at:%Y-%m-%d %H:%M:%S} UTC ({duration(reason.since_s)})"
 
 
-def _leader_table(leader: LeaderStatus, seen: LeaderSeen, assessment: Assessment, rpo: str) -> Table:
+def _leader_table(leader: LeaderStatus, seen: LeaderSeen, rpo: str) -> Table:
     rows = facts_table()
     report_age = "at an unknown time" if seen.age_s is None else f"{duration(seen.age_s)} ago"
     rows.add_row("leader", f"epoch {leader.epoch} on {leader.host}, process {leader.pid}, last report {report_age}")
@@ -103,13 +114,25 @@ def _leader_table(leader: LeaderStatus, seen: LeaderSeen, assessment: Assessment
     rows.add_row("on two stores", f"{leader.settled} on timeline {leader.timeline}")
     behind = leader.received - leader.settled
     rows.add_row("received", f"{leader.received}" + (f" ({size(behind)} under way)" if behind else ""))
-    rows.add_row("RPO now", rpo or _rpo(leader, assessment))
+    rows.add_row("RPO now", rpo)
     return rows
 
 
-def _rpo(leader: LeaderStatus, assessment: Assessment) -> str:
-    if assessment.protected:
+def _rpo(status: ProtectionStatus, leader: LeaderStatus) -> str:
+    if status.assessment.protected and not status.applications:
         return "0: no confirmed change would be lost"
+    rpo = _database_rpo(status, leader)
+    if status.applications:
+        return f"database: {rpo}; its files would be lost"
+    return f"database: {rpo}; files: see below" if status.files else rpo
+
+
+def _database_rpo(status: ProtectionStatus, leader: LeaderStatus) -> str:
+    assessment = status.database or status.assessment
+    if both := rpo_of_both_steps(status.source, assessment, leader):
+        return both
+    if assessment.protected:
+        return "0"
     if assessment.protection is Protection.DEGRADED and leader.durability == "async":
         return f"{duration(leader.rpo_seconds)}; max_lag at most"
     return "unknown: see above"

@@ -139,7 +139,7 @@ def assess(
     if snapshots == 0:
         text = "no snapshot yet: nothing can be recovered without one"
         found.append(Reason(Protection.DEGRADED, text, "threefold snapshot"))
-    reasons = tuple(sorted(found, key=lambda reason: (_GRAVEST.index(reason.protection), reason.since_s is None)))
+    reasons = tuple(sorted(found, key=lambda reason: (GRAVEST.index(reason.protection), reason.since_s is None)))
     protection = reasons[0].protection if reasons else Protection.PROTECTED
     bounded = any(each.effect is Effect.BOUNDED for each in commits.problems or ())
     between = leader is not None and leader.state == "between-epochs"
@@ -147,7 +147,7 @@ def assess(
     return Assessment(protection, measured, reasons)
 
 
-_GRAVEST: Final = (Protection.UNPROTECTED, Protection.UNKNOWN, Protection.DEGRADED, Protection.PROTECTED)
+GRAVEST: Final = (Protection.UNPROTECTED, Protection.UNKNOWN, Protection.DEGRADED, Protection.PROTECTED)
 _HELD_BACK: Final = frozenset({Effect.BLOCKED, Effect.BOUNDED})
 _OF_EFFECT: Final = {
     Effect.UNCONFIRMED: Protection.UNPROTECTED,

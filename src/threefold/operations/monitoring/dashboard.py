@@ -17,6 +17,7 @@ def dashboard() -> dict[str, Any]:
     rows = {
         "Protection": _protection(),
         "Stores": _stores(),
+        "Files": _files(),
         "Recovery": _recovery(),
         "Managed PostgreSQL": _source(),
         "CRM": _crm(),
@@ -58,9 +59,11 @@ def _protection() -> list[Panel]:
     # The copy of a managed PostgreSQL can be protected while it does not follow its source.
     following = f"threefold_source_up{_OF_SYSTEM} == 1"
     not_following = f"{_unknown('source_up', 1)} unless on (system) {following}"
+    # So can a database whose files are not stored.
+    not_following += f" or {_max('files_agent_up', 'system, standby')} == 0"
     measured = f"max by (system) ({known})"
-    worst = f"{measured} == 3 or {measured} unless ({not_following}) or {_unknown('protected', 0)}"
-    unprotected = _time_without(f"0 < {measured} < 3 unless ({not_following})")
+    worst = f"{measured} == 3 or {measured} unless on (system) ({not_following}) or {_unknown('protected', 0)}"
+    unprotected = _time_without(f"0 < {measured} < 3 unless on (system) ({not_following})")
     return [
         _state("Protection", worst, dict(enumerate(states.items()))),
         _stat("Time unprotected or unknown", unprotected, "s") | {"maxDataPoints": _RANGE_STEPS},
@@ -83,6 +86,15 @@ def _stores() -> list[Panel]:
         _graph(
             "Requests to own stores", "rate(threefold_storage_requests_total[$__rate_interval])", "reqps", "instance"
         ),
+    ]
+
+
+def _files() -> list[Panel]:
+    by = "system, set"
+    return [
+        _yes_no("Files without loss", "files_protected", by) | {"gridPos": {"w": 8, "h": 7}},
+        _graph("RPO of the files", _max("files_rpo_seconds", by), "s", by),
+        _graph("Files not stored yet", _max("files_pending_bytes", by), "bytes", by),
     ]
 
 

@@ -25,7 +25,7 @@ class Message:
 
 def fault_message(system: str, entry: FaultEntry) -> Message:
     at, since = (datetime.fromtimestamp(int(each), UTC) for each in (entry.at, entry.since))
-    severity = "critical" if entry.fault in {"protection", "source"} else "warning"
+    severity = "critical" if entry.fault.partition("/")[0] in {"protection", "source", "files-agent"} else "warning"
     headline = f"{system}: {severity.upper() if entry.began else 'RESOLVED'}: "
     period = f"Since {_moment(since)}" if entry.began else f"It lasted from {_moment(since)} to {_moment(at)}"
     text = f"{headline}{entry.text}\n{period}, reported by {entry.sender}."

@@ -201,6 +201,34 @@ groups:
           summary: '{{ $labels.system }}: the copy does not follow the managed PostgreSQL'
           description: 'Run: threefold source status'
 
+      - alert: ThreefoldFilesAgentDown
+        expr: |
+          max by (system, standby) (threefold_files_agent_up) == 0
+          or max by (system, standby) (threefold:held{alert="FilesAgentDown"})
+            unless on (system) threefold_files_agent_up
+            unless on (system) (threefold_leader == 1 unless on (system) threefold_files_protected)
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: '{{ $labels.system }}: the files agent {{ $labels.standby }} is not connected'
+          description: 'Commits wait, or new files are not protected. On the host with the files, run: threefold files run'
+
+      # It is held while no process leads, and while the leader has the set without its faults.
+      - alert: ThreefoldFilesFault
+        expr: |
+          max by (system, set, kind) (threefold_files_fault) == 1
+          or max by (system, set, kind) (threefold:held{alert="FilesFault"})
+            unless on (system, set, kind) threefold_files_fault
+            unless on (system, set, kind) (
+              threefold:held{alert="FilesFault"} and on (system) threefold_leader == 1
+              unless on (system, set) threefold_files_protected
+            )
+        for: 1m
+        labels: {severity: warning}
+        annotations:
+          summary: '{{ $labels.system }}: files {{ $labels.set }}: {{ $labels.kind }}'
+          description: 'For the files and the remedy, run: threefold status'
+
       - alert: ThreefoldStorageLow
         expr: |
           min by (instance) ((threefold_storage_free_bytes - threefold_storage_min_free_bytes) / threefold_storage_size_bytes) < 0.1

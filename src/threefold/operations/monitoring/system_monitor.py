@@ -23,7 +23,8 @@ from threefold.kernel.metrics import Sample
 from threefold.kernel.report import Report
 from threefold.operations.drill.reports.schedule import DrillSchedule
 from threefold.operations.monitoring import faults, system_metrics
-from threefold.operations.monitoring.condition import Condition, WorkFailure, condition_of
+from threefold.operations.monitoring.condition import Condition, WorkFailure, commits_of, condition_of
+from threefold.operations.monitoring.files_faults import FilesFaults
 from threefold.operations.monitoring.notifier import Notifier
 from threefold.operations.monitoring.site_faults import SiteFaults
 from threefold.operations.monitoring.slow_facts import SHORT_INTERVAL_S, SlowFacts, read_slot_bytes
@@ -53,6 +54,7 @@ class SystemMonitor:
         self.notifier = notifier
         self.source: SourceFault | None = None
         self.sites: SiteFaults | None = None
+        self.files = FilesFaults((), clock, SHORT_INTERVAL_S, 0.0)
         self._clock = clock
         self._report = report
         self._access: StoreAccess | None = None
@@ -73,6 +75,8 @@ class SystemMonitor:
             refresh["the state of the copy"] = partial(self.source.run, self._led_site, self._clock)
         if self.sites is not None:
             refresh["the state of the sites"] = partial(self.sites.run, self._led_site, access)
+        if self.files.sets:
+            refresh["the state of the files"] = partial(self.files.run, lambda: self._led_site() is not None, access)
         try:
             async with background_tasks(refresh, self._clock, self._report):
                 yield
@@ -103,6 +107,8 @@ class SystemMonitor:
         yield system_metrics.UNPROTECTED_FOR.of(self._unprotected_for_s)
         yield from system_metrics.of_leader(self.feed, self._access, self._clock.monotonic())
         yield from system_metrics.of_slow_facts(self._facts, self._max_ages_s())
+        if self.feed.status and self.feed.leads(self._clock.monotonic()):
+            yield from self.files.samples(commits_of(self.feed.status))
         yield system_metrics.FAILING_CHANNELS.of(len(self.notifier.failures.keys() & self.notifier.channels))
 
     def not_protecting(self) -> str:
@@ -135,7 +141,8 @@ class SystemMonitor:
         yield faults.of_protection(condition)
         yield from faults.of_stores(condition, self.notifier.log.open_faults())
         # Only the leader: the caches of two processes would contradict each other for minutes.
-        if self.feed.leads(self._clock.monotonic()):
+        if self.feed.status and self.feed.leads(self._clock.monotonic()):
+            yield from self.files.findings(commits_of(self.feed.status), self.notifier.log.open_faults())
             yield from faults.of_tasks(self._facts.ages_s(), self._max_ages_s())
             yield from faults.of_failed_drill(self._facts.drills.value)
             yield from faults.of_damage(self._facts.damage.value)

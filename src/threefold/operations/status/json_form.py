@@ -16,6 +16,7 @@ from threefold.kernel.json_value import json_value
 from threefold.operations.drill.reports.schedule import day_of
 from threefold.operations.status.copy_form import copy_json
 from threefold.operations.status.drills import DrillStatus
+from threefold.operations.status.files_form import set_json
 from threefold.operations.status.recovery_points import RecoveryPoints, points_json
 from threefold.operations.status.system_status import ProtectionStatus, Sites, SystemStatus
 from threefold.storage.vault.chunk_store import Catalogue
@@ -44,6 +45,9 @@ def status_json(whole: SystemStatus) -> dict[str, Any]:
         "alerts": [asdict(each) for each in watcher.alerts],
         "drills": status.drills and _drill_facts(status.drills),
         "damaged_pages": status.damage and _damage_facts(status.damage),
+        "applications_without_files": [
+            {"name": each.preset.name, "database": each.database} for each in status.applications
+        ],
         **({"source": copy_json(status.source)} if status.source else {}),
     }
     return dict(json_value(facts))
@@ -83,6 +87,7 @@ def _protection_facts(status: ProtectionStatus) -> dict[str, Any]:
             }
             for store in status.stores
         ],
+        "files": [set_json(each) for each in status.files],
     }
 
 

@@ -9,7 +9,9 @@ from typing import TYPE_CHECKING, Any
 
 from threefold.engine.failover.agent_beacon import SILENCE_S, AgentStatus
 from threefold.engine.failover.switching.steps import Active, Switches
+from threefold.engine.health.applications import Application
 from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.health.files_condition import SetCondition
 from threefold.engine.health.protection import Assessment, LeaderSeen, Protection, Reason, StoreSeen
 from threefold.engine.snapshot.damaged_pages import KnownDamage
 from threefold.kernel.errors import ThreefoldError
@@ -43,7 +45,11 @@ class Sites:
 
 @dataclass(frozen=True, slots=True)
 class ProtectionStatus:
-    """What is measured within about two seconds. None: unknown, or absent. ``site``: that of [system]."""
+    """What is measured within about two seconds. None: unknown, or absent. ``site``: that of [system].
+
+    ``assessment`` covers the database and the ``files``; ``database``: the former alone. ``applications``: the known
+    ones that need [[files]], if the settings have none.
+    """
 
     system: str
     site: str
@@ -56,6 +62,9 @@ class ProtectionStatus:
     source: CopyCondition | None = None
     drills: DrillStatus | None = None
     damage: KnownDamage | None = None
+    files: tuple[SetCondition, ...] = ()
+    database: Assessment | None = None
+    applications: tuple[Application, ...] = ()
 
     @property
     def drill_faults(self) -> tuple[Finding, ...]:

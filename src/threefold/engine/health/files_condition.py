@@ -1,0 +1,173 @@
+"""Decides how well each set of files is protected, and what a disaster would lose of it. Pure.
+
+The primary shows whether an agent runs and whether commits wait for it; the agent's beacon shows the rest. A beacon can
+be that of an earlier start, so it counts only while the agent is connected and confirms. The RPO of a set is 0 only if
+commits wait for its agent, the agent waits for the set, and no file of the set is pending or left out.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass, replace
+from datetime import datetime
+from enum import StrEnum
+from typing import Final
+
+from threefold.engine.health.agent_links import AgentLink, agent_command
+from threefold.engine.health.commit_rules import set_standby_names
+from threefold.engine.health.commit_wait import Effect
+from threefold.engine.health.files_beacon import AgentStatus, FilesProblemKind, SetStatus
+from threefold.engine.health.protection import GRAVEST, Assessment, Commits, Protection, Reason
+from threefold.kernel.words import plural, size
+
+# The problems despite which every file of a set is stored.
+_HARMLESS: Final = frozenset({FilesProblemKind.MASS_CHANGE, FilesProblemKind.TOO_FEW_WATCHES})
+
+BeaconSeen = tuple[AgentStatus | None, bool]  # as `find_agent` returns it
+
+
+class Cause(StrEnum):
+    """Why a set is not fully protected, in addition to the agent's own `FilesProblemKind`."""
+
+    NO_AGENT = "no-agent"
+    UNKNOWN = "unknown"
+    STARTING = "starting"
+    PENDING = "pending"
+    NOT_AWAITED = "not-awaited"  # commits could wait for the set, and do not
+    FOLLOWS = "follows"  # commits cannot wait for the set
+
+
+@dataclass(frozen=True, slots=True)
+class WantedSet:
+    """A set in the settings. ``waits``: commits are meant to wait for it."""
+
+    name: str
+    path: str
+    standby: str
+    waits: bool
+
+
+@dataclass(frozen=True, slots=True)
+class SetCondition:
+    """``faults``: by `Cause` or `FilesProblemKind`. ``status``: None unless a running agent reports the set.
+
+    ``runs``: its agent is connected; None: unknown. ``rpo_s``: None if it is unknown, or if no time limits the loss.
+    """
+
+    wanted: WantedSet
+    runs: bool | None
+    faults: Mapping[str, Reason]
+    status: SetStatus | None = None
+    host: str = ""
+    synchronous: bool = False
+    rpo_s: float | None = None
+
+    @property
+    def protection(self) -> Protection:
+        return min((each.protection for each in self.faults.values()), key=GRAVEST.index, default=Protection.PROTECTED)
+
+    @property
+    def lossless(self) -> bool:
+        """Whether each file that was closed before a confirmed commit is on two stores."""
+        return self.rpo_s == 0
+
+
+def assess_files(
+    sets: Sequence[WantedSet], beacons: Mapping[str, BeaconSeen], commits: Commits, now: datetime
+) -> tuple[SetCondition, ...]:
+    """``beacons``: by standby name; one that is absent could not be read."""
+    return tuple(_assess(each, beacons.get(each.standby, (None, False)), commits, now) for each in sets)
+
+
+def with_files(database: Assessment, sets: Sequence[SetCondition]) -> Assessment:
+    """The protection of the database together with its files."""
+    if not sets:
+        return database
+    found = dict.fromkeys((*database.reasons, *(reason for each in sets for reason in each.faults.values())))
+    reasons = tuple(sorted(found, key=lambda reason: GRAVEST.index(reason.protection)))
+    protected = database.protected and all(each.lossless for each in sets)
+    return Assessment(reasons[0].protection if reasons else database.protection, protected, reasons)
+
+
+def _assess(wanted: WantedSet, seen: BeaconSeen, commits: Commits, now: datetime) -> SetCondition:
+    (beacon, certain), agent = seen, f"the files agent {wanted.standby}"
+    if commits.agents is None:
+        text = f"unknown whether {agent} runs: the primary does not show its standbys"
+        return SetCondition(wanted, None, {Cause.UNKNOWN: Reason(Protection.UNKNOWN, text, "threefold check")})
+    link = next((each for each in commits.agents if each.name == wanted.standby), None)
+    if link is None:
+        return SetCondition(wanted, False, {Cause.NO_AGENT: _absent(wanted.standby, seen)})
+    if not certain:
+        text = f"the state of {agent} is unknown: too few stores answer"
+        return SetCondition(wanted, True, {Cause.UNKNOWN: Reason(Protection.UNKNOWN, text, "threefold store status")})
+    if beacon is None or beacon.state != "running":
+        text = f"{agent} is starting" + (f": {beacon.reason}" if beacon and beacon.state == "waiting" else "")
+        return SetCondition(wanted, True, {Cause.STARTING: Reason(Protection.DEGRADED, text)})
+    status = next((each for each in beacon.sets if each.name == wanted.name), None)
+    if status is None:
+        text = f"files {wanted.name}: {agent} runs with other settings, and does not store them"
+        reason = Reason(Protection.UNPROTECTED, text, f"give the agent on {beacon.host} these settings, and restart it")
+        return SetCondition(wanted, True, {FilesProblemKind.FAILING: reason})
+    return replace(_of_running(wanted, status, link, commits, now), host=beacon.host)
+
+
+def _absent(standby: str, seen: BeaconSeen) -> Reason:
+    beacon, certain = seen
+    if beacon is None:
+        how = "has not run yet" if certain else "is not connected"
+    elif beacon.state == "waiting":
+        how = f"on {beacon.host} was last seen waiting ({beacon.reason})"
+    else:
+        how = f"on {beacon.host} {'was stopped' if beacon.state == 'stopped' else 'is not connected'}"
+    text = f"new files are not protected: the files agent {standby} {how}"
+    return Reason(Protection.UNPROTECTED, text, f"on the host with the files: {agent_command(standby)}")
+
+
+def _of_running(wanted: WantedSet, status: SetStatus, link: AgentLink, commits: Commits, now: datetime) -> SetCondition:
+    holds_commits = all(each.effect is Effect.BLOCKED for each in commits.problems or ())
+    synchronous = wanted.waits and status.waits and link.awaited and holds_commits
+    starting = status.starting or not link.confirms
+    pending_s = _age_s(status.pending_since, now) if status.pending_files else None
+    delay_s = 0.0 if synchronous else max(status.scan_seconds + status.store_seconds, link.lag_s)
+    faults = dict(_problems(status))
+    unlimited = starting or (status.first_copy and pending_s is not None) or not _HARMLESS.issuperset(faults)
+    if pending_s is not None:
+        faults[Cause.PENDING] = Reason(Protection.DEGRADED, _describe_pending(status), since_s=pending_s)
+    elif starting:
+        faults[Cause.STARTING] = Reason(Protection.DEGRADED, "the first scan since the agent's start is not finished")
+    if not synchronous:
+        faults |= [_not_waiting(wanted, status, link, commits)]
+    rpo_s = max(delay_s, pending_s or 0.0)
+    measured = rpo_s > 0 or (synchronous and pending_s is None)
+    named = {kind: replace(each, text=f"files {wanted.name}: {each.text}") for kind, each in faults.items()}
+    return SetCondition(wanted, True, named, status, "", synchronous, rpo_s if measured and not unlimited else None)
+
+
+def _problems(status: SetStatus) -> Iterator[tuple[str, Reason]]:
+    for kind in dict.fromkeys(each.kind for each in status.problems):
+        of_kind = [each for each in status.problems if each.kind == kind]
+        protection = Protection.UNPROTECTED if kind == FilesProblemKind.FAILING else Protection.DEGRADED
+        yield kind, Reason(protection, "; ".join(each.message for each in of_kind), of_kind[0].hint)
+
+
+def _describe_pending(status: SetStatus) -> str:
+    amount = f"{plural(status.pending_files, 'file')} ({size(status.pending_bytes)})"
+    if status.first_copy:
+        return f"the first copy is not finished: {amount} to go"
+    more = ", ..." if status.pending_files > len(status.pending_paths) else ""
+    return f"{amount} not stored yet" + (f": {', '.join(status.pending_paths)}{more}" if status.pending_paths else "")
+
+
+def _not_waiting(wanted: WantedSet, status: SetStatus, link: AgentLink, commits: Commits) -> tuple[str, Reason]:
+    text = "commits do not wait for them"
+    if not status.waits:
+        return Cause.FOLLOWS, Reason(Protection.DEGRADED, f"they are scanned, and {text}")
+    if not wanted.waits or link.awaited:  # a managed source, or a reason that applies to the database as well
+        return Cause.FOLLOWS, Reason(Protection.DEGRADED, text)
+    ready = link.confirms and commits.wanted_names
+    hint = f"on the primary: {set_standby_names(commits.wanted_names)}" if ready else "threefold check"
+    return Cause.NOT_AWAITED, Reason(Protection.DEGRADED, text, hint)
+
+
+def _age_s(at: str, now: datetime) -> float:
+    return max((now - datetime.fromisoformat(at)).total_seconds(), 0.0) if at else 0.0

@@ -1,0 +1,111 @@
+"""The faults and metrics of the sets of files. The leader measures them, and so notices a dead agent."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from functools import partial
+from typing import Final
+
+from threefold.engine.health.files_beacon import FilesProblemKind, find_agent
+from threefold.engine.health.files_condition import BeaconSeen, Cause, SetCondition, WantedSet, assess_files
+from threefold.engine.health.protection import Commits, Reason
+from threefold.kernel.clock import Clock
+from threefold.kernel.metrics import Metric, Sample
+from threefold.kernel.words import exact_duration
+from threefold.operations.monitoring.faults import Finding
+from threefold.operations.monitoring.slow_facts import Cached
+from threefold.operations.monitoring.stored_facts import StoreAccess
+
+_MAX_INTERVAL_S: Final = 20.0
+_LAG: Final = "lag"
+_ENDED: Final[dict[str, str]] = {
+    _LAG: "their lag is within max_files_lag again",
+    Cause.NOT_AWAITED: "commits wait for their agent again",
+    FilesProblemKind.ROOT_MISSING: "their path is back",
+    FilesProblemKind.UNREADABLE: "the agent can read all of them again",
+    FilesProblemKind.TOO_FEW_WATCHES: "all folders are watched again",
+    FilesProblemKind.MASS_CHANGE: "there was no further mass change",
+    FilesProblemKind.FAILING: "the agent stores them again",
+}
+
+AGENT_UP = Metric("threefold_files_agent_up", "1 if the files agent is connected to the primary.")
+PROTECTED = Metric("threefold_files_protected", "1 only if each file of a confirmed commit is on two stores.")
+RPO = Metric("threefold_files_rpo_seconds", "The changes of how much time a disaster would lose of the set.")
+PENDING = Metric("threefold_files_pending_bytes", "Size of the files that commits do not wait for, until stored.")
+FAULT = Metric("threefold_files_fault", "1 if the set has a fault of this kind.")
+
+
+class FilesFaults:
+    """``max_lag_s``: [alerts] max_files_lag; 0: no limit."""
+
+    def __init__(self, sets: Sequence[WantedSet], clock: Clock, interval_s: float, max_lag_s: float) -> None:
+        self.sets = sets
+        self._clock = clock
+        self._interval_s = min(interval_s, _MAX_INTERVAL_S)
+        self._max_lag_s = max_lag_s
+        self._beacons = {each.standby: Cached[BeaconSeen](clock) for each in sets}
+        self._starting_since: dict[str, float] = {}
+
+    async def run(self, leads: Callable[[], bool], access: StoreAccess) -> None:
+        async def read(standby: str) -> BeaconSeen | None:
+            seen = await find_agent(access.stores, access.keyring, standby)
+            return seen if seen[1] else None
+
+        while True:
+            due = self._beacons.items() if leads() else ()
+            await asyncio.gather(*(cached.refresh(partial(read, name), self._interval_s) for name, cached in due))
+            await self._clock.sleep(1.0)
+
+    def findings(self, commits: Commits, open_faults: Iterable[str]) -> Iterator[Finding]:
+        conditions = self._conditions(commits)
+        for standby, each in {each.wanted.standby: each for each in conditions}.items():
+            if absent := each.faults.get(Cause.NO_AGENT):
+                yield Finding(f"files-agent/{standby}", True, absent.text, absent.hint)
+            elif each.runs:
+                yield Finding(f"files-agent/{standby}", False, f"the files agent {standby} runs again")
+        for each in conditions:
+            name = each.wanted.name
+            for kind, reason in self._faults(each).items():
+                text, hint = (reason.text, reason.hint) if reason else (f"files {name}: {_ENDED[kind]}", "")
+                yield Finding(f"files/{name}/{kind}", reason is not None, text, hint)
+        known = {f"files-agent/{each.standby}" for each in self.sets} | {f"files/{each.name}" for each in self.sets}
+        for fault in open_faults:
+            if fault.startswith("files") and (subject := "/".join(fault.split("/")[:2])) not in known:
+                yield Finding(fault, False, f"{subject.partition('/')[2]} is no longer in [[files]]")
+
+    def samples(self, commits: Commits) -> Iterator[Sample]:
+        conditions = self._conditions(commits)
+        for standby, runs in {each.wanted.standby: each.runs for each in conditions}.items():
+            yield AGENT_UP.of(runs, standby=standby)
+        for each in conditions:
+            name = each.wanted.name
+            yield PROTECTED.of(each.lossless, set=name)
+            yield RPO.of(each.rpo_s, set=name)
+            yield PENDING.of(each.status.pending_bytes if each.status else None, set=name)
+            for kind, reason in self._faults(each).items():
+                yield FAULT.of(reason is not None, set=name, kind=str(kind))
+
+    def _conditions(self, commits: Commits) -> tuple[SetCondition, ...]:
+        beacons = {name: seen for name, cached in self._beacons.items() if (seen := cached.value)}
+        conditions, now = assess_files(self.sets, beacons, commits, self._clock.now()), self._clock.monotonic()
+        starting = (each.wanted.name for each in conditions if Cause.STARTING in each.faults)
+        self._starting_since = {name: self._starting_since.get(name, now) for name in starting}
+        return conditions
+
+    def _faults(self, condition: SetCondition) -> dict[str, Reason | None]:
+        """By kind. None: the set does not have it. Without the agent's report, only what is present is known."""
+        found = {kind: condition.faults.get(kind) for kind in _ENDED} | {_LAG: self._lag(condition)}
+        complete = condition.status is not None and Cause.STARTING not in condition.faults
+        return {kind: reason for kind, reason in found.items() if reason or complete}
+
+    def _lag(self, condition: SetCondition) -> Reason | None:
+        now, faults = self._clock.monotonic(), condition.faults
+        causes = [
+            faults[kind] for kind in (Cause.PENDING, Cause.STARTING, Cause.FOLLOWS, Cause.NOT_AWAITED) if kind in faults
+        ]
+        starting_s = now - self._starting_since.get(condition.wanted.name, now)
+        if not causes or not 0 < self._max_lag_s < max(condition.rpo_s or 0.0, causes[0].since_s or 0.0, starting_s):
+            return None
+        text = f"{causes[0].text}; the lag exceeds {exact_duration(self._max_lag_s)}"
+        return Reason(causes[0].protection, text, "see the log of `threefold files run`")

@@ -1,0 +1,27 @@
+"""The JSON of the files' part of the status."""
+
+from __future__ import annotations
+
+from dataclasses import asdict
+from typing import Any
+
+from threefold.engine.health.files_condition import SetCondition
+
+
+def set_json(condition: SetCondition) -> dict[str, Any]:
+    """The counts are null unless a running agent reports the set."""
+    wanted, status = condition.wanted, asdict(condition.status) if condition.status else {}
+    return {
+        "name": wanted.name,
+        "path": status.get("path", wanted.path),
+        "standby": wanted.standby,
+        "host": condition.host or None,
+        "agent_runs": condition.runs,
+        "protection": condition.protection.value,
+        "synchronous": condition.synchronous,
+        "rpo_seconds": condition.rpo_s,
+        **{name: status.get(name) for name in ("files", "bytes", "pending_files", "pending_bytes", "pending_paths")},
+        "reasons": [
+            {"kind": str(kind), "text": each.text, "hint": each.hint} for kind, each in condition.faults.items()
+        ],
+    }
