@@ -10,7 +10,8 @@ files/packs/{set}/{id}              content, and the pieces of manifests
 from __future__ import annotations
 
 import re
-from typing import Final, NamedTuple
+from dataclasses import dataclass
+from typing import Final
 
 PREFIX: Final = "files"
 RUNS: Final = "runs"
@@ -31,7 +32,8 @@ _TAILS: Final = {
 }
 
 
-class Key(NamedTuple):
+@dataclass(frozen=True, slots=True)
+class Key:
     """A parsed key. ``number``: of the run or the manifest. ``index``: the slot, or the count of a pack."""
 
     kind: str

@@ -68,7 +68,7 @@ class Version(NamedTuple):
 
     @property
     def changed(self) -> datetime:
-        return _EPOCH + self.changed_us * _MICROSECOND
+        return time_of(self.changed_us)
 
     def restores_as(self, other: Version) -> bool:
         """Whether a restore of both gives the same. A copy of a file differs from it only in inode and ctime."""
@@ -78,6 +78,10 @@ class Version(NamedTuple):
 def microseconds(moment: datetime) -> int:
     """A time in the unit of `Version.changed_us`."""
     return (moment - _EPOCH) // _MICROSECOND
+
+
+def time_of(micros: int) -> datetime:
+    return _EPOCH + micros * _MICROSECOND
 
 
 def encode(version: Version) -> bytes:

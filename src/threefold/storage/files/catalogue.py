@@ -1,0 +1,223 @@
+"""All kept versions of a set: its newest manifest, and the journal after it.
+
+Prune deletes what a newer manifest has replaced, so a reader of an older one could find a journal that ends early.
+After it has read the journal, the reader therefore checks by key that no newer manifest exists, or else starts again.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Iterable, Iterator, Sequence
+from contextlib import asynccontextmanager
+from datetime import datetime
+from typing import Final
+
+from threefold.kernel import words
+from threefold.kernel.errors import Damaged, NotFound, UnknownMasterKey
+from threefold.kernel.majority import QUORUM
+from threefold.kernel.time_text import iso
+from threefold.storage.files import object_keys, objects
+from threefold.storage.files.choice import Chooser, Chosen, Moment, as_tree, lineage
+from threefold.storage.files.journal import WINDOW, RewoundError, Slot, copies_of, read_journal
+from threefold.storage.files.objects import ChunkRow, Container, Entry, Manifest, Place, Summary
+from threefold.storage.files.set_stores import SetStores
+from threefold.storage.files.version import Version, decode, microseconds, split, time_of
+from threefold.storage.files.version_table import VersionTable
+from threefold.storage.quorum.parts import part_of, timeline_of
+
+_PIECES_AT_ONCE: Final = 4
+_CHANGED_MAX: Final = 100_000
+
+
+class Catalogue:
+    """``chunks``: also read where the content is. ``settled``: omit the last entries unless two stores have them."""
+
+    def __init__(self, stores: SetStores, *, chunks: bool = True, settled: bool = False) -> None:
+        self.stores = stores
+        self._chunks = chunks
+        self._settled = settled
+        self._clear()
+
+    def _clear(self) -> None:
+        self.table = VersionTable()
+        self.summary = Summary()
+        self.containers: list[Container] = []
+        self.manifest_number = 0
+        self.entries = 0  # since the manifest
+        self.tail: deque[Slot] = deque(maxlen=WINDOW)  # the last of these in the head, without their settled ones
+        self.lost: list[str] = []  # the keys of entries that no store has intact
+        self._pieces: set[int] = set()  # the containers of the manifest's pieces
+        self._changed: set[bytes] | None = None
+
+    def close(self) -> None:
+        self.table.close()
+
+    # --- what it says ---
+
+    @property
+    def source(self) -> str:
+        """The path from which the set was last stored."""
+        return self.summary.source
+
+    def select(self, moment: Moment, under: bytes = b"", *, deleted: bool = False) -> Iterator[Chosen]:
+        """The versions of a moment, of a path and everything below it, in tree order. A parent may be missing."""
+        chooser = Chooser(self.summary.branches, moment)
+        chosen = (chooser.choose(list(map(decode, each)), deleted=deleted) for _, each in self.table.walk(under))
+        return as_tree(filter(None, chosen))
+
+    def versions(self, path: bytes) -> list[Version]:
+        """The versions of a path in all histories, oldest first."""
+        return list(map(decode, dict.fromkeys(self.table.records(path))))
+
+    def moment_at(self, at: datetime | None) -> Moment:
+        """The moment of a time, in the history that was current then; None for now. It has no extra files."""
+        branches = sorted(self.summary.branches.values(), key=lambda each: each.first_run)
+        begun = [each for each in branches if at is None or each.began_us <= microseconds(at)]
+        line = (begun or branches[:1])[-1].line
+        return Moment(part_of(line), timeline_of(line), at=at)
+
+    def incomplete(self, moment: Moment) -> str:
+        """Why files may be missing at this moment; "" if there is no reason."""
+        lines, name = list(lineage(self.summary.branches, moment)), self.stores.name
+        if self.lost:
+            return f"the stores have lost {self.lost[0]}, which held changes of {name}"
+        if not lines:
+            return f"the files of {name} were not yet protected at this point"
+        began = self.summary.branches[lines[-1]].began_us
+        if moment.at is not None and microseconds(moment.at) < began:
+            return f"the files of {name} are protected only since {iso(time_of(began))}"
+        state = next(self.summary.completeness[line] for line in lines if line in self.summary.completeness)
+        if state.pending == objects.NEVER_SCANNED:
+            return f"the first copy of {name} was not finished"
+        if state.pending and (state.up_to < moment.end):
+            return f"{words.plural(state.pending, 'changed file')} of {name} had not been stored yet"
+        return ""
+
+    def place(self, name: bytes) -> Place:
+        """Raises NotFound."""
+        rows = self.table.query("SELECT container, offset, stored, size FROM chunks WHERE name = ?", name)
+        if not rows:
+            raise NotFound(f"the stores have lost a chunk of {self.stores.name}")
+        return objects.place_of(self.containers, *rows[0])
+
+    def objects(self) -> dict[str, int]:
+        """The objects with content or with pieces of the manifest, and their sizes."""
+        used = {index for (index,) in self.table.query("SELECT DISTINCT container FROM chunks")} | self._pieces
+        return {each.key: each.base + each.size for each in map(self.containers.__getitem__, used)}
+
+    # --- reading it ---
+
+    async def load(self) -> None:
+        """Read everything. Raises Unavailable, Damaged."""
+        newest = await newer_manifest(self.stores, 0)
+        while True:
+            self.close()
+            self._clear()
+            failure: Damaged | NotFound | None = None
+            try:
+                if newest:
+                    await self._read_manifest(*newest)
+                await self._read_journal(thorough=True)
+            except (Damaged, NotFound) as error:
+                failure = error
+            if (newest := await newer_manifest(self.stores, self.manifest_number)) is None:
+                break
+        if isinstance(failure, UnknownMasterKey):
+            raise failure
+        if failure:
+            raise Damaged(f"the list of the files of {self.stores.name} is unreadable: {failure.message}") from failure
+
+    async def refresh(self) -> set[bytes] | None:
+        """Read what was stored since. Returns the paths with new versions; None: any. Raises as `load` does."""
+        self._changed = set()
+        try:
+            await self._read_journal(thorough=False)
+            if await newer_manifest(self.stores, self.manifest_number) is None:
+                return self._changed
+        except (RewoundError, Damaged):
+            pass
+        await self.load()
+        return None
+
+    async def _read_manifest(self, number: int, manifest: Manifest) -> None:
+        self.manifest_number, self.summary, self.containers = number, manifest.summary, list(manifest.containers)
+        self._pieces = {row[1] for row in (*manifest.version_pieces, *manifest.chunk_pieces)}
+        async for piece in self._read_pieces(manifest.version_pieces):
+            await asyncio.to_thread(self.table.add, piece)
+        async for piece in self._read_pieces(manifest.chunk_pieces if self._chunks else ()):
+            await asyncio.to_thread(self.table.add_chunks, objects.unpack_rows(piece))
+
+    async def _read_pieces(self, rows: Sequence[ChunkRow]) -> AsyncIterator[bytes]:
+        for first in range(0, len(rows), _PIECES_AT_ONCE):
+            wanted = [(row[0], objects.place_of(self.containers, *row[1:])) for row in rows[first:][:_PIECES_AT_ONCE]]
+            for (piece,) in await asyncio.gather(*(self.stores.chunks([one]) for one in wanted)):
+                yield piece
+
+    async def _read_journal(self, *, thorough: bool) -> None:
+        unsure: deque[Slot] = deque()
+        async for each in read_journal(self.stores, self.summary.run, self.summary.count, thorough=thorough):
+            unsure.append(each)
+            while unsure and (not self._settled or _settles(each, unsure[0])):
+                self.add(unsure.popleft())
+        for each in unsure:
+            if each.entry and len(await copies_of(self.stores, each.run, each.slot, QUORUM)) < QUORUM:
+                return
+            self.add(each)
+
+    def add(self, slot: Slot) -> None:
+        """Apply the next slot of the journal."""
+        entry = slot.entry or Entry(packs=self.summary.packs, settled=slot.slot)
+        if slot.entry is None:
+            self.lost.append(object_keys.slot_key(self.stores.name, slot.run, slot.slot))
+        self.summary.add(slot.run, slot.slot, entry)
+        self.entries += 1
+        while self.tail and _settles(slot, self.tail[0]):
+            self.tail.popleft()
+        self.tail.append(slot)
+        self.table.add(entry.versions)
+        if self._chunks:
+            self.table.add_chunks(_shifted(objects.unpack_rows(entry.chunks), len(self.containers)))
+            self.containers += entry.containers
+        if entry.branches:
+            self._changed = None
+        if self._changed is not None:
+            self._changed.update(key.replace(b"\0", b"/") for key, _ in split(entry.versions))
+            self._changed = self._changed if len(self._changed) <= _CHANGED_MAX else None
+
+
+async def newer_manifest(stores: SetStores, than: int) -> tuple[int, Manifest] | None:
+    """The newest manifest with its number, if that is above ``than``. Raises Unavailable, Damaged."""
+    claim = await stores.newest(object_keys.CLAIMS, than)
+    while claim > than:
+        for number in range(claim, than, -1):
+            key = object_keys.numbered(object_keys.MANIFESTS, stores.name, number)
+            if found := await stores.copies(key, objects.decode_manifest):
+                return number, found[0]
+        # A manifest that was claimed meanwhile may have replaced the absent ones.
+        before, claim = claim, await stores.newest(object_keys.CLAIMS, claim)
+        if claim == before:
+            break
+    return None
+
+
+def _settles(later: Slot, earlier: Slot) -> bool:
+    """Whether the later slot shows that the earlier one was on two stores."""
+    return later.run > earlier.run or (later.entry is not None and later.entry.settled > earlier.slot)
+
+
+def _shifted(rows: Iterable[ChunkRow], by: int) -> list[ChunkRow]:
+    return [(name, container + by, offset, stored, size) for name, container, offset, stored, size in rows]
+
+
+@asynccontextmanager
+async def open_catalogue(stores: SetStores, *, settled: bool = False) -> AsyncIterator[Catalogue]:
+    """Raises NotFound if the set was never stored; Unavailable, Damaged."""
+    catalogue = Catalogue(stores, settled=settled)
+    try:
+        await catalogue.load()
+        if not catalogue.summary.branches:
+            raise NotFound(f"the stores have no files of {stores.name}", hint="`threefold files run` stores them")
+        yield catalogue
+    finally:
+        catalogue.close()

@@ -1,0 +1,262 @@
+"""Writes a manifest that replaces the previous one and the journal since, and decides what prune may delete.
+
+A compaction claims a number, *then* reads the newest manifest. Readers use the highest number. Objects are unneeded
+only on account of a manifest that was on two stores while no higher number was claimed. Every later manifest descends
+from that one, and an agent names only new packs, and chunks of current versions. So what is unneeded once is never
+needed again, whatever runs at the same time.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Collection, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import count, islice
+from typing import Final
+
+from threefold.kernel.errors import Damaged, NotFound, Unavailable
+from threefold.kernel.majority import QUORUM
+from threefold.storage.files import object_keys, objects
+from threefold.storage.files import version as versions
+from threefold.storage.files.catalogue import Catalogue, newer_manifest, open_catalogue
+from threefold.storage.files.choice import Horizon, Retention
+from threefold.storage.files.journal import read_journal
+from threefold.storage.files.objects import ChunkRow, Container, Manifest
+from threefold.storage.files.packing import Packer
+from threefold.storage.files.set_stores import SetStores
+from threefold.storage.vault.chunker import CHUNK_BYTES, ChunkNamer
+from threefold.storage.vault.pack import PACK_BYTES, RECORD_BYTES, compress
+from threefold.storage.vault.presence import has_one, presence_of
+from threefold.storage.vault.uploads import Uploads
+
+_SPARSE_SHARE: Final = 0.7  # a pack with less live content is rewritten
+_SMALL_PACKS: Final = 8  # this many small packs are joined
+_READ_BYTES: Final = 8 * 2**20
+_PARALLEL: Final = 16
+_ROWS_IN_PIECE: Final = CHUNK_BYTES // objects.CHUNK_ROW_BYTES
+
+
+@dataclass(frozen=True, slots=True)
+class Compacted:
+    """``manifest``: the number of the newest one. ``written``: it is new. ``dropped``: versions."""
+
+    manifest: int
+    written: bool
+    dropped: int = 0
+    moved_bytes: int = 0
+
+
+async def compact(
+    stores: SetStores, horizon: Horizon | None = None, *, repack: bool = False, dry_run: bool = False
+) -> Compacted:
+    """With a horizon, nothing is written if nothing would change. Raises NotFound, Unavailable, Damaged."""
+    if horizon is not None or dry_run:
+        async with open_catalogue(stores, settled=True) as catalogue:
+            dropped = await asyncio.to_thread(_drop_versions, catalogue, horizon)
+            moving = await asyncio.to_thread(_to_move, catalogue, repack=repack)
+            newest = await stores.newest(object_keys.CLAIMS) == catalogue.manifest_number
+            if dry_run or (newest and not (dropped or moving or catalogue.entries)):
+                return Compacted(catalogue.manifest_number, False, dropped, sum(moving.values()))
+    number = await stores.claim(object_keys.CLAIMS)
+    try:
+        async with open_catalogue(stores, settled=True) as catalogue:
+            dropped = await asyncio.to_thread(_drop_versions, catalogue, horizon)
+            moving = await asyncio.to_thread(_to_move, catalogue, repack=repack)
+            await _publish(catalogue, number, await _write(catalogue, number, moving), horizon)
+    finally:
+        await stores.close()
+    return Compacted(number, True, dropped, sum(moving.values()))
+
+
+def _drop_versions(catalogue: Catalogue, horizon: Horizon | None) -> int:
+    """Leave only the kept versions in the catalogue, and their chunks. Returns how many were dropped."""
+    if horizon is None:
+        return 0
+    table, retention, dropped = catalogue.table, Retention(catalogue.summary.branches, horizon), 0
+    table.query("CREATE TABLE used (name BLOB)")
+    for key, records in table.walk():
+        kept = retention.kept(list(map(versions.decode, dict.fromkeys(records))))
+        if len(kept) < len(records):
+            dropped += len(records) - len(kept)
+            table.query("DELETE FROM versions WHERE key = ?", key)
+            table.add(b"".join(map(versions.encode, kept)))
+        table.write("INSERT INTO used VALUES (?)", [(name,) for each in kept for name in each.chunks])
+    table.query("DELETE FROM chunks WHERE name NOT IN used")
+    return dropped
+
+
+def _to_move(catalogue: Catalogue, *, repack: bool) -> dict[int, int]:
+    """The containers to empty, with their live bytes: entries, and with ``repack`` sparse and small packs."""
+    statement = "SELECT container, sum(stored + ?) FROM chunks GROUP BY container"
+    live, containers = dict(catalogue.table.query(statement, RECORD_BYTES)), catalogue.containers
+    moving = {at for at in live if containers[at].base}
+    if repack:
+        moving |= {at for at in live if live[at] < _SPARSE_SHARE * (containers[at].size - 100)}
+        small = {at for at in live if containers[at].size < PACK_BYTES // 4}
+        moving |= small if len(small) >= _SMALL_PACKS else set()
+    return {at: live[at] for at in sorted(moving)}
+
+
+async def _write(catalogue: Catalogue, number: int, moving: Collection[int]) -> Manifest:
+    stores, indexes = catalogue.stores, count()
+
+    def new_id() -> str:
+        return object_keys.new_pack_id(object_keys.BY_MANIFEST, number, next(indexes), stores.clock.new_id())
+
+    async with Uploads(stores.stores, stores.clock, in_memory=2) as uploads:
+        await _move(catalogue, Packer(stores, uploads, new_id), moving)
+        used = await asyncio.to_thread(catalogue.table.query, "SELECT DISTINCT container FROM chunks")
+        renumbered = {old: new for new, (old,) in enumerate(used)}
+        packer = Packer(stores, uploads, new_id)
+        packer.containers = [catalogue.containers[old] for old in renumbered]
+        version_pieces = await _store_pieces(stores, packer, _version_pieces(catalogue))
+        chunk_pieces = await _store_pieces(stores, packer, _chunk_pieces(catalogue, renumbered))
+        await packer.end_pack()
+        await uploads.finish()
+    return Manifest(catalogue.summary, tuple(packer.containers), version_pieces, chunk_pieces)
+
+
+async def _move(catalogue: Catalogue, packer: Packer, moving: Collection[int]) -> None:
+    """Copy the live chunks of these containers into new packs. A chunk that is lost keeps its place."""
+    stores, table = catalogue.stores, catalogue.table
+    packer.containers = catalogue.containers
+    await asyncio.to_thread(table.query, "CREATE INDEX places ON chunks (container, offset)")
+
+    async def read(at: int) -> list[tuple[bytes, int, bytes]]:
+        rows = table.query("SELECT * FROM chunks WHERE container = ? ORDER BY offset", at)
+        wanted = [(row[0], objects.place_of(catalogue.containers, *row[1:])) for row in rows]
+        found = []
+        for group in _read_groups(wanted):
+            try:
+                found += await asyncio.to_thread(_compressed, group, await stores.chunks(group))
+            except (Damaged, NotFound) as error:
+                stores.note(f"content of {stores.name} cannot be moved: {error.message}")
+        return found
+
+    for group in _parallel_groups(catalogue.containers, moving):
+        for chunks in await asyncio.gather(*map(read, group)):
+            for chunk in chunks:
+                packer.add(*chunk)
+                await packer.upload_full()
+        await asyncio.to_thread(table.add_chunks, packer.rows)
+        packer.rows.clear()
+    await packer.end_pack()
+
+
+def _compressed(
+    wanted: Sequence[tuple[bytes, objects.Place]], plain: Iterable[bytes]
+) -> list[tuple[bytes, int, bytes]]:
+    return [(name, place.size, compress(each)) for (name, place), each in zip(wanted, plain, strict=True)]
+
+
+def _read_groups(wanted: Sequence[tuple[bytes, objects.Place]]) -> Iterator[Sequence[tuple[bytes, objects.Place]]]:
+    """Limits the plain size, which can be far above the stored one."""
+    first = size = 0
+    for end, (_, place) in enumerate(wanted, 1):
+        size += place.size
+        if size >= _READ_BYTES or end == len(wanted):
+            yield wanted[first:end]
+            first, size = end, 0
+
+
+def _parallel_groups(containers: Sequence[Container], moving: Iterable[int]) -> Iterator[list[int]]:
+    group: list[int] = []
+    for at in moving:
+        group.append(at)
+        if len(group) >= _PARALLEL or sum(containers[each].size for each in group) >= _READ_BYTES:
+            yield group
+            group = []
+    yield group
+
+
+def _version_pieces(catalogue: Catalogue) -> Iterator[bytes]:
+    piece = bytearray()
+    for _, records in catalogue.table.walk():
+        piece += b"".join(records)
+        if len(piece) >= CHUNK_BYTES:
+            yield bytes(piece)
+            piece.clear()
+    yield bytes(piece)
+
+
+def _chunk_pieces(catalogue: Catalogue, renumbered: dict[int, int]) -> Iterator[bytes]:
+    last = b""
+    while rows := catalogue.table.query("SELECT * FROM chunks WHERE name > ? ORDER BY 1 LIMIT ?", last, _ROWS_IN_PIECE):
+        yield objects.pack_rows((name, renumbered[at], offset, stored, size) for name, at, offset, stored, size in rows)
+        last = rows[-1][0]
+
+
+async def _store_pieces(stores: SetStores, packer: Packer, pieces: Iterator[bytes]) -> tuple[ChunkRow, ...]:
+    namer = ChunkNamer(stores.keyring)
+
+    def add_next() -> list[ChunkRow]:
+        return [packer.add(namer.name(piece), len(piece), compress(piece)) for piece in islice(pieces, 1)]
+
+    rows: list[ChunkRow] = []
+    while added := await asyncio.to_thread(add_next):
+        rows += added
+        await packer.upload_full()
+    return tuple(rows)
+
+
+async def _publish(catalogue: Catalogue, number: int, manifest: Manifest, horizon: Horizon | None) -> None:
+    stores = catalogue.stores
+    key = object_keys.numbered(object_keys.MANIFESTS, stores.name, number)
+    body = objects.encode_manifest(manifest, key, stores.keyring, stores.nonce())
+    # A new branch may inherit versions from before the horizon.
+    if horizon is not None and await _has_new_branch(catalogue):
+        raise Unavailable(f"a new history of {stores.name} began meanwhile", hint="run the command again")
+    await stores.still_members()
+    if not await stores.put(key, body):
+        raise Damaged(f"a store has a different object with the key {key}")
+    await stores.still_members()
+
+
+async def _has_new_branch(catalogue: Catalogue) -> bool:
+    stores, summary = catalogue.stores, catalogue.summary
+    for run in range(summary.run + 1, await stores.newest(object_keys.RUNS, summary.run) + 1):
+        found = await stores.copies(object_keys.slot_key(stores.name, run, 0), objects.decode_slot, wanted=QUORUM)
+        if any(isinstance(each, objects.Entry) and each.branches for each in found):
+            return True
+    return False
+
+
+async def needed(stores: SetStores) -> dict[str, int]:
+    """The objects that a recovery reads, with their sizes; 0 where that is unknown. Raises Unavailable, Damaged.
+
+    Reads the newest manifest without its pieces, and the headers of the journal since.
+    """
+    number, manifest = await newer_manifest(stores, 0) or (0, Manifest(objects.Summary(), (), (), ()))
+    found = {object_keys.numbered(object_keys.MANIFESTS, stores.name, number): 0} if number else {}
+    containers = list(manifest.containers)
+    async for each in read_journal(stores, manifest.summary.run, manifest.summary.count, thorough=True):
+        found[object_keys.slot_key(stores.name, each.run, each.slot)] = 0
+        rows = objects.unpack_rows(each.entry.chunks) if each.entry else ()
+        containers += [each.entry.containers[at] for at in {row[1] for row in rows} if each.entry]
+    return found | {each.key: each.base + each.size for each in containers}
+
+
+async def unneeded(stores: SetStores, listed: Iterable[str]) -> set[str] | None:
+    """Those of the keys that may be deleted. None: that cannot be decided now. Raises Unavailable, Damaged."""
+    number = await stores.newest(object_keys.CLAIMS)
+    key = object_keys.numbered(object_keys.MANIFESTS, stores.name, number)
+    copies = await stores.copies(key, objects.decode_manifest, wanted=QUORUM)
+    if len(copies) < QUORUM or await stores.newest(object_keys.CLAIMS, number) != number:
+        return None
+    named = {each.key for each in copies[0].containers}
+    presence = await presence_of(stores.stores, [(each,) for each in sorted(named)], has_one, enough=QUORUM)
+    if any(len(each.on) < QUORUM for each in presence.values()):
+        return None
+    keys = ((each, object_keys.parse(each)) for each in listed if each not in named)
+    return {each for each, at in keys if at and at.name == stores.name and _is_replaced(at, number, copies[0].summary)}
+
+
+def _is_replaced(key: object_keys.Key, manifest: int, covered: objects.Summary) -> bool:
+    """Claims stay. So do the slots after the end of a run, because one of them is its seal (invariant 4)."""
+    if key.kind == object_keys.JOURNAL:
+        return key.index < (covered.count if key.number == covered.run else covered.ends.get(key.number, 0))
+    if key.writer == object_keys.BY_RUN:
+        return (key.number, key.index) < (covered.run, covered.packs)
+    if key.writer == object_keys.BY_MANIFEST:
+        return key.number <= manifest
+    return key.kind == object_keys.MANIFESTS and key.number < manifest

@@ -1,0 +1,119 @@
+"""Reads the journal of a set: the entries that count, in order.
+
+Each start of an agent is a *run*, whose entries are in consecutive slots. Slot 0 says which run it follows, and how
+many slots of that run count. Its writer has sealed all earlier runs before (journal_writer.py), so these slots include
+every confirmed entry. The newest run with an entry in slot 0 is the *head*. It ends before its first slot without an
+entry: a confirmed entry is on two stores, as are all before it, and any two stores include one of them.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator
+from typing import Final, NamedTuple
+
+from threefold.kernel.errors import Damaged, UnknownMasterKey
+from threefold.kernel.tasks import cancel_and_wait
+from threefold.storage.files import object_keys
+from threefold.storage.files.objects import Entry, decode_slot
+from threefold.storage.files.set_stores import SetStores
+
+WINDOW: Final = 8  # a writer sends a slot only when the one this far before it is on two stores
+_PARALLEL: Final = 16
+
+
+class Slot(NamedTuple):
+    """``entry`` is None if it is lost on all stores."""
+
+    run: int
+    slot: int
+    entry: Entry | None
+
+
+class RewoundError(Exception):
+    """A new run counts fewer slots than the reader has used, so it has to read everything again."""
+
+
+async def copies_of(stores: SetStores, run: int, slot: int, wanted: int = 1) -> list[Entry]:
+    """The copies of the entry in a slot; none if it is empty or sealed. Raises Unavailable, Damaged."""
+    key = object_keys.slot_key(stores.name, run, slot)
+    found = await stores.copies(key, decode_slot, counts=lambda each: isinstance(each, Entry), wanted=wanted)
+    return [each for each in found if isinstance(each, Entry)]
+
+
+async def read_journal(stores: SetStores, run: int, count: int, *, thorough: bool) -> AsyncIterator[Slot]:
+    """The slots after the first ``count`` of ``run``. Raises Unavailable, Damaged.
+
+    ``thorough``: also look for entries beyond a lost one at the end. Without it, raises RewoundError.
+    """
+    spans = await _spans(stores, run)
+    counted = spans.get(run, 0)
+    if not thorough and counted is not None and counted < count:
+        raise RewoundError
+    for number, end in sorted(spans.items()):
+        first = count if number == run else 0
+        while True:
+            async for each in _read_slots(stores, number, first, end):
+                first = each.slot + 1
+                yield each
+            if end is not None or not thorough or (known := await _known_end(stores, number, first)) <= first:
+                break
+            async for each in _read_slots(stores, number, first, known):
+                yield each
+            first = known
+
+
+async def _spans(stores: SetStores, first: int) -> dict[int, int | None]:
+    """The runs from ``first`` on that count, each with its number of slots; None for the head."""
+    spans: dict[int, int | None] = {}
+    run: int = await stores.newest(object_keys.RUNS, first)
+    end: int | None = None
+    while run > first:
+        if opening := await copies_of(stores, run, 0):
+            spans[run] = end
+            run, end = opening[0].follows
+        elif spans:
+            raise Damaged(
+                f"{object_keys.slot_key(stores.name, run, 0)} is lost on all stores",
+                hint="`threefold store scrub` repairs it if a store that is away has a copy",
+            )
+        else:
+            run -= 1
+    return spans | {run: end} if run == first > 0 else spans
+
+
+async def _read_slots(stores: SetStores, run: int, first: int, end: int | None) -> AsyncIterator[Slot]:
+    """Up to ``end``, or else to the first slot without an entry."""
+
+    async def read(slot: int) -> Slot:
+        try:
+            return Slot(run, slot, next(iter(await copies_of(stores, run, slot)), None))
+        except UnknownMasterKey:
+            raise
+        except Damaged:
+            damaged.add(slot)
+            return Slot(run, slot, None)
+
+    damaged: set[int] = set()
+    parallel = 1  # most readers of the head find nothing new
+    while end is None or first < end:
+        slots = range(first, min(first + parallel, end or first + parallel))
+        tasks = [asyncio.create_task(read(slot)) for slot in slots]
+        try:
+            for task in tasks:
+                found = await task
+                if found.entry is None and end is None and found.slot not in damaged:
+                    return
+                yield found
+        finally:
+            await cancel_and_wait(*tasks)
+        first, parallel = slots.stop, min(2 * parallel, _PARALLEL)
+
+
+async def _known_end(stores: SetStores, run: int, first: int) -> int:
+    """How many slots were on two stores, according to the last listed entry after slot ``first``."""
+    listed = await stores.listed(object_keys.slot_key(stores.name, run, 0).rpartition("/")[0])
+    for slot in sorted((key.index for key in map(object_keys.parse, listed) if key), reverse=True):
+        if slot > first and (found := await copies_of(stores, run, slot)):
+            return found[0].settled
+    return first

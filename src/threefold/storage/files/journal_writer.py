@@ -1,0 +1,207 @@
+"""Begins a run of a set's journal, and appends entries to it.
+
+A writer claims the next run, and then seals each earlier run that could still grow: it creates a seal in the first free
+slot on two stores, so that no entry can ever be there on two. The earlier writer confirms an entry only when it and all
+before it are on two stores. So the new writer has read every confirmed entry, and the earlier one confirms no more.
+
+The last entries of the sealed run may be on one store only, and their slots on the others may hold seals. They may be
+confirmed, if a store is lost. So slot 0 of the new run repeats them, with their content, and does not count their
+slots.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import Callable, Sequence
+from dataclasses import replace
+from itertools import count
+from typing import Final
+
+from threefold.kernel.errors import Damaged, Fenced, Unavailable
+from threefold.kernel.majority import QUORUM
+from threefold.kernel.tasks import cancel_and_wait
+from threefold.storage.files import object_keys, objects
+from threefold.storage.files.catalogue import Catalogue
+from threefold.storage.files.journal import WINDOW, Slot, copies_of
+from threefold.storage.files.objects import Entry, Summary
+from threefold.storage.files.packing import Packer
+from threefold.storage.files.set_stores import TIMEOUT_S, SetStores
+from threefold.storage.stores.confirm import KeyTaken, Stored
+from threefold.storage.vault.pack import compress
+from threefold.storage.vault.uploads import Uploads
+
+_AHEAD: Final = 8 * WINDOW
+
+
+class JournalWriter:
+    """The writer of one run. ``on_change`` is called when ``settled`` has grown or ``failure`` is set."""
+
+    def __init__(self, stores: SetStores, run: int) -> None:
+        self.run = run
+        self.sent = 0
+        self.settled = 0  # this many slots are on two stores
+        self.failure: BaseException | None = None
+        self.on_change: Callable[[], None] = lambda: None
+        self._stores = stores
+        self._open: dict[int, asyncio.Task[None]] = {}
+        self._stored: set[int] = set()
+        self._changed = asyncio.Event()
+        self._packs = 0
+        self._packers: dict[Packer, int] = {}  # those in use, with the lowest count that their packs can have
+        self._counting = threading.Lock()
+
+    def packer(self, uploads: Uploads) -> Packer:
+        """A packer for one entry. Prune keeps its packs until `append` or `discard` has been called with it."""
+
+        clock = self._stores.clock
+
+        def new_id() -> str:
+            with self._counting:
+                self._packs += 1
+                return object_keys.new_pack_id(object_keys.BY_RUN, self.run, self._packs - 1, clock.new_id())
+
+        packer = Packer(self._stores, uploads, new_id)
+        self._packers[packer] = self._packs
+        return packer
+
+    def discard(self, packer: Packer) -> None:
+        del self._packers[packer]
+
+    async def wait_for_room(self, unsettled: int = WINDOW - 1) -> None:
+        """Wait until at most that many slots are not on two stores. Raises Fenced."""
+        while self.failure is None and self.sent - self.settled > unsettled:
+            self._changed.clear()
+            await self._changed.wait()
+        if self.failure is not None:
+            raise self.failure
+
+    def append(self, entry: Entry, own_pack: bytes = b"", packer: Packer | None = None) -> int:
+        """Send an entry whose other packs are on two stores, after `wait_for_room`. Returns its size."""
+        if packer is not None:
+            self.discard(packer)
+        packs = min(self._packers.values(), default=self._packs)
+        key = object_keys.slot_key(self._stores.name, self.run, self.sent)
+        entry = replace(entry, settled=self.settled, packs=packs)
+        body = objects.encode_entry(entry, own_pack, key, self._stores.keyring, self._stores.nonce())
+        self._open[self.sent] = asyncio.create_task(self._write(self.sent, key, body))
+        self.sent += 1
+        return len(body)
+
+    async def close(self) -> None:
+        await cancel_and_wait(*self._open.values())
+
+    async def _write(self, slot: int, key: str, body: bytes) -> None:
+        try:
+            if not all(isinstance(answer, Stored) for answer in await self._stores.create(key, body)):
+                raise Fenced(f"another process has taken over the files of {self._stores.name}")
+            self._stored.add(slot)
+            while self.failure is None and self.settled in self._stored:
+                self._stored.remove(self.settled)
+                self.settled += 1
+        except Exception as error:  # noqa: BLE001 - raised by `wait_for_room`
+            self.failure = error
+        del self._open[slot]
+        self._changed.set()
+        self.on_change()
+
+
+async def begin_run(catalogue: Catalogue, opening: Callable[[Summary, int], Entry]) -> JournalWriter:
+    """Take the journal over, and load the catalogue. ``opening``: slot 0 without content, from the summary and the run.
+
+    Raises Fenced, Unavailable, Damaged, and what ``still_members`` raises.
+    """
+    stores = catalogue.stores
+    writer = JournalWriter(stores, await stores.claim(object_keys.RUNS))
+    await stores.still_members()
+    try:
+        await catalogue.load()
+        await _seal_earlier_runs(catalogue, writer.run)
+        repeated, follows = await _weak_tail(catalogue)
+        own = opening(catalogue.summary, writer.run)
+        async with Uploads(stores.stores, stores.clock) as uploads:
+            packer = writer.packer(uploads)
+            entry, pack = await _with_own_content(stores, packer, objects.joined([*repeated, own]))
+            await uploads.finish()
+        writer.append(replace(entry, follows=follows), pack, packer)
+        async with asyncio.timeout(TIMEOUT_S):
+            await writer.wait_for_room(0)
+    except BaseException as error:
+        await writer.close()
+        if isinstance(error, TimeoutError):
+            raise Unavailable(f"too few stores answer to begin storing {stores.name}") from None
+        raise
+    catalogue.add(Slot(writer.run, 0, replace(own, follows=follows)))
+    return writer
+
+
+async def fence(stores: SetStores) -> None:
+    """End the newest run. Its agent begins another one before it stores anything. Raises as `begin_run` does."""
+    catalogue = Catalogue(stores, chunks=False)
+    try:
+        await begin_run(catalogue, lambda *_: Entry())
+    finally:
+        catalogue.close()
+        await stores.close()
+
+
+async def _seal_earlier_runs(catalogue: Catalogue, own: int) -> None:
+    """Afterwards the catalogue has every entry that an earlier writer can confirm."""
+    stores = catalogue.stores
+    for attempt in count():
+        head, end = catalogue.summary.run, catalogue.summary.count
+        if head > own:
+            raise Fenced(f"another process has taken over the files of {stores.name}")
+        slots = [(run, 0) for run in range(own - 1, head, -1)] + ([(head, end)] if head else [])
+        for run, slot in slots:
+            if not await _seal(stores, run, slot):
+                break
+        else:
+            return
+        if attempt:  # a busy writer is always ahead of us, and stops when it reaches this seal
+            await _seal(stores, run, slot + attempt * _AHEAD)
+        await catalogue.refresh()
+
+
+async def _seal(stores: SetStores, run: int, slot: int) -> bool:
+    """Whether two stores have a seal in the slot. Otherwise it has an entry. Raises TimeoutError."""
+    key = object_keys.slot_key(stores.name, run, slot)
+
+    def is_seal(answer: Stored | KeyTaken) -> bool | None:
+        try:
+            return isinstance(answer, Stored) or objects.is_seal(key, answer.existing, stores.keyring)
+        except Damaged:
+            return None
+
+    def decided(answers: Sequence[Stored | KeyTaken]) -> bool:
+        found = list(map(is_seal, answers))
+        return found.count(True) >= QUORUM or False in found
+
+    async with asyncio.timeout(TIMEOUT_S):
+        answers = await stores.create(key, objects.encode_marker(key, stores.keyring, stores.nonce()), decided)
+    return list(map(is_seal, answers)).count(True) >= QUORUM
+
+
+async def _weak_tail(catalogue: Catalogue) -> tuple[list[Entry], tuple[int, int]]:
+    """The last entries, from the first that is not on two stores, and the run and the count of slots before them."""
+    tail = [(each, each.entry) for each in catalogue.tail if each.entry]
+    for at, (each, entry) in enumerate(tail):
+        if len(await copies_of(catalogue.stores, each.run, each.slot, QUORUM)) < QUORUM:
+            return [entry for _, entry in tail[at:]], (each.run, each.slot) if each.slot else entry.follows
+    return [], (catalogue.summary.run, catalogue.summary.count)
+
+
+async def _with_own_content(stores: SetStores, packer: Packer, entry: Entry) -> tuple[Entry, bytes]:
+    """Copy the chunks that are in other entries. Those in packs are on two stores."""
+    in_packs = []
+    for at, container in enumerate(entry.containers):
+        rows = [row for row in objects.unpack_rows(entry.chunks) if row[1] == at]
+        if not container.base:
+            in_packs += rows
+        elif rows:
+            wanted = [(row[0], objects.place_of(entry.containers, *row[1:])) for row in rows]
+            for row, plain in zip(rows, await stores.chunks(wanted), strict=True):
+                packer.add(row[0], len(plain), compress(plain))
+                await packer.upload_full()
+    copied, pack = await packer.entry(Entry())
+    return objects.joined([replace(entry, chunks=objects.pack_rows(in_packs)), copied]), pack

@@ -1,0 +1,266 @@
+"""Entries, seals, manifests and claims of a set (docs/reference/format-files.md). Pure.
+
+     0   4  magic ``3FF1``
+     4   4  size of the header
+     8   .  header: zstd, encrypted with the object key as associated data (kernel/sealed_document.py)
+     .   .  only in an entry: a pack with the content of its small files
+
+The header is a line of JSON. In an entry, the chunk table and the versions follow it. So the journal can be read
+without the files' content, and a small file is stored with one request.
+"""
+
+from __future__ import annotations
+
+import json
+import struct
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import astuple, dataclass, field, replace
+from typing import Any, Final, NamedTuple
+
+import zstandard
+
+from threefold.kernel.errors import Damaged
+from threefold.kernel.keys import Keyring
+from threefold.kernel.sealed_document import open_object, seal_object
+from threefold.storage.files import object_keys
+from threefold.storage.files.choice import Branch
+from threefold.storage.vault import pack as packs
+from threefold.storage.vault import validation
+from threefold.storage.vault.chunker import CHUNK_ID_BYTES
+
+_PURPOSE: Final = "files"
+_MAGIC: Final = b"3FF1"
+_START: Final = struct.Struct(">4sI")
+_CHUNK: Final = struct.Struct(f">{CHUNK_ID_BYTES}sIIII")
+CHUNK_ROW_BYTES: Final = _CHUNK.size
+NEVER_SCANNED: Final = -1
+
+ChunkRow = tuple[bytes, int, int, int, int]  # name, index of the container, offset, stored size, plain size
+
+
+class Container(NamedTuple):
+    """An object with a pack, which begins at ``base`` and has ``size`` bytes."""
+
+    key: str
+    pack: str
+    base: int
+    size: int
+
+
+class Place(NamedTuple):
+    """Where a chunk is: at ``offset`` of the pack that begins at ``base`` of the object ``key``."""
+
+    key: str
+    pack: str
+    base: int
+    offset: int
+    stored: int
+    size: int
+
+    @property
+    def location(self) -> packs.ChunkLocation:
+        return packs.ChunkLocation(self.pack, self.offset, self.stored, self.size)
+
+
+class Completeness(NamedTuple):
+    """On a line, every change from before the position ``up_to`` is stored. ``pending``: known changes that are not."""
+
+    line: int
+    up_to: int
+    pending: int  # or NEVER_SCANNED
+
+
+@dataclass(frozen=True, slots=True)
+class Entry:
+    """A slot of the journal. The entry's own pack is the container with an empty key.
+
+    ``settled``: the slots of its run that were on two stores when it was sent. ``packs``: later entries of its run name
+    no pack with a lower count. ``follows``, in slot 0: the previous run, and how many of its slots count.
+    """
+
+    versions: bytes = b""
+    chunks: bytes = b""
+    containers: tuple[Container, ...] = ()
+    branches: tuple[Branch, ...] = ()
+    completeness: tuple[Completeness, ...] = ()
+    source: str = ""
+    settled: int = 0
+    packs: int = 0
+    follows: tuple[int, int] = (0, 0)
+
+
+@dataclass(slots=True)
+class Summary:
+    """What the journal says apart from versions and chunks, up to slot ``count`` of ``run``."""
+
+    run: int = 0
+    count: int = 0
+    packs: int = 0
+    source: str = ""
+    branches: dict[int, Branch] = field(default_factory=dict)
+    completeness: dict[int, Completeness] = field(default_factory=dict)
+    ends: dict[int, int] = field(default_factory=dict)  # earlier run → its slots that count
+
+    def add(self, run: int, slot: int, entry: Entry) -> None:
+        self.run, self.count, self.packs = run, slot + 1, entry.packs
+        self.source = entry.source or self.source
+        self.branches |= {each.line: each for each in entry.branches}
+        self.completeness |= {each.line: each for each in entry.completeness}
+        if slot == 0 and entry.follows[0]:
+            self.ends[entry.follows[0]] = entry.follows[1]
+
+
+@dataclass(frozen=True, slots=True)
+class Manifest:
+    """The versions in tree order and the chunk table are in pieces, which are chunks in ``containers``."""
+
+    summary: Summary
+    containers: tuple[Container, ...]
+    version_pieces: tuple[ChunkRow, ...]
+    chunk_pieces: tuple[ChunkRow, ...]
+
+
+class Seal:
+    """Occupies a slot, so that the run ends before it."""
+
+
+def pack_rows(rows: Iterable[ChunkRow]) -> bytes:
+    return b"".join(_CHUNK.pack(*row) for row in rows)
+
+
+def unpack_rows(table: bytes) -> Iterator[ChunkRow]:
+    return _CHUNK.iter_unpack(table)
+
+
+def place_of(containers: Sequence[Container], index: int, offset: int, stored: int, size: int) -> Place:
+    key, pack, base, _ = containers[index]
+    return Place(key, pack, base, offset, stored, size)
+
+
+def encode_entry(entry: Entry, pack: bytes, key: str, keyring: Keyring, nonce: bytes) -> bytes:
+    record = {
+        "containers": entry.containers,
+        "branches": list(map(astuple, entry.branches)),
+        "completeness": entry.completeness,
+        "source": entry.source,
+        "settled": entry.settled,
+        "packs": entry.packs,
+        "follows": entry.follows,
+        "chunks": len(entry.chunks),
+    }
+    return _encode(record, entry.chunks + entry.versions, key, keyring, nonce) + pack
+
+
+def encode_marker(key: str, keyring: Keyring, nonce: bytes) -> bytes:
+    """A seal or a claim. The nonce identifies its writer."""
+    return _encode({"marker": True}, b"", key, keyring, nonce)
+
+
+def encode_manifest(manifest: Manifest, key: str, keyring: Keyring, nonce: bytes) -> bytes:
+    summary = manifest.summary
+    record = {
+        "covers": (summary.run, summary.count),
+        "packs": summary.packs,
+        "source": summary.source,
+        "branches": list(map(astuple, summary.branches.values())),
+        "completeness": list(summary.completeness.values()),
+        "ends": list(summary.ends.items()),
+        "containers": manifest.containers,
+        "versions": len(manifest.version_pieces),
+    }
+    return _encode(record, pack_rows((*manifest.version_pieces, *manifest.chunk_pieces)), key, keyring, nonce)
+
+
+def header_end(key: str, start: bytes) -> int:
+    """The size of the object without its pack, from its first bytes. Raises Damaged."""
+    if len(start) < _START.size or not start.startswith(_MAGIC):
+        raise Damaged(f"{key} has an invalid header, or a newer format version")
+    return _START.size + int(_START.unpack_from(start)[1])
+
+
+def decode_slot(key: str, body: bytes, keyring: Keyring) -> Entry | Seal:
+    """Decode the header of an entry, a seal or a claim. Raises Damaged."""
+    record, rest = _decode(key, body, keyring)
+    if "marker" in record:
+        return Seal()
+    own = {"key": key, "base": header_end(key, body)}
+    containers = (Container(*each) for each in record["containers"])
+    return Entry(
+        versions=rest[record["chunks"] :],
+        chunks=rest[: record["chunks"]],
+        containers=tuple(each if each.key else each._replace(**own) for each in containers),  # type: ignore[arg-type]
+        branches=tuple(Branch(*each) for each in record["branches"]),
+        completeness=tuple(Completeness(*each) for each in record["completeness"]),
+        source=record["source"],
+        settled=record["settled"],
+        packs=record["packs"],
+        follows=tuple(record["follows"]),
+    )
+
+
+def decode_manifest(key: str, body: bytes, keyring: Keyring) -> Manifest:
+    """Raises Damaged."""
+    record, rest = _decode(key, body, keyring)
+    pieces = tuple(unpack_rows(rest))
+    summary = Summary(
+        run=record["covers"][0],
+        count=record["covers"][1],
+        packs=record["packs"],
+        source=record["source"],
+        branches={each[0]: Branch(*each) for each in record["branches"]},
+        completeness={each[0]: Completeness(*each) for each in record["completeness"]},
+        ends=dict(record["ends"]),
+    )
+    containers = tuple(Container(*each) for each in record["containers"])
+    return Manifest(summary, containers, pieces[: record["versions"]], pieces[record["versions"] :])
+
+
+def is_seal(key: str, body: bytes, keyring: Keyring) -> bool:
+    """Raises Damaged."""
+    return isinstance(decode_slot(key, body, keyring), Seal)
+
+
+def check_object(key: str, body: bytes, keyring: Keyring) -> None:
+    """Verify every byte of an object under ``files/``. Raises Damaged."""
+    parsed = object_keys.parse(key)
+    if parsed is None:
+        raise Damaged(f"{key} is not an object of this version of threefold")
+    if parsed.kind == object_keys.PACKS:
+        validation.check_object(packs.pack_key(key.rpartition("/")[2]), body, keyring)
+        return
+    record, _ = _decode(key, body, keyring)
+    own = [each for each in map(Container._make, record.get("containers", ())) if not each.key]
+    rest = body[header_end(key, body) :]
+    if len(rest) != sum(each.size for each in own):
+        raise Damaged(f"{key} is truncated, or has data after its end")
+    for each in own:
+        validation.check_object(packs.pack_key(each.pack), rest, keyring)
+
+
+def joined(entries: Sequence[Entry]) -> Entry:
+    """One entry that says the same as these, in their order. Its chunks stay in their containers."""
+    found = Entry()
+    for entry in entries:
+        rows = ((name, at + len(found.containers), *rest) for name, at, *rest in unpack_rows(entry.chunks))
+        found = replace(
+            found,
+            versions=found.versions + entry.versions,
+            chunks=found.chunks + pack_rows(rows),  # type: ignore[arg-type]
+            containers=found.containers + entry.containers,
+            branches=found.branches + entry.branches,
+            completeness=found.completeness + entry.completeness,
+            source=entry.source or found.source,
+        )
+    return found
+
+
+def _encode(record: Mapping[str, Any], rest: bytes, key: str, keyring: Keyring, nonce: bytes) -> bytes:
+    plain = packs.compress(json.dumps(record).encode() + b"\n" + rest)
+    header = seal_object(plain, _PURPOSE, key, keyring, nonce)
+    return _START.pack(_MAGIC, len(header)) + header
+
+
+def _decode(key: str, body: bytes, keyring: Keyring) -> tuple[dict[str, Any], bytes]:
+    plain = open_object(body[_START.size : header_end(key, body)], _PURPOSE, key, keyring)
+    line, _, rest = zstandard.decompress(plain).partition(b"\n")
+    return json.loads(line), rest

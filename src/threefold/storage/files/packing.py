@@ -1,0 +1,62 @@
+"""Collects chunks in packs, and uploads each full pack to two stores."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from dataclasses import replace
+from typing import Final
+
+from threefold.storage.files import object_keys
+from threefold.storage.files.objects import ChunkRow, Container, Entry, pack_rows
+from threefold.storage.files.set_stores import SetStores
+from threefold.storage.vault.pack import PackBuilder
+from threefold.storage.vault.uploads import Uploads
+
+_INLINE_BYTES: Final = 2 * 2**20  # an entry holds this much content itself; commits wait for the slots before theirs
+
+
+class Packer:
+    """``new_id``: the id of the next pack. Use `add` in one thread at a time, and not during `upload_full`."""
+
+    def __init__(self, stores: SetStores, uploads: Uploads, new_id: Callable[[], str]) -> None:
+        self.containers: list[Container] = []
+        self.rows: list[ChunkRow] = []
+        self._stores = stores
+        self._uploads = uploads
+        self._new_id = new_id
+        self._builder: PackBuilder | None = None
+
+    @property
+    def full(self) -> bool:
+        return self._builder is not None and self._builder.full
+
+    def add(self, name: bytes, size: int, compressed: bytes) -> ChunkRow:
+        """Encrypt and add a chunk."""
+        self._builder = self._builder or PackBuilder(self._new_id(), self._stores.keyring)
+        place = self._builder.add(name, size, compressed)
+        self.rows.append((name, len(self.containers), place.offset, place.stored, size))
+        return self.rows[-1]
+
+    async def upload_full(self) -> None:
+        """Raises Unavailable."""
+        if self.full:
+            await self.end_pack()
+
+    async def end_pack(self) -> None:
+        """Begin the upload of the current pack. Raises Unavailable."""
+        if self._builder is not None:
+            key = object_keys.pack_key(self._stores.name, self._builder.pack)
+            await self._uploads.put(key, self._finish(self._builder, key))
+
+    async def entry(self, entry: Entry) -> tuple[Entry, bytes]:
+        """The entry with these chunks, and its own pack. Its other packs are on two stores after `Uploads.settle`."""
+        own = b""
+        if self._builder is not None and self._builder.size <= _INLINE_BYTES:
+            own = self._finish(self._builder, "")
+        await self.end_pack()
+        return replace(entry, chunks=pack_rows(self.rows), containers=tuple(self.containers)), own
+
+    def _finish(self, builder: PackBuilder, key: str) -> bytes:
+        body, self._builder = builder.finish(), None
+        self.containers.append(Container(key, builder.pack, 0, len(body)))
+        return body

@@ -1,0 +1,306 @@
+"""One set's objects on the stores: reads that count copies, creates on two stores, claims, and chunks.
+
+An object is absent only if two stores say so and none shows a copy (invariant 7). Listings are hints (invariant 2). A
+store that has lost its data lacks the log's ``format`` object until it is filled again, and its "absent" does not
+count.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import Final, Generic, TypeVar
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
+from threefold.kernel.keys import Keyring
+from threefold.kernel.majority import QUORUM
+from threefold.kernel.sealed_document import nonce_from
+from threefold.kernel.tasks import cancel_and_wait
+from threefold.storage.files import object_keys, objects
+from threefold.storage.files.objects import Place
+from threefold.storage.quorum.object_keys import FORMAT
+from threefold.storage.stores.confirm import KeyTaken, Stored, create_confirmed
+from threefold.storage.stores.reads import Reader
+from threefold.storage.stores.store import Gone, ObjectStore, Unknown, hangs, list_keys
+from threefold.storage.vault.chunker import ChunkNamer
+from threefold.storage.vault.pack import PackOpener
+
+T = TypeVar("T")
+
+TIMEOUT_S: Final = 60.0
+_FIRST_READ_BYTES: Final = 4096
+_PAUSES_S: Final = (0.05, 2.0)
+_ABSENCE_GRACE_S: Final = 0.5  # the third store may have the only copy of an entry that was never confirmed
+_PRESENCE_GRACE_S: Final = 0.05  # cancelling a request costs its connection
+_THIRD_COPY_S: Final = 10.0
+_THIRD_COPY_BYTES: Final = 32 * 2**20
+_HINT: Final = "two of the three stores are needed: see `threefold status`"
+
+
+@dataclass(slots=True)
+class Copies(Generic[T]):
+    """What the stores hold under one key. A store that is in none of the fields is unknown."""
+
+    valid: dict[str, T] = field(default_factory=dict)
+    absent: set[str] = field(default_factory=set)
+    damaged: dict[str, Damaged] = field(default_factory=dict)
+
+    @property
+    def answered(self) -> set[str]:
+        return {*self.valid, *self.absent, *self.damaged}
+
+
+async def _always_members() -> None:
+    return
+
+
+class SetStores:
+    """``still_members`` raises if a store was replaced, so that these are no longer the stores that count."""
+
+    def __init__(
+        self,
+        stores: Mapping[str, ObjectStore],
+        keyring: Keyring,
+        clock: Clock,
+        name: str,
+        *,
+        note: Callable[[str], None] = lambda _: None,
+        still_members: Callable[[], Awaitable[None]] = _always_members,
+    ) -> None:
+        self.stores = stores
+        self.keyring = keyring
+        self.clock = clock
+        self.name = name
+        self.note = note
+        self.still_members = still_members
+        self.reader = Reader(stores, clock, note)
+        self.decisive = min(QUORUM, len(stores))
+        self._newest: dict[str, int] = {}
+        self._opener = PackOpener(keyring)
+        self._namer = ChunkNamer(keyring)
+        self._third_copies: dict[asyncio.Task[Stored | KeyTaken], int] = {}  # with their bytes
+
+    def nonce(self) -> bytes:
+        return nonce_from(self.clock.new_id())
+
+    # --- reading ---
+
+    async def copies(
+        self,
+        key: str,
+        decode: Callable[[str, bytes, Keyring], T],
+        *,
+        counts: Callable[[T], bool] = lambda _: True,
+        wanted: int = 1,
+    ) -> list[T]:
+        """The headers of up to ``wanted`` copies that count; none if the object is absent.
+
+        A valid copy that does not count is like an absent one. Raises Unavailable, Damaged.
+        """
+        found: Copies[T] = Copies()
+        until, pause = self.clock.monotonic() + TIMEOUT_S, _PAUSES_S[0]
+
+        def counting() -> list[T]:
+            return list(filter(counts, found.valid.values()))
+
+        def grace() -> float | None:
+            if len(counting()) >= wanted:
+                return _PRESENCE_GRACE_S
+            return _ABSENCE_GRACE_S if len(found.valid) + len(found.absent) >= self.decisive else None
+
+        while True:
+            await self._ask(key, decode, found, grace)
+            if counting() or (grace() is not None and await self._is_decisive(found)):
+                return counting()
+            if len(found.answered) == len(self.stores):
+                raise max(found.damaged.values(), key=lambda damage: isinstance(damage, UnknownMasterKey))
+            if self.clock.monotonic() + pause > until:
+                raise Unavailable(f"too few stores answer whether {key} exists", hint=_HINT)
+            await self.clock.sleep(pause)
+            pause = min(2 * pause, _PAUSES_S[1])
+
+    async def _is_decisive(self, found: Copies[T]) -> bool:
+        if len(found.answered) == len(self.stores):
+            return True
+        votes = await asyncio.gather(*(self.votes(self.stores[name]) for name in found.absent))
+        return len(found.valid) + sum(votes) >= self.decisive
+
+    async def votes(self, store: ObjectStore) -> bool:
+        return isinstance(await store.read(FORMAT, length=1), bytes)
+
+    async def _ask(
+        self, key: str, decode: Callable[[str, bytes, Keyring], T], found: Copies[T], grace: Callable[[], float | None]
+    ) -> None:
+        async def ask(name: str) -> None:
+            try:
+                body = await _header(self.stores[name], key)
+                if isinstance(body, bytes):
+                    found.valid[name] = decode(key, body, self.keyring)
+                elif isinstance(body, Gone):
+                    found.absent.add(name)
+            except Damaged as damage:
+                found.damaged[name] = damage
+
+        tasks = {asyncio.create_task(ask(name)): name for name in self.stores.keys() - found.answered}
+        pending = set(tasks)
+        try:
+            while pending:
+                wait = grace()
+                if wait is not None and all(hangs(self.stores[tasks[task]]) for task in pending):
+                    return
+                done, pending = await asyncio.wait(
+                    pending, timeout=TIMEOUT_S if wait is None else wait, return_when=asyncio.FIRST_COMPLETED
+                )
+                if not [task.result() for task in done]:
+                    return
+        finally:
+            await cancel_and_wait(*pending)
+
+    async def listed(self, prefix: str) -> set[str]:
+        """The keys that any store lists. Raises Unavailable if too few stores list them."""
+        return await _listed(self.stores, prefix)
+
+    async def newest(self, kind: str, known: int = 0) -> int:
+        """The highest number that is claimed; 0 for none. Claims have no gaps. ``known``: one that exists."""
+        if not known and kind not in self._newest:
+            listed = map(object_keys.parse, await self.listed(object_keys.prefix(kind, self.name)))
+            known = max((key.number for key in listed if key), default=0)
+        known = max(known, self._newest.get(kind, 0))
+        while await self.copies(object_keys.numbered(kind, self.name, known + 1), objects.decode_slot):
+            known += 1
+        self._newest[kind] = known
+        return known
+
+    async def chunks(self, wanted: Sequence[tuple[bytes, Place]]) -> list[bytes]:
+        """Read chunks of one object with one request, in the order of their offsets. Raises as `Reader.read` does."""
+        first, last = wanted[0][1], wanted[-1][1]
+
+        def opened(data: bytes) -> list[bytes]:
+            view = memoryview(data)
+            return [
+                self.open_chunk(name, place, bytes(view[place.offset - first.offset :][: place.stored]))
+                for name, place in wanted
+            ]
+
+        length = last.offset + last.stored - first.offset
+        try:
+            return await self.reader.read(
+                first.key, lambda data: asyncio.to_thread(opened, data), start=first.base + first.offset, length=length
+            )
+        except Damaged:
+            if len(wanted) == 1:
+                raise
+        # Every copy has a damaged chunk, but perhaps a different one in each.
+        return [(await self.chunks([one]))[0] for one in wanted]
+
+    def open_chunk(self, name: bytes, place: Place, stored: bytes) -> bytes:
+        """Decrypt and decompress a chunk, and check it against its name. Thread-safe. Raises Damaged."""
+        plain = self._opener.chunk(name, place.location, stored)
+        if not self._namer.is_named(plain, name):
+            raise Damaged(f"the content of a chunk in {place.key} does not match its name")
+        return plain
+
+    # --- writing ---
+
+    async def create(
+        self, key: str, body: bytes, decided: Callable[[Sequence[Stored | KeyTaken]], bool] | None = None
+    ) -> list[Stored | KeyTaken]:
+        """Create an object, and repeat that until two stores have answered or ``decided``. Returns the answers.
+
+        There is no time limit. The third copy continues in the background for a while. With ``decided``, only stores
+        that vote are written to.
+        """
+        voters = decided is not None
+        pending = {asyncio.create_task(self._create_on(each, key, body, voters)) for each in self.stores.values()}
+        answers: list[Stored | KeyTaken] = []
+        try:
+            while pending and not (decided(answers) if decided else len(answers) >= QUORUM):
+                done, pending = await asyncio.wait(pending, return_when=asyncio.FIRST_COMPLETED)
+                answers += [task.result() for task in done]
+        except BaseException:
+            await cancel_and_wait(*pending)
+            raise
+        for task in pending:
+            self._continue(task, len(body))
+        return answers
+
+    async def put(self, key: str, body: bytes) -> bool:
+        """Create an object on two stores. False: a store has other bytes. Raises Unavailable."""
+        try:
+            async with asyncio.timeout(2 * TIMEOUT_S):
+                return all(isinstance(answer, Stored) for answer in await self.create(key, body))
+        except TimeoutError:
+            raise Unavailable(f"cannot store {key} on two stores", hint=_HINT) from None
+
+    async def claim(self, kind: str) -> int:
+        """A number that is higher than all that were claimed before, and that nobody else gets. Raises Unavailable."""
+        number = await self.newest(kind)
+        if number:  # its writer may have reached one store only, whose loss would leave a gap
+            await self._put_marker(kind, number)
+        while not await self._put_marker(kind, number := number + 1):
+            await self.clock.sleep(_PAUSES_S[0] * self.clock.random())
+        return number
+
+    async def close(self) -> None:
+        """Give the third copies a moment, and cancel them."""
+        if self._third_copies:
+            await asyncio.wait(self._third_copies, timeout=2 * _ABSENCE_GRACE_S)
+        await cancel_and_wait(*self._third_copies)
+
+    async def _put_marker(self, kind: str, number: int) -> bool:
+        key = object_keys.numbered(kind, self.name, number)
+        return await self.put(key, objects.encode_marker(key, self.keyring, self.nonce()))
+
+    async def _create_on(self, store: ObjectStore, key: str, body: bytes, if_voter: bool) -> Stored | KeyTaken:
+        pause = _PAUSES_S[0]
+        while True:
+            if not if_voter or await self.votes(store):
+                answer = await create_confirmed(store, key, body)
+                if not isinstance(answer, Unknown):
+                    return answer
+            await self.clock.sleep(pause * (0.5 + self.clock.random()))
+            pause = min(2 * pause, _PAUSES_S[1])
+
+    def _continue(self, task: asyncio.Task[Stored | KeyTaken], size: int) -> None:
+        size += _FIRST_READ_BYTES * 16  # limits the number of small ones, too
+        if sum(self._third_copies.values()) + size > _THIRD_COPY_BYTES:
+            task.cancel()
+            return
+        self._third_copies[task] = size
+        timer = asyncio.get_running_loop().call_later(_THIRD_COPY_S, task.cancel)
+        task.add_done_callback(lambda _: timer.cancel())
+        task.add_done_callback(self._third_copies.pop)
+
+
+async def _header(store: ObjectStore, key: str) -> bytes | Gone | Unknown:
+    """The object up to the end of its header. Raises Damaged."""
+    start = await store.read(key, length=_FIRST_READ_BYTES)
+    if not isinstance(start, bytes) or (end := objects.header_end(key, start)) <= len(start):
+        return start
+    return await store.read(key, length=end)
+
+
+async def stored_sets(stores: Mapping[str, ObjectStore]) -> list[str]:
+    """The names of the sets in the stores. Raises Unavailable if too few stores list them."""
+    keys = await _listed(stores, f"{object_keys.PREFIX}/{object_keys.RUNS}")
+    return sorted({key.name for key in map(object_keys.parse, keys) if key})
+
+
+async def _listed(stores: Mapping[str, ObjectStore], prefix: str) -> set[str]:
+    pending = {asyncio.create_task(list_keys(store, prefix)) for store in stores.values()}
+    listings: list[set[str]] = []
+    decisive = min(QUORUM, len(stores))
+    try:
+        while pending:
+            wait = TIMEOUT_S if len(listings) < decisive else _ABSENCE_GRACE_S
+            done, pending = await asyncio.wait(pending, timeout=wait, return_when=asyncio.FIRST_COMPLETED)
+            if not done:
+                break
+            listings += [keys for task in done if (keys := task.result()) is not None]
+    finally:
+        await cancel_and_wait(*pending)
+    if len(listings) < decisive:
+        raise Unavailable("too few stores list the protected files", hint=_HINT)
+    return set[str]().union(*listings)

@@ -1,0 +1,98 @@
+"""The versions and chunk locations of a set in a temporary SQLite file, so that memory does not grow with them."""
+
+from __future__ import annotations
+
+import sqlite3
+import threading
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import count, groupby
+from operator import itemgetter
+from typing import Any, Final
+
+from threefold.kernel.errors import ThreefoldError
+from threefold.storage.files import version as versions
+from threefold.storage.files.objects import ChunkRow
+
+_PAGE: Final = 1000
+_SCHEMA: Final = """
+PRAGMA journal_mode = OFF;
+PRAGMA synchronous = OFF;
+PRAGMA temp_store = FILE;
+PRAGMA cache_size = -16000;
+CREATE TABLE versions (key BLOB, number INTEGER, record BLOB, PRIMARY KEY (key, number)) WITHOUT ROWID;
+CREATE TABLE chunks (name BLOB PRIMARY KEY, container, offset, stored, size) WITHOUT ROWID;
+BEGIN;
+"""
+
+
+class Scratch:
+    """A temporary database. Thread-safe: no cursor stays open between calls. Its methods raise ThreefoldError."""
+
+    def __init__(self, schema: str) -> None:
+        self._lock = threading.Lock()
+        self._database = sqlite3.connect("", check_same_thread=False, isolation_level=None)
+        self._database.executescript(schema)
+
+    def query(self, statement: str, *values: object) -> list[Any]:
+        try:
+            with self._lock:
+                return self._database.execute(statement, values).fetchall()
+        except sqlite3.OperationalError as error:
+            raise _disk_error(error) from None
+
+    def write(self, statement: str, rows: Iterable[Sequence[object]]) -> None:
+        try:
+            with self._lock:
+                self._database.executemany(statement, rows)
+        except sqlite3.OperationalError as error:
+            raise _disk_error(error) from None
+
+    def close(self) -> None:
+        with self._lock:
+            self._database.close()
+
+
+def _disk_error(error: sqlite3.OperationalError) -> ThreefoldError:
+    return ThreefoldError(
+        f"cannot keep the list of the files in a temporary file: {error}",
+        hint="it needs about 400 bytes for each version, in TMPDIR or else /var/tmp",
+    )
+
+
+class VersionTable(Scratch):
+    """The records of each path, in the order in which they were added."""
+
+    def __init__(self) -> None:
+        super().__init__(_SCHEMA)
+        self._numbers = count()
+
+    def add(self, records: bytes) -> None:
+        rows = [(key, next(self._numbers), record) for key, record in versions.split(records)]
+        self.write("INSERT INTO versions VALUES (?, ?, ?)", rows)
+
+    def replace(self, records: bytes) -> None:
+        """Add versions, and forget the earlier ones of their paths."""
+        self.write("DELETE FROM versions WHERE key = ?", [(key,) for key, _ in versions.split(records)])
+        self.add(records)
+
+    def add_chunks(self, rows: Iterable[ChunkRow]) -> None:
+        self.write("INSERT OR REPLACE INTO chunks VALUES (?, ?, ?, ?, ?)", rows)
+
+    def records(self, path: bytes) -> list[bytes]:
+        rows = self.query("SELECT record FROM versions WHERE key = ? ORDER BY number", versions.sort_key(path))
+        return [record for (record,) in rows]
+
+    def walk(self, under: bytes = b"") -> Iterator[tuple[bytes, list[bytes]]]:
+        """The sort key and the records of a path and of each path below it, in tree order."""
+        for key, rows in groupby(self._rows(*versions.below(under)), itemgetter(0)):
+            yield key, [row[2] for row in rows]
+
+    def _rows(self, first: bytes, end: bytes) -> Iterator[tuple[bytes, int, bytes]]:
+        statement = "SELECT * FROM versions WHERE (key, number) > (?, ?) AND key < ? ORDER BY key, number LIMIT ?"
+        last: tuple[Any, ...] = (first, -1)
+        while True:
+            rows = self.query(statement, *last[:2], end, _PAGE)
+            yield from rows
+            if len(rows) < _PAGE:
+                return
+            last = rows[-1]
