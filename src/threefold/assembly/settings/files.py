@@ -8,7 +8,9 @@ from typing import Annotated, Literal
 
 from pydantic import BeforeValidator, Field, model_validator
 
-from threefold.assembly.settings.values import Duration, Name, Section, clean
+from threefold.assembly.settings.values import Address, Duration, Label, Name, Reference, Section, clean
+
+_BUCKET_KEYS = ("endpoint", "region", "access_key_id", "secret_access_key", "ca_file", "allow_http")
 
 
 class FileSet(Section):
@@ -18,7 +20,11 @@ class FileSet(Section):
         description="The set's name in commands, and of its folder after a recovery. Lower-case letters, digits, "
         "hyphens."
     )
-    path: str = Field(min_length=1, description="A folder or one file. A link at this path is followed.")
+    path: str = Field(
+        min_length=1,
+        description="A folder, one file, or a bucket as s3://, gs:// or az://BUCKET/PREFIX. A link at this path is "
+        "followed.",
+    )
     exclude: tuple[str, ...] = Field(
         default=(),
         description="Patterns of paths below `path` that are not protected. `*` also matches `/`; a pattern without "
@@ -55,6 +61,14 @@ class FileSet(Section):
         default=None,
         description="The set's path at the recovery site. Absent: `DATA_DIR.files/NAME` for a copy, else `path`.",
     )
+    endpoint: Address | None = Field(default=None, description="For a bucket, as in [[store]].")
+    region: Label = Field(default="", description="For a bucket, as in [[store]].")
+    access_key_id: Reference | None = Field(default=None, description="For a bucket, as in [[store]].")
+    secret_access_key: Reference | None = Field(
+        default=None, description="For a bucket, as in [[store]]. It needs only the rights to list and to read."
+    )
+    ca_file: Path | None = Field(default=None, description="For a bucket, as in [[store]].")
+    allow_http: bool = Field(default=False, description="For a bucket, as in [[store]].")
 
     @property
     def is_copied(self) -> bool:
@@ -74,6 +88,17 @@ class FileSet(Section):
     def _can_move(self) -> FileSet:
         if self.recovery_path is not None and (self.is_bucket or self.on_failover == "stay"):
             raise ValueError('`recovery_path` applies neither to a bucket nor with on_failover = "stay"')
+        return self
+
+    @model_validator(mode="after")
+    def _bucket_keys(self) -> FileSet:
+        if not self.is_bucket:
+            if "://" in self.path:
+                raise ValueError("`path` has an unknown scheme; write a folder, or s3://, gs:// or az://BUCKET/PREFIX")
+            if given := [key for key in _BUCKET_KEYS if getattr(self, key)]:
+                raise ValueError(f"`{given[0]}` needs a bucket as `path`: s3://, gs:// or az://BUCKET/PREFIX")
+        elif (self.access_key_id is None) != (self.secret_access_key is None) and not self.path.startswith("gs:"):
+            raise ValueError("access_key_id and secret_access_key are required together")
         return self
 
 
