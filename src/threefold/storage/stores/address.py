@@ -38,6 +38,7 @@ class StoreConfig:
     log_timeout: float = 5.0  # seconds for a small request; the log waits no longer than this for a store
     lock_mode: str = "COMPLIANCE"  # mode of new retention locks: COMPLIANCE or GOVERNANCE
     bulk_timeout: float = 60.0  # seconds for a pack or a segment (16 MiB at 2.3 Mbit/s)
+    retries: int = 0  # by the client library; only for a bucket that is never written to (remote.py)
 
 
 @dataclass(frozen=True, slots=True)

@@ -66,7 +66,7 @@ def _once(key: Hashable, create: Callable[[], T]) -> T:
 def open_clients(config: StoreConfig, place: StoreLocation) -> Clients:
     """Create the clients without connecting. Raises BadInput."""
     settings = repr(astuple(replace(config, name="", url=f"{place.scheme}://{place.bucket}")))
-    client = _once((settings, _certificates(config)), partial(_provider_client, config, place))
+    client = _once((settings, _certificates(config)), partial(provider_client, config, place))
     arguments = _direct_arguments(config, place)
     if arguments is None:
         return Clients(client)
@@ -82,7 +82,8 @@ def connection_pool(endpoint: str, tls: ssl.SSLContext | None) -> ConnectionPool
     return ConnectionPool(url.hostname or "", url.port or PORTS[url.scheme], tls)
 
 
-def _provider_client(config: StoreConfig, place: StoreLocation) -> S3Store | GCSStore | AzureStore:
+def provider_client(config: StoreConfig, place: StoreLocation) -> S3Store | GCSStore | AzureStore:
+    """obstore's client for the whole bucket. Raises BadInput."""
     identity = IDENTITY[place.scheme] if config.secret_access_key is None else frozenset[str]()
     try:
         with provider_variables(identity, proxies=asks_through_proxy(config)):
@@ -164,7 +165,8 @@ def _options(config: StoreConfig) -> dict[str, Any]:
         client["default_headers"] = dict(config.headers)
     if config.ca_file is not None:
         client["root_certificate"] = _certificates(config)
-    return {"client_options": client, "retry_config": {"max_retries": 0, "retry_timeout": timedelta(0)}}
+    retry_timeout = timedelta(seconds=config.bulk_timeout if config.retries else 0)
+    return {"client_options": client, "retry_config": {"max_retries": config.retries, "retry_timeout": retry_timeout}}
 
 
 def _certificates(config: StoreConfig) -> bytes:
