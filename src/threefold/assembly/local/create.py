@@ -11,6 +11,8 @@ import shlex
 import shutil
 import socket
 import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Final
@@ -119,51 +121,70 @@ def create_home(
 
     Raises Refused if the folder is not empty, BadInput if the passphrase is too short.
     """
-    if passphrase is not None:
-        check_passphrase(passphrase)
+    passphrase = checked_passphrase(passphrase)
+    refuse_unless_new(folder)
+    folder = folder.resolve()
+    ports = ports or default_ports()
+    with building(folder, passphrase) as draft:
+        _fill(draft, ports, standby, policy)
+    return CreatedHome(folder, ports, passphrase)
+
+
+def refuse_unless_new(folder: Path) -> None:
+    """Raises Refused if the folder exists and is not empty."""
     if folder.exists() and (not folder.is_dir() or any(folder.iterdir())):
         made = (folder / "threefold.toml").is_file()
         start = f"to start what it holds: threefold up {shlex.quote(str(folder))}; otherwise " if made else ""
         raise Refused(f"{folder} is not empty", hint=f"{start}name a new folder; nothing was changed")
-    folder = folder.resolve()
-    passphrase = passphrase or new_passphrase()
-    ports = ports or default_ports()
+
+
+@contextmanager
+def building(folder: Path, passphrase: str) -> Iterator[Path]:
+    """A temporary folder with new keys, which becomes ``folder`` unless the block raises. Raises BadInput."""
     try:
         folder.parent.mkdir(parents=True, exist_ok=True)
-        building = Path(tempfile.mkdtemp(prefix=f".{folder.name}-", dir=folder.parent))
+        draft = Path(tempfile.mkdtemp(prefix=f".{folder.name}-", dir=folder.parent))
     except OSError as error:
         raise BadInput(
             f"cannot create a folder in {folder.parent}: {(error.strerror or 'unknown reason').lower()}",
             hint="choose a place where you may write: threefold init DIR",
         ) from None
     try:
-        _fill(building, passphrase, ports, standby, policy)
+        for name, mode in (("keys", 0o700), ("secrets", 0o700), ("storage", 0o700), ("run", 0o755), ("log", 0o755)):
+            (draft / name).mkdir(mode=mode)
+        _write_keys(draft, passphrase)
+        yield draft
         # Others may enter the folder itself: PostgreSQL runs as a different user and has to reach its data folder.
-        building.chmod(0o755)
+        draft.chmod(0o755)
         if folder.exists():
             folder.rmdir()
-        building.rename(folder)
+        draft.rename(folder)
     except BaseException:
-        shutil.rmtree(building, ignore_errors=True)
+        shutil.rmtree(draft, ignore_errors=True)
         raise
-    return CreatedHome(folder, ports, passphrase)
 
 
-def _fill(folder: Path, passphrase: str, ports: Ports, standby: str, policy: str) -> None:
-    for name, mode in (("keys", 0o700), ("secrets", 0o700), ("storage", 0o700), ("run", 0o755), ("log", 0o755)):
-        (folder / name).mkdir(mode=mode)
+def _write_keys(folder: Path, passphrase: str) -> None:
     keep_out_of_dumps()
     keyring = Keyring(new_master(secrets.token_bytes))
-    _write(folder / "keys/master.key", keyfile.encode(keyring).strip())
+    write_secret(folder / "keys/master.key", keyfile.encode(keyring).strip())
     wrapped = wrapped_keys.wrap(keyring, Passphrase(passphrase), salt=secrets.token_bytes(wrapped_keys.SALT_BYTES))
-    _write(folder / "keys/master.wrapped", wrapped.decode())
+    write_secret(folder / "keys/master.wrapped", wrapped.decode())
+
+
+def create_store(folder: Path, name: str) -> None:
+    """The bucket and the access key of a storage server that `threefold up` runs."""
+    create_bucket(folder / "storage" / name, BUCKET)
+    write_secret(folder / f"secrets/{name}.key", f"{name}{secrets.token_hex(8)}")
+    write_secret(folder / f"secrets/{name}.secret", secrets.token_urlsafe(32))
+
+
+def _fill(folder: Path, ports: Ports, standby: str, policy: str) -> None:
     for user in ("postgres", REPLICATION_USER, CRM_USER):
-        _write(folder / f"secrets/{user}.password", secrets.token_urlsafe(24))
-    _write(folder / "secrets/records.token", secrets.token_urlsafe(32))
+        write_secret(folder / f"secrets/{user}.password", secrets.token_urlsafe(24))
+    write_secret(folder / "secrets/records.token", secrets.token_urlsafe(32))
     for name in STORES:
-        create_bucket(folder / "storage" / name, BUCKET)
-        _write(folder / f"secrets/{name}.key", f"{name}{secrets.token_hex(8)}")
-        _write(folder / f"secrets/{name}.secret", secrets.token_urlsafe(32))
+        create_store(folder, name)
     stores = "".join(
         _STORE_TOML.format(name=name, bucket=BUCKET, port=port) for name, port in zip(STORES, ports.stores, strict=True)
     )
@@ -183,9 +204,17 @@ def _fill(folder: Path, passphrase: str, ports: Ports, standby: str, policy: str
     )
 
 
-def _write(path: Path, text: str) -> None:
+def write_secret(path: Path, text: str) -> None:
     path.touch(mode=0o600)
     path.write_text(f"{text}\n")
+
+
+def checked_passphrase(passphrase: str | None) -> str:
+    """The given passphrase, or a new one. Raises BadInput if it is too short."""
+    if passphrase is None:
+        return new_passphrase()
+    check_passphrase(passphrase)
+    return passphrase
 
 
 def check_passphrase(passphrase: str) -> None:
@@ -235,6 +264,18 @@ def ports_with(crm: int) -> Ports:
         found.append(port)
     primary, first, second, third, recovery, records, plan = found
     return Ports(primary, (first, second, third), crm, recovery, records, plan)
+
+
+def store_ports(first: int | None) -> tuple[int, ...]:
+    """Ports for three storage servers: the usual ones, or ``first`` and the next free ones. Raises BadInput."""
+    if first is None:
+        return default_ports().stores
+    if problem := port_problem("127.0.0.1", first):
+        raise BadInput(f"port {first} {problem}", hint=f"choose another: --port {_suggested(first)}")
+    second = _free_from(first + 1)
+    if (third := _free_from(second + 1)) > _LAST_PORT:
+        raise BadInput(f"there are no two free ports above {first}", hint="choose a lower one: --port 9101")
+    return first, second, third
 
 
 def _suggested(port: int) -> int:

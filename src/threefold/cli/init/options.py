@@ -1,7 +1,7 @@
 """The options and the help of `threefold init`."""
 
 from pathlib import Path
-from typing import Annotated
+from typing import Annotated, Final
 
 import typer
 
@@ -10,24 +10,84 @@ from threefold.cli.shared.options import (
     Options,
 )
 
+_EXISTING: Final = "For an existing database"
+
 
 class InitOptions(Options, work="run:init"):
-    """Create a folder with threefold.toml, the keys, and the data folders of three local storage servers.
+    """Create a folder with threefold.toml and the keys: for your database, or for the included CRM.
+
+    With --database, it recognises the application and proposes its files. On a terminal, it asks for what is missing.
+    It changes nothing in the database. Without --database, the folder is for the included CRM on this machine.
 
     A recovery passphrase is generated and shown once. To use your own, set --passphrase-file or THREEFOLD_PASSPHRASE.
+
+    [bold]Example:[/] threefold init dr --database postgresql://odoo@localhost/odoo
 
     [bold]Example:[/] threefold init crm && threefold up crm
     """
 
     folder: Annotated[Path, typer.Argument(help="A new or empty folder.", metavar="DIR")] = CURRENT_FOLDER
+    database: Annotated[
+        str | None,
+        typer.Option(
+            help="The PostgreSQL to protect, as a connection string. The application's or an administrator's login is "
+            "used to look at the tables, and is not stored. The password can be in PGPASSWORD.",
+            metavar="DSN",
+            rich_help_panel=_EXISTING,
+        ),
+    ] = None
+    store: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="Three times: s3://BUCKET/PREFIX, gs://..., az://... or a folder. Add keys of a store's settings as "
+            "?endpoint=URL&region=NAME. The credentials are read from S1_KEY, S1_SECRET, S2_KEY and so on. Default: "
+            "three folders in DIR, which do not survive the loss of this machine.",
+            metavar="URL",
+            rich_help_panel=_EXISTING,
+        ),
+    ] = None
+    files: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="A folder or file of the application, as PATH or NAME=PATH; repeat it for more. Default: those of "
+            "the application's usual places that exist.",
+            metavar="PATH",
+            rich_help_panel=_EXISTING,
+        ),
+    ] = None
+    application: Annotated[
+        str | None,
+        typer.Option(
+            help="Use this preset: chatwoot, django, odoo, redmine, twenty or zammad. Default: by the tables.",
+            metavar="NAME",
+            rich_help_panel=_EXISTING,
+        ),
+    ] = None
+    role: Annotated[
+        str | None,
+        typer.Option(
+            help="The role for Threefold, which need not exist yet. Default: threefold.",
+            metavar="NAME",
+            rich_help_panel=_EXISTING,
+        ),
+    ] = None
+    name: Annotated[
+        str | None,
+        typer.Option(
+            "--name",
+            help="The system's name in the stores. Default: the database's.",
+            metavar="NAME",
+            rich_help_panel=_EXISTING,
+        ),
+    ] = None
     passphrase_file: Annotated[
         Path | None, typer.Option(help="Read the recovery passphrase from the first line of this file.", metavar="FILE")
     ] = None
     port: Annotated[
         int | None,
         typer.Option(
-            help="The CRM's port; the other servers get the next free ones. Without it: 8080, 5440, "
-            "9101, 9201, 9301, 8090 and 8095, or the next free ones.",
+            help="The CRM's port, or with --database that of the first storage server; the other servers get the next "
+            "free ones. Without it: 8080, 5440, 9101, 9201, 9301, 8090 and 8095, or the next free ones.",
             metavar="PORT",
         ),
     ] = None

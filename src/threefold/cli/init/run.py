@@ -10,12 +10,21 @@ from rich.markup import escape
 from threefold.assembly.bootstrap.keys import new_passphrase_from, passphrase_of_environment
 from threefold.assembly.local.create import create_home, ports_with
 from threefold.cli.init.options import InitOptions
+from threefold.kernel.errors import BadInput
 
 
 def init(given: InitOptions) -> None:
     output, file = given.output, given.passphrase_file
     own = new_passphrase_from(file, output.warn) if file else passphrase_of_environment()
     passphrase = own.text if own else os.environ.get("THREEFOLD_PASSPHRASE")  # an empty one is refused
+    if given.database is not None:
+        from threefold.cli.init.database import init_database  # noqa: PLC0415 - only with --database
+
+        init_database(given, given.database, passphrase)
+        return
+    for option in ("store", "files", "application", "role", "name"):
+        if getattr(given, option):
+            raise BadInput(f"--{option} needs --database", hint="add --database postgresql://USER@HOST/DATABASE")
     home = create_home(
         given.folder, passphrase=passphrase, ports=None if given.port is None else ports_with(given.port)
     )

@@ -1,0 +1,16 @@
+"""The questions of `threefold init --database`."""
+
+from __future__ import annotations
+
+
+class Dialogue:
+    """Without a terminal: every question has the empty answer, which selects its default."""
+
+    interactive = False
+
+    def ask(self, question: str, *, secret: bool = False) -> str:
+        del question, secret
+        return ""
+
+    def say(self, text: str) -> None:
+        """Explain the questions that follow."""

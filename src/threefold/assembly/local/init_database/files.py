@@ -1,0 +1,205 @@
+"""Chooses the [[files]] tables: from ``--files``, from the presets' usual places, and from answers.
+
+Only a path that exists and can be read becomes a table. A usual place is proposed only if the rows do not contradict
+it. Whatever an application needs and no table covers is reported as not protected.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import re
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from pathlib import Path
+
+from threefold.assembly.local.init_database import samples
+from threefold.assembly.local.init_database.dialogue import Dialogue
+from threefold.assembly.local.init_database.login import Login
+from threefold.assembly.local.init_database.stores import overlap
+from threefold.assembly.settings.files import FileSet
+from threefold.engine.health.applications import Application, PresetFiles
+from threefold.kernel.errors import BadInput, Refused, ThreefoldError
+from threefold.kernel.words import plural
+
+
+@dataclass(slots=True)
+class Part:
+    """A folder or file of an application, or another one that the user names."""
+
+    name: str
+    database: str
+    application: Application | None = None
+    preset: PresetFiles | None = None
+    path: Path | None = None
+    references: str = ""
+    sample: list[str] | None = None  # paths that rows refer to; None: unknown
+    finding: str = ""  # how the rows and the folder compare
+    doubtful: bool = False  # the finding needs the user's attention
+
+    @property
+    def title(self) -> str:
+        return (
+            f"{self.application.preset.name}'s {self.preset.holds}" if self.application and self.preset else self.name
+        )
+
+    @property
+    def is_missing(self) -> bool:
+        return self.path is None and self.preset is not None and (not self.preset.optional or bool(self.sample))
+
+    @property
+    def table(self) -> FileSet:
+        query = {"database": self.database, "references": self.references} if self.references else {}
+        exclude = {"exclude": self.preset.exclude} if self.preset and self.preset.exclude else {}
+        return FileSet.model_validate({"name": self.name, "path": str(self.path), **exclude, **query})
+
+
+@dataclass(slots=True)
+class FileChoice:
+    """``own``: Threefold's folder and its stores. A set that contained one would store what it has just stored."""
+
+    login: Login
+    own: Sequence[Path]
+    dialogue: Dialogue
+    parts: list[Part] = field(default_factory=list)
+
+    def choose(self, applications: Sequence[Application], given: Sequence[str]) -> list[Part]:
+        """Raises BadInput for a value of ``given`` that cannot be protected."""
+        for number, application in enumerate(applications):
+            for preset in application.files:
+                name = self._unique(f"{preset.name}-{application.database}" if number else preset.name)
+                self.parts.append(Part(name, application.database, application, preset, references=preset.references))
+                self._sample(self.parts[-1])
+        for text in sorted(given, key=lambda each: not _split(each)[0]):  # those with a name first
+            self._add(text)
+        for part in self.parts:
+            if part.preset and part.path is None and (self.dialogue.interactive or not given):
+                self._propose(part, part.preset)
+        if not applications and not given:
+            self._ask_for_others()
+        for part in self.parts:
+            self._compare(part)
+        return self.parts
+
+    def _unique(self, text: str) -> str:
+        base, taken = name_from(text, "files"), {each.name for each in self.parts}
+        return next(name for number in range(1, 1000) if (name := f"{base}-{number}".removesuffix("-1")) not in taken)
+
+    def _add(self, text: str) -> None:
+        name, rest = _split(text)
+        path = self._checked(rest)
+        part = next((each for each in self.parts if each.name == name), None) if name else self._part_for(path)
+        if part is None:
+            self.parts.append(part := Part(self._unique(name or path.name), self.login.database))
+        elif part.path is not None:
+            raise BadInput(f"--files has the name {name} twice", hint="give each path its own name")
+        part.path = path
+
+    def _part_for(self, path: Path) -> Part | None:
+        """The part whose usual place it is. Otherwise a folder holds attachments, and a single file holds keys."""
+        free = [(each, each.preset) for each in self.parts if each.path is None and each.preset]
+        usual = [part for part, preset in free if str(path) in preset.paths]
+        alike = [part for part, preset in free if preset.keys != path.is_dir()]
+        matching = [part for part in alike if samples.count_present(path, part.sample or [])]
+        return next(iter(usual + matching + alike), None)
+
+    def _checked(self, text: str) -> Path:
+        if "://" in text:
+            raise BadInput("--files takes no bucket", hint="add its [[files]] table later: docs/howto/protect-files.md")
+        path = Path(os.path.abspath(os.path.expanduser(text)))  # noqa: PTH100, PTH111 - a link stays a link
+        if not text or not str(path).isprintable():
+            raise BadInput(f"invalid path for --files: {text!r}", hint="name a link to it, with a printable name")
+        try:
+            (os.scandir(path) if path.is_dir() else open(path, "rb", opener=_without_waiting)).close()  # noqa: SIM115
+        except OSError as error:
+            raise BadInput(
+                f"cannot read {path}: {(error.strerror or 'unknown reason').lower()}",
+                hint="run `threefold init` on the host that has the files, as a user who may read them",
+            ) from None
+        if not (path.is_dir() or path.is_file()):
+            raise BadInput(f"{path} is neither a folder nor a regular file")
+        if other := next((each for each in self.own if overlap(path.resolve(), each)), None):
+            raise BadInput(f"{path} overlaps {other}", hint="keep Threefold's folders apart from the application's")
+        return path
+
+    def _propose(self, part: Part, preset: PresetFiles) -> None:
+        part.path = next(filter(None, (self._if_plausible(part, each) for each in preset.paths)), None)
+        if not self.dialogue.interactive or (part.path is None and not part.is_missing):
+            return
+        self.dialogue.say(f"{part.title}: {preset.where}")
+        while answer := self.dialogue.ask(f"Path, or - for none [{part.path or '-'}]"):
+            try:
+                part.path = None if answer == "-" else self._checked(answer)
+            except BadInput as error:
+                self.dialogue.say(error.message)
+            else:
+                return
+
+    def _if_plausible(self, part: Part, text: str) -> Path | None:
+        try:
+            path = self._checked(text)
+        except BadInput:
+            return None
+        return None if part.sample and not samples.count_present(path, part.sample) else path
+
+    def _ask_for_others(self) -> None:
+        self.dialogue.say("Does the application keep attachments or keys outside the database?")
+        while answer := self.dialogue.ask("A folder or file to protect [no more]"):
+            try:
+                self._add(answer)
+            except BadInput as error:
+                self.dialogue.say(error.message)
+
+    def _sample(self, part: Part) -> None:
+        if not part.references or self.login.reader is None:
+            return
+        try:
+            part.sample = asyncio.run(samples.referenced_paths(self.login.reader, part.database, part.references))
+        except Refused as error:
+            part.references, part.doubtful = "", True
+            part.finding = f"the preset's query does not fit this version, so drills cannot check it ({error.message})"
+        except ThreefoldError:
+            part.sample = None  # the login may not read the table; a drill may
+
+    def _compare(self, part: Part) -> None:
+        if part.path is None or part.finding or not part.path.is_dir() or (part.preset and part.preset.keys):
+            return
+        if not part.references:
+            self._find_columns(part, part.path)
+        elif part.sample is None:
+            part.finding = "the preset's query was not tried: this login cannot run it"
+        elif not part.sample:
+            part.finding = "no row refers to a file yet"
+        else:
+            present = samples.count_present(part.path, part.sample)
+            part.doubtful = present < len(part.sample)
+            part.finding = f"has {present} of the {plural(len(part.sample), 'file')} in a sample of the rows"
+            part.finding += "; a drill fails on a missing one" if part.doubtful else ""
+
+    def _find_columns(self, part: Part, folder: Path) -> None:
+        try:
+            dsn = self.login.reader
+            columns = asyncio.run(samples.file_columns(dsn, part.database, folder)) if dsn else []
+        except ThreefoldError:
+            columns = []
+        part.references, part.doubtful = samples.query_of(columns), not columns
+        part.finding = (
+            f"its files are named in {', '.join(f'{table}.{column}' for table, column in columns)}"
+            if columns
+            else "found no column that names its files; set `references`, so that drills check them"
+        )
+
+
+def _split(text: str) -> tuple[str, str]:
+    """NAME=PATH, or PATH."""
+    found = re.fullmatch(r"([a-z0-9][a-z0-9-]{0,50})=(.*)", text, re.DOTALL)
+    return (found[1], found[2]) if found else ("", text)
+
+
+def _without_waiting(path: str, flags: int) -> int:
+    return os.open(path, flags | os.O_NONBLOCK)  # opening a FIFO would wait for a writer
+
+
+def name_from(text: str, default: str) -> str:
+    """A valid name of a system or a set."""
+    return re.sub(r"[^a-z0-9]+", "-", text.lower())[:52].strip("-") or default

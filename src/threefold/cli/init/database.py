@@ -1,0 +1,177 @@
+"""`threefold init --database`: asks, creates the folder, and says what it covers and what it does not."""
+
+from __future__ import annotations
+
+import re
+import shlex
+import sys
+import textwrap
+from collections.abc import Iterator, Sequence
+from getpass import getpass
+from pathlib import Path
+from typing import Any, Final
+
+from psycopg.conninfo import conninfo_to_dict
+from rich.markup import escape
+
+from threefold.assembly.local.create import checked_passphrase, refuse_unless_new, store_ports
+from threefold.assembly.local.home import REPLICATION_USER
+from threefold.assembly.local.init_database.dialogue import Dialogue
+from threefold.assembly.local.init_database.files import FileChoice, name_from
+from threefold.assembly.local.init_database.folder import Choices, create_folder
+from threefold.assembly.local.init_database.login import Login, login_of
+from threefold.assembly.local.init_database.stores import Bucket, Disk, limits_of, stores_of
+from threefold.cli.init.options import InitOptions
+from threefold.engine.health.applications import Application, presets
+from threefold.kernel.errors import BadInput
+
+_WIDTH: Final = 79
+_LABEL: Final = 13
+_EVIDENCE: Final = {"run": "the preset is tested with it", "read": "the preset was read from its source, not run"}
+
+
+class TerminalDialogue(Dialogue):
+    """Asks on stderr, so that stdout has only the result."""
+
+    interactive = True
+
+    def ask(self, question: str, *, secret: bool = False) -> str:
+        try:
+            if secret:
+                return getpass(f"{question}: ", sys.stderr)
+            sys.stderr.write(f"{question}: ")
+            sys.stderr.flush()
+            return input().strip()
+        except EOFError:
+            raise KeyboardInterrupt from None
+
+    def say(self, text: str) -> None:
+        sys.stderr.write(f"{_wrapped(text)}\n")
+
+
+def init_database(given: InitOptions, database: str, own_passphrase: str | None) -> None:
+    passphrase = checked_passphrase(own_passphrase)
+    refuse_unless_new(given.folder)
+    _check_names(given)
+    folder, ports = given.folder.resolve(), store_ports(given.port)
+    dialogue = TerminalDialogue() if sys.stdin.isatty() and sys.stderr.isatty() else Dialogue()
+    login = login_of(database, given.role or REPLICATION_USER, dialogue)
+    applications = _applications(login, given.application)
+    stores = stores_of(given.store or [], folder, dialogue)
+    own = [folder, *(each.folder for each in stores if isinstance(each, Disk) and each.folder)]
+    parts = FileChoice(login, own, dialogue).choose(applications, given.files or [])
+    choices = Choices(given.name or name_from(login.database, "database"), login, stores, ports, parts)
+    create_folder(folder, choices, passphrase)
+
+    warnings = list(_warnings(choices, folder))
+    facts = _facts(choices, applications, folder) | {"warnings": warnings}
+    human = [f"[bold]{escape(str(folder))}[/] is ready. Nothing is protected until `threefold up` runs.", ""]
+    human += [escape(_wrapped(text, label)) for label, text in _summary(choices, applications, folder)]
+    human += ["", *(f"[yellow]{escape(_wrapped(each, '! ', 2))}[/]\n" for each in warnings)]
+    if own_passphrase is None:
+        facts["passphrase"] = passphrase
+        human += [f"Recovery passphrase:  [bold]{passphrase}[/]", "", "It is shown only once."]
+    human += [
+        "Keep the passphrase [bold]away from this machine[/], and also a copy of threefold.toml",
+        "and the stores' access keys. A recovery on a new machine needs them.",
+        "",
+        f"Next:  threefold up {escape(shlex.quote(str(given.folder)))} --admin postgres",
+        "       Without --admin, it only shows what PostgreSQL needs.",
+    ]
+    given.output.result(facts, *human)
+
+
+def _check_names(given: InitOptions) -> None:
+    if given.name is not None and not re.fullmatch(r"[a-z0-9][a-z0-9-]{0,62}", given.name):
+        raise BadInput(f"invalid --name: {given.name!r}", hint="use lower-case letters, digits and hyphens")
+    if given.application is not None and given.application.lower() not in presets():
+        hint = f"choose one of {', '.join(presets())}; for another application, name its folders with --files"
+        raise BadInput(f"there is no preset {given.application!r}", hint=hint)
+
+
+def _applications(login: Login, named: str | None) -> Sequence[Application]:
+    found = login.recognised.applications
+    if named is None:
+        return found
+    preset = presets()[named.lower()]
+    return [each for each in found if each.preset == preset] or [Application(preset, login.database)]
+
+
+def _summary(choices: Choices, applications: Sequence[Application], folder: Path) -> Iterator[tuple[str, str]]:
+    login = choices.login
+    yield "database", login.dsn
+    if login.reader is not None and conninfo_to_dict(login.reader).get("user") != login.role:
+        yield "", "This role is for Threefold. The given login is not stored."
+    for each in applications:
+        yield "application", f"{each.preset.name} in {each.database}; {_EVIDENCE[each.preset.evidence]}"
+    if not applications:
+        yield "application", "not recognised"
+    for part in choices.parts:
+        if part.path is not None:
+            yield "files", f"{part.name}: {part.path}"
+            yield from [("", part.finding)] if part.finding and not part.doubtful else []
+    for store in choices.stores:
+        if isinstance(store, Disk):
+            yield f"store {store.name}", str(store.folder or folder / "storage" / store.name)
+            continue
+        at = f" at {store.store.endpoint}" if store.store.endpoint else ""
+        identity = "" if store.store.secret_access_key else ", with this machine's identity"
+        yield f"store {store.store.name}", f"{store.store.url}{at}{identity}"
+
+
+def _warnings(choices: Choices, folder: Path) -> Iterator[str]:
+    if choices.login.warning:
+        yield choices.login.warning
+    for part in choices.parts:
+        if part.is_missing and part.preset is not None:
+            yield (
+                f"Not protected: {part.title}. Find {part.preset.where}, and enter its path in the table "
+                f'"{part.name}" at the end of threefold.toml.'
+            )
+        elif part.path is not None and part.doubtful:
+            yield f"{part.name}: {part.finding}."
+    if not choices.parts:
+        yield (
+            "Files outside the database (attachments, keys) are not protected. If the application has any, add "
+            "[[files]] to threefold.toml: docs/howto/protect-files.md"
+        )
+    if unseen := choices.login.recognised.unseen:
+        yield f"This login cannot look for applications in {', '.join(unseen)}. Any files of theirs are not protected."
+    if limits := limits_of(choices.stores, folder):
+        yield limits
+
+
+def _facts(choices: Choices, applications: Sequence[Application], folder: Path) -> dict[str, Any]:
+    return {
+        "folder": folder,
+        "config": folder / "threefold.toml",
+        "name": choices.name,
+        "dsn": choices.login.dsn,
+        "role": choices.login.role,
+        "applications": [
+            {"name": each.preset.name, "database": each.database, "evidence": each.preset.evidence}
+            for each in applications
+        ],
+        "files": [
+            {"name": each.name, "path": each.path, "references": each.references or None, "finding": each.finding}
+            for each in choices.parts
+            if each.path is not None
+        ],
+        "unprotected": [each.name for each in choices.parts if each.is_missing],
+        # As without --database, `stores` has the ports of the storage servers on this machine.
+        "stores": [port for each, port in zip(choices.stores, choices.ports, strict=True) if isinstance(each, Disk)],
+        "buckets": [each.store.url for each in choices.stores if isinstance(each, Bucket)],
+    }
+
+
+def _wrapped(text: str, label: str | None = None, indent: int = _LABEL) -> str:
+    """A path or an address stays in one piece."""
+    first = "" if label is None else label.ljust(indent)
+    return textwrap.fill(
+        text,
+        _WIDTH,
+        initial_indent=first,
+        subsequent_indent=" " * len(first),
+        break_long_words=False,
+        break_on_hyphens=False,
+    )

@@ -1,0 +1,277 @@
+"""`threefold init --database`, in this process, against one server with a Redmine and a Django schema."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import pty
+import select
+import stat
+import subprocess
+import sys
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from dataclasses import replace
+from pathlib import Path
+from typing import Any
+
+import pytest
+from psycopg.conninfo import conninfo_to_dict
+
+from tests.support.docs.terminal import TIMEOUT_S
+from tests.support.ports import free_port
+from tests.support.postgres.cluster import PASSWORD, Cluster, cluster
+from threefold.assembly.settings.sections import Settings, load
+from threefold.cli.init.options import InitOptions
+from threefold.cli.init.run import init
+from threefold.engine.health import applications
+from threefold.kernel.errors import BadInput, Refused, Unavailable
+
+pytestmark = pytest.mark.usefixtures("quick_passphrases")
+Init = Callable[..., tuple[dict[str, Any], Settings]]
+
+ROLES = f"""CREATE ROLE app LOGIN PASSWORD 'of-the-app'; CREATE ROLE plain LOGIN PASSWORD '{PASSWORD}';
+    CREATE ROLE streamer LOGIN REPLICATION PASSWORD 'of-the-streamer' IN ROLE pg_monitor;
+    CREATE ROLE owning LOGIN REPLICATION PASSWORD 'of-an-owner'; CREATE SCHEMA AUTHORIZATION owning"""
+REDMINE = """CREATE TABLE trackers (); CREATE TABLE issue_statuses ();
+    CREATE TABLE attachments (disk_directory, disk_filename, filesize, digest) AS VALUES ('2026/12', 'a.pdf', 1, '');
+    GRANT SELECT ON attachments TO app"""
+DJANGO = """CREATE TABLE django_migrations (name varchar(255));
+    CREATE TABLE "shop_100%" (title varchar(100), "Scan" varchar(100), photo varchar(100));
+    INSERT INTO "shop_100%" VALUES ('a.pdf', '2026/12/a.pdf', ''), ('b.pdf', '', '/etc/passwd')"""
+
+
+@pytest.fixture(scope="module")
+def primary() -> Iterator[Cluster]:
+    """`init` runs its own event loops, so the tests have none. Only the administrator may connect to `shop`."""
+    with asyncio.Runner() as runner:
+        running = cluster(18, all_databases=True)
+        found = runner.run(running.__aenter__())
+        try:
+            for each in (ROLES, "CREATE DATABASE redmine_default", "CREATE DATABASE shop"):
+                runner.run(found.sql(each))
+            runner.run(found.sql(REDMINE, dbname="redmine_default"))
+            runner.run(found.sql(f"{DJANGO}; REVOKE CONNECT ON DATABASE shop FROM PUBLIC", dbname="shop"))
+            yield found
+        finally:
+            runner.run(running.__aexit__(None, None, None))
+
+
+@pytest.fixture
+def files(tmp_path: Path) -> Path:
+    (tmp_path / "files/2026/12").mkdir(parents=True)
+    (tmp_path / "files/2026/12/a.pdf").write_text("a")
+    return tmp_path / "files"
+
+
+@pytest.fixture
+def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> Init:
+    """Redmine's usual places are below ``tmp_path``: first an empty folder, then `files`, and `etc` for its keys."""
+    redmine = applications.presets()["redmine"]
+    places = ([f"{tmp_path}/absent", f"{tmp_path}/empty", f"{tmp_path}/files"], [f"{tmp_path}/etc"])
+    moved = tuple(replace(each, paths=paths) for each, paths in zip(redmine.files, places, strict=True))
+    monkeypatch.setitem(applications.presets(), "redmine", replace(redmine, files=moved))
+    (tmp_path / "empty").mkdir()
+
+    def run(database: str | None, **options: Any) -> tuple[dict[str, Any], Settings]:
+        init(InitOptions(folder=tmp_path / "dr", database=database, as_json=True, **options))
+        return json.loads(capsys.readouterr().out), load(tmp_path / "dr/threefold.toml")
+
+    return run
+
+
+def _as_app(primary: Cluster) -> str:
+    return primary.dsn(user="app", password="of-the-app", dbname="redmine_default")
+
+
+def _everything_in(folder: Path) -> bytes:
+    return b"".join(each.read_bytes() for each in folder.rglob("*") if each.is_file())
+
+
+def test_the_usual_place_that_has_the_rows_files_is_protected(primary: Cluster, run: Init, files: Path) -> None:
+    result, settings = run(_as_app(primary))
+    (attachments,) = settings.files
+    assert (attachments.name, attachments.path, attachments.database) == ("attachments", str(files), "redmine_default")
+    assert "disk_filename" in str(attachments.references)
+    assert result["unprotected"] == ["configuration"]
+    assert "# NOT PROTECTED: Redmine's keys" in (settings.folder / "threefold.toml").read_text()
+    assert settings.model_fields_set == {"folder", "system", "keys", "store", "files"}
+    assert settings.system.name == "redmine-default"
+    assert b"of-the-app" not in _everything_in(settings.folder)
+    warnings = " ".join(result["warnings"])
+    assert "cannot look for applications in shop" in warnings
+    assert "not the loss of this machine (fire, theft, an attacker), or of the disk that they share" in warnings
+
+
+def test_a_place_without_the_rows_files_is_not_proposed(primary: Cluster, run: Init) -> None:
+    result, settings = run(_as_app(primary))
+    assert settings.files == ()
+    assert result["unprotected"] == ["attachments", "configuration"]
+
+
+def test_a_named_folder_that_lacks_files_has_a_warning(primary: Cluster, run: Init, tmp_path: Path) -> None:
+    result, _ = run(_as_app(primary), files=[str(tmp_path / "empty")])
+    assert "attachments: has 0 of the 1 file in a sample" in result["warnings"][0]
+
+
+def test_a_query_is_kept_if_the_login_may_not_run_it(primary: Cluster, run: Init, files: Path) -> None:
+    result, settings = run(primary.dsn(user="plain"), files=[str(files)])
+    assert settings.files[0].references
+    assert "was not tried" in result["files"][0]["finding"]
+
+
+def test_django_gets_a_query_from_its_rows_and_the_administrator_is_not_stored(
+    primary: Cluster, run: Init, files: Path, tmp_path: Path
+) -> None:
+    (tmp_path / ".env").write_text("SECRET_KEY=1")
+    given = [str(tmp_path / ".env"), f"media={files}", f"exports={tmp_path / 'empty'}"]
+    result, settings = run(primary.dsn(dbname="shop", passfile="/nowhere/of-admin"), files=given)
+    assert [each["name"] for each in result["applications"]] == ["Django", "Redmine"]
+    assert [each.name for each in settings.files] == ["media", "keys", "exports"]
+    assert asyncio.run(primary.sql(settings.files[0].references or "", dbname="shop")) == [("2026/12/a.pdf",)]
+    assert result["unprotected"] == ["attachments-redmine-default", "configuration-redmine-default"]
+    assert conninfo_to_dict(settings.system.dsn)["user"] == "threefold"
+    assert len(settings.secret(settings.system.password or "")) > 30
+    for part in (PASSWORD, "admin"):
+        assert part.encode() not in _everything_in(settings.folder)
+
+
+@pytest.mark.parametrize(
+    ("login", "role", "stored"),
+    [
+        ({"user": "streamer", "password": "of-the-streamer"}, None, "streamer"),
+        ({"user": "owning", "password": "of-an-owner"}, None, "threefold"),
+        ({"user": "threefold", "password": "for-later"}, None, "threefold"),
+        ({"user": "new", "password": "for-later"}, "new", "new"),
+    ],
+)
+def test_only_a_role_for_threefold_is_stored(
+    primary: Cluster, run: Init, login: dict[str, str], role: str | None, stored: str
+) -> None:
+    result, settings = run(primary.dsn(**login), role=role)
+    assert result["role"] == stored
+    assert (settings.secret("file:secrets/threefold.password") == login["password"]) == (stored == login["user"])
+    assert login["password"] not in (settings.folder / "threefold.toml").read_text() + json.dumps(result)
+
+
+def test_a_role_that_does_not_exist_never_gets_pgpassword_and_can_have_a_preset(
+    primary: Cluster, run: Init, files: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setenv("PGPASSWORD", PASSWORD)
+    _, settings = run(f"postgresql://threefold@127.0.0.1:{primary.server.port}/redmine_default", application="Redmine")
+    assert PASSWORD.encode() not in _everything_in(settings.folder)
+    assert settings.files[0].references
+
+
+def test_a_role_of_that_name_with_another_password_is_reported(primary: Cluster, run: Init) -> None:
+    result, _ = run(primary.dsn(), role="streamer")
+    assert "streamer exists already" in result["warnings"][0]
+
+
+def test_stores_of_every_kind(primary: Cluster, run: Init, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("S1_KEY", "key-of-s1")
+    monkeypatch.setenv("S1_SECRET", "secret-of-s1")
+    stores = [
+        "s3://one/crm?endpoint=https://s1.example:9101&region=khi",
+        "az://two?access_key_id=account&secret_access_key=env:AZURE_KEY",
+        str(tmp_path / "disk"),
+    ]
+    result, settings = run(_as_app(primary), store=stores, port=(port := free_port(3)))
+    one, two, three = settings.store
+    assert (one.url, one.endpoint, one.region) == ("s3://one/crm", "https://s1.example:9101", "khi")
+    assert settings.secret(one.secret_access_key or "") == "secret-of-s1"
+    assert (settings.secret(two.access_key_id or ""), two.secret_access_key) == ("account", "env:AZURE_KEY")
+    assert three.endpoint == f"http://127.0.0.1:{result['stores'][0]}"
+    assert result["stores"][0] > port
+    assert [each.resolve() for each in (settings.folder / "storage").iterdir()] == [tmp_path / "disk"]
+    assert any((tmp_path / "disk").iterdir())
+    assert {stat.S_IMODE(each.stat().st_mode) for each in (settings.folder / "secrets").iterdir()} == {0o600}
+    assert "secret-of-s1" not in (settings.folder / "threefold.toml").read_text() + json.dumps(result)
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"database": None, "store": ["a"]}, "--store needs --database"),
+        ({"database": "postgresql://a:hidden@b@c/d"}, "not a connection string"),
+        ({"database": "{dsn} password=hidden"}, "rejected the login: password authentication failed"),
+        ({"database": "{dsn} dbname=absent"}, '"absent" does not exist'),
+        ({"role": "admin", "database": "{admin}"}, "is not stored"),
+        ({"database": "{dsn} port={unused}"}, "cannot connect"),
+        ({"application": "sap"}, "no preset"),
+        ({"name": "My CRM"}, "invalid --name"),
+        ({"store": ["gs://a", "gs://b"]}, "three stores are needed, not 2"),
+        ({"store": ["s3://k:hidden@a", "gs://b", "gs://c"]}, "contains a secret"),
+        ({"store": ["s3://a?access_key_id=k&secret_access_key=hidden", "gs://b", "gs://c"]}, "contains a secret"),
+        ({"store": ["s3://a?access_key_id=k", "gs://b", "gs://c"]}, "required together"),
+        ({"store": ["s3://a?regoin=b", "gs://b", "gs://c"]}, "unknown key"),
+        ({"store": ["https://a", "gs://b", "gs://c"]}, "invalid URL of store S1"),
+        ({"store": ["gs://a", "gs://b", "gs://b/c"]}, "S2 and S3 have the same location"),
+        ({"store": ["{tmp}/a", "{tmp}/a/b", "gs://c"]}, "S1 and S2 have the same location"),
+        ({"store": ["{tmp}/files", "gs://b", "gs://c"]}, "is not empty"),
+        ({"store": ["{tmp}/empty", "{tmp}/files/2026/12/a.pdf/b", "gs://c"]}, "cannot create a store"),
+        ({"files": ["{tmp}/absent"]}, "no such file"),
+        ({"files": ["{tmp}"]}, "overlaps"),
+        ({"files": ["a={tmp}/files", "a={tmp}/empty"]}, "twice"),
+    ],
+)
+@pytest.mark.usefixtures("files")
+def test_bad_input_leaves_nothing_and_shows_no_secret(
+    primary: Cluster, run: Init, tmp_path: Path, options: dict[str, Any], message: str
+) -> None:
+    words = {"dsn": primary.dsn(user="streamer", password="of-the-streamer"), "admin": primary.dsn()}
+    words |= {"tmp": str(tmp_path), "unused": str(free_port())}
+    given = {
+        name: [each.format(**words) for each in value] if isinstance(value, list) else value and value.format(**words)
+        for name, value in ({"database": "{dsn}"} | options).items()
+    }
+    before = sorted(tmp_path.rglob("*"))
+    with pytest.raises((BadInput, Refused, Unavailable), match=message) as error:
+        run(**given)
+    assert "hidden" not in f"{error.value.message} {error.value.hint}"
+    assert sorted(tmp_path.rglob("*")) == before
+
+
+@pytest.mark.long
+def test_a_terminal_is_asked_for_what_is_missing(primary: Cluster, files: Path, tmp_path: Path) -> None:
+    answers = [
+        ("Password of app: ", "of-the-app"),
+        ("Store S1 [", "s3://one/crm"),
+        ("endpoint", "https://s1.example"),
+        ("region", ""),
+        ("access key id", "key-of-s1"),
+        ("secret access key: ", "secret-of-s1"),
+        ("Store S2 [", ""),
+        ("Store S3 [", str(tmp_path / "disk")),
+        ("for none [", str(tmp_path / "absent")),
+        ("cannot read", str(files)),
+        ("database_cipher_key", "-"),
+    ]
+    dsn = f"postgresql://app@127.0.0.1:{primary.server.port}/redmine_default"
+    ours, theirs = pty.openpty()
+    command = [sys.executable, "-m", "threefold", "init", str(tmp_path / "dr"), "--database", dsn]
+    with subprocess.Popen(command, stdin=theirs, stdout=theirs, stderr=theirs, start_new_session=True) as process:
+        os.close(theirs)
+        shown, position = "", 0
+        try:
+            for question, answer in answers:
+                while (found := shown.find(question, position)) < 0:
+                    assert select.select([ours], [], [], TIMEOUT_S)[0], f"no {question!r} in:\n{shown}"
+                    shown += os.read(ours, 4096).decode()
+                position = found + len(question)
+                os.write(ours, f"{answer}\n".encode())
+            with suppress(OSError):  # the process has closed the terminal
+                while more := os.read(ours, 4096):
+                    shown += more.decode()
+            process.wait()
+        finally:
+            process.kill()
+            os.close(ours)
+    assert process.returncode == 0
+    assert "of-the-app" not in shown
+    assert "secret-of-s1" not in shown
+    assert "Two stores are on this machine" in shown
+    settings = load(tmp_path / "dr/threefold.toml")
+    assert settings.secret(settings.store[0].secret_access_key or "") == "secret-of-s1"
+    assert [each.path for each in settings.files] == [str(files)]
