@@ -1,0 +1,314 @@
+"""Writes chosen versions of a set into a folder, or into a single file.
+
+The target is compared first (restore_writer.py). Then the missing chunks are read in the order of the stores
+(restore_list.py), several ranges at a time, and verified before they are written. A chunk that cannot be read fails
+only the files that contain it. After an interruption, the same call continues, also within a large file.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import sqlite3
+from collections.abc import Callable, Iterable, Iterator
+from concurrent.futures import Future, ThreadPoolExecutor
+from contextlib import closing, contextmanager, suppress
+from functools import partial
+from itertools import islice
+from pathlib import Path
+from typing import Final, TypeVar
+
+from threefold.engine.files.restore_disk import is_temporary, opened_parent, sync_file_system
+from threefold.engine.files.restore_list import Piece, Read, WorkList
+from threefold.engine.files.restore_result import Listing, Restored
+from threefold.engine.files.restore_writer import Existing, Writer
+from threefold.kernel.cores import compute_threads
+from threefold.kernel.errors import BadInput, Damaged, NotFound, Unavailable
+from threefold.kernel.progress import Progress
+from threefold.kernel.threads import in_own_thread
+from threefold.kernel.words import size
+from threefold.storage.files.catalogue import Catalogue, open_catalogue
+from threefold.storage.files.choice import NO_LIMIT, Chosen, Moment, Why, as_tree
+from threefold.storage.files.objects import Place
+from threefold.storage.files.set_stores import SetStores
+from threefold.storage.files.version import Kind, Version, is_safe, shown, sort_key
+from threefold.storage.vault.chunker import ChunkNamer
+
+__all__ = ["Existing", "Restored", "is_temporary", "restore_files", "restore_paths", "sync_files"]
+
+T = TypeVar("T")
+_VERSIONS_AT_ONCE: Final = 400  # choosing them blocks the event loop
+_PARALLEL_READS: Final = 8
+_MAX_UNANSWERED_READS: Final = _PARALLEL_READS  # in a row; more mean that the stores are down, not one object
+_SYNC_BYTES: Final = 64 * 2**20
+_FULL_HINT: Final = "free disk space and run the same command again: it continues where it stopped"
+
+
+async def restore_files(  # noqa: PLR0913 - options with defaults, given by name
+    stores: SetStores,
+    catalogue: Catalogue,
+    chosen: Iterable[Chosen],
+    target: Path,
+    progress: Progress,
+    *,
+    under: bytes = b"",
+    follow: bool = True,
+    existing: Existing = Existing.KEEP,
+    trusted_before_ns: int | None = None,
+    sync: bool = True,
+) -> Restored:
+    """Write ``chosen``, which is in tree order. The path ``under`` becomes ``target``.
+
+    A link at ``target`` is followed only for a whole set, and with ``follow``. A restore that replaces files does not
+    read one that has the right size and mtime, unless its ctime is ``trusted_before_ns`` or later. Raises Unavailable
+    for a full disk and for stores that do not answer, BadInput for a target that cannot be written.
+    """
+    began = stores.clock.monotonic()
+    target = _resolved(target, follow=follow and not under)
+    trusted = NO_LIMIT if trusted_before_ns is None else trusted_before_ns
+    with _disk_errors(target), opened_parent(target) as top, closing(WorkList()) as work:
+        writer = Writer(top, under, existing, trusted, ChunkNamer(stores.keyring), work)
+        restore = _Restore(stores, work, writer, progress, target if sync else None)
+        try:
+            await restore.prepare(catalogue, _placed(chosen, under, os.fsencode(target.name), writer.result))
+            if existing is Existing.MIRROR:
+                await restore.in_thread(writer.delete_others)
+            await restore.fetch(target)
+            await restore.fetch_moved(target)
+            await restore.in_thread(writer.finish)
+            await restore.synced()
+        finally:
+            await restore.close()
+    if sync:
+        progress.step("files-sync", f"{stores.name}: writing the files to the disk", unit="files")
+        await sync_files(target)
+    writer.result.seconds = round(stores.clock.monotonic() - began, 3)
+    return writer.result
+
+
+async def restore_paths(  # noqa: PLR0913 - options with defaults, given by name
+    stores: SetStores,
+    catalogue: Catalogue,
+    moment: Moment,
+    paths: Iterable[bytes],
+    target: Path,
+    progress: Progress,
+    *,
+    existing: Existing = Existing.KEEP,
+    deleted: bool = False,
+    sync: bool = True,
+) -> Restored:
+    """Write only these paths and their parents into a copy of the set. ``deleted``: see `Catalogue.select`.
+
+    If ``existing`` replaces files, a path that does not exist at the moment is deleted. Raises as `restore_files`.
+    """
+    wanted = {b"", *(parent for path in paths for parent in (*_parents(path), path))}
+
+    def choose() -> Iterator[Chosen]:
+        for path in sorted(wanted, key=sort_key):
+            first = next(catalogue.select(moment, under=path, deleted=deleted), None)
+            if first and first.version.path == path:
+                yield first
+            elif first is None and path and existing.replaces:
+                yield Chosen(Version(path), Why.CURRENT)
+
+    how = Existing.REPLACE if existing.replaces else existing
+    return await restore_files(
+        stores, catalogue, as_tree(choose()), target, progress, existing=how, trusted_before_ns=0, sync=sync
+    )
+
+
+async def sync_files(target: Path) -> None:
+    """Make the restored files durable. Raises as `restore_files`."""
+    with _disk_errors(target):
+        await asyncio.to_thread(sync_file_system, target)
+
+
+def _resolved(target: Path, *, follow: bool) -> Path:
+    target = Path(os.path.realpath(target)) if follow else target.absolute()
+    if target.name in {"", ".."}:
+        raise BadInput(f"cannot restore files as {target}", hint="name a folder below it")
+    return target
+
+
+def _parents(path: bytes) -> Iterator[bytes]:
+    """From the nearest to the outermost, without the root."""
+    while path := path.rpartition(b"/")[0]:
+        yield path
+
+
+def _placed(chosen: Iterable[Chosen], under: bytes, name: bytes, result: Restored) -> Iterator[tuple[bytes, Version]]:
+    """Count the versions, and give each its path in the target, which has ``name``. Adds missing parents."""
+    prefix = under + b"/" if under else b""
+    above: list[tuple[bytes, Version]] = []  # the folders that lead to the last path
+    for version, why in chosen:
+        if not is_safe(version.path) or not (version.path == under or version.path.startswith(prefix)):
+            result.failed.add(version.path, "its name leads outside the folder")
+            continue
+        path = name if version.path == under else name + b"/" + version.path[len(prefix) :]
+        while above and not path.startswith(above[-1][0] + b"/"):
+            above.pop()
+        if version.kind and path.count(b"/") > len(above):
+            model = above[-1][1] if above else version._replace(kind=Kind.FOLDER, mode=0o750)
+            for parent in list(_parents(path))[::-1][len(above) :]:
+                above.append((parent, model))
+                yield above[-1]
+        if version.kind is Kind.FOLDER:
+            above.append((path, version))
+        _count(version, why, result, name)
+        yield path, version
+
+
+def _count(version: Version, why: Why, result: Restored, name: bytes) -> None:
+    if version.kind is Kind.FOLDER:
+        result.folders += 1
+        return
+    if version.kind is Kind.FILE:
+        result.files += 1
+        result.size += version.size
+    result.links += version.kind is Kind.LINK
+    if why is not Why.CURRENT:
+        result.extra.setdefault(why, Listing()).add(version.path or name)
+
+
+class _Restore:
+    """The part that runs in the event loop: it uses the catalogue and the stores, and passes work to the threads.
+
+    ``to_sync``: its file system is written to the disk meanwhile, so that little remains for the final sync.
+    """
+
+    def __init__(
+        self, stores: SetStores, work: WorkList, writer: Writer, progress: Progress, to_sync: Path | None
+    ) -> None:
+        self._to_sync, self._synced_bytes = to_sync, 0
+        self._syncing: Future[None] | None = None
+        self._stores, self._work, self._writer, self._progress = stores, work, writer, progress
+        self._threads = ThreadPoolExecutor(compute_threads(), "restore")
+        self._unanswered: dict[str, str] = {}  # object → the error
+        self._unanswered_in_a_row = 0
+
+    async def in_thread(self, work: Callable[..., T], *arguments: object) -> T:
+        return await asyncio.get_running_loop().run_in_executor(self._threads, work, *arguments)
+
+    def _sync_meanwhile(self) -> None:
+        fetched = self._writer.result.fetched
+        if (
+            self._to_sync
+            and fetched - self._synced_bytes >= _SYNC_BYTES
+            and (not self._syncing or self._syncing.done())
+        ):
+            if self._syncing:
+                self._syncing.result()  # the kernel reports a failed write only once
+            self._syncing, self._synced_bytes = in_own_thread(partial(sync_file_system, self._to_sync)), fetched
+
+    async def synced(self) -> None:
+        if self._syncing:
+            await asyncio.wrap_future(self._syncing)
+
+    async def close(self) -> None:
+        """No thread uses the target afterwards, even if this is cancelled."""
+        try:
+            await asyncio.to_thread(self._threads.shutdown, cancel_futures=True)
+        finally:
+            self._threads.shutdown(cancel_futures=True)
+
+    async def prepare(self, catalogue: Catalogue, versions: Iterator[tuple[bytes, Version]]) -> None:
+        self._progress.step("files-compare", f"{self._stores.name}: finding the files to restore", unit="files")
+        while batch := list(islice(versions, _VERSIONS_AT_ONCE)):
+            pieces = await self.in_thread(self._writer.prepare, batch)
+            self._work.need(self._located(catalogue, pieces, "the stores have no record of its content"))
+            self._progress.advance(len(batch))
+
+    def _located(self, catalogue: Catalogue, pieces: Iterable[Piece], otherwise: str) -> Read:
+        found: Read = []
+        for piece in pieces:
+            try:
+                found.append((catalogue.place(piece.name), piece))
+            except NotFound:
+                self._work.fail([piece], otherwise)
+        return found
+
+    async def fetch(self, target: Path) -> None:
+        total, reads = await self.in_thread(self._work.take_needed)
+        _check_room(target, total)
+        self._progress.step("files-restore", f"{self._stores.name}: restoring the files", total=total)
+        try:
+            async with asyncio.TaskGroup() as group:
+                for _ in range(_PARALLEL_READS):
+                    group.create_task(self._fetch_each(reads))
+        except ExceptionGroup as errors:
+            raise errors.exceptions[0] from None
+
+    async def fetch_moved(self, target: Path) -> None:
+        """Fetch the chunks of absent objects again: a compaction may have moved them since the catalogue was read."""
+        if not self._work.has_absent():
+            return
+        with suppress(Damaged, NotFound):
+            async with open_catalogue(self._stores) as newer:
+                for piece, reason in self._work.take_absent():
+                    self._work.need(self._located(newer, [piece], reason))
+        await self.fetch(target)
+
+    async def _fetch_each(self, reads: Iterable[Read]) -> None:
+        for read in reads:
+            await self._fetch(read)
+            self._progress.advance(sum(place.size for place, _ in read))
+
+    async def _fetch(self, read: Read) -> None:
+        pieces, places = [piece for _, piece in read], {piece.name: place for place, piece in read}
+        try:
+            content = await self._content(places)
+        except Damaged as error:
+            if len(places) == 1:
+                self._work.fail(pieces, error.message)
+                return
+            await self._fetch(read[: len(read) // 2])  # the other chunks may be intact
+            await self._fetch(read[len(read) // 2 :])
+        except (NotFound, Unavailable) as error:
+            if self._unanswered_in_a_row > _MAX_UNANSWERED_READS:
+                raise
+            self._work.fail(pieces, error.message, absent=isinstance(error, NotFound))
+        else:
+            self._writer.result.fetched += sum(place.size for place in places.values())
+            for piece, reason in await self.in_thread(self._writer.write, pieces, content):
+                self._work.fail([piece], reason)
+            self._sync_meanwhile()
+
+    async def _content(self, places: dict[bytes, Place]) -> dict[bytes, bytes]:
+        key = next(iter(places.values())).key
+        if key in self._unanswered:  # do not wait for the timeout again
+            raise Unavailable(self._unanswered[key], hint="run the command again when the stores answer")
+        try:
+            chunks = await self._stores.chunks(list(places.items()))
+        except Unavailable as error:
+            self._unanswered[key] = error.message
+            self._unanswered_in_a_row += 1
+            raise
+        self._unanswered_in_a_row = 0
+        return dict(zip(places, chunks, strict=True))
+
+
+def _check_room(target: Path, needed: int) -> None:
+    disk = os.statvfs(target if target.is_dir() else target.parent)
+    free = disk.f_frsize * (disk.f_bavail if os.geteuid() else disk.f_bfree)
+    if disk.f_blocks and needed > free:
+        where = shown(os.fsencode(target))
+        raise Unavailable(
+            f"the disk of {where} has {size(free)} free, and the files need {size(needed)}", hint=_FULL_HINT
+        )
+
+
+@contextmanager
+def _disk_errors(target: Path) -> Iterator[None]:
+    where = shown(os.fsencode(target))
+    try:
+        yield
+    except sqlite3.OperationalError as error:
+        hint = "free disk space in the temporary folder, or name another one in TMPDIR"
+        raise Unavailable(f"cannot write the list of files to restore: {error}", hint=hint) from None
+    except OSError as error:
+        if error.errno in {errno.ENOSPC, errno.EDQUOT}:
+            raise Unavailable(f"the disk of {where} is full", hint=_FULL_HINT) from None
+        hint = "check the folder and its permissions"
+        raise BadInput(f"cannot write {where}: {error.strerror}", hint=hint) from None

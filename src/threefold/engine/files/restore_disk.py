@@ -1,0 +1,250 @@
+"""The system calls of a restore. All functions raise OSError.
+
+Nothing is written outside the target. Each folder is opened from its parent's descriptor without following a link, and
+each call names one entry of such a folder. This also holds while another process replaces a folder by a link.
+
+A file is written under its `partial_name`, and gets its own name when content, owner, mode and time are complete.
+"""
+
+from __future__ import annotations
+
+import ctypes
+import errno
+import grp
+import hashlib
+import os
+import pwd
+import stat
+import threading
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final, NamedTuple, Self
+
+from threefold.storage.files.version import Version
+
+_FOLDER: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
+_EXISTING_FILE: Final = os.O_NOFOLLOW | os.O_NONBLOCK  # opening a FIFO would block
+_NOT_ALLOWED: Final = {errno.EPERM, errno.EINVAL, errno.EOPNOTSUPP}  # EINVAL: an id outside the user namespace
+_PARTIAL: Final = b".threefold-partial-"
+_SET_ID: Final = stat.S_ISUID | stat.S_ISGID
+
+
+class Attributes(NamedTuple):
+    """With the ids of this machine."""
+
+    mode: int
+    uid: int
+    gid: int
+    mtime_ns: int
+
+
+class Owners:
+    """Finds owners by name, else by number, and sets the attributes of entries. Thread-safe."""
+
+    def __init__(self) -> None:
+        self.refused = 0
+        self.unknown: set[str] = set()
+        self._ids: dict[tuple[bytes, int, bytes, int], tuple[int, int]] = {}
+        self._lock = threading.Lock()
+
+    def attributes(self, version: Version) -> Attributes:
+        owner = version.user, version.uid, version.group, version.gid
+        if owner not in self._ids:
+            self._ids[owner] = self._id("user", *owner[:2]), self._id("group", *owner[2:])
+        return Attributes(stat.S_IMODE(version.mode), *self._ids[owner], version.mtime_ns)
+
+    def _id(self, kind: str, name: bytes, number: int) -> int:
+        text = os.fsdecode(name)
+        try:
+            return pwd.getpwnam(text).pw_uid if kind == "user" else grp.getgrnam(text).gr_gid
+        except KeyError:
+            if name:
+                self.unknown.add(f"{kind} {name.decode(errors='backslashreplace')}")
+            return number
+
+    def apply(self, descriptor: int, wanted: Attributes, *, counted: bool = True) -> None:
+        """An entry with another owner gets no set-id bits, which would grant that owner's rights."""
+        mode = wanted.mode
+        try:
+            os.fchown(descriptor, wanted.uid, wanted.gid)
+        except OSError as error:
+            self._refuse(error, counted=counted)
+            mode &= ~_SET_ID
+            with suppress(OSError):
+                os.fchown(descriptor, -1, wanted.gid)
+            if os.geteuid() not in {0, os.fstat(descriptor).st_uid}:
+                return  # an existing folder of another user
+        os.fchmod(descriptor, mode)
+        os.utime(descriptor, ns=(wanted.mtime_ns, wanted.mtime_ns))
+
+    def apply_to_link(self, folder: int, name: bytes, wanted: Attributes) -> None:
+        try:
+            os.chown(name, wanted.uid, wanted.gid, dir_fd=folder, follow_symlinks=False)
+        except OSError as error:
+            self._refuse(error, counted=True)
+        os.utime(name, ns=(wanted.mtime_ns, wanted.mtime_ns), dir_fd=folder, follow_symlinks=False)
+
+    def _refuse(self, error: OSError, *, counted: bool) -> None:
+        if error.errno not in _NOT_ALLOWED:
+            raise error
+        with self._lock:
+            self.refused += counted
+
+
+class Folders:
+    """Opens the folders below ``top``, and keeps the last one open. For one thread; use it in a ``with`` statement."""
+
+    def __init__(self, top: int) -> None:
+        self._top = self._descriptor = top
+        self._path = b""
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._move(self._top, b"")
+
+    def open(self, path: bytes) -> int:
+        """The descriptor is valid until the next call."""
+        if path != self._path:
+            if not path.startswith(self._path + b"/"):
+                self._move(self._top, b"")
+            for name in filter(None, path[len(self._path) :].split(b"/")):
+                inner = self._path + b"/" + name if self._path else name
+                self._move(os.open(name, _FOLDER, dir_fd=self._descriptor), inner)
+        return self._descriptor
+
+    def entry(self, path: bytes) -> tuple[int, bytes]:
+        """The folder of a path, and its name there."""
+        folder, _, name = path.rpartition(b"/")
+        return self.open(folder), name
+
+    def _move(self, descriptor: int, path: bytes) -> None:
+        if self._descriptor != self._top:
+            os.close(self._descriptor)
+        self._descriptor, self._path = descriptor, path
+
+
+@contextmanager
+def opened_parent(target: Path) -> Iterator[int]:
+    """Create and open the target's parent. New folders are open to all users, because the target has its own owner."""
+    for parent in reversed(target.parents):
+        if not parent.exists():
+            parent.mkdir(exist_ok=True)
+            parent.chmod(0o755)
+    descriptor = os.open(target.parent, getattr(os, "O_PATH", os.O_RDONLY) | os.O_DIRECTORY)
+    try:
+        yield descriptor
+    finally:
+        os.close(descriptor)
+
+
+def status_of(folder: int, name: bytes) -> os.stat_result | None:
+    """None: there is no such entry."""
+    try:
+        return os.stat(name, dir_fd=folder, follow_symlinks=False)
+    except FileNotFoundError:
+        return None
+
+
+@contextmanager
+def opened_file(folder: int, name: bytes, flags: int) -> Iterator[tuple[int, os.stat_result]]:
+    """Open an existing regular file. One that has another name, perhaps outside the target, is not opened to write."""
+    descriptor = os.open(name, flags | _EXISTING_FILE, dir_fd=folder)
+    try:
+        found = os.fstat(descriptor)
+        if not stat.S_ISREG(found.st_mode) or (flags != os.O_RDONLY and found.st_nlink > 1):
+            raise OSError(errno.EEXIST, "another process has replaced the file")
+        yield descriptor, found
+    finally:
+        os.close(descriptor)
+
+
+def partial_name(name: bytes) -> bytes:
+    """The same in each run, so that a later run finds it. A suffix could exceed the length limit of a name."""
+    return _PARTIAL + hashlib.blake2s(name, digest_size=8).hexdigest().encode()
+
+
+def is_temporary(name: bytes) -> bool:
+    """Whether this is the name of a file that a restore has not completed."""
+    return name.startswith(_PARTIAL)
+
+
+def create_partial(folder: int, partial: bytes) -> int:
+    """Create an empty file, in the place of what an interrupted run has left. Returns its descriptor."""
+    flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL
+    try:
+        return os.open(partial, flags, 0o600, dir_fd=folder)
+    except FileExistsError:
+        os.unlink(partial, dir_fd=folder)
+        return os.open(partial, flags, 0o600, dir_fd=folder)
+
+
+def write_at(descriptor: int, data: bytes, offset: int) -> None:
+    done = os.pwrite(descriptor, data, offset)
+    while done < len(data):
+        done += os.pwrite(descriptor, data[done:], offset + done)
+
+
+def publish(folder: int, partial: bytes, name: bytes, *, overwrite: bool) -> None:
+    """Give a complete file its name. Without ``overwrite``, raises FileExistsError if the name is taken."""
+    if not overwrite:
+        try:
+            os.link(partial, name, src_dir_fd=folder, dst_dir_fd=folder, follow_symlinks=False)
+        except OSError as error:
+            if error.errno not in _NOT_ALLOWED:  # these mean that the file system has no hard links
+                raise
+            if status_of(folder, name):
+                raise FileExistsError(errno.EEXIST, os.strerror(errno.EEXIST)) from None
+        else:
+            os.unlink(partial, dir_fd=folder)
+            return
+    os.rename(partial, name, src_dir_fd=folder, dst_dir_fd=folder)
+
+
+def make_writable(folder: int, name: bytes, found: os.stat_result) -> None:
+    """Give this user full access to a folder that it owns. Root needs none."""
+    if found.st_mode & stat.S_IRWXU != stat.S_IRWXU and 0 != os.geteuid() == found.st_uid:
+        with suppress(NotImplementedError, ValueError):  # it is a link now, or the C library cannot avoid links
+            os.chmod(name, stat.S_IMODE(found.st_mode) | stat.S_IRWXU, dir_fd=folder, follow_symlinks=False)
+
+
+def remove(folder: int, name: bytes) -> int:
+    """Delete an entry and everything below it, but nothing on another file system. Returns the number of entries."""
+    found = status_of(folder, name)
+    if found is None:
+        return 0
+    if not stat.S_ISDIR(found.st_mode):
+        os.unlink(name, dir_fd=folder)
+        return 1
+    if found.st_dev != os.fstat(folder).st_dev:
+        raise OSError(errno.EBUSY, "another file system is mounted there")
+    make_writable(folder, name, found)
+    inner = os.open(name, _FOLDER, dir_fd=folder)
+    try:
+        count = sum(remove(inner, each) for each in names_in(inner))
+    finally:
+        os.close(inner)
+    os.rmdir(name, dir_fd=folder)
+    return count + 1
+
+
+def names_in(folder: int) -> Iterator[bytes]:
+    with os.scandir(folder) as entries:
+        yield from (os.fsencode(each.name) for each in entries)
+
+
+def sync_file_system(path: Path) -> None:
+    """Write the file system that has ``path`` to its disk (syncfs(2)). One call replaces an fsync of each file."""
+    syncfs = getattr(ctypes.CDLL(None, use_errno=True), "syncfs", None)
+    folder = path if path.is_dir() and not path.is_symlink() else path.parent
+    if syncfs is None or not os.access(folder, os.R_OK):
+        os.sync()
+        return
+    descriptor = os.open(folder, os.O_RDONLY | os.O_DIRECTORY)
+    try:
+        if syncfs(descriptor):
+            raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    finally:
+        os.close(descriptor)
