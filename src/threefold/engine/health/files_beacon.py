@@ -44,7 +44,7 @@ class SetStatus:
 
     ``waits``: the agent confirms a position only when this set's files are stored, except the pending ones. Otherwise
     the set is scanned, and a change is stored within ``scan_seconds``: the pause and the measured time of a scan.
-    ``files``, ``bytes``: as of the last scan. ``pending_*``: changes that commits do not wait for, and that are not
+    ``files``, ``bytes``: the stored ones. ``pending_*``: changes that commits do not wait for, and that are not
     stored yet. ``store_seconds``: the longest measured time from a change until it was stored, among recent ones.
     """
 
@@ -66,7 +66,10 @@ class SetStatus:
 
 @dataclass(frozen=True, slots=True)
 class AgentStatus:
-    """``state``: running, waiting (``reason`` says for what), or stopped. ``at``: ISO 8601 in UTC."""
+    """``state``: running, waiting (``reason`` says for what), or stopped. ``at``: ISO 8601 in UTC.
+
+    ``stored_to``: after the connection has ended, its last position, once everything is stored.
+    """
 
     standby: str
     host: str
@@ -75,6 +78,7 @@ class AgentStatus:
     state: str
     reason: str = ""
     sets: tuple[SetStatus, ...] = ()
+    stored_to: str = ""
 
 
 def beacon_key(standby: str) -> str:

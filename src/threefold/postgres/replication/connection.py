@@ -193,6 +193,13 @@ class ReplicationLink:
             raise Unavailable(f"the replication slot {name} was dropped while it was created")
         return SlotState(name, created.restart, created.timeline, created.lost, created=True)
 
+    async def create_temporary_slot(self, name: str) -> bool:
+        """Create a slot that keeps no WAL, and ends with this connection. False: the name is taken."""
+        results = await self._wire.run(f'CREATE_REPLICATION_SLOT "{_slot_name(name)}" TEMPORARY PHYSICAL')
+        if results[-1].status == pq.ExecStatus.FATAL_ERROR and sqlstate(results[-1]) != "42710":
+            raise refusal("creating a temporary replication slot", results[-1])
+        return results[-1].status != pq.ExecStatus.FATAL_ERROR
+
     async def drop_slot(self, name: str) -> None:
         """Drop the slot if it exists. Waits while another connection streams from it."""
         (result, *_) = await self._wire.run(f'DROP_REPLICATION_SLOT "{_slot_name(name)}" WAIT', Work.LONG)

@@ -14,7 +14,7 @@ from datetime import datetime
 from typing import Final
 
 from threefold.kernel import words
-from threefold.kernel.errors import Damaged, NotFound, UnknownMasterKey
+from threefold.kernel.errors import Damaged, NotFound, Unavailable, UnknownMasterKey
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.time_text import iso
 from threefold.storage.files import object_keys, objects
@@ -25,6 +25,7 @@ from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import Version, decode, microseconds, split, time_of
 from threefold.storage.files.version_table import VersionTable
 from threefold.storage.quorum.parts import part_of, timeline_of
+from threefold.storage.stores.store import Unknown, Unreadable
 
 _PIECES_AT_ONCE: Final = 4
 _CHANGED_MAX: Final = 100_000
@@ -46,7 +47,6 @@ class Catalogue:
         self.manifest_number = 0
         self.entries = 0  # since the manifest
         self.tail: deque[Slot] = deque(maxlen=WINDOW)  # the last of these in the head, without their settled ones
-        self.lost: list[str] = []  # the keys of entries that no store has intact
         self._pieces: set[int] = set()  # the containers of the manifest's pieces
         self._changed: set[bytes] | None = None
 
@@ -59,6 +59,11 @@ class Catalogue:
     def source(self) -> str:
         """The path from which the set was last stored."""
         return self.summary.source
+
+    @property
+    def lost(self) -> list[str]:
+        """The keys of entries that no store has intact, unless the agent has stored everything again since."""
+        return [key for key, healed_us in self.summary.lost.items() if not healed_us]
 
     def select(self, moment: Moment, under: bytes = b"", *, deleted: bool = False) -> Iterator[Chosen]:
         """The versions of a moment, of a path and everything below it, in tree order. A parent may be missing."""
@@ -80,8 +85,9 @@ class Catalogue:
     def incomplete(self, moment: Moment) -> str:
         """Why files may be missing at this moment; "" if there is no reason."""
         lines, name = list(lineage(self.summary.branches, moment)), self.stores.name
-        if self.lost:
-            return f"the stores have lost {self.lost[0]}, which held changes of {name}"
+        for key, healed_us in self.summary.lost.items():
+            if not healed_us or (moment.at is not None and microseconds(moment.at) < healed_us):
+                return f"the stores have lost {key}, which held changes of {name}"
         if not lines:
             return f"the files of {name} were not yet protected at this point"
         began = self.summary.branches[lines[-1]].began_us
@@ -157,6 +163,8 @@ class Catalogue:
     async def _read_journal(self, *, thorough: bool) -> None:
         unsure: deque[Slot] = deque()
         async for each in read_journal(self.stores, self.summary.run, self.summary.count, thorough=thorough):
+            if each.entry is None and self._settled:
+                await self._require_all_answers(each)
             unsure.append(each)
             while unsure and (not self._settled or _settles(each, unsure[0])):
                 self.add(unsure.popleft())
@@ -165,11 +173,19 @@ class Catalogue:
                 return
             self.add(each)
 
+    async def _require_all_answers(self, lost: Slot) -> None:
+        """A manifest would give the entry up for good."""
+        key = object_keys.slot_key(self.stores.name, lost.run, lost.slot)
+        for store in self.stores.stores.values():
+            answer = await store.read(key, length=1)
+            if isinstance(answer, Unknown) and not isinstance(answer, Unreadable):
+                raise Unavailable(f"only {store.name} can have {key}, and it does not answer")
+
     def add(self, slot: Slot) -> None:
         """Apply the next slot of the journal."""
         entry = slot.entry or Entry(packs=self.summary.packs, settled=slot.slot)
         if slot.entry is None:
-            self.lost.append(object_keys.slot_key(self.stores.name, slot.run, slot.slot))
+            self.summary.lost.setdefault(object_keys.slot_key(self.stores.name, slot.run, slot.slot), 0)
         self.summary.add(slot.run, slot.slot, entry)
         self.entries += 1
         while self.tail and _settles(slot, self.tail[0]):

@@ -114,8 +114,13 @@ def lineage(branches: Mapping[int, Branch], moment: Moment) -> Lineage:
     return found
 
 
-def _visible(versions: Iterable[Version], lines: Lineage) -> list[Version]:
-    return [v for v in versions if (ends := lines.get(v.line)) and v.after <= ends[0] and v.run < ends[1]]
+def is_visible(lines: Lineage, line: int, run: int, after: int) -> bool:
+    ends = lines.get(line)
+    return ends is not None and after <= ends[0] and run < ends[1]
+
+
+def visible(versions: Iterable[Version], lines: Lineage) -> list[Version]:
+    return [each for each in versions if is_visible(lines, each.line, each.run, each.after)]
 
 
 class Chooser:
@@ -130,7 +135,7 @@ class Chooser:
 
     def choose(self, versions: Sequence[Version], *, deleted: bool = False) -> Chosen | None:
         """``versions``: of one path, in the order of the journal. ``deleted``: also choose for a deleted path."""
-        history = _visible(versions, self._lines)
+        history = visible(versions, self._lines)
         count = len(history)
         while count and not self._has_happened(history[count - 1]):
             count -= 1
@@ -200,7 +205,7 @@ class Retention:
 
     def kept(self, versions: Sequence[Version]) -> list[Version]:
         """``versions``: of one path, in the order of the journal."""
-        histories = [self._from_horizon(_visible(versions, lines)) for lines in self._lineages]
+        histories = [self._from_horizon(visible(versions, lines)) for lines in self._lineages]
         needed = {id(each) for history in histories for each in history}
         found = [each for each in versions if id(each) in needed]
         while found and not found[0].kind:  # a deletion with nothing before it hides nothing

@@ -26,7 +26,6 @@ from threefold.storage.files.packing import Packer
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.vault.chunker import CHUNK_BYTES, ChunkNamer
 from threefold.storage.vault.pack import PACK_BYTES, RECORD_BYTES, compress
-from threefold.storage.vault.presence import has_one, presence_of
 from threefold.storage.vault.uploads import Uploads
 
 _SPARSE_SHARE: Final = 0.7  # a pack with less live content is rewritten
@@ -236,19 +235,21 @@ async def needed(stores: SetStores) -> dict[str, int]:
     return found | {each.key: each.base + each.size for each in containers}
 
 
-async def unneeded(stores: SetStores, listed: Iterable[str]) -> set[str] | None:
-    """Those of the keys that may be deleted. None: that cannot be decided now. Raises Unavailable, Damaged."""
+async def settled_manifest(stores: SetStores) -> tuple[int, Manifest] | None:
+    """The manifest with the newest claim, if two stores have it. Raises Unavailable, Damaged."""
     number = await stores.newest(object_keys.CLAIMS)
     key = object_keys.numbered(object_keys.MANIFESTS, stores.name, number)
     copies = await stores.copies(key, objects.decode_manifest, wanted=QUORUM)
     if len(copies) < QUORUM or await stores.newest(object_keys.CLAIMS, number) != number:
         return None
-    named = {each.key for each in copies[0].containers}
-    presence = await presence_of(stores.stores, [(each,) for each in sorted(named)], has_one, enough=QUORUM)
-    if any(len(each.on) < QUORUM for each in presence.values()):
-        return None
+    return number, copies[0]
+
+
+def unneeded(name: str, number: int, manifest: Manifest, listed: Iterable[str]) -> set[str]:
+    """Those of the keys that a `settled_manifest` has replaced. Before deleting them, check that its packs exist."""
+    named = {each.key for each in manifest.containers}
     keys = ((each, object_keys.parse(each)) for each in listed if each not in named)
-    return {each for each, at in keys if at and at.name == stores.name and _is_replaced(at, number, copies[0].summary)}
+    return {each for each, at in keys if at and at.name == name and _is_replaced(at, number, manifest.summary)}
 
 
 def _is_replaced(key: object_keys.Key, manifest: int, covered: objects.Summary) -> bool:

@@ -53,7 +53,6 @@ class JournalWriter:
 
     def packer(self, uploads: Uploads) -> Packer:
         """A packer for one entry. Prune keeps its packs until `append` or `discard` has been called with it."""
-
         clock = self._stores.clock
 
         def new_id() -> str:
@@ -66,11 +65,17 @@ class JournalWriter:
         return packer
 
     def discard(self, packer: Packer) -> None:
-        del self._packers[packer]
+        self._packers.pop(packer, None)
 
-    async def wait_for_room(self, unsettled: int = WINDOW - 1) -> None:
-        """Wait until at most that many slots are not on two stores. Raises Fenced."""
-        while self.failure is None and self.sent - self.settled > unsettled:
+    async def wait_for_room(self) -> None:
+        """Wait until the next entry may be sent. Raises Fenced."""
+        await self.wait_for_slots(0)
+        while self.sent - self.settled >= WINDOW:
+            await self.wait_for_slots(self.settled + 1)
+
+    async def wait_for_slots(self, slots: int) -> None:
+        """Wait until that many slots are on two stores. Raises Fenced."""
+        while self.failure is None and self.settled < slots:
             self._changed.clear()
             await self._changed.wait()
         if self.failure is not None:
@@ -125,7 +130,7 @@ async def begin_run(catalogue: Catalogue, opening: Callable[[Summary, int], Entr
             await uploads.finish()
         writer.append(replace(entry, follows=follows), pack, packer)
         async with asyncio.timeout(TIMEOUT_S):
-            await writer.wait_for_room(0)
+            await writer.wait_for_slots(1)
     except BaseException as error:
         await writer.close()
         if isinstance(error, TimeoutError):

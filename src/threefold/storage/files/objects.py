@@ -76,6 +76,7 @@ class Entry:
 
     ``settled``: the slots of its run that were on two stores when it was sent. ``packs``: later entries of its run name
     no pack with a lower count. ``follows``, in slot 0: the previous run, and how many of its slots count.
+    ``healed``: lost entries after which everything was stored again, with the time of that.
     """
 
     versions: bytes = b""
@@ -87,6 +88,7 @@ class Entry:
     settled: int = 0
     packs: int = 0
     follows: tuple[int, int] = (0, 0)
+    healed: tuple[tuple[str, int], ...] = ()
 
 
 @dataclass(slots=True)
@@ -100,12 +102,14 @@ class Summary:
     branches: dict[int, Branch] = field(default_factory=dict)
     completeness: dict[int, Completeness] = field(default_factory=dict)
     ends: dict[int, int] = field(default_factory=dict)  # earlier run → its slots that count
+    lost: dict[str, int] = field(default_factory=dict)  # entries that no store has → when healed, or 0
 
     def add(self, run: int, slot: int, entry: Entry) -> None:
         self.run, self.count, self.packs = run, slot + 1, entry.packs
         self.source = entry.source or self.source
         self.branches |= {each.line: each for each in entry.branches}
         self.completeness |= {each.line: each for each in entry.completeness}
+        self.lost |= dict(entry.healed)
         if slot == 0 and entry.follows[0]:
             self.ends[entry.follows[0]] = entry.follows[1]
 
@@ -146,6 +150,7 @@ def encode_entry(entry: Entry, pack: bytes, key: str, keyring: Keyring, nonce: b
         "settled": entry.settled,
         "packs": entry.packs,
         "follows": entry.follows,
+        "healed": entry.healed,
         "chunks": len(entry.chunks),
     }
     return _encode(record, entry.chunks + entry.versions, key, keyring, nonce) + pack
@@ -164,6 +169,7 @@ def encode_manifest(manifest: Manifest, key: str, keyring: Keyring, nonce: bytes
         "source": summary.source,
         "branches": list(map(astuple, summary.branches.values())),
         "completeness": list(summary.completeness.values()),
+        "lost": summary.lost,
         "ends": list(summary.ends.items()),
         "containers": manifest.containers,
         "versions": len(manifest.version_pieces),
@@ -195,6 +201,7 @@ def decode_slot(key: str, body: bytes, keyring: Keyring) -> Entry | Seal:
         settled=record["settled"],
         packs=record["packs"],
         follows=tuple(record["follows"]),
+        healed=tuple(map(tuple, record["healed"])),
     )
 
 
@@ -210,6 +217,7 @@ def decode_manifest(key: str, body: bytes, keyring: Keyring) -> Manifest:
         branches={each[0]: Branch(*each) for each in record["branches"]},
         completeness={each[0]: Completeness(*each) for each in record["completeness"]},
         ends=dict(record["ends"]),
+        lost=record["lost"],
     )
     containers = tuple(Container(*each) for each in record["containers"])
     return Manifest(summary, containers, pieces[: record["versions"]], pieces[record["versions"] :])

@@ -82,6 +82,12 @@ class SetStores:
         self._namer = ChunkNamer(keyring)
         self._third_copies: dict[asyncio.Task[Stored | KeyTaken], int] = {}  # with their bytes
 
+    def another(self) -> SetStores:
+        """The same set, for a user that calls `close` at another time."""
+        return SetStores(
+            self.stores, self.keyring, self.clock, self.name, note=self.note, still_members=self.still_members
+        )
+
     def nonce(self) -> bytes:
         return nonce_from(self.clock.new_id())
 

@@ -16,6 +16,8 @@ from threefold.storage.vault.chunker import CHUNK_ID_BYTES
 
 _FIXED: Final = struct.Struct(">IBBIBHIIQqqQIIQQq?")
 _LENGTHS: Final = struct.Struct(">IBBI")  # of the four parts that follow `_FIXED`
+_STAT: Final = struct.Struct(">10xBHIIQqqQ")
+_ORIGIN: Final = struct.Struct(">10xB42xIIQ")
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND: Final = timedelta(microseconds=1)
 
@@ -96,6 +98,11 @@ def decode(record: bytes) -> Version:
     group += user
     parts = record[_FIXED.size : path], record[path:user], record[user:group], record[group:]
     return Version(*parts, _KINDS[kind], *numbers)
+
+
+# Parts of a record, for loops over all files.
+stat_of: Final = _STAT.unpack_from  # from ``kind`` to ``inode``
+origin_of: Final = _ORIGIN.unpack_from  # ``kind``, ``run``, ``line`` and ``after``
 
 
 def split(records: bytes) -> Iterator[tuple[bytes, bytes]]:

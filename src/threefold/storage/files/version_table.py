@@ -14,14 +14,11 @@ from threefold.storage.files import version as versions
 from threefold.storage.files.objects import ChunkRow
 
 _PAGE: Final = 1000
+_SETTINGS: Final = "PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA temp_store = FILE;"
 _SCHEMA: Final = """
-PRAGMA journal_mode = OFF;
-PRAGMA synchronous = OFF;
-PRAGMA temp_store = FILE;
 PRAGMA cache_size = -16000;
 CREATE TABLE versions (key BLOB, number INTEGER, record BLOB, PRIMARY KEY (key, number)) WITHOUT ROWID;
 CREATE TABLE chunks (name BLOB PRIMARY KEY, container, offset, stored, size) WITHOUT ROWID;
-BEGIN;
 """
 
 
@@ -31,7 +28,7 @@ class Scratch:
     def __init__(self, schema: str) -> None:
         self._lock = threading.Lock()
         self._database = sqlite3.connect("", check_same_thread=False, isolation_level=None)
-        self._database.executescript(schema)
+        self._database.executescript(f"{_SETTINGS} {schema} BEGIN;")
 
     def query(self, statement: str, *values: object) -> list[Any]:
         try:
@@ -40,10 +37,11 @@ class Scratch:
         except sqlite3.OperationalError as error:
             raise _disk_error(error) from None
 
-    def write(self, statement: str, rows: Iterable[Sequence[object]]) -> None:
+    def write(self, statement: str, rows: Iterable[Sequence[object]]) -> int:
+        """Returns the number of changed rows."""
         try:
             with self._lock:
-                self._database.executemany(statement, rows)
+                return self._database.executemany(statement, rows).rowcount
         except sqlite3.OperationalError as error:
             raise _disk_error(error) from None
 

@@ -1,0 +1,231 @@
+"""`threefold files run`: a second synchronous standby, which confirms WAL once the files before it are stored."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import socket
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import replace
+from typing import Final
+
+from threefold.engine.files.condition import Condition
+from threefold.engine.files.keeper import Keeper
+from threefold.engine.files.observer import Primary, ProtectedSet
+from threefold.engine.files.primary_link import PrimaryLink, connect
+from threefold.engine.health.files_beacon import AgentStatus, FilesProblem, FilesProblemKind, SetStatus, write_agent
+from threefold.kernel.errors import BadInput, Fenced, Refused, ThreefoldError, UnknownMasterKey
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.report import Report, log_event
+from threefold.kernel.tasks import cancel_and_wait
+from threefold.storage.files import object_keys
+from threefold.storage.quorum.membership import StoreReplacedError
+
+_RECONNECT_S: Final = (0.1, 1.0)
+_RESTART_S: Final = (0.5, 10.0)
+_BEACON_POLL_S: Final = 0.25
+_BEACON_PERIOD_S: Final = 2.0  # for changed figures; a changed state is written at once
+
+# The primary's connection string; None while this agent must not work, because its site is not the active one.
+Where = Callable[[], Awaitable[str | None]]
+
+
+class Agent:
+    """The agent of the sets with one standby name. ``on_status`` receives each new status."""
+
+    def __init__(
+        self,
+        standby: str,
+        sets: Sequence[ProtectedSet],
+        where: Where,
+        *,
+        report: Report = log_event,
+        on_status: Callable[[AgentStatus], None] = lambda _: None,
+    ) -> None:
+        self._standby = standby
+        self._sets = sets
+        self._stores = sets[0].stores
+        self._clock = self._stores.clock
+        self._where = where
+        self._report = report
+        self._on_status = on_status
+        self._conditions = {each.name: Condition(each.name, each.location) for each in sets}
+        self._keepers: dict[str, Keeper] = {}
+        self._keeping: list[asyncio.Task[None]] = []
+        self._primary: Primary | None = None  # that of the keepers
+        self._link: PrimaryLink | None = None
+        self._connected = asyncio.Event()
+        self._reason = "starting"
+
+    async def run(self) -> None:
+        """Runs until it is cancelled. Raises StoreReplacedError, UnknownMasterKey, BadInput: it needs new settings."""
+        beacons = asyncio.create_task(self._publish())
+        pause = _RECONNECT_S[0]
+        try:
+            while True:
+                try:
+                    await self._serve()
+                    pause = _RECONNECT_S[0]
+                except (StoreReplacedError, UnknownMasterKey):
+                    raise
+                except ThreefoldError as error:
+                    self._wait_for(error.message, error.hint, serious=isinstance(error, BadInput | Refused))
+                await self._clock.sleep(pause)
+                pause = min(2 * pause, _RECONNECT_S[1])
+        finally:
+            last = self.status() if self._keepers else None
+            await cancel_and_wait(beacons)
+            await self._stop_keepers()
+            if last is not None and last.state == "running":
+                await self._write(replace(last, state="stopped"))
+
+    def status(self) -> AgentStatus:
+        keepers = self._keepers.values()
+        stored = self._primary and not self._link and len(keepers) == len(self._sets) and all(k.idle for k in keepers)
+        return AgentStatus(
+            standby=self._standby,
+            host=socket.gethostname(),
+            pid=os.getpid(),
+            at="",
+            state="waiting" if self._reason else "running",
+            reason=self._reason,
+            sets=tuple(map(self._set_status, self._sets)),
+            stored_to=str(Lsn(self._primary.position)) if stored and self._primary else "",
+        )
+
+    def _set_status(self, each: ProtectedSet) -> SetStatus:
+        if keeper := self._keepers.get(each.name):
+            return keeper.status()
+        failure = self._conditions[each.name].failure
+        return SetStatus(each.name, each.location, each.waits, starting=True, problems=(failure,) if failure else ())
+
+    def _wait_for(self, reason: str, hint: str = "", *, serious: bool = False) -> None:
+        if reason != self._reason:
+            self._report("waiting", level="error" if serious else "warning", reason=reason, hint=hint)
+        self._reason = reason
+
+    async def _serve(self) -> None:
+        """One connection to the primary."""
+        await self._check_keepers()
+        dsn = await self._where()
+        if dsn is None:
+            self._wait_for("this site is not the active one")
+            if all(keeper.idle for keeper in self._keepers.values()):
+                await self._stop_keepers()
+            return
+        async with connect(dsn, self._standby, self._stores) as link:
+            if await self._where() != dsn:
+                return
+            await self._follow(link)
+            streaming = asyncio.create_task(link.stream(self._received))
+            try:
+                self._link, self._reason = link, ""
+                self._connected.set()
+                self._report("connected", standby=self._standby, position=str(Lsn(link.primary.position)))
+                self._received()
+                await asyncio.wait([streaming, *self._keeping], return_when=asyncio.FIRST_COMPLETED)
+            finally:
+                self._link = None
+                self._connected.clear()
+                await cancel_and_wait(streaming)
+                for keeper in self._keepers.values():
+                    keeper.pause()
+        await self._check_keepers()
+        streaming.result()
+        self._wait_for("the primary has ended the connection")
+
+    async def _follow(self, link: PrimaryLink) -> None:
+        """Keep the keepers, which saves their scan, if the primary continues their history and no other agent ran."""
+        old, new = self._primary, link.primary
+        same = old is not None and (old.part, old.timeline) == (new.part, new.timeline) and old.position <= new.position
+        for each in self._sets if same else ():
+            keeper = self._keepers.get(each.name)
+            same = same and keeper is not None and keeper.run_number == await each.stores.newest(object_keys.RUNS)
+        if same and old is not None:
+            for keeper in self._keepers.values():
+                keeper.resume()
+            old.position, old.ahead_us, link.primary = new.position, new.ahead_us, old
+            return
+        await self._stop_keepers()
+        self._primary = new
+        self._keeping = [asyncio.create_task(self._keep(each, new)) for each in self._sets]
+
+    async def _check_keepers(self) -> None:
+        """Raises the error with which a keeper has ended."""
+        if ended := [task for task in self._keeping if task.done()]:
+            await self._stop_keepers()
+            ended[0].result()
+
+    async def _stop_keepers(self) -> None:
+        keeping, self._keeping, self._primary = self._keeping, [], None
+        await cancel_and_wait(*keeping)
+
+    async def _keep(self, each: ProtectedSet, primary: Primary) -> None:
+        """Runs one keeper after the other. Raises the errors that need a new connection or new settings."""
+        condition, pause = self._conditions[each.name], _RESTART_S[0]
+        while True:
+            await self._connected.wait()
+            keeper = self._keepers[each.name] = Keeper(each, primary, condition, self._confirm)
+            try:
+                await keeper.run()
+            except (Fenced, StoreReplacedError, UnknownMasterKey):
+                raise
+            except ThreefoldError as error:
+                condition.failure = FilesProblem(FilesProblemKind.FAILING, error.message, error.hint)
+            finally:
+                del self._keepers[each.name]
+            pause = _RESTART_S[0] if keeper.confirmed else min(2 * pause, _RESTART_S[1])
+            await self._clock.sleep(pause)
+
+    def _received(self) -> None:
+        for keeper in self._keepers.values():
+            keeper.received()
+        self._confirm()
+
+    def _confirm(self) -> None:
+        if self._link is None:
+            return
+        position = self._link.primary.position
+        for each in self._sets:
+            if each.waits:
+                keeper = self._keepers.get(each.name)
+                position = min(position, keeper.confirmed if keeper else 0)
+        self._link.confirm(position)
+
+    async def _publish(self) -> None:
+        """The beacon belongs to the agent that has the keepers: another site's agent has the same name."""
+        shown = written = None
+        written_at = float("-inf")
+        while True:
+            status, now = self.status(), self._clock.monotonic()
+            if status != shown:
+                self._log_changes(shown, status)
+                self._on_status(shown := status)
+            urgent = written is None or _without_figures(status) != _without_figures(written)
+            due = status != written and (urgent or now - written_at >= _BEACON_PERIOD_S)
+            if self._primary is None:
+                written = None
+            elif due and await self._write(status):
+                written, written_at = status, now
+            await self._clock.sleep(_BEACON_POLL_S)
+
+    async def _write(self, status: AgentStatus) -> bool:
+        dated = replace(status, at=self._clock.now().isoformat(timespec="microseconds"))
+        return await write_agent(self._stores.stores, dated, self._stores.keyring, self._clock)
+
+    def _log_changes(self, before: AgentStatus | None, now: AgentStatus) -> None:
+        for old, new in zip(before.sets if before else now.sets, now.sets, strict=True):
+            for problem in new.problems:
+                if problem.kind not in {each.kind for each in old.problems}:
+                    self._report(problem.message, level="error", set=new.name, hint=problem.hint)
+            if new.pending_files and not old.pending_files and not new.starting:
+                self._report(
+                    "storing in the background", set=new.name, files=new.pending_files, bytes=new.pending_bytes
+                )
+            if (old.starting or old.pending_files) and not (new.starting or new.pending_files):
+                self._report("files stored", set=new.name, files=new.files, bytes=new.bytes, commits_can_wait=new.waits)
+
+
+def _without_figures(status: AgentStatus) -> object:
+    sets = [(s.starting, bool(s.pending_files), [each.kind for each in s.problems]) for s in status.sets]
+    return status.state, status.stored_to, sets

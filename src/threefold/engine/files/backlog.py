@@ -1,0 +1,70 @@
+"""The changes that commits do not wait for, in a temporary file: a first copy can have millions."""
+
+from __future__ import annotations
+
+import threading
+from collections.abc import Iterable, Sequence
+from typing import Any, Final
+
+from threefold.engine.files.changes import Change, Stamp
+from threefold.storage.files.version_table import Scratch
+
+# Deletions come last, so that the chunks of a file that has moved need no upload.
+_SCHEMA: Final = """
+CREATE TABLE changes (gone, path BLOB, after, at, watched, size, ctime, PRIMARY KEY (gone, path)) WITHOUT ROWID;
+"""
+_SHOWN: Final = 3
+
+
+class Backlog(Scratch):
+    """``files``, ``size`` and ``earliest`` include the changes that were taken and are not `done`. Thread-safe."""
+
+    def __init__(self) -> None:
+        super().__init__(_SCHEMA)
+        self.files = self.size = 0
+        self.earliest: Stamp | None = None
+        self._counting = threading.RLock()
+
+    def add(self, changes: Iterable[Change]) -> None:
+        """A path that is there already keeps its stamp."""
+        for change in changes:
+            with self._counting:
+                values = change.size < 0, change.path, *change.stamp, change.size, change.ctime_ns
+                if self.write("INSERT OR IGNORE INTO changes VALUES (?, ?, ?, ?, ?, ?, ?)", [values]):
+                    self.files, self.size = self.files + 1, self.size + max(change.size, 0)
+                    self.earliest = min(change.stamp, self.earliest or change.stamp)
+
+    def take(self, files: int, size: int) -> list[Change]:
+        """The next changes, up to these limits, and at least one."""
+        with self._counting:
+            rows = self.query("SELECT * FROM changes LIMIT ?", files)
+            return self._remove(_up_to(rows, size) or rows[:1])
+
+    def take_newest(self, files: int, size: int) -> list[Change]:
+        """The files that were changed last: those that waiting commits most likely refer to. They count as done."""
+        with self._counting:
+            statement = "SELECT * FROM changes WHERE NOT gone AND size <= ? ORDER BY ctime DESC LIMIT ?"
+            taken = self._remove(_up_to(self.query(statement, size, files), size))
+            self.done(taken)
+            return taken
+
+    def done(self, changes: Sequence[Change]) -> None:
+        with self._counting:
+            self.files -= len(changes)
+            self.size -= sum(max(each.size, 0) for each in changes)
+            self.earliest = self.earliest if self.files else None
+
+    def first_paths(self) -> list[bytes]:
+        return [path for (path,) in self.query("SELECT path FROM changes LIMIT ?", _SHOWN)]
+
+    def _remove(self, rows: Sequence[Any]) -> list[Change]:
+        self.write("DELETE FROM changes WHERE gone = ? AND path = ?", [row[:2] for row in rows])
+        return [Change(row[1], Stamp(row[2], row[3], bool(row[4])), *row[5:]) for row in rows]
+
+
+def _up_to(rows: Sequence[Any], size: int) -> Sequence[Any]:
+    for end, row in enumerate(rows):
+        size -= max(row[5], 0)
+        if size < 0:
+            return rows[:end]
+    return rows

@@ -1,0 +1,122 @@
+"""Reads changed paths into the versions and chunks of one entry."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from threefold.engine.files.changes import Change
+from threefold.engine.files.source import Opened, Source
+from threefold.engine.files.stored import StoredFiles
+from threefold.storage.files.packing import Packer
+from threefold.storage.files.version import Kind, Version
+from threefold.storage.vault.chunker import Chunker, ChunkNamer
+from threefold.storage.vault.pack import compress
+
+
+class Read(NamedTuple):
+    """A new version without its stamp. ``reused``: its chunks that the entry does not bring."""
+
+    change: Change
+    version: Version
+    previous: Version | None
+    reused: frozenset[bytes] = frozenset()
+
+
+@dataclass(frozen=True, slots=True)
+class Reading:
+    source: Source
+    stored: StoredFiles
+    namer: ChunkNamer
+    root_exists: Callable[[], bool]
+
+
+@dataclass(slots=True)
+class Batch:
+    """``replaced``, ``released``: the paths and chunks that other entries have changed since this one was begun."""
+
+    reading: Reading
+    packer: Packer
+    reads: dict[bytes, Read] = field(default_factory=dict)
+    examined: list[bytes] = field(default_factory=list)
+    folders: set[bytes] = field(default_factory=set)
+    unreadable: list[tuple[Change, OSError]] = field(default_factory=list)
+    vanished: bool = False  # a file was gone before it was read, so it may be elsewhere now
+    replaced: set[bytes] = field(default_factory=set)
+    released: set[bytes] = field(default_factory=set)
+    cancelled: bool = False
+    _packed: set[bytes] = field(default_factory=set)
+
+    def read(self, changes: Iterable[Change]) -> Iterator[bool]:
+        """Blocks. Yields whenever a pack is full, so that it can be uploaded."""
+        for change in changes:
+            if self.cancelled:
+                return
+            previous = self.reading.stored.current(change.path)
+            try:
+                with self.reading.source.open(change.path) as opened:
+                    if opened is None:
+                        self._gone(change, previous)
+                    else:
+                        yield from self._found(change, previous, opened)
+                self.examined.append(change.path)
+            except OSError as error:
+                self.unreadable.append((change, error))
+
+    def outdated(self) -> list[Change]:
+        """Remove the reads that another entry has overtaken, and return their changes."""
+        stale = [
+            each
+            for path, each in self.reads.items()
+            if path in self.replaced or not self.released.isdisjoint(each.reused)
+        ]
+        return [self.reads.pop(each.change.path).change for each in stale]
+
+    def _gone(self, change: Change, previous: Version | None) -> None:
+        self.vanished = self.vanished or previous is None or change.size >= 0
+        if previous is not None and self.reading.root_exists():
+            self.reads.setdefault(change.path, Read(change, Version(change.path), previous))
+
+    def _found(self, change: Change, previous: Version | None, opened: Opened) -> Iterator[bool]:
+        stat, reused = opened.stat, set[bytes]()
+        trusted = previous if previous and self.reading.stored.is_trusted(previous) else None
+        data = bytearray()
+        if stat.kind is Kind.FILE:
+            own, size = set(trusted.chunks if trusted else ()), 0
+            for chunk in _chunks(opened.content):
+                data += self._name(chunk, own, reused)
+                size += len(chunk)
+                if self.cancelled:
+                    return
+                if self.packer.full:
+                    yield True
+            stat = stat._replace(size=size)
+        else:
+            data += b"".join(opened.content)
+            if stat.is_folder:
+                self.folders.add(change.path)
+        version = Version(change.path, opened.user, opened.group, bytes(data), *stat)
+        first = self.reads.pop(change.path, None)
+        if trusted is None or version[:12] != trusted[:12]:
+            self.reads[change.path] = Read(first.change if first else change, version, previous, frozenset(reused))
+
+    def _name(self, chunk: bytes, own: set[bytes], reused: set[bytes]) -> bytes:
+        names = self.reading.namer.names(chunk)
+        if names[0] in self._packed:
+            return names[0]
+        for name in names:
+            if name in own or self.reading.stored.is_reusable(name):
+                reused.add(name)
+                return name
+        self.packer.add(names[0], len(chunk), compress(chunk))
+        self._packed.add(names[0])
+        return names[0]
+
+
+def _chunks(content: Iterable[bytes]) -> Iterator[bytes]:
+    chunker = Chunker()
+    for data in content:
+        yield from chunker.feed(data)
+    if last := chunker.finish():
+        yield last

@@ -1,0 +1,296 @@
+"""Stores one set during one run, and says which WAL position may be confirmed (storage/files/choice.py has the reason).
+
+Each time WAL has arrived, `received` empties the kernel's queue. A *round* reads what was noticed, and appends an
+entry. A position is confirmed when everything that was noticed up to it is in entries that are on two stores. Rounds do
+not wait for each other's entries. A second task stores the backlog, which confirmations do not wait for.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import Callable, Iterable, Sequence
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+from typing import Final
+
+from threefold.engine.files.backlog import Backlog
+from threefold.engine.files.batch import Batch, Reading
+from threefold.engine.files.changes import WAIT_FILES, Change, Noticed, Stamp
+from threefold.engine.files.condition import Condition
+from threefold.engine.files.intake import Intake
+from threefold.engine.files.observer import Observer, Primary, ProtectedSet
+from threefold.engine.files.recorder import Recorder, begin_recording
+from threefold.engine.health.files_beacon import FilesProblem, FilesProblemKind, SetStatus
+from threefold.kernel import words
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.time_text import iso
+from threefold.storage.files.objects import NEVER_SCANNED
+from threefold.storage.files.version import microseconds, shown, time_of
+from threefold.storage.vault.chunker import ChunkNamer
+from threefold.storage.vault.uploads import Uploads
+
+_TICK_S: Final = 0.1
+_BACKLOG_BYTES: Final = 512 * 2**20  # in one entry
+_FEW_FILES: Final = 16  # up to these, handing the work to a thread takes longer than doing it
+_FEW_BYTES: Final = 2**20
+_REREADS: Final = 2
+_STALLED_S: Final = 10.0
+
+
+@dataclass(slots=True)
+class _Wait:
+    """``position`` may be confirmed when ``slots`` are on two stores."""
+
+    slots: int
+    position: int
+    since: float
+
+
+class Keeper:
+    """``on_confirmed`` is called when ``confirmed`` has grown."""
+
+    def __init__(
+        self, protected: ProtectedSet, primary: Primary, condition: Condition, on_confirmed: Callable[[], None]
+    ) -> None:
+        self.confirmed = 0
+        self._set = protected
+        self._primary = primary
+        self._clock = protected.stores.clock
+        self._condition = condition
+        self._on_confirmed = on_confirmed
+        self._observer = Observer(protected, primary, condition)
+        self._backlog = Backlog()
+        self._recorder: Recorder | None = None
+        self._waits: deque[_Wait] = deque()
+        self._round: list[Stamp] = []  # what the running round has taken
+        self._from_backlog: Sequence[Change] = ()
+        self._scanned = self._first_copy = False
+        self._store_seconds = 0.0
+        self._wake, self._wake_backlog = asyncio.Event(), asyncio.Event()
+
+    @property
+    def run_number(self) -> int:
+        return self._recorder.writer.run if self._recorder else 0
+
+    @property
+    def idle(self) -> bool:
+        """Whether everything that was noticed is stored."""
+        busy = self._round or self._observer.noticed or self._backlog.files or self._waits
+        return self._scanned and not busy and self._recorder is not None and self._recorder.settled
+
+    def received(self) -> None:
+        """WAL has arrived, up to the primary's ``position``. This is the path of every commit."""
+        self._observer.collect()
+        if self._observer.noticed:
+            self._wake.set()
+        elif self._scanned and not self._round:
+            self._release(self._observer.position)
+
+    def pause(self) -> None:
+        """The connection has ended. Changes from a second later on are held back: they may be of another history."""
+        self._observer.pause()
+
+    def resume(self) -> None:
+        self._observer.resume()
+        self.received()
+
+    async def run(self) -> None:
+        """Runs until it is cancelled. Raises Fenced, and other errors after which a new keeper may succeed."""
+        stores = self._set.stores
+        async with AsyncExitStack() as stack:
+            stack.callback(self._backlog.close)
+            stack.callback(self._observer.close)
+            recorder = await stack.enter_async_context(begin_recording(self._set, self._primary, self._condition))
+            self._first_copy = recorder.completeness.pending == NEVER_SCANNED
+            self._observer.begin(recorder.completeness.up_to, recorder.last_change_ns)
+            self._recorder, recorder.writer.on_change = recorder, self._settled
+            namer = ChunkNamer(stores.keyring)
+            reading = Reading(self._set.source, recorder.stored, namer, self._observer.root_exists)
+            lanes = [await stack.enter_async_context(Uploads(stores.stores, self._clock)) for _ in range(2)]
+            work = (
+                self._rounds(recorder, reading, lanes[0]),
+                self._work_off_backlog(recorder, reading, lanes[1]),
+                self._ticks(recorder),
+                self._check_regularly(recorder),
+            )
+            tasks = list(map(asyncio.create_task, work))
+            stack.push_async_callback(cancel_and_wait, *tasks)
+            await asyncio.gather(*tasks)
+
+    def status(self) -> SetStatus:
+        condition, backlog, now_us = self._condition, self._backlog, self._primary.now_us()
+        earliest = backlog.earliest
+        paths = [each.path for each in self._from_backlog[:3]] or (backlog.first_paths() if backlog.files else [])
+        since = time_of(earliest.at_us - self._primary.ahead_us).replace(microsecond=0) if earliest else None
+        return SetStatus(
+            name=self._set.name,
+            path=self._set.location,
+            waits=self._set.waits,
+            starting=not self._scanned,
+            scan_seconds=self._observer.scan_seconds,
+            store_seconds=self._store_seconds,
+            files=condition.files,
+            bytes=condition.size,
+            pending_files=backlog.files,
+            pending_bytes=backlog.size,
+            pending_since=iso(since) if since else "",
+            pending_paths=tuple(shown(path) or self._set.location for path in paths),
+            first_copy=self._first_copy and (bool(backlog.files) or not self._scanned),
+            problems=(*self._stalled(), *condition.problems(now_us)),
+        )
+
+    # --- confirming ---
+
+    def _release(self, position: int, since: float = 0.0) -> None:
+        """Everything that was noticed up to this position is in the entries that were sent."""
+        if self._recorder is None:
+            return
+        writer, waits = self._recorder.writer, self._waits
+        if waits and waits[-1].slots == writer.sent:
+            waits[-1].position = position
+        else:
+            waits.append(_Wait(writer.sent, position, since))
+        self._settled()
+
+    def _settled(self) -> None:
+        if self._recorder is None or self._recorder.writer.failure:
+            return
+        before = self.confirmed
+        while self._waits and self._waits[0].slots <= self._recorder.writer.settled:
+            wait = self._waits.popleft()
+            self.confirmed = max(self.confirmed, wait.position)
+            if wait.since:
+                took = self._clock.monotonic() - wait.since
+                self._store_seconds = round(max(took, 0.8 * self._store_seconds), 3)
+        if self.confirmed > before:
+            self._on_confirmed()
+
+    def _stalled(self) -> Iterable[FilesProblem]:
+        since = self._recorder.unsettled_since if self._recorder else None
+        if since is not None and self._clock.monotonic() - since > _STALLED_S:
+            message = f"fewer than two stores have accepted changes for over {words.duration(_STALLED_S)}"
+            yield FilesProblem(FilesProblemKind.FAILING, message, "check the stores from the agent's host")
+
+    # --- the tasks ---
+
+    async def _ticks(self, recorder: Recorder) -> None:
+        while True:
+            if recorder.writer.failure:
+                raise recorder.writer.failure
+            self._observer.tick(scanning=bool(self._round))
+            self.received()
+            recorder.compact_if_due(busy=bool(self._backlog.files))
+            await self._clock.sleep(_TICK_S)
+
+    async def _rounds(self, recorder: Recorder, reading: Reading, uploads: Uploads) -> None:
+        while True:
+            await self._wake.wait()
+            self._wake.clear()
+            await recorder.writer.wait_for_room()
+            if not self._observer.noticed:
+                continue
+            began, position = self._clock.monotonic(), self._observer.position
+            with recorder.batch(reading, uploads) as batch:
+                whole = await self._read_noticed(batch, began)
+                again = await recorder.append(batch, uploads, self._completeness)
+            for change in again:
+                self._observer.noticed.add(change.path, change.stamp)
+            self._round, self._scanned = [], True
+            if not again:
+                self._release(position, 0.0 if whole or not batch.reads else began)
+            self._wake_backlog.set()
+            self.received()
+
+    async def _read_noticed(self, batch: Batch, began: float) -> bool:
+        """Returns whether the whole set was scanned."""
+        whole = False
+        for _ in range(1 + _REREADS):
+            noticed, doubt_ns = self._observer.take()
+            self._round += noticed.stamps()
+            batch.vanished = False
+            try:
+                changes = await self._compare(noticed, batch.reading, doubt_ns)
+                await self._read(batch, changes)
+                self._condition.failure = None
+            except ThreefoldError as error:
+                if self._set.waits:
+                    raise
+                self._condition.failure = FilesProblem(FilesProblemKind.FAILING, error.message, error.hint)
+                return False
+            if b"" in noticed.trees:
+                whole = True
+                self._observer.scanned(self._clock.monotonic() - began)
+            if not batch.vanished:
+                break
+            self._observer.collect()
+            if not self._observer.noticed:
+                break
+        return whole
+
+    async def _compare(self, noticed: Noticed, reading: Reading, doubt_ns: int) -> list[Change]:
+        intake = Intake(reading.source, reading.stored, self._backlog, doubt_ns)
+        try:
+            few = not noticed.trees and len(noticed.paths) <= _FEW_FILES
+            changes = intake.waited_for(noticed) if few else await asyncio.to_thread(intake.waited_for, noticed)
+        finally:
+            intake.cancelled = True
+        self._learn(noticed, intake)
+        return changes
+
+    def _learn(self, noticed: Noticed, intake: Intake) -> None:
+        if self._condition.unreadable and noticed.trees:
+            self._condition.forget_unreadable(noticed.trees)
+        if intake.root_missing is not None:
+            self._condition.root_missing = intake.root_missing
+        for each in intake.unreadable:
+            self._condition.cannot_read(*each)
+
+    async def _read(self, batch: Batch, changes: Sequence[Change]) -> None:
+        steps = batch.read(changes)
+        few = self._set.waits and len(changes) <= _FEW_FILES and sum(each.size for each in changes) <= _FEW_BYTES
+        while next(steps, False) if few else await asyncio.to_thread(next, steps, False):
+            few = False
+            await batch.packer.upload_full()
+
+    async def _work_off_backlog(self, recorder: Recorder, reading: Reading, uploads: Uploads) -> None:
+        while True:
+            await self._wake_backlog.wait()
+            self._wake_backlog.clear()
+            while self._backlog.files and (changes := await self._take_backlog()):
+                with recorder.batch(reading, uploads) as batch:
+                    await self._read(batch, changes)
+                    again = await recorder.append(batch, uploads, self._completeness, len(changes))
+                await recorder.writer.wait_for_slots(recorder.writer.sent)
+                self._backlog.add(again)
+                self._backlog.done(changes)
+                self._from_backlog = ()
+            self._first_copy = self._first_copy and bool(self._backlog.files)
+
+    async def _take_backlog(self) -> Sequence[Change]:
+        self._from_backlog = await asyncio.to_thread(self._backlog.take, WAIT_FILES, _BACKLOG_BYTES)
+        return self._from_backlog
+
+    async def _check_regularly(self, recorder: Recorder) -> None:
+        """Store what no event announces, without making commits wait."""
+        while True:
+            await self._clock.sleep(1.0)
+            noticed = self._observer.take_unannounced(scan=self._scanned and not self._backlog.files)
+            if not noticed:
+                continue
+            intake = Intake(self._set.source, recorder.stored, self._backlog, microseconds(self._clock.now()) * 1000)
+            try:
+                await asyncio.to_thread(self._backlog.add, intake.changes(noticed))
+            finally:
+                intake.cancelled = True
+            self._learn(noticed, intake)
+            self._wake_backlog.set()
+
+    def _completeness(self, from_backlog: int) -> tuple[int, int]:
+        """The position and the number of pending changes, once an entry with this many of the backlog is stored."""
+        pending = self._backlog.files - from_backlog
+        stamps = [*self._observer.noticed.stamps(), *(self._round if from_backlog else ())]
+        stamps += [self._backlog.earliest] if pending and self._backlog.earliest else []
+        up_to = min((each.after for each in stamps), default=self._observer.complete_to)
+        return min(up_to, self._observer.complete_to), pending + len(self._condition.unreadable)

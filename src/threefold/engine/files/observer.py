@@ -1,0 +1,186 @@
+"""Notices the changes of a set, from the kernel's events or by regular scans, and stamps them."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Final
+
+from threefold.engine.files.changes import Noticed, Stamp
+from threefold.engine.files.condition import Condition
+from threefold.engine.files.folder import Folder
+from threefold.engine.files.source import Source
+from threefold.engine.files.watch import Happened, Watch
+from threefold.kernel.clock import Clock
+from threefold.storage.files.choice import Forks
+from threefold.storage.files.set_stores import SetStores
+from threefold.storage.files.version import microseconds
+
+OPEN_S: Final = 10.0  # a file that stays open is stored this often
+_RETRY_S: Final = 60.0  # for unreadable paths
+_FULL_SCAN_S: Final = 3600.0  # finds writes through a mapping, or through a hard link outside the set
+_PAUSE_AFTER_S: Final = 1.0
+_DOUBT_NS: Final = 2_000_000_000  # the coarsest clock of a file system
+
+
+@dataclass(frozen=True, slots=True)
+class ProtectedSet:
+    """``waits``: the source is a `Folder` that is watched. Otherwise it is scanned every ``scan_s``.
+
+    ``store_all``: upload every file again at the start, because the stores have lost content.
+    """
+
+    stores: SetStores
+    source: Source
+    location: str
+    waits: bool = True
+    scan_s: float = 10.0
+    store_all: bool = False
+
+    @property
+    def name(self) -> str:
+        return self.stores.name
+
+
+@dataclass(slots=True)
+class Primary:
+    """The primary's history, the end of the WAL that has arrived from it, and how far its clock is ahead."""
+
+    clock: Clock
+    part: int
+    timeline: int
+    forks: Forks
+    position: int
+    ahead_us: int = 0
+
+    def now_us(self) -> int:
+        return microseconds(self.clock.now()) + self.ahead_us
+
+
+class Observer:
+    """``position``: what had arrived when the queue was last empty."""
+
+    def __init__(self, protected: ProtectedSet, primary: Primary, condition: Condition) -> None:
+        self.noticed = Noticed()
+        self.position = primary.position
+        self.scan_seconds = 0.0
+        self._set = protected
+        self._primary = primary
+        self._clock = primary.clock
+        self._condition = condition
+        self._watch: Watch | None = None
+        self._held = Noticed()  # during a pause
+        self._paused_at: float | None = None
+        self._open: dict[bytes, tuple[Stamp, float]] = {}
+        self._doubt_ns = 0
+        self._scan_position = self._scanned_to = 0  # at the start of the last scan, and of the last finished one
+        self._next_scan = self._next_retry = float("inf")
+
+    @property
+    def complete_to(self) -> int:
+        """Every change from before this position has been noticed."""
+        if not self._set.waits:
+            return self._scanned_to
+        return min((each.after for each in self._held.stamps()), default=self.position)
+
+    def begin(self, complete_to: int, last_change_ns: int) -> None:
+        """Begin with a scan. Raises ThreefoldError."""
+        if self._set.waits and isinstance(self._set.source, Folder):
+            self._watch = Watch(self._set.source)
+        self._scanned_to, self._doubt_ns = complete_to, last_change_ns - _DOUBT_NS
+        self._next_retry = self._clock.monotonic() + _RETRY_S
+        self._request_scan(self.noticed)
+
+    def close(self) -> None:
+        watch, self._watch = self._watch, None
+        if watch:
+            watch.close()
+
+    def root_exists(self) -> bool:
+        source = self._set.source
+        return not isinstance(source, Folder) or source.identity() is not None
+
+    def pause(self) -> None:
+        self._paused_at = self._clock.monotonic() + _PAUSE_AFTER_S
+        if not self._set.waits:
+            self._request_scan(self.noticed)
+
+    def resume(self) -> None:
+        self._paused_at = None
+        for path, stamp in self._held.paths.items():
+            self.noticed.add(path, stamp)
+        for path, stamp in self._held.trees.items():
+            self.noticed.add_tree(path, stamp)
+        self._held = Noticed()
+
+    def collect(self) -> None:
+        """Empty the kernel's queue, and only then take over the primary's position."""
+        watch, position = self._watch, self._primary.position
+        if watch is not None:
+            events = watch.read()
+            if watch.blind and position > self.position:
+                events += [(path, Happened.TREE) for path in watch.take_blind()]
+            if events:
+                paused = self._is_paused()
+                stamp = Stamp(self.position, self._primary.now_us(), watched=not paused)
+                for path, happened in events:
+                    self._note(self._held if paused else self.noticed, path, happened, stamp)
+        self.position = position
+
+    def tick(self, *, scanning: bool) -> None:
+        if self._watch is not None and not scanning and not self.noticed:
+            self._condition.blind_folders = len(self._watch.blind)
+        if not self._set.waits and self._clock.monotonic() >= self._next_scan and not (scanning or self._is_paused()):
+            self._request_scan(self.noticed)
+
+    def take(self) -> tuple[Noticed, int]:
+        """What was noticed, and the ctime from which on a file may have changed again without a trace."""
+        taken, self.noticed = self.noticed, Noticed()
+        doubt_ns = self._doubt_ns
+        if not self._is_paused():
+            self._doubt_ns = microseconds(self._clock.now()) * 1000 - _DOUBT_NS
+        return taken, doubt_ns
+
+    def scanned(self, seconds: float) -> None:
+        """A scan of the whole set has ended."""
+        self._scanned_to = self._scan_position
+        self._next_scan = self._clock.monotonic() + (_FULL_SCAN_S if self._set.waits else self._set.scan_s)
+        measured = round(self._set.scan_s + 2 * seconds, 1)
+        # Small differences are left out, because a new value costs a beacon.
+        if not self._set.waits and not measured <= self.scan_seconds <= 2 * measured + 1:
+            self.scan_seconds = round(1.2 * measured + 0.5, 1)
+
+    def take_unannounced(self, *, scan: bool) -> Noticed:
+        """Of a watched set: files that stay open, those that were unreadable, and with ``scan`` rarely everything."""
+        found, now = Noticed(), self._clock.monotonic()
+        if self._watch is None or self._is_paused():
+            return found
+        for path in [path for path, (_, since) in self._open.items() if now - since >= OPEN_S]:
+            found.add(path, self._open.pop(path)[0]._replace(watched=False))
+        if now >= self._next_retry:
+            self._next_retry = now + _RETRY_S
+            for path, (change, _) in self._condition.unreadable.items():
+                found.add_tree(path, change.stamp)
+        if scan and now >= self._next_scan:
+            self._request_scan(found)
+            self.scanned(0)
+        return found
+
+    def _is_paused(self) -> bool:
+        return self._paused_at is not None and self._clock.monotonic() >= self._paused_at
+
+    def _request_scan(self, into: Noticed) -> None:
+        into.add_tree(b"", Stamp(self._scanned_to, self._primary.now_us(), watched=False))
+        self._scan_position = self.position
+        self._next_scan = self._clock.monotonic() + (_FULL_SCAN_S if self._set.waits else self._set.scan_s)
+
+    def _note(self, into: Noticed, path: bytes, happened: Happened, stamp: Stamp) -> None:
+        if happened is Happened.WRITTEN:
+            into.is_open(path)
+            self._open.setdefault(path, (stamp, self._clock.monotonic()))
+        elif happened is Happened.TREE or (happened is Happened.ATTRIBUTES and path in self._condition.unreadable):
+            into.add_tree(path, stamp)
+        elif happened is Happened.CLOSED:
+            self._open.pop(path, None)
+            into.add(path, stamp)
+        elif path not in self._open:
+            into.add(path, stamp, created=happened is Happened.CREATED)

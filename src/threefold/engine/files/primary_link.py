@@ -1,0 +1,126 @@
+"""The files agent's connection to the primary: it receives the WAL, discards it, and confirms positions.
+
+PostgreSQL counts connections, not names. Two agents with one name would satisfy ``FIRST 2 (threefold,
+threefold_files)`` without the DRaaS server. So the connection first creates a temporary slot, which exists once and
+ends with it. The slot reserves no WAL, and the stream does not use it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import asynccontextmanager
+from datetime import datetime
+from typing import Final
+
+from psycopg.conninfo import conninfo_to_dict, make_conninfo
+
+from threefold.engine.files.observer import Primary
+from threefold.engine.health import beacon
+from threefold.kernel.errors import Unavailable
+from threefold.kernel.lsn import Lsn
+from threefold.postgres.replication import messages
+from threefold.postgres.replication.connection import Identity, ReplicationLink, StreamEnd
+from threefold.postgres.replication.messages import Keepalive, WalData
+from threefold.postgres.wal.timeline import parse_history
+from threefold.storage.files.set_stores import SetStores
+from threefold.storage.files.version import microseconds
+
+# The primary ends the connection of a lost host after this time, which frees the name.
+_SENDER_TIMEOUT: Final = "-c wal_sender_timeout=20s"
+_LEADER_WAIT_S: Final = 3 * beacon.PERIOD_S
+_LEADER_POLL_S: Final = 0.25
+_NOWHERE: Final = Lsn(0)
+
+
+class PrimaryLink:
+    def __init__(self, link: ReplicationLink, primary: Primary) -> None:
+        self.primary = primary
+        self._link = link
+        self._confirmed = _NOWHERE
+
+    def confirm(self, position: int) -> None:
+        """Release the commits up to this position."""
+        if position > self._confirmed:
+            self._confirmed = Lsn(position)
+            self._send_status()
+
+    async def stream(self, on_wal: Callable[[], None]) -> None:
+        """Call ``on_wal`` whenever the position has grown, until the primary ends the stream. Raises Unavailable."""
+        link = self._link
+
+        def readable() -> None:
+            self._take(link.receive_nowait(), on_wal)
+            if not link.drained:
+                watch.end()
+
+        while not isinstance(got := await link.receive(), StreamEnd):
+            self._take(got, on_wal)
+            if link.drained:
+                watch = link.watch(readable)
+                await watch.run()
+
+    def _take(self, got: Sequence[WalData | Keepalive], on_wal: Callable[[], None]) -> None:
+        primary = self.primary
+        before = primary.position
+        for message in got:
+            if isinstance(message, WalData):
+                primary.position = message.start + len(message.data)
+            else:
+                primary.ahead_us = _ahead(messages.moment(message.sent_at), primary.clock.now())
+                if message.reply_asked:
+                    self._send_status()
+        if primary.position > before:
+            on_wal()
+
+    def _send_status(self) -> None:
+        self._link.send_status(written=self._confirmed, flushed=self._confirmed, applied=_NOWHERE)
+
+
+@asynccontextmanager
+async def connect(dsn: str, standby: str, stores: SetStores) -> AsyncIterator[PrimaryLink]:
+    """Connect, if the server is the primary whose log the DRaaS server writes. Raises ThreefoldError."""
+    options = f"{_SENDER_TIMEOUT} {conninfo_to_dict(dsn).get('options', '')}"
+    clock = stores.clock
+    connecting = ReplicationLink.connect(make_conninfo(dsn, options=options), application_name=standby, clock=clock)
+    async with await connecting as link:
+        if await link.show("in_hot_standby") != "off":
+            raise Unavailable("the server is a standby, not the primary")
+        part = await _part(link, stores)
+        if not await link.create_temporary_slot(f"{standby}_lock"):
+            raise Unavailable(
+                f"another agent is connected as {standby}",
+                hint="run one agent for each standby name; the connection of a lost host ends within 20 s",
+            )
+        ahead_us = _ahead(await link.now(), clock.now())
+        at = await link.identify()
+        history = parse_history(at.timeline, await link.timeline_history(at.timeline))
+        await link.start_streaming(slot=None, start=at.flushed, timeline=at.timeline)
+        forks = tuple((each.timeline, each.at) for each in history.switches)
+        yield PrimaryLink(link, Primary(clock, part, at.timeline, forks, at.flushed, ahead_us))
+
+
+async def _part(link: ReplicationLink, stores: SetStores) -> int:
+    """The part of the log that holds this server's WAL, from a beacon that the leader has written just now."""
+    clock, first = stores.clock, None
+    until = clock.monotonic() + _LEADER_WAIT_S
+    while clock.monotonic() < until:
+        if leader := await beacon.read_leader(stores.stores, stores.keyring):
+            first = first or leader
+            age = abs((clock.now() - datetime.fromisoformat(leader.at)).total_seconds())
+            fresh = beacon.sequence(leader) > beacon.sequence(first) or age < 2 * beacon.PERIOD_S
+            if fresh and _leads(leader, await link.identify()):
+                return leader.part
+        await clock.sleep(_LEADER_POLL_S)
+    raise Unavailable(
+        "no DRaaS server protects this primary",
+        hint="files belong to a history of the database: start `threefold protect`",
+    )
+
+
+def _leads(leader: beacon.LeaderStatus, server: Identity) -> bool:
+    same = (leader.system_identifier, leader.timeline) == (server.system_id, server.timeline)
+    return same and leader.state != "waiting-for-primary" and leader.settled <= server.flushed
+
+
+def _ahead(primary: datetime, own: datetime) -> int:
+    return microseconds(primary) - microseconds(own)

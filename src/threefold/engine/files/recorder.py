@@ -1,0 +1,190 @@
+"""Appends batches to a set's journal, keeps the agent's view of the stored files, and starts compactions."""
+
+from __future__ import annotations
+
+import asyncio
+from collections import deque
+from collections.abc import AsyncIterator, Callable, Iterator
+from contextlib import asynccontextmanager, contextmanager
+from typing import Final
+
+from threefold.engine.files.batch import Batch, Read, Reading
+from threefold.engine.files.changes import Change
+from threefold.engine.files.condition import Condition
+from threefold.engine.files.observer import Primary, ProtectedSet
+from threefold.engine.files.stored import StoredFiles
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.report import log_event
+from threefold.kernel.tasks import cancel_and_wait
+from threefold.storage.files.catalogue import Catalogue
+from threefold.storage.files.choice import Branch, Moment, lineage, parent_of
+from threefold.storage.files.compaction import compact
+from threefold.storage.files.journal_writer import JournalWriter, begin_run
+from threefold.storage.files.objects import NEVER_SCANNED, Completeness, Entry, Summary
+from threefold.storage.files.version import Version, encode
+from threefold.storage.quorum.parts import line_of
+from threefold.storage.vault.uploads import Uploads
+
+# A manifest has all versions, so a larger set writes one less often. The upper limit bounds what a recovery reads.
+JOURNAL_ENTRIES: Final = (500, 4000)
+_FILES_PER_ENTRY: Final = 250
+_JOURNAL_BYTES: Final = 512 * 2**20
+_COMPACTION_RETRY_S: Final = 60.0
+
+
+class Recorder:
+    """``completeness``: as last stored. ``last_change_ns``: the newest ctime that the stores had at the start."""
+
+    def __init__(
+        self,
+        protected: ProtectedSet,
+        primary: Primary,
+        condition: Condition,
+        catalogue: Catalogue,
+        writer: JournalWriter,
+    ) -> None:
+        moment = Moment(primary.part, primary.timeline)
+        self.writer = writer
+        lines, trusted = lineage(catalogue.summary.branches, moment), not (protected.store_all or catalogue.lost)
+        self.stored = StoredFiles(catalogue.table, lines, writer.run, trusted=trusted)
+        self.completeness = catalogue.summary.completeness[moment.line]
+        self.last_change_ns = 0
+        self._set = protected
+        self._primary = primary
+        self._condition = condition
+        self._lost = catalogue.lost
+        self._batches: list[Batch] = []
+        self._sent_at: deque[tuple[int, float]] = deque()
+        self._entries, self._bytes = catalogue.entries, 0
+        self._compaction: asyncio.Task[None] | None = None
+
+    @property
+    def settled(self) -> bool:
+        return self.writer.settled == self.writer.sent
+
+    @property
+    def unsettled_since(self) -> float | None:
+        """When the oldest entry that is not on two stores was sent."""
+        while self._sent_at and self._sent_at[0][0] <= self.writer.settled:
+            self._sent_at.popleft()
+        return self._sent_at[0][1] if self._sent_at else None
+
+    @contextmanager
+    def batch(self, reading: Reading, uploads: Uploads) -> Iterator[Batch]:
+        batch = Batch(reading, self.writer.packer(uploads))
+        self._batches.append(batch)
+        try:
+            yield batch
+        finally:
+            batch.cancelled = True
+            self._batches = [each for each in self._batches if each is not batch]
+            self.writer.discard(batch.packer)
+            uploads.missing.clear()
+
+    async def append(
+        self, batch: Batch, uploads: Uploads, completeness: Callable[[int], tuple[int, int]], from_backlog: int = 0
+    ) -> list[Change]:
+        """Send the batch as an entry, if it says anything new. Returns the changes that have to be read again."""
+        entry, own_pack = await batch.packer.entry(Entry())
+        await uploads.settle()
+        await self.writer.wait_for_room()
+        # Nothing is awaited from here on, so the entry is checked against exactly the entries before it.
+        again = batch.outdated()
+        self._note_unreadable(batch)
+        for other in self._batches if not from_backlog else ():
+            if other is not batch:  # it may have read a file that is gone by now
+                other.replaced.update(batch.examined)
+        up_to, pending = completeness(from_backlog)
+        now = Completeness(self.completeness.line, min([up_to, *(each.stamp.after for each in again)]), pending)
+        if batch.reads or bool(pending) != bool(self.completeness.pending) or self.completeness.pending < 0:
+            records = self._record(batch)
+            healed = () if pending else tuple((key, self._primary.now_us()) for key in self._lost)
+            self._lost = self._lost if pending else []
+            entry = Entry(records, entry.chunks, entry.containers, completeness=(now,), healed=healed)
+            self._bytes += self.writer.append(entry, own_pack, batch.packer)
+            self._sent_at.append((self.writer.sent, self._primary.clock.monotonic()))
+            self._entries, self.completeness = self._entries + 1, now
+        return again
+
+    def compact_if_due(self, *, busy: bool) -> None:
+        """``busy``: with a backlog, after which another manifest would be due."""
+        wanted = min(max(self._condition.files // _FILES_PER_ENTRY, JOURNAL_ENTRIES[0]), JOURNAL_ENTRIES[1])
+        due = self._entries >= JOURNAL_ENTRIES[1] if busy else self._entries >= wanted or self._bytes >= _JOURNAL_BYTES
+        if due and (self._compaction is None or self._compaction.done()):
+            self._compaction = asyncio.create_task(self._compact())
+
+    async def close(self) -> None:
+        await cancel_and_wait(*filter(None, [self._compaction]))
+        await self.writer.close()
+
+    async def _compact(self) -> None:
+        entries, size = self._entries, self._bytes
+        try:
+            done = await compact(self._set.stores.another())
+        except ThreefoldError as error:
+            log_event("cannot write a manifest", level="warning", set=self._set.name, error=error.message)
+            await self._primary.clock.sleep(_COMPACTION_RETRY_S)
+            return
+        self._entries, self._bytes = self._entries - entries, self._bytes - size
+        log_event("manifest written", set=self._set.name, number=done.manifest)
+
+    def _note_unreadable(self, batch: Batch) -> None:
+        for path in batch.examined if self._condition.unreadable else ():
+            if path not in batch.folders:
+                self._condition.unreadable.pop(path, None)
+        for each in batch.unreadable:
+            self._condition.cannot_read(*each)
+
+    def _record(self, batch: Batch) -> bytes:
+        reads, now_us = batch.reads.values(), self._primary.now_us()
+        versions = list(map(self._stamped, reads))
+        for read, version in zip(reads, versions, strict=True):
+            self._condition.stored(version, read.previous, now_us, moved=bool(read.reused))
+        records = b"".join(map(encode, versions))
+        released = {name for each in reads if each.previous for name in each.previous.chunks}
+        named = {name for each in versions for name in each.chunks}
+        self.stored.update(records, released - named, named)
+        for other in self._batches:
+            other.replaced.update(batch.reads)
+            other.released.update(released - named)
+        return records
+
+    def _stamped(self, read: Read) -> Version:
+        stamp, version, previous = read.change.stamp, read.version, read.previous
+        changed_us = stamp.at_us
+        if not stamp.watched and version.ctime_ns:
+            changed_us = min(version.ctime_ns // 1000 + self._primary.ahead_us, self._primary.now_us())
+        after = max(stamp.after, previous.after if previous else 0)
+        origin = self.writer.run, self.completeness.line, after, self._primary.position, changed_us, stamp.watched
+        return Version(*version[:12], *origin)
+
+
+@asynccontextmanager
+async def begin_recording(protected: ProtectedSet, primary: Primary, condition: Condition) -> AsyncIterator[Recorder]:
+    """Begin a run. Raises as `begin_run` does."""
+    catalogue = Catalogue(protected.stores, chunks=False)
+    try:
+        writer = await begin_run(catalogue, lambda summary, run: _opening(protected, primary, summary, run))
+        recorder = Recorder(protected, primary, condition, catalogue, writer)
+        try:
+            condition.files, condition.size, recorder.last_change_ns = await asyncio.to_thread(recorder.stored.totals)
+            yield recorder
+        finally:
+            await recorder.close()
+    finally:
+        catalogue.close()
+        await protected.stores.close()
+
+
+def _opening(protected: ProtectedSet, primary: Primary, summary: Summary, run: int) -> Entry:
+    """Slot 0, which begins a branch if the primary is on a new line."""
+    line = line_of(primary.part, primary.timeline)
+    if line in summary.branches:
+        return Entry(source=protected.location)
+    parent, limit = parent_of(summary.branches, primary.part, primary.timeline, primary.forks, primary.position)
+    inherited = summary.completeness.get(parent, Completeness(0, 0, NEVER_SCANNED))
+    return Entry(
+        branches=(Branch(line, run, parent, limit, primary.now_us()),),
+        completeness=(Completeness(line, min(inherited.up_to, limit), inherited.pending),),
+        source=protected.location,
+    )

@@ -1,0 +1,65 @@
+"""Where a set's files are read from: a folder, one file or a bucket. Pure."""
+
+from __future__ import annotations
+
+import fnmatch
+import os
+import re
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager
+from typing import NamedTuple, Protocol
+
+from threefold.storage.files.version import Kind
+
+
+class Stat(NamedTuple):
+    """The fields of a `Version` that show a change. In a bucket, ``inode`` can be a hash of the object's tag."""
+
+    kind: Kind
+    mode: int = 0
+    uid: int = 0
+    gid: int = 0
+    size: int = 0
+    mtime_ns: int = 0
+    ctime_ns: int = 0
+    inode: int = 0
+
+    @property
+    def is_folder(self) -> bool:
+        return self.kind is Kind.FOLDER
+
+
+class Opened(NamedTuple):
+    """``content``: a file in parts of any size, or the target of a link. Reading it can raise OSError."""
+
+    stat: Stat
+    content: Iterable[bytes] = ()
+    user: bytes = b""
+    group: bytes = b""
+
+
+class Source(Protocol):
+    """Paths are relative, and b"" is the root. The methods block, and are called in threads."""
+
+    def walk(self, path: bytes, *, deep: bool = True) -> Iterator[tuple[bytes, Stat | OSError]]:
+        """The path, and with ``deep`` all below it, in the order of `sort_key`. Nothing if it does not exist.
+
+        An OSError stands for the path and all below it, and can follow the `Stat` of a folder. Raises ThreefoldError
+        if the rest is unknown.
+        """
+        ...
+
+    def open(self, path: bytes) -> AbstractContextManager[Opened | None]:
+        """None if the path does not exist. Raises OSError if it is unreadable, ThreefoldError if that is unknown."""
+        ...
+
+
+def excluding(patterns: Sequence[str]) -> Callable[[bytes], bool]:
+    """Whether a path, or a folder above it, matches one of the patterns. The root never does."""
+    if not patterns:
+        return lambda _: False
+    trimmed = (each.rstrip("/") for each in patterns)
+    # fnmatch ends its expression with an anchor of two characters.
+    forms = (("/?" if "/" in each else ".*/") + fnmatch.translate(each)[:-2] for each in trimmed)
+    matches = re.compile(f"(?:{'|'.join(forms)})(?:/.*)?", re.DOTALL).fullmatch
+    return lambda path: bool(path and matches("/" + os.fsdecode(path)))

@@ -1,0 +1,98 @@
+"""What the stores hold of a set on the agent's branch, and how a source differs from it."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Iterator
+
+from threefold.engine.files.source import Stat
+from threefold.storage.files import version as versions
+from threefold.storage.files.choice import Lineage, is_visible
+from threefold.storage.files.version import Kind, Version, sort_key
+from threefold.storage.files.version_table import VersionTable
+
+_END = (b"\xff" * 301, b"")
+
+
+class StoredFiles:
+    """The current version of each path. Thread-safe.
+
+    An entry may name a chunk without its content only if a current version has that chunk, because prune keeps those.
+    The table ``reusable`` has some of them: those stored since the start, and those of files that may have moved.
+    """
+
+    def __init__(self, table: VersionTable, lines: Lineage, run: int, *, trusted: bool = True) -> None:
+        """Without ``trusted``, no file counts as stored until it is stored again."""
+        self._trusted = trusted
+        self._run = run
+        self._table = table
+        self._lines = lines
+        table.query("CREATE TABLE reusable (name BLOB PRIMARY KEY) WITHOUT ROWID")
+
+    def current(self, path: bytes) -> Version | None:
+        record = self._current(self._table.records(path))
+        return versions.decode(record) if record else None
+
+    def is_trusted(self, version: Version) -> bool:
+        """Whether the stores have its content."""
+        return self._trusted or version.run == self._run
+
+    def has_files(self) -> bool:
+        return any(versions.stat_of(record)[0] == Kind.FILE for _, record in self._walk(b""))
+
+    def totals(self) -> tuple[int, int, int]:
+        """The number of files, their bytes, and their newest ctime."""
+        files = size = newest = 0
+        for _, record in self._walk(b""):
+            kind, _, _, _, length, _, ctime_ns, _ = versions.stat_of(record)
+            if kind == Kind.FILE:
+                files, size, newest = files + 1, size + length, max(newest, ctime_ns)
+        return files, size, newest
+
+    def differences(
+        self, tree: bytes, found: Iterable[tuple[bytes, Stat | OSError]], doubt_ns: int
+    ) -> Iterator[tuple[bytes, Stat | OSError | None]]:
+        """The paths that differ; None for one that is gone. ``found``: a walk of the tree.
+
+        A file that changed from ``doubt_ns`` on may have changed again within one tick of the clock, so it differs too.
+        """
+        stored = self._walk(tree)
+        key, record = next(stored, _END)
+        for path, stat in found:
+            wanted = sort_key(path)
+            while key < wanted:
+                yield key.replace(b"\0", b"/"), None
+                key, record = next(stored, _END)
+            same = key == wanted and versions.stat_of(record) == stat
+            same = same and (self._trusted or self.is_trusted(versions.decode(record)))
+            if not same or stat.ctime_ns >= doubt_ns:  # type: ignore[union-attr]
+                yield path, stat
+            end = versions.below(path)[1] if isinstance(stat, OSError) else wanted + b"\0"
+            while key < end:
+                key, record = next(stored, _END)
+        while record:
+            yield key.replace(b"\0", b"/"), None
+            key, record = next(stored, _END)
+
+    def may_have_moved(self, path: bytes) -> None:
+        """Make the chunks of a path reusable, until its deletion is stored."""
+        if (current := self.current(path)) and self.is_trusted(current):
+            self._table.write("INSERT OR IGNORE INTO reusable VALUES (?)", [(name,) for name in current.chunks])
+
+    def is_reusable(self, name: bytes) -> bool:
+        return bool(self._table.query("SELECT 1 FROM reusable WHERE name = ?", name))
+
+    def update(self, records: bytes, released: Collection[bytes], named: Collection[bytes]) -> None:
+        """Apply an entry. ``released``: the chunks of the versions that it replaces. ``named``: its own."""
+        self._table.replace(records)
+        self._table.write("DELETE FROM reusable WHERE name = ?", [(name,) for name in released])
+        self._table.write("INSERT OR IGNORE INTO reusable VALUES (?)", [(name,) for name in named])
+
+    def _walk(self, tree: bytes) -> Iterator[tuple[bytes, bytes]]:
+        return ((key, record) for key, records in self._table.walk(tree) if (record := self._current(records)))
+
+    def _current(self, records: list[bytes]) -> bytes:
+        for record in reversed(records):
+            kind, run, line, after = versions.origin_of(record)
+            if is_visible(self._lines, line, run, after):
+                return record if kind else b""
+        return b""

@@ -1,0 +1,101 @@
+"""Turns the kernel's queue of events (inotify(7)) into the paths that have to be read again.
+
+The kernel queues an event within the system call. A folder is watched before it is listed, so no file falls between the
+two. The kernel reports a new link only as "created", so a created file counts as complete until it is written to.
+"""
+
+from __future__ import annotations
+
+import errno
+import os
+import threading
+from enum import Enum, auto
+from typing import Final
+
+from inotify_simple import INotify, flags
+
+from threefold.engine.files.folder import Folder
+from threefold.kernel.errors import ThreefoldError
+
+_CLOSED: Final = int(flags.CLOSE_WRITE | flags.MOVED_TO | flags.MOVED_FROM | flags.DELETE)
+_ITSELF: Final = int(flags.DELETE_SELF | flags.MOVE_SELF)
+_MASK: Final = _CLOSED | _ITSELF | flags.CREATE | flags.MODIFY | flags.ATTRIB | flags.DONT_FOLLOW | flags.EXCL_UNLINK
+_IS_FOLDER: Final = int(flags.ISDIR)
+
+
+class Happened(Enum):
+    TREE = auto()  # anything at or below the path may have changed
+    CLOSED = auto()  # also moved or deleted
+    CREATED = auto()
+    ATTRIBUTES = auto()
+    WRITTEN = auto()  # the file is still open
+
+
+_OF_FILES: Final = (
+    (_CLOSED, Happened.CLOSED),
+    (int(flags.MODIFY), Happened.WRITTEN),
+    (int(flags.CREATE), Happened.CREATED),
+    (int(flags.ATTRIB), Happened.ATTRIBUTES),
+)
+
+
+class Watch:
+    """Watches each folder that is listed from now on. Raises ThreefoldError."""
+
+    def __init__(self, folder: Folder) -> None:
+        try:
+            self._inotify = INotify(nonblocking=True)
+        except OSError as error:
+            raise ThreefoldError(
+                f"cannot watch {folder.root}: {error.strerror}", hint="raise the sysctl fs.inotify.max_user_instances"
+            ) from None
+        self.blind: set[bytes] = set()  # folders for which the kernel had no watch left
+        self._folder = folder
+        self._paths: dict[int, bytes] = {}
+        self._lock = threading.Lock()  # a scan adds watches in another thread
+        self._root = folder.identity()
+        folder.before_listing = self._add
+
+    def close(self) -> None:
+        with self._lock:
+            self._inotify.close()
+
+    def read(self) -> list[tuple[bytes, Happened]]:
+        """Empty the queue."""
+        with self._lock:
+            found = [each for event in self._inotify.read(timeout=0) if (each := self._meaning(*event))]
+        if (root := self._folder.identity()) != self._root:
+            self._root = root
+            found.append((b"", Happened.TREE))
+        return found
+
+    def take_blind(self) -> set[bytes]:
+        """The folders that have to be scanned before a confirmation. That scan tries to watch them again."""
+        with self._lock:
+            taken = set(self.blind)
+            self.blind -= {each for each in taken if not self._folder.has(each)}
+            return taken
+
+    def _add(self, path: bytes, real: bytes) -> None:
+        with self._lock:
+            try:
+                self._paths[self._inotify.add_watch(real, _MASK)] = path
+                self.blind.discard(path)
+            except OSError as error:  # the listing reports the other errors
+                if error.errno in {errno.ENOSPC, errno.ENOMEM}:
+                    self.blind.add(path)
+
+    def _meaning(self, watch: int, mask: int, _: int, name: str) -> tuple[bytes, Happened] | None:
+        if mask & flags.Q_OVERFLOW:
+            return b"", Happened.TREE
+        folder = self._paths.pop(watch, None) if mask & flags.IGNORED else self._paths.get(watch)
+        if folder is None:
+            return None
+        path = b"/".join(filter(None, (folder, os.fsencode(name))))
+        if self._folder.excluded(path):
+            return None
+        if mask & flags.UNMOUNT or (mask & _ITSELF and not path):
+            return path, Happened.TREE
+        if mask & _IS_FOLDER and mask & (_CLOSED | flags.CREATE):
+            return path, Happened.TREE
+        return next(((path, happened) for bits, happened in _OF_FILES if mask & bits), None)
