@@ -7,6 +7,7 @@ import typer
 
 from threefold.cli.shared.options import (
     KeyOptions,
+    SystemOptions,
 )
 
 At = Annotated[
@@ -14,6 +15,25 @@ At = Annotated[
     typer.Option(help="Use the state at this time, which needs its zone. Default: the newest.", metavar="TIME"),
 ]
 FromStore = Annotated[str | None, typer.Option("--from", help="Read this store only.", metavar="STORE")]
+
+
+class RunOptions(SystemOptions, work="agent:run_agent"):
+    """Run the agent that stores the application's files, on the host that has them.
+
+    It connects to the primary as a second standby, and confirms a commit once the files before it are on two stores.
+    Commits wait for it when synchronous_standby_names has its name: `threefold check` prints the value. It needs a
+    running `threefold protect`, and runs until it receives SIGTERM or Ctrl-C.
+
+    [bold]Example:[/] threefold files run
+    """
+
+    standby: Annotated[
+        str | None,
+        typer.Option(help="The standby name of this host's sets, if the settings have several.", metavar="NAME"),
+    ] = None
+    store_all: Annotated[
+        bool, typer.Option("--store-all", help="Upload every file again, because all stores have lost some content.")
+    ] = False
 
 
 class ListOptions(KeyOptions, work="run:list_files"):

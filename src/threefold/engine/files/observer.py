@@ -72,6 +72,7 @@ class Observer:
         self._paused_at: float | None = None
         self._open: dict[bytes, tuple[Stamp, float]] = {}
         self._doubt_ns = 0
+        self._scan_began = 0.0
         self._scan_position = self._scanned_to = 0  # at the start of the last scan, and of the last finished one
         self._next_scan = self._next_retry = float("inf")
 
@@ -127,6 +128,8 @@ class Observer:
         self.position = position
 
     def tick(self, *, scanning: bool) -> None:
+        if scanning and self._set.scan_s + (took := self._clock.monotonic() - self._scan_began) > self.scan_seconds:
+            self._measure(took)
         if self._watch is not None and not scanning and not self.noticed:
             self._condition.blind_folders = len(self._watch.blind)
         if not self._set.waits and self._clock.monotonic() >= self._next_scan and not (scanning or self._is_paused()):
@@ -144,7 +147,11 @@ class Observer:
         """A scan of the whole set has ended."""
         self._scanned_to = self._scan_position
         self._next_scan = self._clock.monotonic() + (_FULL_SCAN_S if self._set.waits else self._set.scan_s)
-        measured = round(self._set.scan_s + 2 * seconds, 1)
+        self._measure(seconds)
+
+    def _measure(self, seconds: float) -> None:
+        """A change can just miss one scan, and be found at the end of the next."""
+        measured = self._set.scan_s + 2 * seconds
         # Small differences are left out, because a new value costs a beacon.
         if not self._set.waits and not measured <= self.scan_seconds <= 2 * measured + 1:
             self.scan_seconds = round(1.2 * measured + 0.5, 1)
@@ -170,7 +177,7 @@ class Observer:
 
     def _request_scan(self, into: Noticed) -> None:
         into.add_tree(b"", Stamp(self._scanned_to, self._primary.now_us(), watched=False))
-        self._scan_position = self.position
+        self._scan_position, self._scan_began = self.position, self._clock.monotonic()
         self._next_scan = self._clock.monotonic() + (_FULL_SCAN_S if self._set.waits else self._set.scan_s)
 
     def _note(self, into: Noticed, path: bytes, happened: Happened, stamp: Stamp) -> None:

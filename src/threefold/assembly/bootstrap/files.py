@@ -1,0 +1,58 @@
+"""Builds the files agent, and each set's access to the stores."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import partial
+from pathlib import Path
+
+from threefold.assembly.bootstrap.components import Components, check_membership, conninfo_of
+from threefold.assembly.settings.files import FileSet
+from threefold.assembly.settings.sections import Settings
+from threefold.engine.files.agent import Agent
+from threefold.engine.files.folder import Folder, remote_file_system
+from threefold.engine.files.observer import ProtectedSet
+from threefold.kernel.errors import BadInput
+from threefold.kernel.report import log_event
+from threefold.storage.files.set_stores import SetStores
+
+
+def set_stores(parts: Components, name: str, note: Callable[[str], None] = lambda _: None) -> SetStores:
+    members = partial(check_membership, parts)
+    return SetStores(parts.stores, parts.keyring, parts.clock, name, note=note, still_members=members)
+
+
+def sets_of_agent(settings: Settings, standby: str | None) -> list[FileSet]:
+    """The sets with this standby name; without one, those of the only agent. Raises BadInput."""
+    names = sorted({each.standby for each in settings.files})
+    if not names:
+        raise BadInput(
+            "the settings have no [[files]]", hint="add a table with name and path: docs/howto/protect-files.md"
+        )
+    if standby not in names and (standby is not None or len(names) > 1):
+        problem = (
+            f"no [[files]] table has the standby name {standby}" if standby else "the sets belong to several agents"
+        )
+        raise BadInput(problem, hint=f"give --standby with one of: {', '.join(names)}")
+    return [each for each in settings.files if each.standby == (standby or names[0])]
+
+
+def agent_of(parts: Components, standby: str | None, *, store_all: bool = False) -> Agent:
+    """Raises BadInput."""
+    settings = parts.settings
+    sets = sets_of_agent(settings, standby)
+
+    async def where() -> str | None:
+        return conninfo_of(settings, settings.system.dsn)
+
+    protected = [_protected(parts, each, settings.path(Path(each.path)), store_all=store_all) for each in sets]
+    return Agent(sets[0].standby, protected, where)
+
+
+def _protected(parts: Components, each: FileSet, root: Path, *, store_all: bool) -> ProtectedSet:
+    remote = remote_file_system(root)
+    if remote and each.wait:
+        log_event(f"commits cannot wait for files on {remote}: they are scanned", level="warning", set=each.name)
+    stores = set_stores(parts, each.name, lambda text: log_event(text, level="warning", set=each.name))
+    waits = each.wait and not remote
+    return ProtectedSet(stores, Folder(root, each.exclude), str(root), waits, each.scan.total_seconds(), store_all)
