@@ -11,7 +11,7 @@ from threefold.cli.shared.options import (
 
 
 class EjectOptions(KeyOptions, work="run:eject"):
-    """Export everything on one store as plain PostgreSQL base backups and WAL files.
+    """Export everything on one store as plain PostgreSQL base backups, WAL files and the application's files.
 
     PostgreSQL can recover from the folder without Threefold; README.md in it has the commands. Run the command again
     to continue after an interruption, or to add newer data.

@@ -6,6 +6,7 @@ from dataclasses import asdict
 from functools import partial
 from pathlib import Path
 
+from rich.markup import escape
 from rich.table import Table
 
 from threefold.assembly.bootstrap.components import Components
@@ -13,8 +14,8 @@ from threefold.cli.eject.options import EjectOptions
 from threefold.cli.shared.words import facts_table
 from threefold.engine.eject.run import EjectResult
 from threefold.engine.eject.run import eject as write_out
-from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.kernel.words import duration, size
+from threefold.kernel.errors import BadInput, Damaged, ThreefoldError
+from threefold.kernel.words import duration, plural, size
 
 
 async def eject(given: EjectOptions) -> None:
@@ -32,6 +33,11 @@ async def eject(given: EjectOptions) -> None:
                 programs=partial(_program_folder, parts),
             )
     output.result(asdict(result), *_human(result))
+    if incomplete := [each.name for each in result.files if each.problems]:
+        raise Damaged(
+            f"the database is exported, but not all files of {', '.join(incomplete)}",
+            hint="run the command again with another --store and the same folder",
+        )
 
 
 def _program_folder(parts: Components, major: int) -> Path | None:
@@ -50,6 +56,10 @@ def _human(result: EjectResult) -> list[Table | str]:
     rows.add_row("WAL", f"{result.wal_start} to {result.wal_end}, timeline {result.timeline}")
     if result.documents:
         rows.add_row("documents", f"{result.documents} (drill reports, the plan, incidents, call switches)")
+    for each in result.files:
+        deleted = f", and {each.deleted_files:,} deleted" if each.deleted_files else ""
+        rows.add_row(f"files/{each.name}", f"{plural(each.files, 'file')} ({size(each.bytes)}){deleted}")
     skipped = [f"[yellow]skipped:[/] {name}: {why}" for name, why in result.skipped.items()]
+    skipped += [f"[red]incomplete:[/] {each.name}: {escape(line)}" for each in result.files for line in each.problems]
     single = f"Only {result.store} was read: it may lack the latest changes."
     return [rows, *skipped, single, f"To recover from it with PostgreSQL alone, see {result.to}/README.md"]

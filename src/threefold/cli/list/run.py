@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Sequence
 from datetime import datetime
 
@@ -16,6 +17,7 @@ from threefold.engine.recover.replay_plan import segment_begin, usable_snapshots
 from threefold.kernel.errors import NotFound
 from threefold.kernel.words import size
 from threefold.operations.status.recovery_points import RecoveryPoints, points_json
+from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.quorum.history import EarlierPart
 from threefold.storage.quorum.recovery_reader import Extent
 from threefold.storage.vault import page_damage
@@ -26,10 +28,16 @@ from threefold.storage.vault.revisions import original
 
 async def list_points(given: ListOptions) -> None:
     async with given.open("list") as parts:
-        points = await recovery_points_of(parts, given.output.note)
+        points, sets = await asyncio.gather(recovery_points_of(parts, given.output.note), stored_sets(parts.stores))
     if points.extent is None and not points.catalogue.summaries:
         raise NotFound("the stores have no log and no snapshot yet", hint="start `threefold protect` or `threefold up`")
-    given.output.result(points_json(points) | {"until": points.until}, _table(points.catalogue), _describe(points))
+    names = sorted(sets)
+    given.output.result(
+        points_json(points) | {"until": points.until, "file_sets": names},
+        _table(points.catalogue),
+        _describe(points),
+        *([f"A recovery includes the files of {', '.join(names)}:\n  threefold files list"] if names else []),
+    )
 
 
 def _table(catalogue: Catalogue) -> Table:

@@ -11,10 +11,10 @@ from threefold.cli.shared.options import (
 
 
 class RecoverOptions(KeyOptions, work="run:recover"):
-    """Restore the database from the stores: the last snapshot and every change after it.
+    """Restore the database from the stores, and the application's files for the same moment.
 
     Needs two of the three stores, or one with --from. Nothing in the stores is changed. To continue an interrupted
-    recovery, run the same command again.
+    recovery, run the same command again. Exit code 1 if the database is recovered, but not all files.
 
     While the protected server still works, the result is an isolated copy: its logical subscriptions, scheduled jobs
     and archiving are disabled, and listed.
@@ -35,6 +35,15 @@ class RecoverOptions(KeyOptions, work="run:recover"):
             metavar="TARGET",
         ),
     ] = "latest"
+    files_into: Annotated[
+        Path | None,
+        typer.Option(
+            help="Write each set of files as DIR/NAME. Default: the database's folder with .files appended; with "
+            "--production, each set's original path if it is absent or empty.",
+            metavar="DIR",
+        ),
+    ] = None
+    no_files: Annotated[bool, typer.Option("--no-files", help="Recover only the database.")] = False
     from_store: Annotated[str | None, typer.Option("--from", help="Read this store only.", metavar="STORE")] = None
     snapshot: Annotated[str | None, typer.Option(help="Start from this snapshot instead of the best one.")] = None
     start: Annotated[bool, typer.Option("--start", help="Start PostgreSQL and promote it.")] = False

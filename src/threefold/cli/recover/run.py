@@ -1,9 +1,9 @@
-"""`threefold recover`: restores the database from the stores, and can start it."""
+"""`threefold recover`: restores the database and its files from the stores, and can start it."""
 
 from __future__ import annotations
 
 import shlex
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from pathlib import Path
 from typing import Any
 
@@ -11,9 +11,11 @@ from rich.table import Table
 
 from threefold.assembly.bootstrap.drill_identity import system_id
 from threefold.assembly.bootstrap.recovery import protected_server
+from threefold.cli.recover.files import FilesOutcome, files_recovery
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.shared import words
 from threefold.engine.recover.connections import Connections
+from threefold.engine.recover.file_sets import FilesRequest, only_files_remain
 from threefold.engine.recover.run import RecoveryRequest, RecoveryResult, ServerOptions
 from threefold.engine.recover.run import recover as recover_now
 from threefold.engine.recover.running_mark import present
@@ -27,6 +29,7 @@ _PHASES = {
     "restore": "fetch the snapshot",
     "wal": "fetch the log",
     "replay": "replay, start, promote",
+    "files": "fetch the files",
 }
 
 
@@ -43,9 +46,16 @@ async def recover(given: RecoverOptions) -> None:
         output.warn("--port applies only with --start: the folder keeps the old server's port")
     tablespace_folders = dict(_parse_tablespace(each) for each in given.tablespace or [])
     overrides = dict(_parse_setting(each) for each in given.setting or [])
+    if given.no_files and given.files_into:
+        raise BadInput("--no-files and --files-into exclude each other", hint="remove one of them")
+    wanted = FilesRequest(folder, given.files_into, given.production)
+    wanted.check()
     keep_large_blocks()
+    if not given.no_files and only_files_remain(folder, target):
+        await _continue_files(given, wanted)
+        return
     port = given.port if given.start else None
-    async with given.open("recover") as parts:
+    async with given.open("recover") as parts, files_recovery(parts, wanted, given.from_store) as recover_files:
         # A drill on this machine gives way while the mark is present.
         with output.progress() as progress, present("recover", system_id(parts)):
             request = RecoveryRequest(
@@ -59,14 +69,41 @@ async def recover(given: RecoverOptions) -> None:
                 find_binaries=parts.binaries,
                 protected=protected_server(parts),
                 production=given.production,
+                files=not given.no_files,
             )
             recovery = await recover_now(
                 request, stores=parts.stores, keyring=parts.keyring, clock=parts.clock, progress=progress
             )
             if recovery.promoted:
                 parts.recorder.recovered(sum(recovery.seconds.values()), recovery.bytes_fetched)
+            files = FilesOutcome() if given.no_files else await recover_files(progress)
+    if files.sets:
+        recovery = replace(recovery, seconds={**recovery.seconds, "files": files.seconds})
     promote = f"The managed database's copy is read-only until: threefold source promote --port {port or 'PORT'}"
-    output.result(facts(recovery), table(recovery), sentence(recovery, port), *([promote] if settings.source else []))
+    output.result(
+        {**facts(recovery), "files": files.facts()},
+        table(recovery),
+        sentence(recovery, port),
+        *(files.lines() or ["Files outside the database, such as attachments and keys, are not recovered."]),
+        *([] if recovery.connections.isolated else files.next_steps(settings)),
+        *([promote] if settings.source else []),
+    )
+    files.raise_failure()
+
+
+async def _continue_files(given: RecoverOptions, wanted: FilesRequest) -> None:
+    output, folder = given.output, wanted.data_dir.absolute()
+    async with given.open("recover") as parts, files_recovery(parts, wanted, given.from_store) as recover_files:
+        with output.progress() as progress, present("recover", system_id(parts)):
+            progress.note(f"{folder} contains a recovery whose files are unfinished: continuing with them")
+            files = await recover_files(progress)
+    output.result(
+        {"into": folder, "files_only": True, "files": files.facts()},
+        f"[bold]{folder}[/] contains the database of the earlier run. It was neither changed nor started.",
+        *files.lines(),
+        *(files.next_steps(given.settings) if given.production else []),
+    )
+    files.raise_failure()
 
 
 def facts(done: RecoveryResult) -> dict[str, Any]:
@@ -129,7 +166,6 @@ def sentence(done: RecoveryResult, port: int | None) -> str:
             lines.append("It is not protected yet: point \\[system] dsn at it and start `threefold protect`.")
     else:
         lines.append(f"The files belong to {done.owner}. PostgreSQL was not started: at its start, it replays the log.")
-    lines.append("Files outside the database, such as attachments and keys, are not recovered.")
     return "\n".join(lines)
 
 

@@ -10,9 +10,9 @@ from threefold.cli.shared.options import (
 
 
 class VerifyOptions(KeyOptions, work="run:verify"):
-    """Verify that the stored data can be restored: snapshots, packs, and a log without a gap.
+    """Verify that the stored data can be restored: snapshots, packs, a log without a gap, and the files.
 
-    Exit code 1 if a recovery point is lost. A missing copy on one store is only reported.
+    Exit code 1 if a recovery point or a file is lost. A missing copy on one store is only reported.
 
     [bold]Example:[/] threefold verify --deep
     """

@@ -7,12 +7,16 @@ from dataclasses import asdict
 from rich.markup import escape
 from rich.table import Table
 
+from threefold.assembly.bootstrap.components import Components
 from threefold.cli.shared.words import facts_table
 from threefold.cli.verify.options import VerifyOptions
 from threefold.engine.recover.log import OpenLog, open_quorum_log
-from threefold.engine.recover.verify import VerifyReport, verify_stored
-from threefold.kernel.errors import BadInput, Damaged, ThreefoldError
-from threefold.kernel.words import plural, size
+from threefold.engine.recover.verify import VerifyProblem, VerifyReport, verify_stored
+from threefold.engine.recover.verify_files import verify_set
+from threefold.kernel.errors import BadInput, Damaged, ThreefoldError, Unavailable
+from threefold.kernel.progress import Progress
+from threefold.kernel.words import plural, sentence, size
+from threefold.storage.files.set_stores import SetStores, stored_sets
 from threefold.storage.vault.chunk_store import Vault
 from threefold.storage.vault.page_damage import describe
 
@@ -30,6 +34,7 @@ async def verify(given: VerifyOptions) -> None:
             except ThreefoldError as error:
                 log = error
             report = await verify_stored(vault, log, progress, deep=given.deep)
+            await _verify_files(parts, report, progress, deep=given.deep)
     output.result(
         {**asdict(report), "restorable": report.restorable}, _table(report), *_marked(report), _problems(report)
     )
@@ -37,11 +42,25 @@ async def verify(given: VerifyOptions) -> None:
         raise Damaged("not everything that is stored can be restored", hint="the problems are listed above")
 
 
+async def _verify_files(parts: Components, report: VerifyReport, progress: Progress, *, deep: bool) -> None:
+    try:
+        names = {*await stored_sets(parts.stores), *(each.name for each in parts.settings.files)}
+    except Unavailable as error:
+        known = bool(parts.settings.files)
+        report.problems.append(VerifyProblem("", "files", error.message, error.hint, costs_recovery=known))
+        return
+    for name in sorted(names):
+        await verify_set(SetStores(parts.stores, parts.keyring, parts.clock, name), report, progress, deep=deep)
+
+
 def _table(report: VerifyReport) -> Table:
     rows = facts_table("Stored")
     rows.add_row("snapshots", str(report.snapshots))
     rows.add_row("packs", str(report.packs))
     rows.add_row("log", f"{report.wal_start} to {report.wal_end}")
+    for each in report.files:
+        compared = f", {size(each.bytes_read)} read and compared" if each.bytes_read else ""
+        rows.add_row(f"files of {each.name}", plural(each.objects, "object") + compared)
     if report.bytes_read or report.wal_bytes_read:
         rows.add_row(
             "read and compared", f"{size(report.bytes_read)} of snapshots, {size(report.wal_bytes_read)} of log"
@@ -53,17 +72,19 @@ def _marked(report: VerifyReport) -> list[str]:
     return [
         f"[yellow]Snapshot {snapshot} has damaged pages:[/] {escape(describe(files))}"
         for snapshot, files in report.damaged_pages.items()
-    ]
+    ] + [f"[yellow]{escape(sentence(each.incomplete))}[/]" for each in report.files if each.incomplete]
 
 
 def _problems(report: VerifyReport) -> str:
     if not report.problems and report.damaged_pages:
         return "Everything can be restored as it was read, with these damaged pages."
+    if not report.problems and any(each.incomplete for each in report.files):
+        return "Everything that is stored can be restored."
     if not report.problems:
         return "[green]Everything can be restored.[/]"
     lines = [f"{plural(len(report.problems), 'problem')}:"]
     for problem in report.problems:
         severity = "[bold red]lost[/]" if problem.costs_recovery else "[yellow]copy[/]"
         where = f"{problem.store} " if problem.store else ""
-        lines.append(f"  {severity} {where}{problem.key}: {problem.what}; {problem.remedy}")
+        lines.append(f"  {severity} {where}{problem.key}: {escape(problem.what)}; {problem.remedy}")
     return "\n".join(lines)

@@ -8,6 +8,8 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final
 
+from threefold.engine.eject.file_sets import DELETED_FILES, FILES, ExportedSet
+from threefold.engine.recover.destination import shown_path
 from threefold.engine.recover.settings_files import conf_lines
 from threefold.engine.recover.uncommitted import first_records, statement
 from threefold.engine.recover.wal_scan import between, created_tablespaces
@@ -49,6 +51,7 @@ class EjectedData:
     programs: Path | None = None
     found: Sequence[WholeRecord] = ()
     limits: Mapping[str, str] = field(default_factory=dict)
+    files: Sequence[ExportedSet] = ()
 
 
 def sibling_folder(base: Path, kind: str) -> Path:
@@ -133,6 +136,25 @@ before one of them, use its position as `recovery_target_lsn`, with `recovery_ta
     return text
 
 
+def _files_section(sets: Sequence[ExportedSet]) -> str:
+    if not sets:
+        return ""
+    rows = "\n".join(f"| `{FILES}/{each.name}` | `{shown_path(each.original)}` | {each.files:,} |" for each in sets)
+    problems = "".join(f"\nIncomplete: {each.name}: {line}\n" for each in sets for line in each.problems)
+    return f"""
+## The application's files
+These belong to the end of the WAL, and are not encrypted. Copy them to their places first, as root with `cp -a`:
+that keeps their owners, which the `chown` below changes.
+
+| here | was at | files |
+|---|---|---|
+{rows}
+{problems}
+For an earlier recovery target, add those in `{DELETED_FILES}/`, which has the last content of each deleted file.
+Earlier versions of overwritten files are not exported.
+"""
+
+
 def readme(written: EjectedData) -> str:
     """The README in Markdown."""
     newest = _newest(written.snapshots)
@@ -153,7 +175,7 @@ Database system {written.system_identifier}; WAL from {written.wal_start} to {wr
 | base backup | taken at | PostgreSQL | consistent from | timeline |
 |---|---|---|---|---|
 {rows}
-{skipped}
+{skipped}{_files_section(written.files)}
 ## Recover
 The commands need PostgreSQL {newest.major} and the user that it runs as, not root. That user has to own this folder; as
 root: `chown -R postgres {_quoted(written.to)}`, then `su postgres`.

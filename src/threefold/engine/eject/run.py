@@ -10,6 +10,7 @@ others are lost. Every byte is verified as in a recovery.
     wal/                    the log as segment files and .history files, for restore_command
     earlier/{part}/         the same for each earlier part of the log (quorum/parts.py) that has a snapshot
     documents/{kind}/{name} drill reports, the plan, incidents, call switches and the primary's settings, decrypted
+    files/{set}             the application's files at the end of the WAL; deleted-files/{set} has the deleted ones
     threefold-eject.json    the progress: another run continues from here and adds new data of the store
 
 The WAL differs from the log in one point: CREATE TABLESPACE has no path (wal/tablespace_records.py).
@@ -28,11 +29,13 @@ from typing import Any, Final
 import google_crc32c
 
 from threefold.engine.eject.documents import export_documents
+from threefold.engine.eject.file_sets import ExportedSet, export_sets
 from threefold.engine.eject.readme import SETTINGS, EjectedData, readme, sibling_folder
 from threefold.engine.recover import local_settings
 from threefold.engine.recover.configure import write_files
 from threefold.engine.recover.destination import MARKER, Destination, disk_errors, write_durably
 from threefold.engine.recover.log import LogExtent, LogOpener, OpenLog, open_quorum_log
+from threefold.engine.recover.log_end import last_moment
 from threefold.engine.recover.pg_wal import WalFiles, write_histories
 from threefold.engine.recover.recorded_settings import record_at
 from threefold.engine.recover.replay_control import limits_of
@@ -51,6 +54,8 @@ from threefold.kernel.progress import Progress
 from threefold.postgres.wal.layout import PAGE_BYTES, Record
 from threefold.postgres.wal.record_search import WholeRecord
 from threefold.postgres.wal.timeline import parse_history
+from threefold.storage.files.choice import Moment
+from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.stores.store import ObjectStore
 from threefold.storage.vault.chunk_store import Catalogue, Vault
 from threefold.storage.vault.chunker import CHUNK_BYTES
@@ -90,6 +95,7 @@ class EjectResult:
     bytes_fetched: int
     seconds: float
     documents: int = 0
+    files: Sequence[ExportedSet] = ()
 
 
 async def eject(
@@ -110,7 +116,7 @@ async def eject(
     sources = _Sources(store, keyring, clock, progress, open_log, programs)
     catalogue = await Vault({store.name: store}, keyring, clock, note=progress.note).catalogue()
     parts = sorted({summary.part for summary in catalogue.summaries} or {0}, reverse=True)
-    done = await _export_part(sources, to, parts[0])
+    done = await _export_part(sources, to, parts[0], with_files=True)
     for number in parts[1:]:
         progress.note(f"exporting part {number} of the log, an earlier one, too")
         try:
@@ -151,7 +157,7 @@ def _usable(catalogue: Catalogue, extent: LogExtent, part: int) -> tuple[list[Su
     return usable, skipped
 
 
-async def _export_part(sources: _Sources, to: Path, part: int) -> EjectResult:
+async def _export_part(sources: _Sources, to: Path, part: int, *, with_files: bool = False) -> EjectResult:
     """Export one part of the log, with its snapshots."""
     store, keyring, clock, progress = sources.store, sources.keyring, sources.clock, sources.progress
     started = clock.monotonic()
@@ -206,9 +212,10 @@ async def _export_part(sources: _Sources, to: Path, part: int) -> EjectResult:
         manifest = await vault.restorable(newest.id)
         server = await record_at(vault, manifest, progress, history=history, target=Latest(), end=extent.end)
         await asyncio.to_thread(_write_settings, base, server, progress)
+        files = await _export_files(sources, log, done, to) if with_files else []
         written = EjectedData(
             to, store.name, done, skipped, extent.system_identifier, extent.timeline, start, extent.end,
-            port=_port(base), programs=sources.programs(newest.major), found=found,
+            port=_port(base), programs=sources.programs(newest.major), found=found, files=files,
             limits=_raised_limits(base, between(found, newest.start, extent.end)),
         )  # fmt: skip
         await asyncio.to_thread(write_durably, to / "README.md", readme(written))
@@ -223,7 +230,20 @@ async def _export_part(sources: _Sources, to: Path, part: int) -> EjectResult:
         extent.timeline,
         fetched,
         round(clock.monotonic() - started, 3),
+        files=files,
     )
+
+
+async def _export_files(sources: _Sources, log: OpenLog, snapshots: Sequence[Summary], to: Path) -> list[ExportedSet]:
+    store, extent = sources.store, log.extent
+    if not (names := await stored_sets({store.name: store})):
+        return []
+    history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))
+    forks = tuple((each.timeline, each.at) for each in history.switches)
+    last = await last_moment(choose(snapshots, extent, Latest()), log, snapshots, None, sources.clock.now())
+    committed_at = last or max(each.stopped for each in snapshots)
+    moment = Moment(extent.part, extent.timeline, forks, extent.end, extent.end, committed_at)
+    return await export_sets(store, sources.keyring, sources.clock, names, moment, to, sources.progress)
 
 
 async def _export_snapshot(vault: Vault, summary: Summary, into: Path, progress: Progress) -> int:

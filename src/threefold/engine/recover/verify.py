@@ -47,6 +47,16 @@ class VerifyProblem:
 
 
 @dataclass(slots=True)
+class VerifiedSet:
+    """A set of files (verify_files.py). ``incomplete``: why the stores lack some of its files."""
+
+    name: str
+    objects: int = 0
+    bytes_read: int = 0
+    incomplete: str = ""
+
+
+@dataclass(slots=True)
 class VerifyReport:
     """What was checked, and the problems found. ``damaged_pages``: by snapshot, those that the server already had."""
 
@@ -59,6 +69,7 @@ class VerifyReport:
     wal_bytes_read: int = 0
     problems: list[VerifyProblem] = field(default_factory=list)
     damaged_pages: dict[str, tuple[DamagedFile, ...]] = field(default_factory=dict)
+    files: list[VerifiedSet] = field(default_factory=list)
 
     @property
     def restorable(self) -> bool:

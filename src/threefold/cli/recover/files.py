@@ -1,0 +1,134 @@
+"""The files' part of `threefold recover`: its result, and the steps that follow."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
+from contextlib import asynccontextmanager
+from dataclasses import dataclass, replace
+from pathlib import Path
+from typing import Any
+
+from rich.markup import escape
+
+from threefold.assembly.bootstrap.components import Components
+from threefold.assembly.settings.sections import Settings
+from threefold.engine.health.commit_rules import wanted_standby_names
+from threefold.engine.recover.destination import shown_path
+from threefold.engine.recover.file_sets import FilesRequest, RecoveredSet, recover_files
+from threefold.engine.recover.run import only_store
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.progress import Progress
+from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.words import plural, size
+from threefold.storage.files.set_stores import stored_sets
+
+
+@dataclass(frozen=True, slots=True)
+class FilesOutcome:
+    """``error``: it concerns all sets."""
+
+    sets: Sequence[RecoveredSet] = ()
+    error: ThreefoldError | None = None
+    seconds: float = 0.0
+
+    def facts(self) -> list[dict[str, Any]]:
+        return [
+            {
+                "name": each.name,
+                "into": each.into,
+                "original": each.original or None,
+                "complete": each.complete,
+                "error": each.error.message if each.error else None,
+                **(each.restored.facts() if each.restored else {}),
+                "notes": each.notes,
+            }
+            for each in self.sets
+        ]
+
+    def lines(self) -> list[str]:
+        return [line for each in self.sets for line in _set_lines(each)]
+
+    def next_steps(self, settings: Settings) -> list[str]:
+        """What protects the files of a server that replaces the old one."""
+        placed = [each for each in self.sets if each.into and not each.error]
+        steps = [
+            f"Put the files of {each.name} into {escape(shown_path(each.original))}, or point the application and "
+            "\\[\\[files]] path at their new place."
+            for each in placed
+            if str(each.into) != each.original
+        ]
+        if unknown := [each.name for each in placed if each.name not in {known.name for known in settings.files}]:
+            steps.append(f"Add a \\[\\[files]] table to the settings for: {', '.join(unknown)}.")
+        if placed:
+            steps.append("Start `threefold files run` on the host that has the files.")
+        if placed and settings.files_standbys:
+            names = wanted_standby_names(settings.files_standbys)
+            steps.append(f"When both run, let commits wait: set synchronous_standby_names = '{names}'.")
+        return steps
+
+    def raise_failure(self) -> None:
+        """Call this after the result is printed."""
+        again = "the same command continues with the files alone"
+        if self.error:
+            message = f"the database is recovered, but its files are not: {self.error.message}"
+            raise ThreefoldError(message, hint="; ".join(filter(None, (self.error.hint, again))))
+        if failed := [each for each in self.sets if not each.complete]:
+            hint = next(
+                (each.error.hint for each in failed if each.error), "`threefold verify --deep` shows the damage"
+            )
+            raise ThreefoldError(
+                f"the database is recovered, but not all files of {', '.join(each.name for each in failed)}",
+                hint="; ".join(filter(None, (hint, "" if "same command" in hint else again))),
+            )
+
+
+@asynccontextmanager
+async def files_recovery(
+    parts: Components, request: FilesRequest, only: str | None
+) -> AsyncIterator[Callable[[Progress], Awaitable[FilesOutcome]]]:
+    """Yields the function that recovers the files. It raises no error, which would hide the database's recovery.
+
+    The sets are listed meanwhile, so that a system without files does not wait for that.
+    """
+    stores = only_store(parts.stores, only)
+    listing = asyncio.create_task(stored_sets(stores))
+
+    async def run(progress: Progress) -> FilesOutcome:
+        clock, began = parts.clock, parts.clock.monotonic()
+        try:
+            names = await (stored_sets(stores) if listing.done() and listing.exception() else listing)
+            wanted = replace(request, configured=_paths(parts.settings))
+            sets = await recover_files(
+                wanted, names, stores=stores, keyring=parts.keyring, clock=clock, progress=progress
+            )
+        except ThreefoldError as error:
+            return FilesOutcome(error=error)
+        except Exception as error:  # noqa: BLE001 - reported after the result
+            return FilesOutcome(error=ThreefoldError(f"unexpected error: {type(error).__name__}: {error}"))
+        return FilesOutcome(sets, seconds=round(clock.monotonic() - began, 3))
+
+    try:
+        yield run
+    finally:
+        await cancel_and_wait(listing)
+
+
+def _paths(settings: Settings) -> dict[str, str]:
+    return {
+        each.name: each.path if each.is_bucket else str(settings.path(Path(each.path)).absolute())
+        for each in settings.files
+    }
+
+
+def _set_lines(found: RecoveredSet) -> list[str]:
+    if found.error:
+        return [f"[red]The files of {found.name} are not recovered:[/] {escape(found.error.message)}."]
+    done, where = found.restored, f"[bold]{escape(shown_path(str(found.into)))}[/]"
+    if done is None:
+        return [f"{where} contains the files of {found.name}, from the earlier run."]
+    missing = "" if found.complete else f", [red]except {done.failed.count + done.conflicts.count:,}[/]"
+    return [
+        f"{where} contains {found.name}: {plural(done.files, 'file')}, {size(done.size)}{missing}.",
+        *(f"  {escape(line)}" for line in (*done.problems(), *found.notes)),
+    ]

@@ -1,0 +1,117 @@
+"""`threefold files list` and `threefold files restore`, on memory stores."""
+
+from __future__ import annotations
+
+import json
+import re
+from contextlib import asynccontextmanager
+from pathlib import Path
+from types import SimpleNamespace
+from typing import Any
+
+import pytest
+
+from tests.support.storage.written_versions import FOLDER, WrittenSet, found_in
+from threefold.cli.files.options import ListOptions, RestoreOptions
+from threefold.cli.files.run import list_files, restore
+from threefold.cli.shared.options import KeyOptions
+from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, ThreefoldError
+
+FIRST_HOUR = "2026-11-22T10:30:00Z"
+
+
+@pytest.fixture
+async def written(monkeypatch: pytest.MonkeyPatch) -> WrittenSet:
+    """At 11:00, a.pdf is overwritten, and the folder ``old`` and one more file are deleted."""
+    written, settings = WrittenSet(), SimpleNamespace(files=())
+    first = {b"": FOLDER, b"a.pdf": b"first", b"old": FOLDER, b"old/b": b"b", b"gone": b"g", b"[red]\x1b\xff": b"odd"}
+    await written.store(first)
+    await written.store({b"a.pdf": b"second", b"old/b": None, b"old": None, b"gone": None})
+
+    @asynccontextmanager
+    async def parts(*_: Any) -> Any:
+        stores = written.stores
+        yield SimpleNamespace(stores=written.memory, keyring=stores.keyring, clock=stores.clock, settings=settings)
+
+    monkeypatch.setattr(KeyOptions, "settings", settings)
+    monkeypatch.setattr(KeyOptions, "open", parts)
+    monkeypatch.setattr("threefold.engine.files.restore.sync_file_system", lambda _: None)
+    monkeypatch.setattr("threefold.cli.files.run.keep_large_blocks", lambda: None)
+    return written
+
+
+async def _listed(capsys: pytest.CaptureFixture[str], **options: Any) -> str:
+    await list_files(ListOptions(**options))
+    return capsys.readouterr().out
+
+
+async def test_the_sets_a_folder_and_deleted_files_are_listed(
+    written: WrittenSet, capsys: pytest.CaptureFixture[str]
+) -> None:
+    assert re.search(r"docs +2 +9 B +2 +2026-11-22 11:00:00 UTC +/srv/docs", await _listed(capsys))
+    assert (await _listed(capsys, path="docs/")).splitlines() == [
+        "2026-11-22 10:00:00 UTC       3 B           [red]\\x1b\\xff",
+        "2026-11-22 11:00:00 UTC       6 B           a.pdf",
+        "2026-11-22 11:00:00 UTC       1 B  deleted  gone",
+        "2026-11-22 11:00:00 UTC       1 B  deleted  old/",
+        "docs: 4 entries, 2 deleted.",
+    ]
+    assert "deleted" not in await _listed(capsys, path="docs", at=FIRST_HOUR)
+    deleted = json.loads(await _listed(capsys, path="docs", deleted=True, as_json=True))
+    assert [each["path"] for each in deleted["entries"]] == ["gone", "old/b"]
+    for store in written.memory.values():
+        store.objects.clear()
+    assert "No files are protected. Add [[files]] to the settings" in await _listed(capsys)
+
+
+@pytest.mark.usefixtures("written")
+async def test_each_listed_version_is_restored_by_its_time(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+    times = re.findall(r"(\S+ \S+ UTC) +\d B", await _listed(capsys, path="docs/a.pdf"))
+    for at, content in zip(times, (b"first", b"second"), strict=True):
+        await restore(RestoreOptions(path="docs/a.pdf", into=tmp_path / at, at=at))
+        assert found_in(tmp_path / at) == {b"": FOLDER, b"a.pdf": content}
+
+
+@pytest.mark.usefixtures("written")
+async def test_deleted_files_are_restored_when_named(capsys: pytest.CaptureFixture[str], tmp_path: Path) -> None:
+    for path in ("docs/gone", "docs/old", "docs"):
+        await restore(RestoreOptions(path=path, into=tmp_path))
+    assert "2 deleted files left out: add --deleted" in capsys.readouterr().out
+    assert {b"gone", b"old/b", b"docs/a.pdf"} <= found_in(tmp_path).keys() - {b"docs/gone"} == found_in(tmp_path).keys()
+    await restore(RestoreOptions(path="docs", into=tmp_path, deleted=True))
+    assert (tmp_path / "docs/old/b").read_bytes() == b"b"
+
+
+async def test_a_different_file_is_kept_and_a_damaged_one_is_named(
+    written: WrittenSet, capsys: pytest.CaptureFixture[str], tmp_path: Path
+) -> None:
+    (tmp_path / "a.pdf").write_bytes(b"mine")
+    with pytest.raises(Refused, match="has other content at 1 path"):
+        await restore(RestoreOptions(path="docs/a.pdf", into=tmp_path))
+    assert (tmp_path / "a.pdf").read_bytes() == b"mine"
+    await written.damage(b"odd")
+    with pytest.raises(Damaged, match="1 file could not be restored"):
+        await restore(RestoreOptions(path="docs", into=tmp_path))
+    assert "[red]\\x1b\\xff: files/journal/docs/" in capsys.readouterr().out
+    assert (tmp_path / "docs/a.pdf").read_bytes() == b"second"
+
+
+@pytest.mark.usefixtures("written")
+@pytest.mark.parametrize(
+    ("path", "at", "kind", "hint"),
+    [
+        ("other/a", None, NotFound, "the sets are docs"),
+        ("docs/old/c", None, NotFound, "`threefold files list docs/old` shows"),
+        ("docs/a.pdf", "2026-11-22T09:00:00Z", NotFound, "its first version is from 2026-11-22 10:00:00.000 UTC"),
+        ("docs/../a", None, BadInput, "write the name of a set"),
+        ("/srv/docs/a.pdf", None, BadInput, "write the name of a set"),
+        ("docs", "yesterday", BadInput, "write it like"),
+    ],
+)
+async def test_wrong_arguments_have_a_hint_and_create_nothing(
+    tmp_path: Path, path: str, at: str | None, kind: type[ThreefoldError], hint: str
+) -> None:
+    with pytest.raises(kind) as raised:
+        await restore(RestoreOptions(path=path, into=tmp_path / "new", at=at))
+    assert hint in raised.value.hint
+    assert not (tmp_path / "new").exists()

@@ -1,0 +1,139 @@
+"""Where a recovery puts the sets of files, how it continues, and what `verify` finds in them. On memory stores."""
+
+from __future__ import annotations
+
+import json
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.storage.written_versions import FOLDER, Content, WrittenSet, found_in
+from threefold.engine.recover.destination import MARKER
+from threefold.engine.recover.file_sets import FilesRequest, RecoveredSet, only_files_remain, recover_files
+from threefold.engine.recover.files_moment import moment_json
+from threefold.engine.recover.targets import Immediate, Latest
+from threefold.engine.recover.verify import VerifyReport
+from threefold.engine.recover.verify_files import verify_set
+from threefold.kernel.errors import BadInput
+from threefold.kernel.progress import NoProgress
+from threefold.storage.files.choice import Moment
+from threefold.storage.files.compaction import compact
+from threefold.storage.files.set_stores import stored_sets
+
+DOCS: dict[bytes, Content] = {b"": FOLDER, b"a": b"first", b"b": b"second"}
+
+
+@pytest.fixture
+async def written(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> WrittenSet:
+    """The database is recovered into ``data``. The sets were the folder ``live`` and the file ``live/etc/key``."""
+    monkeypatch.setattr("threefold.engine.files.restore.sync_file_system", lambda _: None)
+    (tmp_path / "data").mkdir()
+    pending = {"target": "latest", "moment": moment_json(Moment(0, 1))}
+    (tmp_path / "data" / MARKER).write_text(json.dumps({"finished": True, "files": pending}))
+    docs = WrittenSet(source=str(tmp_path / "live"))
+    await docs.store(DOCS)
+    await WrittenSet(docs.memory, "a-key", str(tmp_path / "live/etc/key")).store({b"": b"secret"})
+    return docs
+
+
+async def _recover(written: WrittenSet, tmp_path: Path, **options: Any) -> dict[str, RecoveredSet]:
+    stores, request = written.stores, FilesRequest(tmp_path / "data", **options)
+    names = await stored_sets(written.memory)
+    sets = await recover_files(
+        request, names, stores=written.memory, keyring=stores.keyring, clock=stores.clock, progress=NoProgress()
+    )
+    return {each.name: each for each in sets}
+
+
+@pytest.mark.parametrize("named", [False, True])
+async def test_sets_that_the_settings_lack_are_recovered(written: WrittenSet, tmp_path: Path, named: bool) -> None:
+    folder = tmp_path / ("named" if named else "data.files")
+    await _recover(written, tmp_path, **({"into": folder, "production": True} if named else {}))
+    assert (found_in(folder / "docs"), (folder / "a-key").read_bytes()) == (DOCS, b"secret")
+    assert not (tmp_path / "live").exists()
+    assert not only_files_remain(tmp_path / "data", Latest())
+
+
+async def test_production_takes_absent_and_empty_original_paths(written: WrittenSet, tmp_path: Path) -> None:
+    (tmp_path / "live/lost+found").mkdir(parents=True)
+    await _recover(written, tmp_path, production=True)
+    assert found_in(tmp_path / "live") == DOCS | {b"lost+found": FOLDER, b"etc": FOLDER, b"etc/key": b"secret"}
+    assert not (tmp_path / "data.files").exists()
+
+
+async def test_production_leaves_live_files_alone(written: WrittenSet, tmp_path: Path) -> None:
+    (tmp_path / "live/etc").mkdir(parents=True)
+    (tmp_path / "live/etc/key").write_bytes(b"newer")
+    sets = await _recover(written, tmp_path, production=True)
+    assert found_in(tmp_path / "live") == {b"": FOLDER, b"etc": FOLDER, b"etc/key": b"newer"}
+    assert found_in(tmp_path / "data.files/docs") == DOCS
+    assert sets["docs"].notes == [f"{tmp_path}/live is not empty, so the files are in {tmp_path}/data.files/docs"]
+
+
+async def test_each_set_fails_alone_and_another_folder_can_be_named(written: WrittenSet, tmp_path: Path) -> None:
+    (tmp_path / "data.files/docs/other").mkdir(parents=True)
+    sets = await _recover(written, tmp_path, configured={"new": "/srv/new"})
+    assert {name: each.error and each.error.message for name, each in sets.items()} == {
+        "a-key": None,
+        "docs": f"{tmp_path}/data.files/docs is not empty",
+        "new": "the stores have no files of new",
+    }
+    assert only_files_remain(tmp_path / "data", Latest())
+    assert not only_files_remain(tmp_path / "data", Immediate())
+    assert all(each.complete for each in (await _recover(written, tmp_path, into=tmp_path / "other")).values())
+
+
+async def test_a_second_run_adds_what_failed_and_keeps_the_applications_work(
+    written: WrittenSet, tmp_path: Path
+) -> None:
+    await written.damage(b"second")
+    assert not (await _recover(written, tmp_path, production=True))["docs"].complete
+    (tmp_path / "live/a").write_bytes(b"overwritten")
+    (tmp_path / "live/c").write_bytes(b"uploaded")
+    await written.damage(b"second", "S1")  # the second change undoes the first
+    sets = await _recover(written, tmp_path, production=True)
+    assert (sets["docs"].complete, sets["a-key"].restored) == (True, None)
+    assert [(tmp_path / "live" / name).read_bytes() for name in "abc"] == [b"overwritten", b"second", b"uploaded"]
+
+
+def test_a_folder_inside_the_database_is_refused(tmp_path: Path) -> None:
+    with pytest.raises(BadInput, match="inside the database's folder"):
+        FilesRequest(tmp_path, tmp_path / "files").check()
+
+
+async def _verified(written: WrittenSet, *, deep: bool) -> list[tuple[str, bool, str]]:
+    report = VerifyReport()
+    await verify_set(written.stores, report, NoProgress(), deep=deep)
+    return [(each.store, each.costs_recovery, each.what) for each in report.problems]
+
+
+@pytest.mark.parametrize("compacted", [False, True])
+async def test_verify_tells_bad_copies_from_lost_files(written: WrittenSet, compacted: bool) -> None:
+    if compacted:
+        await compact(written.stores)
+    assert await _verified(written, deep=True) == []
+    key = await written.damage(b"first", "S1")
+    await written.damage(b"second", "S2")
+    written.memory["S3"].objects[key] = written.memory["S3"].objects[key][:-200]
+    missing = ("S3", False, "it is missing or incomplete")
+    assert await _verified(written, deep=False) == [missing]
+    copies = [("S1", False, "it is damaged"), ("S2", False, "it is damaged"), missing]
+    del written.memory["S3"].objects[key]
+    assert await _verified(written, deep=True) == copies
+    await written.damage(b"second", "S1")
+    assert await _verified(written, deep=True) == [
+        *copies,
+        ("", True, "no store has the content of a version of 1 file: b"),
+    ]
+
+
+async def test_verify_names_the_files_of_a_lost_pack_without_reading_content(written: WrittenSet) -> None:
+    await compact(written.stores)
+    key = await written.damage(b"first")
+    for store in written.memory.values():
+        del store.objects[key]
+    assert (await _verified(written, deep=False))[-1][1:] == (
+        True,
+        "no store has the content of a version of 2 files: a, b",
+    )
