@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import Final
 
 from threefold.assembly.bootstrap.calls import spool_folders
-from threefold.assembly.bootstrap.failover import data_dir_of, site_of
+from threefold.assembly.bootstrap.components import site_of
+from threefold.assembly.bootstrap.failover import data_dir_of
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.kernel.errors import BadInput, Fenced
 from threefold.postgres.conninfo import database_name

@@ -15,7 +15,8 @@ from tests.support.postgres.cluster import Cluster, binaries, folder
 from tests.support.sites.protect_process import MASTER, PASSPHRASE, Process, Site, commit_clients, site, until
 from tests.support.sites.two_sites import AWAY, HOME, TwoSites, two_sites
 from tests.support.sites.upgrading import BEFORE_REGISTRATION, RELEASED, Build, earlier_build, empty_cluster, pg_upgrade
-from threefold.assembly.bootstrap.failover import site_of, standby_manager_of
+from threefold.assembly.bootstrap.components import site_of
+from threefold.assembly.bootstrap.failover import standby_manager_of
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress

@@ -14,7 +14,7 @@ from itertools import combinations
 from pathlib import Path
 
 from threefold.assembly.bootstrap.keys import load_keyring
-from threefold.assembly.settings.sections import Settings
+from threefold.assembly.settings.sections import Settings, Site
 from threefold.engine.failover.switching.journal import SwitchJournal
 from threefold.engine.failover.switching.stale_switch import StaleSwitchMonitor
 from threefold.engine.failover.switching.steps import StepKind
@@ -201,6 +201,18 @@ def primary_of(settings: Settings, dsn: str | None = None) -> PrimaryAddress:
     return PrimaryAddress(
         dsn=conninfo_of(settings, dsn or settings.system.dsn), slot=slot, agents=settings.files_standbys
     )
+
+
+def site_of(settings: Settings, name: str | None) -> Site:
+    """The site of that name, by default the recovery site. Raises BadInput."""
+    sites = settings.sites()
+    found = next((site for site in sites if site.name == (name or sites[1].name)), None)
+    if found is None:
+        raise BadInput(
+            f"site {name} not found",
+            hint=f"the sites in threefold.toml are {' and '.join(site.name for site in sites)}",
+        )
+    return found
 
 
 def warm_site(settings: Settings) -> str:

@@ -49,18 +49,6 @@ _SERVING_CHECK_TIMEOUT_S = 2.0
 _COPY_IN_PREPARATION = "it is being prepared"
 
 
-def site_of(settings: Settings, name: str | None) -> Site:
-    """The site of that name, by default the recovery site. Raises BadInput."""
-    sites = settings.sites()
-    found = next((site for site in sites if site.name == (name or sites[1].name)), None)
-    if found is None:
-        raise BadInput(
-            f"site {name} not found",
-            hint=f"the sites in threefold.toml are {' and '.join(site.name for site in sites)}",
-        )
-    return found
-
-
 def data_dir_of(settings: Settings, site: Site) -> Path:
     """The data folder of that site's PostgreSQL, on its own machine. Raises BadInput where it is not configured."""
     if site.data_dir is None:

@@ -7,11 +7,10 @@ from typing import Any
 
 from rich.markup import escape
 
-from threefold.assembly.bootstrap.components import Components, journal_of
+from threefold.assembly.bootstrap.components import Components, journal_of, site_of
 from threefold.assembly.bootstrap.failover import (
     data_dir_of,
     lock_data_dir,
-    site_of,
     standby_manager_of,
     switch_operations,
 )

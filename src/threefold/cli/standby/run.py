@@ -5,8 +5,8 @@ from __future__ import annotations
 import asyncio
 from functools import partial
 
-from threefold.assembly.bootstrap.components import open_parts, store_configs
-from threefold.assembly.bootstrap.failover import agent_of, data_dir_of, lock_data_dir, site_of
+from threefold.assembly.bootstrap.components import open_parts, site_of, store_configs
+from threefold.assembly.bootstrap.failover import agent_of, data_dir_of, lock_data_dir
 from threefold.assembly.bootstrap.monitoring import Monitors, monitoring
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.cli.shared.common import execute, on_signal
