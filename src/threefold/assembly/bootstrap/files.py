@@ -7,6 +7,7 @@ from functools import partial
 from pathlib import Path
 
 from threefold.assembly.bootstrap.components import Components, check_membership, conninfo_of
+from threefold.assembly.bootstrap.files_bucket import open_bucket
 from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.files.agent import Agent
@@ -50,9 +51,12 @@ def agent_of(parts: Components, standby: str | None, *, store_all: bool = False)
 
 
 def _protected(parts: Components, each: FileSet, root: Path, *, store_all: bool) -> ProtectedSet:
+    stores = set_stores(parts, each.name, lambda text: log_event(text, level="warning", set=each.name))
+    scan_s = each.scan.total_seconds()
+    if each.is_bucket:
+        return ProtectedSet(stores, open_bucket(parts.settings, each), each.path, False, scan_s, store_all)
     remote = remote_file_system(root)
     if remote and each.wait:
         log_event(f"commits cannot wait for files on {remote}: they are scanned", level="warning", set=each.name)
-    stores = set_stores(parts, each.name, lambda text: log_event(text, level="warning", set=each.name))
     waits = each.wait and not remote
-    return ProtectedSet(stores, Folder(root, each.exclude), str(root), waits, each.scan.total_seconds(), store_all)
+    return ProtectedSet(stores, Folder(root, each.exclude), str(root), waits, scan_s, store_all)
