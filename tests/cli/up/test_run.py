@@ -32,7 +32,9 @@ class _Stack:
 
 def _run(monkeypatch: pytest.MonkeyPatch, output: Output, started: list[str]) -> None:
     monkeypatch.setattr(up_run, "Stack", type("_Started", (_Stack,), {"started": started}))
-    asyncio.run(up_run.run(Home(Path("/nowhere"), Settings.model_construct()), output, recover=False, new_store=None))
+    asyncio.run(
+        up_run.run(Home(Path("/nowhere"), Settings.model_construct()), output, lambda stack: stack.start_stores())
+    )
 
 
 @pytest.mark.parametrize("broken", [BrokenPipeError(), SystemExit(1)])

@@ -13,10 +13,15 @@
     run/S1.pid ...          process ids, for example to kill a process in a test
     log/                    PostgreSQL's log
     primary.log             PostgreSQL's log during the recovery of a lost primary
+    schedule.json           for an existing database: when each regular job is due
+
+For an existing database the folder has no ``primary/``, and ``storage/`` has only the stores that run on this machine,
+each as a folder or a link to one.
 """
 
 from __future__ import annotations
 
+import os
 import shlex
 from dataclasses import dataclass
 from pathlib import Path
@@ -43,16 +48,18 @@ class Home:
     def at(cls, folder: Path, *, new_store: str | None = None) -> Home:
         """Open a folder. ``new_store``: a store whose folder may be missing, because it lost its disk.
 
-        Raises BadInput if `threefold init` did not create it, or if the folder of another store is missing.
+        Raises BadInput if it has no settings, or if it has its own primary and the folder of another store is missing.
+        An existing database may be waiting for the other two stores, so they must start.
         """
         config = folder / "threefold.toml"
         if not config.exists():
             raise BadInput(f"there is no threefold.toml in {folder}", hint=f"create one: threefold init {folder}")
         home = cls(folder.resolve(), load(config))
-        names = [store.name for store in home.settings.store]
+        names = [store.name for store in home.local_stores]
         if new_store is not None and new_store not in names:
-            raise BadInput(f"there is no store {new_store}", hint=f"the settings name {', '.join(names)}")
-        for store in home.settings.store:
+            hint = f"the settings name {', '.join(names)}" if names else "see docs/howto/replace-a-store.md"
+            raise BadInput(f"there is no store {new_store} on this machine", hint=hint)
+        for store in home.settings.store if home.owns_primary else ():
             if store.endpoint is None or (store.name != new_store and not home.has_storage(store.name)):
                 raise BadInput(
                     f"`threefold up` cannot run store {store.name}: {home.storage(store.name)} is missing or empty",
@@ -68,6 +75,23 @@ class Home:
     @property
     def primary(self) -> Path:
         return self.folder / "primary"
+
+    @property
+    def owns_primary(self) -> bool:
+        """Whether `threefold up` creates and runs the database. False: it protects an existing one."""
+        return self.settings.system.data_dir == Path("primary") or (
+            os.path.lexists(self.primary) and os.path.lexists(self.folder / "secrets/postgres.password")
+        )
+
+    @property
+    def local_stores(self) -> list[Store]:
+        """The stores whose servers `threefold up` runs, also those whose folder is lost."""
+        return [store for store in self.settings.store if self.owns_primary or self._is_local(store)]
+
+    def _is_local(self, store: Store) -> bool:
+        if not (store.endpoint or "").startswith("http://127.0.0.1:") or not (self.folder / "storage").is_dir():
+            return False
+        return os.path.lexists(self.storage(store.name)) or store.provider == f"own-{store.name}"
 
     @property
     def primary_port(self) -> int:

@@ -1,6 +1,6 @@
 """Creates and runs the PostgreSQL of `threefold up`.
 
-`threefold up` configures this server itself. (For any other PostgreSQL, `threefold check` only prints what to change.)
+`threefold up` configures this server itself. (An existing one is changed only on request: administrator.py.)
 It sets ``synchronous_standby_names`` once the DRaaS server streams, because commits would hang before that. The setting
 then stays: a commit that reaches no store does not return.
 """
@@ -16,9 +16,11 @@ from typing import Any
 import psycopg
 from psycopg import sql
 
+from threefold.assembly.local.existing_primary import ExistingPrimary
 from threefold.assembly.local.home import CRM_USER, REPLICATION_USER, Home
 from threefold.assembly.local.lost_primary import FolderContents, check_primary_folder
 from threefold.engine.health.active_site import APPLICATION_NAME
+from threefold.engine.health.commit_rules import wanted_standby_names
 from threefold.engine.recover.destination import MARKER, disk_errors
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
@@ -143,13 +145,20 @@ class LocalPrimary:
         return row is not None
 
     async def make_synchronous(self) -> None:
-        """Make every commit wait for the DRaaS server from now on."""
-        await asyncio.to_thread(self._make_synchronous)
+        """Make every commit wait for the DRaaS server from now on, and for each files agent that confirms.
 
-    def _make_synchronous(self) -> None:
+        Commits continue to wait for an agent that they waited for before, if the settings still have it.
+        """
+        commits = await ExistingPrimary(self._home.superuser_conninfo()).commits()
+        agents = [
+            name for name in self._home.settings.files_standbys if name in {*commits.confirming, *commits.awaited}
+        ]
+        await asyncio.to_thread(self._make_synchronous, wanted_standby_names(agents, current=commits.names))
+
+    def _make_synchronous(self, standbys: str) -> None:
         sync = self._home.settings.system.durability == "sync"
         with psycopg.connect(self._home.superuser_conninfo(), autocommit=True) as connection:
-            names = sql.Literal(f"ANY 1 ({APPLICATION_NAME})")
+            names = sql.Literal(standbys)
             connection.execute(sql.SQL("ALTER SYSTEM SET synchronous_standby_names = {}").format(names))
             level = sql.Literal("on" if sync else "remote_write")
             connection.execute(sql.SQL("ALTER SYSTEM SET synchronous_commit = {}").format(level))

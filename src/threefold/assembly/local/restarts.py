@@ -55,7 +55,7 @@ async def keep_running(
     while True:
         if await _runs_for(child, STABLE_S):
             if restart_delay_s(attempt) == MAX_PAUSE_S:
-                _report(reports.note, f"{name} runs again, as process {child.pid}")
+                report(reports.note, f"{name} runs again, as process {child.pid}")
             attempt = 0
         problem, reported = describe_exit(child, await child.ended()), ""
         while True:
@@ -68,17 +68,17 @@ async def keep_running(
                 child = await start()
                 break
             except (ThreefoldError, OSError) as error:
-                problem = f"{name} did not start: {_with_hint(error)}"
+                problem = f"{name} did not start: {with_hint(error)}"
         if restart_delay_s(attempt) < MAX_PAUSE_S:
-            _report(reports.note, f"{name} runs again, as process {child.pid}")
+            report(reports.note, f"{name} runs again, as process {child.pid}")
 
 
 def _report_exit(reports: RestartCallbacks, name: str, problem: str, attempt: int) -> None:
     pause = restart_delay_s(attempt)
     if pause < MAX_PAUSE_S:
-        _report(reports.warn, f"{problem}. The other servers continue; the next start of {name} follows in {pause:g} s")
+        report(reports.warn, f"{problem}. The other servers continue; the next start of {name} follows in {pause:g} s")
     elif restart_delay_s(attempt - 1) < MAX_PAUSE_S:
-        _report(
+        report(
             reports.warn,
             f"{problem}. {name} keeps ending: the next starts follow every {pause:g} s, and the next report "
             f"when it has run for {STABLE_S:g} s",
@@ -95,12 +95,12 @@ async def _runs_for(child: Child, seconds: float) -> bool:
         ended.cancel()
 
 
-def _report(write: Callable[[str], None], text: str) -> None:
+def report(write: Callable[[str], None], text: str) -> None:
     with suppress(OSError, SystemExit):  # rich exits when the terminal or pipe is closed; the restarts continue
         write(text)
 
 
-def _with_hint(error: ThreefoldError | OSError) -> str:
+def with_hint(error: ThreefoldError | OSError) -> str:
     if isinstance(error, ThreefoldError):
         return error.message + (f" (hint: {error.hint})" if error.hint else "")
     return str(error)

@@ -1,7 +1,8 @@
 """Stops the servers of a folder from a process other than the `threefold up` that started them.
 
-The order is that of `Stack.stop`: programs that use the database, PostgreSQL, the DRaaS server, the standby, the
-storage servers. Each gets a signal, and is killed after a timeout. The settings are not read: they may be invalid.
+The order is that of `Stack.stop`: programs that use the database, PostgreSQL, the DRaaS server and the files agents,
+the standby, the storage servers. Each gets a signal, and is killed after a timeout. The settings are not read: they may
+be invalid.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ import psutil
 
 _POLL_S: Final = 0.1
 _TIMEOUT_S: Final = 20.0
-_RANKS: Final = {"primary": 1, "protect": 2, "standby": 3, "standby's PostgreSQL": 4}
+_RANKS: Final = {"primary": 1, "files": 2, "protect": 2, "standby": 3, "standby's PostgreSQL": 4}
 _RANK_OF_STORES: Final = 5
 
 
@@ -43,9 +44,11 @@ def servers(folder: Path, standby: Path | None = None) -> list[RunningServer]:
         process = _process(file)
         if process is not None and names_folder(process.pid, folder):
             is_store = "storage" in _arguments(process)
-            rank = _RANK_OF_STORES if is_store else _RANKS.get(file.stem, 0)
+            rank = _RANK_OF_STORES if is_store else _RANKS.get(file.stem.partition("_")[0], 0)
             found[process.pid] = RunningServer(file.stem, process, rank, database=file.stem == "primary")
     places = [("primary", folder / "primary"), ("primary", folder / "primary.threefold-new")]
+    if (folder / "secrets").is_dir() and not os.path.lexists(folder / "secrets/postgres.password"):
+        places = []  # an existing database is not ours to stop, even if it was recovered into this folder
     places += [("standby's PostgreSQL", standby)] if standby is not None else []
     for name, data_dir in places:
         process = _process(data_dir / "postmaster.pid")

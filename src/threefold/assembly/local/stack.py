@@ -11,7 +11,7 @@ import asyncio
 import json
 import shlex
 import signal
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
@@ -51,6 +51,8 @@ PROTECT = "protect"
 STANDBY = "standby"
 CRM = "crm"
 PLAN = "plan"
+FILES = "files"
+SOURCE = "source"
 PRIMARY = "primary"
 _CRM_TIMEOUT_S = 90  # the first start creates its tables
 # An error of a command that runs as a child is raised here with the same class, and so with the same exit code.
@@ -75,13 +77,15 @@ class Stack:
         self._restarts: dict[str, asyncio.Task[None]] = {}  # by process name
 
     async def start_stores(self, *, but: str | None = None) -> None:
-        """Start the storage servers.
+        """Start the storage servers that have their folders.
 
         Raises Refused if another `threefold up` runs, or if `check_primary_folder` refuses the folder.
         """
         self._refuse_if_running()
-        check_primary_folder(self.home.primary)
-        await asyncio.gather(*(self.start_store(store) for store in self.home.settings.store if store.name != but))
+        if self.home.owns_primary:
+            check_primary_folder(self.home.primary)
+        stores = [each for each in self.home.local_stores if each.name != but and self.home.has_storage(each.name)]
+        await asyncio.gather(*map(self.start_store, stores))
 
     async def begin_store(self, name: str) -> bool:
         """Start a store that lost its disk, with an empty folder. The DRaaS server then fills it and lets it vote.
@@ -91,7 +95,7 @@ class Stack:
         (store,) = (each for each in self.home.settings.store if each.name == name)
         refuse_if_in_use(self.home.address(store), name)  # before its folder is made
         bucket = urlsplit(store.url).netloc
-        new = await asyncio.to_thread(create_bucket, self.home.storage(name), bucket)
+        new = await asyncio.to_thread(create_bucket, self.home.storage(name).resolve(), bucket)
         await self.start_store(store)
         return new
 
@@ -238,8 +242,17 @@ class Stack:
         Returns immediately: the protection and the CRM work without them.
         """
         for name, arguments in records_commands(self.home.settings).items():
-            again = partial(self._start, name, [*arguments, "--config", str(self.home.config)])
-            self._restarts[name] = asyncio.create_task(keep_running(await again(), again, reports, self._clock))
+            await self.keep(name, arguments, reports)
+
+    async def start_agents(self, standbys: Sequence[str], reports: RestartCallbacks) -> None:
+        """Start a files agent for each standby name, and restart it whenever it ends."""
+        for standby in standbys:
+            await self.keep(standby.removeprefix("threefold_"), [FILES, "run", "--standby", standby], reports)
+
+    async def keep(self, name: str, arguments: Sequence[str], reports: RestartCallbacks) -> None:
+        """Start a command with the folder's settings, and restart it whenever it ends, until `stop`."""
+        again = partial(self._start, name, [*arguments, "--config", str(self.home.config)])
+        self._restarts[name] = asyncio.create_task(keep_running(await again(), again, reports, self._clock))
 
     async def start_plan(self, reports: RestartCallbacks | None = None) -> None:
         """Start `threefold plan serve`, and return when it listens. Does nothing without a [plan] section.
@@ -248,17 +261,13 @@ class Stack:
         """
         if not self.home.serves_plan:
             return
-        again, address = (
-            partial(self._start, PLAN, [PLAN, "serve", "--config", str(self.home.config)]),
-            self.home.settings.plan.listen,
-        )
         if reports is not None:
-            self._restarts[PLAN] = asyncio.create_task(keep_running(await again(), again, reports, self._clock))
+            await self.keep(PLAN, [PLAN, "serve"], reports)
             return
+        address = self.home.settings.plan.listen
         refuse_if_in_use(address, "the plan's server")
-        await wait_until_ready(
-            accepts_connections(address), await again(), f"it served {address}", within=_CRM_TIMEOUT_S
-        )
+        child = await self._start(PLAN, [PLAN, "serve", "--config", str(self.home.config)])
+        await wait_until_ready(accepts_connections(address), child, f"it served {address}", within=_CRM_TIMEOUT_S)
 
     async def plan_link(self) -> str:
         """The secret link to the plan's pages. Raises Unavailable."""
@@ -278,11 +287,12 @@ class Stack:
         *arguments: str,
         environment: Mapping[str, str] | None = None,
         note: Callable[[str], None] = lambda _: None,
+        despite_error: bool = False,
     ) -> dict[str, Any]:
         """Run a `threefold` command on this folder as a child process, and return its result. Raises its error.
 
         ``note`` is called with each step and note. The process id is in ``run/`` while the command runs, so that no
-        second one starts if it outlives this process.
+        second one starts if it outlives this process. ``despite_error``: also return a result that an error follows.
         """
         output: list[dict[str, Any]] = []
 
@@ -303,7 +313,8 @@ class Stack:
             raise
         finally:
             self.home.pid_file(name).unlink(missing_ok=True)
-        for answer in output[::-1]:
+        results = [answer for answer in output if answer.get("type") == "result"]
+        for answer in (results if despite_error and results else output)[::-1]:
             if answer.get("type") == "error":
                 kind = _KINDS.get(str(answer.get("kind")), Unavailable)
                 raise kind(f"{verb}: {answer.get('error')}", hint=str(answer.get("hint", "")))
@@ -336,18 +347,17 @@ class Stack:
         return [*(["PostgreSQL"] if self.primary.pid is not None else []), *self.children]
 
     async def stop(self) -> None:
-        """Stop the `records` and `plan` processes, the CRM, PostgreSQL, the DRaaS server and the stores, in order.
+        """Stop the `records` and `plan` processes, the CRM, PostgreSQL, the DRaaS server and agents, and the stores.
 
         PostgreSQL stops while the DRaaS server can still receive its last changes. Only processes that were started
         here are stopped; those of another `threefold up` on the same folder keep running.
         """
         # The plan's server stops first, so that it does not record the shutdown as a failure of the site.
-        await asyncio.gather(*map(self._stop_optional, (RECORDS, ALERTS, PLAN)))
-        if CRM in self.children:
-            await self.children[CRM].stop()
+        await asyncio.gather(*map(self._stop_optional, (RECORDS, ALERTS, PLAN, SOURCE)))
+        await self._stop_optional(CRM)
         await self.primary.stop()
-        if PROTECT in self.children:
-            await self.children[PROTECT].stop()
+        agents = [name for name in self.children if name.partition("_")[0] == FILES]
+        await asyncio.gather(*map(self._stop_optional, (PROTECT, *agents)))
         if STANDBY in self.children:
             await self._stop_standby()
         await cancel_and_wait(*self._restarts.values())  # only now: PostgreSQL's last changes needed two stores

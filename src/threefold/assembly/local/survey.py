@@ -25,9 +25,12 @@ _CALLED = {"primary": "PostgreSQL", "crm": "the CRM", RECORDS: "the records serv
 
 
 def standby_folder(home: Home) -> Path | None:
-    """Data folder of the warm standby; None if the settings do not ask for one."""
+    """Data folder of the warm standby; None if `up` runs none.
+
+    That of an existing database belongs to the DRaaS server and outlives `up`, because it may become the primary.
+    """
     recovery = home.settings.recovery
-    wanted = recovery.standby == "warm" and recovery.data_dir is not None
+    wanted = home.owns_primary and recovery.standby == "warm" and recovery.data_dir is not None
     return home.settings.path(recovery.data_dir) if wanted and recovery.data_dir else None
 
 
@@ -39,7 +42,7 @@ def obstacles(home: Home, *, new_store: str | None = None) -> list[Obstacle]:
         *port_obstacles(list(_listeners(home, running))),
         *_folders(home, new_store),
         *_files(home),
-        *_database(home),
+        *(_database(home) if home.owns_primary else ()),
     ]
 
 
@@ -47,8 +50,11 @@ def _listeners(home: Home, running: list[Running]) -> Iterator[Listener]:
     """All servers and their addresses. Servers that already run get no port problem: they are reported separately."""
     names = {each.name for each in running}
     settings = home.settings
-    addresses = [(store.name, home.address(store), f"endpoint of [[store]] {store.name}") for store in settings.store]
-    addresses.append(("primary", f"127.0.0.1:{home.primary_port}", "port in [system] dsn"))
+    addresses = [
+        (store.name, home.address(store), f"endpoint of [[store]] {store.name}") for store in home.local_stores
+    ]
+    if home.owns_primary:
+        addresses.append(("primary", f"127.0.0.1:{home.primary_port}", "port in [system] dsn"))
     if standby_folder(home) is not None:
         addresses.append(("standby's PostgreSQL", settings.recovery.listen, "listen in [recovery]"))
     if settings.crm is not None:
@@ -68,7 +74,11 @@ def _listeners(home: Home, running: list[Running]) -> Iterator[Listener]:
 
 def _folders(home: Home, new_store: str | None) -> Iterator[Obstacle]:
     needed = [home.folder / name for name in ("run", "log")]
-    needed += [home.storage(store.name) for store in home.settings.store if store.name != new_store]
+    needed += [
+        home.storage(store.name)
+        for store in home.local_stores
+        if store.name != new_store and home.has_storage(store.name)
+    ]
     needed += [home.settings.path(home.settings.crm.erasures).parent] if home.settings.crm else []
     for folder in needed:
         # A missing folder will be created, so the nearest existing parent has to be writable.
@@ -84,7 +94,7 @@ def _files(home: Home) -> Iterator[Obstacle]:
     references = [each for store in settings.store for each in (store.access_key_id, store.secret_access_key)]
     references += [settings.system.password, settings.crm.password if settings.crm else None]
     references.append(settings.records_token if RECORDS in records_commands(settings) else None)
-    references += [f"file:secrets/{SUPERUSER}.password", settings.keys.wrapped]
+    references += [f"file:secrets/{SUPERUSER}.password" if home.owns_primary else None, settings.keys.wrapped]
     if not any(os.environ.get(name) for name in ("THREEFOLD_PASSPHRASE", "THREEFOLD_SHARE_FILES")):
         references.append(settings.keys.master)
     for reference in dict.fromkeys(filter(None, references)):

@@ -6,7 +6,7 @@ import os
 import signal
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
 from threefold.assembly.local.shutdown import servers, stop
 from threefold.assembly.local.up_lock import is_free, read_holder
@@ -14,7 +14,7 @@ from threefold.cli.down.options import DownOptions
 from threefold.cli.shared.common import execute
 from threefold.cli.shared.output import Output
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import BadInput, Unavailable
+from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
 
 _TIMEOUT_S: Final = 120.0
 _POLL_S: Final = 0.1
@@ -25,16 +25,49 @@ def down(given: DownOptions) -> None:
     home = given.folder.resolve()
     if not (home / "threefold.toml").exists() and not (home / "run").is_dir():
         raise BadInput(f"there is no threefold.toml in {given.folder}", hint="name the folder: threefold down DIR")
+    if given.admin and not given.release:
+        raise BadInput("--admin requires --release", hint="add --release")
+    released = _release(given) if given.release else {}
     holder = read_holder(home)
     stopped = [each.name for each in servers(home, holder.standby)]
     if not is_free(home):
         execute(_stop_up(home, holder.pid, output), output)
         stopped = stopped or ["up"]  # it had not started a server yet
     stop(home, holder.standby, output.note)
+    facts, lines = _commits(home, output)
     output.result(
-        {"folder": home, "stopped": stopped},
+        {"folder": home, "stopped": stopped, **released, **facts},
         f"Stopped: {', '.join(stopped)}. No confirmed change is lost." if stopped else f"No server of {home} runs.",
+        *lines,
     )
+
+
+def _release(given: DownOptions) -> dict[str, Any]:
+    from threefold.assembly.local.home import Home  # noqa: PLC0415 - stopping needs no valid settings
+    from threefold.cli.shared import existing_database as database  # noqa: PLC0415
+
+    home = Home.at(given.folder)
+    if home.owns_primary:
+        raise BadInput(f"the database of {given.folder} runs only with `threefold up`", hint="omit --release")
+    primary = database.configured_primary(home)
+    administrator = database.administrator(given.admin or "postgres", home, given.output)
+    before, after = execute(administrator.release(primary), given.output)
+    return {"released": before != after, "synchronous_standby_names": after}
+
+
+def _commits(folder: Path, output: Output) -> tuple[dict[str, Any], list[str]]:
+    """For an existing database: whether its commits wait now."""
+    from threefold.assembly.local.home import Home  # noqa: PLC0415 - after the servers have stopped
+
+    try:
+        home = Home.at(folder)
+    except ThreefoldError:
+        return {}, []
+    if home.owns_primary:
+        return {}, []
+    from threefold.cli.shared import existing_database as database  # noqa: PLC0415
+
+    return execute(database.after_stop(home, database.configured_primary(home)), output)
 
 
 async def _stop_up(folder: Path, pid: int | None, output: Output) -> None:

@@ -6,11 +6,14 @@ import asyncio
 import os
 import shlex
 import signal
+from collections.abc import Callable, Coroutine, Sequence
 from pathlib import Path
 from typing import Any, Final
 
 from rich.markup import escape
 
+from threefold.assembly.local.existing_primary import ExistingPrimary
+from threefold.assembly.local.file_agents import agent_names, local_agents, local_paths
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.lost_primary import FolderContents, check_primary_folder
 from threefold.assembly.local.restarts import RestartCallbacks
@@ -22,7 +25,8 @@ from threefold.kernel.errors import ThreefoldError, Unavailable
 _COLOURS: Final = {"S1": "cyan", "S2": "magenta", "S3": "yellow", "protect": "green", "crm": "blue"}
 
 
-async def run(home: Home, output: Output, *, recover: bool, new_store: str | None) -> None:
+async def run(home: Home, output: Output, work: Callable[[Stack], Coroutine[Any, Any, None]]) -> None:
+    """Run ``work``, which starts the servers, until it fails or a signal arrives. Then stop them."""
     console = Terminal(stderr=True)
 
     def print_log_line(process: str, line: str) -> None:
@@ -35,7 +39,7 @@ async def run(home: Home, output: Output, *, recover: bool, new_store: str | Non
     _handle_signals(stop)
     stack = Stack(home, SystemClock(), print_log_line, pretty_logs=not output.as_json)
     stop_requested = asyncio.create_task(stop.wait())
-    servers = asyncio.create_task(_run_servers(stack, output, recover=recover, new_store=new_store))
+    servers = asyncio.create_task(work(stack))
     try:
         await asyncio.wait({stop_requested, servers}, return_when=asyncio.FIRST_COMPLETED)
         if servers.done():
@@ -49,7 +53,6 @@ async def run(home: Home, output: Output, *, recover: bool, new_store: str | Non
                 output.note(f"stopping: {', '.join(stack.started)}")
         finally:  # the note raises an error if the terminal is closed
             await stack.stop()
-    output.result({"stopped": True}, "everything is stopped; no confirmed change is lost")
 
 
 def _handle_signals(stop: asyncio.Event) -> None:
@@ -69,26 +72,26 @@ def _handle_signals(stop: asyncio.Event) -> None:
         loop.add_signal_handler(signal.SIGHUP, stop_without_terminal)
 
 
-async def _run_servers(stack: Stack, output: Output, *, recover: bool, new_store: str | None) -> None:
+async def run_with_own_primary(
+    stack: Stack, output: Output, *, recover: bool, new_store: str | None, agents: Sequence[str]
+) -> None:
     output.note("starting three storage servers")
     await stack.start_stores(but=new_store)
     reports = RestartCallbacks(output.warn, output.note)
     stack.restart_stores(reports)
     await stack.recover_primary(recover, output.note)
     if new_store is not None:
-        is_empty = await stack.begin_store(new_store)
-        stack.restart_stores(reports)
-        output.note(
-            f"{new_store} is empty: it is filled from the other stores, and then votes again (see threefold status)"
-            if is_empty
-            else f"{new_store} still has its objects: nothing was changed"
-        )
+        await begin_store(stack, new_store, reports)
     is_new = check_primary_folder(stack.home.primary) is FolderContents.NOTHING
     output.note("starting PostgreSQL" + (" (first start: creating the database)" if is_new else ""))
     await stack.start_primary()
     output.note("starting the DRaaS server")
     await stack.start_standby()
     await stack.start_protect()
+    if started := await start_agents(stack, agents, reports):
+        awaited = [name for name in started if name in stack.home.settings.files_standbys]
+        await ExistingPrimary(stack.home.superuser_conninfo()).until_confirming(awaited, SystemClock(), output.note)
+        await stack.primary.make_synchronous()
     if not (await stack.run("status"))["snapshots"]:
         output.note("taking the first snapshot")
         await stack.run("snapshot")
@@ -111,16 +114,43 @@ async def _run_servers(stack: Stack, output: Output, *, recover: bool, new_store
         *_crm_lines(home, people),
         *_plan_lines(home),
         f"To connect to PostgreSQL, on port {port}:",
-        f"  PGPASSWORD=$(cat {_quoted(home.folder / 'secrets/postgres.password')}) psql -h 127.0.0.1 -p {port} "
+        f"  PGPASSWORD=$(cat {quoted(home.folder / 'secrets/postgres.password')}) psql -h 127.0.0.1 -p {port} "
         "-U postgres",
         "To see the status, in another terminal:",
-        f"  threefold status --config {_quoted(home.config)}",
+        f"  threefold status --config {quoted(home.config)}",
         "To stop everything: Ctrl-C, or in another terminal:",
-        f"  threefold down {_quoted(home.folder)}",
+        f"  threefold down {quoted(home.folder)}",
         "",
     )
     failure = await stack.wait_for_failure()
     raise Unavailable(failure, hint="all other servers were stopped; start them again with `threefold up`")
+
+
+async def begin_store(stack: Stack, name: str, reports: RestartCallbacks) -> None:
+    is_empty = await stack.begin_store(name)
+    stack.restart_stores(reports)
+    reports.note(
+        f"{name} is empty: it is filled from the other stores, and then votes again (see threefold status)"
+        if is_empty
+        else f"{name} still has its objects: nothing was changed"
+    )
+
+
+async def start_agents(stack: Stack, chosen: Sequence[str], reports: RestartCallbacks) -> list[str]:
+    """Start the files agents of this host, and return their standby names. ``chosen``: the values of --agent."""
+    settings = stack.home.settings
+    here = local_agents(settings, chosen)
+    for name in agent_names(settings):
+        paths = ", ".join(map(str, local_paths(settings, name)))
+        if name in here:
+            reports.note(f"starting the files agent {name}")
+        else:
+            reports.warn(
+                f"the files agent {name} is not started here. On the host that has {paths or 'its bucket'}, run: "
+                f"threefold files run --standby {name}"
+            )
+    await stack.start_agents(here, reports)
+    return here
 
 
 async def _start_crm(stack: Stack, output: Output) -> dict[str, Any]:
@@ -143,7 +173,7 @@ async def _start_crm(stack: Stack, output: Output) -> dict[str, Any]:
         return {}
 
 
-def _quoted(path: Path) -> str:
+def quoted(path: Path) -> str:
     """Quote a path for the shell, and escape it for Rich's markup."""
     return escape(shlex.quote(str(path)))
 
@@ -154,7 +184,7 @@ def _crm_lines(home: Home, people: dict[str, Any]) -> list[str]:
         return []
     links = people.get("links", {})
     if not links:
-        invite = f"threefold crm invite YOUR@ADDRESS --again --config {_quoted(home.config)}"
+        invite = f"threefold crm invite YOUR@ADDRESS --again --config {quoted(home.config)}"
         return [f"The CRM is at [bold]{crm.public_url}[/]. To enrol a device: {invite}"]
     lines = [
         f"The CRM is at [bold]{crm.public_url}[/].",
@@ -171,5 +201,5 @@ def _plan_lines(home: Home) -> list[str]:
         return []
     return [
         f"The disaster plan is at [bold]{escape(home.settings.plan.url())}[/]. To get its secret link:",
-        f"  threefold plan link --config {_quoted(home.config)}",
+        f"  threefold plan link --config {quoted(home.config)}",
     ]

@@ -12,25 +12,51 @@ from threefold.cli.shared.options import (
 
 
 class UpOptions(Options, work="run:up"):
-    """Run all servers of DIR on this machine: PostgreSQL, three storage servers, the DRaaS server, the CRM.
+    """Protect the database of DIR, and run everything that this needs in the foreground.
 
-    Ports, folders and files are checked before anything is started. An empty CRM gets a sample company. Each start
-    prints new links to enrol a device of an administrator and of a customer. If the settings ask for them, as those of
-    `threefold init` do, `threefold records serve`, `records watch` and `plan serve` run too, and are restarted if they
-    end.
+    [bold]For an existing database[/] it starts the local storage servers, checks, starts the DRaaS server and the files
+    agent, takes the first snapshot, and prints the measured state. It then runs snapshots, prune, scrub and drills on
+    schedule, and restarts a server that ends. What the primary needs is shown: a role, lines in pg_hba.conf, and last
+    the setting that makes commits wait. --admin applies it. Commits then also wait while `up` is stopped, until:
+    threefold down DIR --release
 
-    Each server is a separate process, with its process id in DIR/run. To simulate a failure, end a storage server with
-    kill -9, or suspend it with kill -STOP. A storage server that ends is restarted, and the others keep running. If
-    PostgreSQL, the DRaaS server or the CRM ends, `up` reports it and stops everything. Ctrl-C stops all servers in
-    order; so does closing the terminal, or `threefold down` in another one.
+    [bold]For a trial[/] (`threefold init` without --database) it also runs PostgreSQL, the CRM with a sample company,
+    `records serve`, `records watch` and `plan serve`, and prints links that enrol devices. If PostgreSQL, the DRaaS
+    server or the CRM ends, it stops everything. If DIR/primary is missing and the stores hold its database, use
+    --recover.
 
-    If DIR/primary is missing and the stores hold its database, `up` refuses to create an empty one: use --recover to
-    restore it. If a store's folder is missing, use --new-store. Both options can be combined.
+    Each server is a separate process, with its process id in DIR/run: kill -9 or kill -STOP simulates a failure. Ctrl-C
+    stops all servers in order; so does closing the terminal, or `threefold down` in another one.
 
-    [bold]Example:[/] threefold init crm && threefold up crm
+    [bold]Examples:[/]
+
+    threefold up crm --admin postgres
+
+    threefold init trial && threefold up trial
     """
 
     folder: HomeFolder = CURRENT_FOLDER
+    admin: Annotated[
+        str | None,
+        typer.Option(
+            help="Apply what an existing primary needs as this superuser: a role or a connection string, which is not "
+            "stored. The password is read from PGPASSWORD or ~/.pgpass, or asked for; root on the primary's host "
+            "needs none.",
+            metavar="LOGIN",
+        ),
+    ] = None
+    agent: Annotated[
+        list[str] | None,
+        typer.Option(
+            help="Run the files agent with this standby name, or none. Can be repeated. Default: threefold_files, if "
+            "its files are on this host.",
+            metavar="NAME",
+        ),
+    ] = None
+    stores_only: Annotated[
+        bool,
+        typer.Option("--stores-only", help="Run only the local storage servers, for `threefold recover`."),
+    ] = False
     recover: Annotated[
         bool,
         typer.Option(

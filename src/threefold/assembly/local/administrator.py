@@ -1,0 +1,218 @@
+"""Changes an existing primary on request, with a superuser's login that stays in this process's memory."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import pwd
+import shlex
+from collections.abc import AsyncIterator, Callable, Collection, Sequence
+from contextlib import asynccontextmanager, suppress
+from pathlib import Path
+from typing import Any, Final
+
+import psycopg
+from psycopg import sql
+from psycopg.conninfo import conninfo_to_dict
+from psycopg.rows import dict_row
+
+from threefold.assembly.local.existing_primary import COMMITS, RIGHTS, ExistingPrimary, commits_of
+from threefold.assembly.local.primary_steps import (
+    RELOAD,
+    Commits,
+    Rights,
+    released_names,
+    role_statements,
+    setting_statements,
+    wait_settings,
+)
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import BadInput, Refused, Unavailable
+from threefold.postgres.conninfo import checked_conninfo
+from threefold.postgres.server_errors import one_line
+
+_SOCKET_DIR: Final = "/var/run/postgresql"  # only PostgreSQL's user can write there, unlike /tmp
+_OWN_LOGIN: Final = frozenset({"user", "password", "passfile", "sslcert", "sslkey", "sslpassword", "options"})
+# The commits of this session must return while Threefold is down.
+_SESSION: Final = "SET synchronous_commit = local; SET search_path = pg_catalog; SET statement_timeout = '60s'"
+_RELOAD_POLLS: Final = 100
+_POLL_S: Final = 0.1
+
+_Connection = psycopg.Connection[dict[str, Any]]
+
+
+class Administrator:
+    """``login``: a role's name, or a connection string whose keywords replace those of the primary's."""
+
+    def __init__(self, login: str, clock: Clock, note: Callable[[str], None]) -> None:
+        """``note`` is called with each change before it is made. Raises BadInput."""
+        try:
+            self._given = conninfo_to_dict(login) if "=" in login or "://" in login else {"user": login}
+        except psycopg.ProgrammingError:
+            raise BadInput("invalid --admin", hint='give a role, or a string like "host=db user=postgres"') from None
+        if "password" in self._given or "@" in str(self._given.get("host", "")):
+            raise BadInput(
+                "--admin contains a password, which all users of this machine can see",
+                hint="omit it: it is asked for, or read from PGPASSWORD or ~/.pgpass",
+            )
+        self.name = str(self._given.get("user") or "postgres")
+        self.password = os.environ.get("PGPASSWORD")
+        self._clock = clock
+        self._note = note
+
+    def lacks_password(self, primary: ExistingPrimary) -> bool:
+        """Whether the server asks for a password, and none was found."""
+        try:
+            self._connect(primary).close()
+        except psycopg.Error as error:
+            return error.pgconn is not None and error.pgconn.needs_password
+        return False
+
+    async def prepare_role(self, primary: ExistingPrimary) -> None:
+        """Create the role, or grant what it lacks. An existing role keeps its password: others may use it."""
+        async with self._session(primary) as connection:
+            found = await _rows(connection, RIGHTS, primary.role)
+            rights = Rights(True, **found[0]) if found else Rights()
+            await _rows(connection, "BEGIN")  # a role without its password would not be repaired by the next start
+            await self._apply(connection, role_statements(primary.role, primary.database, rights))
+            if not found:
+                if password := primary.parameters.get("password"):
+                    verifier = connection.pgconn.encrypt_password(password.encode(), b"", b"scram-sha-256").decode()
+                    await _rows(
+                        connection, sql.SQL("ALTER ROLE {} PASSWORD {}").format(sql.Identifier(primary.role), verifier)
+                    )
+                rights = Rights(True, **(await _rows(connection, RIGHTS, primary.role))[0])
+                await self._apply(connection, role_statements(primary.role, primary.database, rights))  # CONNECT
+            await _rows(connection, "COMMIT")
+
+    async def admit(self, primary: ExistingPrimary, lines: Sequence[str]) -> None:
+        """Put the lines at the top of pg_hba.conf, because the first line that matches a login decides."""
+        async with self._session(primary) as connection:
+            (row,) = await _rows(connection, "SELECT current_setting('hba_file') AS file")
+            if wrong := await _rows(connection, "SELECT line_number, error FROM pg_hba_file_rules WHERE error <> ''"):
+                raise Refused(
+                    f"{row['file']} has an error in line {wrong[0]['line_number']}: {wrong[0]['error']}",
+                    hint="correct it: PostgreSQL reloads the file only without errors",
+                )
+            for line in lines:
+                self._note(f"{row['file']}: {line}")
+            query = sql.SQL("COPY (SELECT unnest({}::text[])) TO PROGRAM {} (FORMAT csv, QUOTE E'\\x01')")
+            await _rows(connection, query.format(list(lines), _prepend_command(row["file"])))
+            await self._apply(connection, [RELOAD])
+
+    async def make_commits_wait(
+        self, primary: ExistingPrimary, standbys: Collection[str], agents: Sequence[str], *, sync: bool
+    ) -> None:
+        """Raises Refused unless all ``standbys`` confirm on the server of this login, which may be another one."""
+        async with self._session(primary) as connection:
+            commits = await _commits(connection)
+            if absent := sorted(set(standbys) - commits.confirming):
+                raise Refused(
+                    f"{', '.join(absent)} does not confirm on the server of --admin, so commits would hang",
+                    hint="check that --admin names the server of [system] dsn",
+                )
+            await self._set(connection, wait_settings(commits, agents, sync=sync))
+
+    async def release(self, primary: ExistingPrimary) -> tuple[str, str]:
+        """Let commits return without Threefold. Returns synchronous_standby_names before and afterwards."""
+        async with self._session(primary) as connection:
+            before = (await _commits(connection)).names
+            after = released_names(before)
+            if after is None:
+                return before, before
+            await self._set(connection, {"synchronous_standby_names": after})
+            return before, after
+
+    async def _set(self, connection: _Connection, changes: dict[str, str]) -> None:
+        """Returns when the server uses the values. Raises Refused."""
+        await self._apply(connection, setting_statements(changes))
+        wanted = changes.get("synchronous_standby_names")
+        for _ in range(_RELOAD_POLLS):
+            if wanted is None or (await _commits(connection)).names == wanted:
+                return
+            await self._clock.sleep(_POLL_S)
+        raise Refused(
+            "the primary does not use the new synchronous_standby_names",
+            hint=f"set it to {wanted!r} on PostgreSQL's command line, or in the tool that manages the server",
+        )
+
+    async def _apply(self, connection: _Connection, statements: Sequence[str]) -> None:
+        for statement in statements:
+            self._note(statement)
+            await _rows(connection, statement)
+
+    @asynccontextmanager
+    async def _session(self, primary: ExistingPrimary) -> AsyncIterator[_Connection]:
+        try:
+            connection = self._peer(primary) or await asyncio.to_thread(self._by_password, primary)
+        except psycopg.Error as error:
+            raise Unavailable(
+                f"cannot log in to the primary as {self.name}: {one_line(str(error))}",
+                hint="name a superuser with --admin, and set PGPASSWORD; root on the primary's host needs no password",
+            ) from None
+        try:
+            if connection.info.parameter_status("is_superuser") != "on":
+                raise Refused(f"{self.name} is not a superuser", hint="name one: --admin postgres")
+            await _rows(connection, _SESSION)
+            yield connection
+        except psycopg.Error as error:
+            text = "; ".join(filter(None, (error.diag.message_primary or str(error), error.diag.message_detail)))
+            raise Refused(
+                f"the primary refused a change: {one_line(text)}", hint="make the change that is shown above yourself"
+            ) from None
+        finally:
+            connection.close()
+
+    def _connect(self, primary: ExistingPrimary) -> _Connection:
+        return self._peer(primary) or self._by_password(primary)
+
+    def _parameters(self, primary: ExistingPrimary) -> dict[str, str]:
+        shared = {name: value for name, value in primary.parameters.items() if name not in _OWN_LOGIN}
+        given = {name: str(value) for name, value in self._given.items()}
+        return shared | given | {"user": self.name, "application_name": "threefold administrator"}
+
+    def _by_password(self, primary: ExistingPrimary) -> _Connection:
+        return _open(self._parameters(primary) | ({"password": self.password} if self.password else {}))
+
+    def _peer(self, primary: ExistingPrimary) -> _Connection | None:
+        """Log in as the system user of the role's name, as `sudo -u postgres psql` does. None if that is impossible.
+
+        Call it from the event loop's thread: no child process may start while this process has the other user's id.
+        """
+        parameters = self._parameters(primary)
+        host = parameters.pop("hostaddr", "") or parameters.get("host", "")
+        folder = _SOCKET_DIR if host in {"", "localhost", "127.0.0.1", "::1"} else host
+        if not folder.startswith("/") or not Path(folder, f".s.PGSQL.{parameters.get('port', 5432)}").exists():
+            return None
+        own = os.geteuid()
+        with suppress(KeyError, PermissionError, psycopg.Error):
+            os.seteuid(pwd.getpwnam(self.name).pw_uid)
+            try:
+                return _open(parameters | {"host": folder})
+            finally:
+                os.seteuid(own)
+        return None
+
+
+def _open(parameters: dict[str, str]) -> _Connection:
+    return psycopg.connect(checked_conninfo("", **parameters), autocommit=True, row_factory=dict_row)
+
+
+async def _rows(connection: _Connection, query: str | sql.Composed, *values: object) -> list[dict[str, Any]]:
+    def run() -> list[dict[str, Any]]:
+        cursor = connection.execute(query.encode() if isinstance(query, str) else query, values or None)
+        return cursor.fetchall() if cursor.description else []
+
+    return await asyncio.to_thread(run)
+
+
+async def _commits(connection: _Connection) -> Commits:
+    return commits_of((await _rows(connection, COMMITS))[0])
+
+
+def _prepend_command(file: str) -> str:
+    """A shell command for the primary's host. It replaces the file atomically, so a full disk cannot truncate it."""
+    return (
+        f'f=$(readlink -f {shlex.quote(file)}) && n="$f.threefold-new" && cp -p "$f" "$n" && '
+        'cat - "$f" > "$n" && sync "$n" && mv "$n" "$f" || { rm -f "$n"; exit 1; }'
+    )

@@ -1,0 +1,156 @@
+"""Asks an existing primary, with the role of [system], what it still needs and what its commits wait for. Read-only."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Any, Final
+
+from psycopg.conninfo import conninfo_to_dict
+
+from threefold.assembly.local.primary_steps import (
+    SOCKET,
+    Commits,
+    Rights,
+    access_line,
+    client_address,
+    is_access_rule,
+)
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
+from threefold.postgres.conninfo import database_name
+from threefold.postgres.replication.connection import ReplicationLink
+from threefold.postgres.sql import read_only_session
+
+_NAME: Final = "threefold up"  # never a standby's name: commits could wait for this connection
+_POLL_S: Final = 0.5
+_FIRST_NOTE_S: Final = 15.0
+_NOTE_INTERVAL_S: Final = 300.0
+RIGHTS: Final = """
+SELECT (rolreplication OR rolsuper) AND rolcanlogin AS replication,
+       has_database_privilege(oid, current_database(), 'CONNECT') AS connect,
+       pg_has_role(oid, 'pg_monitor', 'USAGE') AS monitor,
+       has_table_privilege(oid, 'pg_hba_file_rules', 'SELECT')
+           AND has_function_privilege(oid, 'pg_hba_file_rules()', 'EXECUTE') AS reads_rules
+FROM pg_roles WHERE rolname = %s
+"""
+# An agent that has not confirmed yet reports no flush position.
+COMMITS: Final = """
+SELECT current_setting('synchronous_standby_names') AS names,
+       (SELECT reset_val FROM pg_settings WHERE name = 'synchronous_commit'
+           AND source NOT IN ('global', 'user', 'database', 'database user', 'client')) AS level,
+       ARRAY(SELECT application_name FROM pg_stat_replication
+           WHERE state = 'streaming' AND flush_lsn IS NOT NULL) AS confirming
+"""
+
+
+@dataclass(frozen=True, slots=True)
+class Access:
+    """Whether the role can work. ``rights``: None if it cannot log in. ``lines``: those that pg_hba.conf lacks."""
+
+    rights: Rights | None
+    lines: tuple[str, ...]
+    error: ThreefoldError | None
+
+    @property
+    def sufficient(self) -> bool:
+        return self.error is None and self.rights is not None and self.rights.monitor
+
+    @property
+    def complete(self) -> bool:
+        return self.sufficient and self.rights is not None and self.rights.reads_rules
+
+
+def commits_of(row: dict[str, Any]) -> Commits:
+    return Commits(row["names"], row["level"], frozenset(row["confirming"]))
+
+
+class ExistingPrimary:
+    """``dsn`` contains the role's password."""
+
+    def __init__(self, dsn: str) -> None:
+        self.dsn = dsn
+        self.parameters = {name: str(value) for name, value in conninfo_to_dict(dsn).items()}
+        self.database = database_name(dsn)
+
+    @property
+    def role(self) -> str:
+        """Raises BadInput."""
+        if "user" not in self.parameters:
+            raise BadInput("[system] dsn names no role", hint="add user=threefold to it")
+        return self.parameters["user"]
+
+    @property
+    def port(self) -> str:
+        return self.parameters.get("port", "").partition(",")[0] or "5432"
+
+    async def commits(self) -> Commits:
+        """Raises ThreefoldError."""
+        async with read_only_session(self.dsn, application_name=_NAME) as sql:
+            return commits_of((await sql.rows(COMMITS))[0])
+
+    async def has_slot(self, slot: str) -> bool:
+        """Raises ThreefoldError."""
+        async with read_only_session(self.dsn, application_name=_NAME) as sql:
+            return bool(await sql.rows("SELECT 1 FROM pg_replication_slots WHERE slot_name = %s", slot))
+
+    async def until_confirming(self, standbys: Collection[str], clock: Clock, note: Callable[[str], None]) -> Commits:
+        """Wait until all these standbys confirm, however long the first copy of the files takes."""
+        next_note = clock.monotonic() + _FIRST_NOTE_S
+        while True:
+            try:
+                commits = await self.commits()
+                if not (absent := sorted(set(standbys) - commits.confirming)):
+                    return commits
+                reason = f"{', '.join(absent)} does not confirm yet"
+            except ThreefoldError as error:
+                reason = error.message
+            if clock.monotonic() > next_note:
+                note(f"still waiting: {reason}")
+                next_note = clock.monotonic() + _NOTE_INTERVAL_S
+            await clock.sleep(_POLL_S)
+
+    async def access(self) -> Access:
+        """Try both kinds of connection, for which pg_hba.conf has separate lines. Raises Unavailable."""
+        rights, errors = None, {}
+        try:
+            async with read_only_session(self.dsn, application_name=_NAME) as sql:
+                if (await sql.rows("SELECT pg_is_in_recovery() AS replays"))[0]["replays"]:
+                    raise Unavailable("the server of [system] dsn is a standby, or is being recovered")
+                rights = Rights(True, **(await sql.rows(RIGHTS, self.role))[0])
+        except ThreefoldError as error:
+            if not _is_refusal(error):
+                raise
+            errors["all"] = error
+        try:
+            async with await ReplicationLink.connect(self.dsn, application_name=_NAME):
+                pass
+        except ThreefoldError as error:
+            if _is_refusal(error):  # `threefold check` reports the others, such as max_wal_senders
+                errors["replication"] = error
+        refused = {database: error.message for database, error in errors.items() if is_access_rule(error.message)}
+        seen = next(filter(None, map(client_address, refused.values())), None)
+        address = seen or await asyncio.to_thread(self._own_address) if refused else ""
+        tls = self.parameters.get("sslmode", "").startswith(("require", "verify"))
+        lines = tuple(access_line(database, self.role, address, tls=tls) for database in refused if address)
+        return Access(rights, lines, next(iter(errors.values()), None))
+
+    def _own_address(self) -> str:
+        """The address from which this machine reaches the primary; empty if it is unknown. Sends nothing."""
+        host = (self.parameters.get("hostaddr") or self.parameters.get("host", "")).partition(",")[0]
+        if not host or host.startswith("/"):
+            return SOCKET
+        with suppress(OSError):
+            family, kind, _, _, address = socket.getaddrinfo(host, self.port, type=socket.SOCK_DGRAM)[0]
+            with socket.socket(family, kind) as probe:
+                probe.connect(address)
+                return str(probe.getsockname()[0])
+        return ""
+
+
+def _is_refusal(error: ThreefoldError) -> bool:
+    """Whether the server answered and refused the login, so that waiting does not help."""
+    return isinstance(error, BadInput) or "pg_hba.conf" in error.message or "primary refused" in error.message

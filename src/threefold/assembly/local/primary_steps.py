@@ -1,0 +1,130 @@
+"""What an existing primary needs, as statements and lines for an administrator. Pure.
+
+Commits hang while a standby in ``synchronous_standby_names`` is absent. So that setting is the last step, and other
+standbys in it keep their meaning: a value that cannot express both is never proposed.
+"""
+
+from __future__ import annotations
+
+import ipaddress
+import re
+from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from typing import Final
+
+from threefold.engine.health.active_site import APPLICATION_NAME
+from threefold.engine.health.commit_rules import (
+    FILES_STANDBY,
+    canonical,
+    listed_standbys,
+    our_ack_is_required,
+    parse_standby_names,
+    wanted_standby_names,
+)
+from threefold.kernel.errors import Refused
+from threefold.kernel.sql_text import identifier, literal
+from threefold.storage.vault.server_record import grant_rules
+
+RELOAD: Final = "SELECT pg_reload_conf();"
+SOCKET: Final = "[local]"  # PostgreSQL's word for the address of a client on a Unix socket
+
+
+@dataclass(frozen=True, slots=True)
+class Rights:
+    """What the role of [system] may do."""
+
+    exists: bool = False
+    replication: bool = False
+    connect: bool = True
+    monitor: bool = False
+    reads_rules: bool = False
+
+
+@dataclass(frozen=True, slots=True)
+class Commits:
+    """What commits wait for, and the standbys that confirm now. ``level``: synchronous_commit, if it is known."""
+
+    names: str
+    level: str | None
+    confirming: frozenset[str]
+
+    @property
+    def awaited(self) -> list[str]:
+        """The standbys of Threefold that every commit waits for."""
+        return [
+            name
+            for name in dict.fromkeys(listed_standbys(self.names))
+            if _is_ours(name) and our_ack_is_required(self.names, name)
+        ]
+
+
+def role_statements(role: str, database: str, rights: Rights) -> list[str]:
+    """The statements that give the role what it lacks. A new role gets its password separately."""
+    name = identifier(role)
+    needed = {
+        f"CREATE ROLE {name} LOGIN REPLICATION;": not rights.exists,
+        f"ALTER ROLE {name} LOGIN REPLICATION;": rights.exists and not rights.replication,
+        f"GRANT CONNECT ON DATABASE {identifier(database)} TO {name};": not rights.connect,
+        f"GRANT pg_monitor TO {name};": not rights.monitor,
+    } | dict.fromkeys(grant_rules(role).replace("; ", ";\n").split("\n"), not rights.reads_rules)
+    return [statement for statement, lacking in needed.items() if lacking]
+
+
+def is_access_rule(error: str) -> bool:
+    """Whether pg_hba.conf refused a login: it has no line for it, or one for a method other than a password."""
+    return "pg_hba.conf" in error or bool(re.search(r"(?<!password) authentication failed", error))
+
+
+def client_address(error: str) -> str | None:
+    """The client's address as the server saw it, from a refusal by pg_hba.conf in any language."""
+    for word in re.findall(r"\[local\]|[0-9a-f:.]{3,}", error.partition("pg_hba.conf")[2]):
+        with suppress(ValueError):
+            return word if word == SOCKET else str(ipaddress.ip_address(word))
+    return None
+
+
+def access_line(database: str, role: str, address: str, *, tls: bool) -> str:
+    """The line of pg_hba.conf that admits the role from this one address, with its password."""
+    plain = re.fullmatch(r"[a-z_][a-z0-9_]*", role) and role != "all"
+    user = role if plain else identifier(role)
+    if address == SOCKET:
+        return f"local {database} {user} scram-sha-256"
+    return f"{'hostssl' if tls else 'host'} {database} {user} {ipaddress.ip_network(address)} scram-sha-256"
+
+
+def wait_settings(commits: Commits, agents: Sequence[str], *, sync: bool) -> dict[str, str]:
+    """The settings to change, so that commits wait for the DRaaS server and the agents. Raises Refused."""
+    current = commits.names
+    if others := [
+        name for name in listed_standbys(current) if not _is_ours(name) and not our_ack_is_required(current, name)
+    ]:
+        raise Refused(
+            f"synchronous_standby_names = {current!r} lets PostgreSQL choose among {', '.join(others)}, and "
+            "PostgreSQL cannot combine a choice with a standby that every commit needs",
+            hint=f"list only the standbys that every commit needs; without others: {wanted_standby_names(agents)!r}",
+        )
+    changes = {}
+    if set(commits.awaited) != {APPLICATION_NAME, *agents}:
+        changes["synchronous_standby_names"] = wanted_standby_names(agents, current=current)
+    levels = ("on", "remote_write") if sync else ("remote_write",)
+    if commits.level is not None and canonical(commits.level) not in levels:
+        changes["synchronous_commit"] = levels[0]
+    return changes
+
+
+def released_names(current: str) -> str | None:
+    """The value without Threefold's standbys; None if commits can return without them already."""
+    count, listed = parse_standby_names(current) or (0, ())
+    others = [name for name in dict.fromkeys(listed) if not _is_ours(name)]
+    if len(others) == len(set(listed)) or len(others) >= count or "*" in others:
+        return None
+    return f"FIRST {len(others)} ({', '.join(map(identifier, others))})" if others else ""
+
+
+def setting_statements(changes: dict[str, str]) -> list[str]:
+    return [*(f"ALTER SYSTEM SET {name} = {literal(value)};" for name, value in changes.items()), RELOAD]
+
+
+def _is_ours(name: str) -> bool:
+    return name == APPLICATION_NAME or name.startswith(FILES_STANDBY)

@@ -1,0 +1,56 @@
+"""What `threefold up` and `threefold down` share for an existing database: the superuser, the state after a stop."""
+
+from __future__ import annotations
+
+import os
+import shlex
+from typing import Any
+
+from rich.markup import escape
+
+from threefold.assembly.bootstrap.components import primary_of
+from threefold.assembly.local.administrator import Administrator
+from threefold.assembly.local.existing_primary import ExistingPrimary
+from threefold.assembly.local.home import Home
+from threefold.cli.shared.common import ask_passphrase
+from threefold.cli.shared.output import Output
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import ThreefoldError
+
+
+def configured_primary(home: Home) -> ExistingPrimary:
+    return ExistingPrimary(primary_of(home.settings).dsn)
+
+
+def administrator(login: str, home: Home, output: Output) -> Administrator:
+    """Asks for the password if the server wants one and the process has a terminal. Raises BadInput."""
+    found = Administrator(login, SystemClock(), lambda change: output.note(f"  {change}"))
+    if home.settings.system.password:
+        os.environ.pop("PGPASSWORD", None)  # the child processes must not inherit a superuser's password
+    if os.isatty(0) and found.lacks_password(configured_primary(home)):
+        typed = ask_passphrase(f"Password of {found.name} (it is not stored): ")
+        found.password = typed.text if typed else None
+    return found
+
+
+async def after_stop(home: Home, primary: ExistingPrimary) -> tuple[dict[str, Any], list[str]]:
+    """Measure what the stop means for the primary's commits. Returns JSON fields and text."""
+    folder = escape(shlex.quote(str(home.folder)))
+    commands = [
+        f"  to protect again:       threefold up {folder}",
+        f"  to take the wait back:  threefold down {folder} --release",
+    ]
+    try:
+        commits = await primary.commits()
+    except ThreefoldError as error:
+        return {"commits_wait": None}, [f"Whether commits wait now is unknown: {escape(error.message)}", *commands]
+    if absent := [name for name in commits.awaited if name not in commits.confirming]:
+        return {"commits_wait": True}, [f"[bold red]Commits now wait[/] for {', '.join(absent)}.", *commands]
+    if commits.awaited:
+        return {"commits_wait": False}, ["Another DRaaS server confirms the commits."]
+    return {"commits_wait": False}, [
+        "Commits do not wait for Threefold, and new changes are [bold]not protected[/].",
+        f"To protect them again:  threefold up {folder} --admin postgres",
+        "Until then the primary keeps its WAL, which can fill its disk. To stop that:",
+        f"  SELECT pg_drop_replication_slot('{primary_of(home.settings).slot}');",
+    ]

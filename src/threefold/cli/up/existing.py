@@ -1,0 +1,246 @@
+"""`threefold up` for an existing database: from the check to the measured state, and then the regular jobs.
+
+Commits may be waiting for this process. So once they do, only a signal stops it: a failed check, job or change of the
+primary is a warning, and every server is restarted.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+from typing import Any, Final
+
+from rich.markup import escape
+
+from threefold.assembly.bootstrap.components import active_site_reader, open_parts, primary_of
+from threefold.assembly.bootstrap.drill_identity import system_id
+from threefold.assembly.bootstrap.status import open_for_status, read_status
+from threefold.assembly.local.administrator import Administrator
+from threefold.assembly.local.existing_primary import Access, ExistingPrimary
+from threefold.assembly.local.home import Home
+from threefold.assembly.local.primary_steps import setting_statements, wait_settings
+from threefold.assembly.local.restarts import RestartCallbacks, with_hint
+from threefold.assembly.local.schedule import Job, Schedule
+from threefold.assembly.local.stack import CRM, PROTECT, SOURCE, Stack
+from threefold.cli.shared import existing_database as database
+from threefold.cli.shared.common import execute
+from threefold.cli.status import view
+from threefold.cli.up import existing_text as text
+from threefold.cli.up.foreground import begin_store, run, start_agents
+from threefold.cli.up.options import UpOptions
+from threefold.engine.health.active_site import APPLICATION_NAME
+from threefold.engine.recover.running_mark import is_present
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import Refused, ThreefoldError, Unavailable
+from threefold.kernel.tasks import cancel_and_wait
+from threefold.operations.status.json_form import status_json
+from threefold.operations.status.system_status import SystemStatus
+
+_LAST_STEP: Final = frozenset({"synchronous_standby_names", "synchronous_commit", "standby"})  # findings of `check`
+_PRIMARY_POLL_S: Final = 2.0
+_ACTIVE_SITE_TIMEOUT_S: Final = 15.0
+_RELOAD_S: Final = 5.0
+_SETTLE_S: Final = 20.0  # the DRaaS server reports a changed setting within seconds
+_POLL_S: Final = 0.5
+
+
+def protect(home: Home, given: UpOptions) -> None:
+    output = given.output
+    administrator = database.administrator(given.admin, home, output) if given.admin else None
+    protection = _Protection(home, given, administrator)
+    execute(run(home, output, protection.run), output)
+    facts, lines = execute(database.after_stop(home, protection.primary), output) if protection.began else ({}, [])
+    output.result({"stopped": True, **facts}, "Threefold is stopped; no confirmed change is lost.", *lines)
+
+
+class _Protection:
+    def __init__(self, home: Home, given: UpOptions, administrator: Administrator | None) -> None:
+        self.primary = database.configured_primary(home)
+        self.began = False
+        self._home = home
+        self._given = given
+        self._output = given.output
+        self._administrator = administrator
+        self._clock = SystemClock()
+        self._reports = RestartCallbacks(given.output.warn, given.output.note)
+
+    async def run(self, stack: Stack) -> None:
+        await self._start_stores(stack)
+        if self._given.stores_only:
+            facts = {
+                "stores": {
+                    store.name: store.endpoint for store in self._home.local_stores if store.name in stack.children
+                }
+            }
+            self._output.result(facts, *text.stores_only(self._home, self.primary, list(stack.children)))
+            await asyncio.Event().wait()
+        await self._prepare(await self._reach_primary())
+        if self._given.new_store is not None:  # only now: a recovery must not read an empty store
+            await begin_store(stack, self._given.new_store, self._reports)
+        is_first = not (await self.primary.commits()).awaited and not await self.primary.has_slot(
+            primary_of(self._home.settings).slot
+        )
+        if is_first:
+            await self._check(stack, refuse=True)
+        await self._start_servers(stack)
+        if not is_first:
+            await self._check(stack, refuse=False)
+        await self.primary.until_confirming([APPLICATION_NAME], self._clock, self._output.note)
+        schedule = Schedule(
+            self._home.folder / "schedule.json", self._home.settings.system.name, self._clock, self._reports
+        )
+        await self._first_snapshot(stack, schedule)
+        jobs = asyncio.create_task(schedule.run(lambda job: _run_job(stack, job)))
+        try:
+            await self._show(stack, schedule, await self._last_step())
+            await jobs
+        finally:
+            await cancel_and_wait(jobs)
+
+    async def _start_stores(self, stack: Stack) -> None:
+        home, new = self._home, self._given.new_store
+        for store in home.local_stores:
+            if store.name != new and not home.has_storage(store.name):
+                self._output.warn(text.lost_store(home, store.name))
+        if home.local_stores:
+            self._output.note("starting the local storage servers")
+        await stack.start_stores(but=new)
+        stack.restart_stores(self._reports)
+
+    async def _reach_primary(self) -> Access:
+        """Wait until the active site's primary answers. Meanwhile the stores can serve a recovery."""
+        reported = False
+        while True:
+            system = ""
+            with suppress(ThreefoldError, TimeoutError):  # the check reports stores that do not answer
+                async with asyncio.timeout(_ACTIVE_SITE_TIMEOUT_S), open_parts(self._home.settings) as parts:
+                    system = system_id(parts)
+                    if active := (await active_site_reader(parts)()).primary:
+                        self.primary = ExistingPrimary(active.dsn)
+            try:
+                access = await self.primary.access()
+                # The recovered server answers before `recover` has ended. A copy next to a primary delays nothing.
+                if not (reported and is_present("recover", system)):
+                    return access
+            except Unavailable as error:
+                if not reported:
+                    self._output.warn(text.primary_away(self._home, self.primary, error))
+                reported = True
+            await self._clock.sleep(_PRIMARY_POLL_S)
+
+    async def _prepare(self, access: Access) -> None:
+        """Apply or show what the role needs. Raises Refused if it cannot work."""
+        if self._administrator is not None and not access.complete:
+            self._output.note(f"preparing the primary as {self._administrator.name}")
+            try:
+                access = await self._apply(self._administrator)
+            except ThreefoldError as error:
+                if not access.sufficient:
+                    raise
+                self._output.warn(with_hint(error))
+        if not access.sufficient:
+            raise text.not_prepared(self._home, self.primary, access, applied=self._administrator is not None)
+
+    async def _apply(self, administrator: Administrator) -> Access:
+        await administrator.prepare_role(self.primary)
+        access = await self.primary.access()
+        if access.lines:
+            await administrator.admit(self.primary, access.lines)
+            deadline = self._clock.monotonic() + _RELOAD_S
+            while (access := await self.primary.access()).lines and self._clock.monotonic() < deadline:
+                await self._clock.sleep(_POLL_S)
+        return access
+
+    async def _check(self, stack: Stack, *, refuse: bool) -> None:
+        self._output.note("checking the primary, the stores and the keys")
+        try:
+            findings = (await stack.run("check", despite_error=True))["findings"]
+        except ThreefoldError as error:
+            if refuse:
+                raise
+            self._output.warn(with_hint(error))
+            return
+        ignored = _LAST_STEP if "recovery" in self._home.settings.model_fields_set else {*_LAST_STEP, "recovery site"}
+        findings = [each for each in findings if each["level"] != "fine" and each["name"] not in ignored]
+        for finding in findings:
+            self._output.warn(text.finding(finding))
+        if refuse and (failed := [each["name"] for each in findings if each["level"] == "failed"]):
+            raise Refused(
+                f"not ready to protect: {', '.join(failed)}",
+                hint="follow the instructions above, then start `threefold up` again",
+            )
+
+    async def _start_servers(self, stack: Stack) -> None:
+        settings = self._home.settings
+        self._output.note("starting the DRaaS server")
+        self.began = True
+        await stack.keep(PROTECT, [PROTECT, "--wait"], self._reports)
+        await start_agents(stack, self._given.agent or (), self._reports)
+        if settings.source is not None:
+            await stack.keep(SOURCE, [SOURCE, "run"], self._reports)
+        if settings.crm is not None:
+            await stack.keep(CRM, [CRM, "serve"], self._reports)
+        await stack.start_records(self._reports)
+        await stack.start_plan(self._reports)
+
+    async def _first_snapshot(self, stack: Stack, schedule: Schedule) -> None:
+        """Also after a recovery, so that the next one need not replay the earlier timeline."""
+        try:
+            status = await stack.run("status")
+            timeline = (status["leader"] or {}).get("timeline")
+            if status["trouble"] or any(
+                not each["unusable"] and each["timeline"] == timeline for each in status["snapshots"]
+            ):
+                return
+            self._output.note(f"taking {'a' if status['snapshots'] else 'the first'} snapshot")
+            await stack.run("snapshot")
+            schedule.done("snapshot")
+        except ThreefoldError as error:
+            schedule.failed("snapshot", error)
+
+    async def _last_step(self) -> list[str]:
+        """Make commits wait, if that was requested. Returns the statements that are left to an administrator."""
+        settings = self._home.settings
+        agents, sync = settings.files_standbys, settings.system.durability == "sync"
+        standbys = (APPLICATION_NAME, *agents)
+        if agents:
+            self._output.note(f"waiting until {' and '.join(standbys)} confirm")
+        commits = await self.primary.until_confirming(standbys, self._clock, self._output.note)
+        changes = {}
+        try:
+            changes = wait_settings(commits, agents, sync=sync)
+            if changes and self._administrator is not None:
+                self._output.note("making commits wait")
+                await self._administrator.make_commits_wait(self.primary, standbys, agents, sync=sync)
+                changes = {}
+        except ThreefoldError as error:
+            self._output.warn(with_hint(error))
+        self._administrator = None
+        return setting_statements(changes) if changes else []
+
+    async def _show(self, stack: Stack, schedule: Schedule, statements: list[str]) -> None:
+        facts: dict[str, Any] = {"status": None}
+        try:
+            waits = bool((await self.primary.commits()).awaited)
+            status = await self._measure(settle=waits and not statements)
+            facts["status"] = status_json(status)
+            state = [*view.protection_lines(status.protection, None), *view.other_lines(status)]
+        except ThreefoldError as error:
+            waits, state = False, [f"[yellow]The state is unknown:[/] {escape(with_hint(error))}"]
+        processes = {name: child.pid for name, child in stack.children.items()}
+        facts |= {"processes": processes, "schedule": schedule.due, "statements": statements}
+        self._output.result(facts, "", *state, "", *text.running(self._home, schedule.due, statements, waits=waits))
+
+    async def _measure(self, *, settle: bool) -> SystemStatus:
+        deadline = self._clock.monotonic() + _SETTLE_S
+        while True:
+            async with open_for_status(self._home.settings, None) as parts:
+                status = await read_status(parts, used_s=0)
+            if not settle or status.protection.assessment.protected or self._clock.monotonic() > deadline:
+                return status
+            await self._clock.sleep(_POLL_S)
+
+
+async def _run_job(stack: Stack, job: Job) -> str:
+    result = await stack.run(job.verb, *job.options)
+    return "not due" if result.get("due") is False else "done"

@@ -1,0 +1,99 @@
+"""The messages of `threefold up` for an existing database."""
+
+from __future__ import annotations
+
+import shlex
+import textwrap
+from collections.abc import Iterator, Mapping, Sequence
+from datetime import datetime
+from typing import Any
+
+from rich.markup import escape
+
+from threefold.assembly.local.existing_primary import Access, ExistingPrimary
+from threefold.assembly.local.home import Home
+from threefold.assembly.local.init_database.stores import Disk, limits_of
+from threefold.assembly.local.primary_steps import RELOAD, Rights, role_statements
+from threefold.assembly.local.schedule import shown
+from threefold.cli.up.foreground import quoted
+from threefold.kernel.errors import Refused, ThreefoldError
+from threefold.kernel.sql_text import identifier
+
+
+def not_prepared(home: Home, primary: ExistingPrimary, access: Access, *, applied: bool) -> Refused:
+    """What the role lacks, with the steps as the hint. ``applied``: an administrator's login could not solve it."""
+    problem = access.error.message if access.error else f"the role {primary.role} lacks pg_monitor"
+    password = home.settings.system.password or "the file ~/.pgpass"
+    if password.startswith("file:"):
+        password = str(home.folder / password.removeprefix("file:"))
+    set_password = f"  \\password {identifier(primary.role)}"
+    if applied and "password" in problem:
+        hint = f"an existing role keeps its password: put it into {password}, or set that one in psql:\n{set_password}"
+        return Refused(problem, hint=hint)
+    if applied:
+        return Refused(problem, hint=access.error.hint if access.error else "")
+    steps = [f"to apply what it needs:  threefold up {_folder(home)} --admin postgres"]
+    if statements := role_statements(primary.role, primary.database, access.rights or Rights()):
+        steps += [f"Or run as a superuser, in psql on the database {primary.database}:"]
+        steps += [f"  {statement}" for statement in statements]
+    if access.rights is None:
+        steps += [set_password, f"The password is in {password}."]
+    if access.lines:
+        steps += [f"{'Add' if statements else 'Or add'} at the top of pg_hba.conf, and run {RELOAD}"]
+        steps += [f"  {line}" for line in access.lines]
+    return Refused(f"the primary is not prepared: {problem}", hint="\n".join(steps))
+
+
+def finding(found: Mapping[str, Any]) -> str:
+    """A finding of `threefold check --json`."""
+    return "\n  ".join([f"{found['name']}: {found['detail']}", *found["remedy"].splitlines()])
+
+
+def lost_store(home: Home, name: str) -> str:
+    return (
+        f"store {name} is not started: {home.storage(name)} is missing or empty. If it lost its disk, this creates it "
+        f"again and fills it: threefold up {_folder(home)} --new-store {name}"
+    )
+
+
+def primary_away(home: Home, primary: ExistingPrimary, error: ThreefoldError) -> str:
+    return "\n".join([error.message, "Waiting for it. If it is lost:", *_recovery(home, primary)])
+
+
+def stores_only(home: Home, primary: ExistingPrimary, names: Sequence[str]) -> list[str]:
+    first = f"The storage servers run: {', '.join(names)}." if names else "No storage server runs on this machine."
+    return [first, "To recover the database and its files:", *map(escape, _recovery(home, primary))]
+
+
+def _recovery(home: Home, primary: ExistingPrimary) -> list[str]:
+    config = shlex.quote(str(home.config))
+    return [
+        "  1. In another terminal:",
+        f"     threefold recover --config {config} --into DATA_DIR --start --port {primary.port} --production",
+        "  2. If the address has changed, set [system] dsn. Stop this command, then:",
+        f"     threefold up {_folder(home)} --admin postgres",
+    ]
+
+
+def running(home: Home, due: Mapping[str, datetime], statements: Sequence[str], *, waits: bool) -> Iterator[str]:
+    """The lines after the measured state. ``statements``: those of the last step, if it is still open."""
+    disks = [Disk(store.name) for store in home.local_stores if home.has_storage(store.name)]
+    if limits := limits_of(disks, home.folder):
+        yield from (f"[yellow]{escape(line)}[/]" for line in textwrap.wrap(limits, 80, break_on_hyphens=False))
+        yield ""
+    yield "Next runs:"
+    yield from (f"  {name:<9} {shown(time)}{', if one is due' * (name == 'drill')}" for name, time in due.items())
+    yield ""
+    if statements:
+        yield "[bold yellow]One step is left.[/] To make commits wait for Threefold, run as a superuser:"
+        yield from (f"  {escape(statement)}" for statement in statements)
+        yield f"Or stop this command, then:  threefold up {quoted(home.folder)} --admin postgres"
+    yield "[bold]Threefold is running.[/]" + (" Commits wait while it is stopped." if waits else "")
+    yield f"  the state:              threefold status --config {quoted(home.config)}"
+    if waits or statements:
+        yield f"  to take the wait back:  threefold down {quoted(home.folder)} --release"
+    yield ""
+
+
+def _folder(home: Home) -> str:
+    return shlex.quote(str(home.folder))

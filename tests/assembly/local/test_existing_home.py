@@ -1,0 +1,54 @@
+"""What `threefold up` runs for the folder of an existing database."""
+
+import re
+import shutil
+from pathlib import Path
+
+import pytest
+
+from threefold.assembly.local.create import create_home, random_ports
+from threefold.assembly.local.file_agents import local_agents
+from threefold.assembly.local.home import Home
+from threefold.assembly.local.survey import obstacles
+from threefold.kernel.errors import BadInput
+
+pytestmark = pytest.mark.usefixtures("quick_passphrases")
+
+
+def _existing_home(folder: Path) -> Home:
+    """Settings as a person would edit them."""
+    config = create_home(folder, ports=random_ports()).folder / "threefold.toml"
+    config.write_text(re.sub(r"(?m)^data_dir.*\n", "", config.read_text().partition("[recovery]")[0]))
+    return Home.at(folder)
+
+
+def _set(name: str, path: Path | str, standby: str = "threefold_files") -> str:
+    return f'[[files]]\nname = "{name}"\npath = "{path}"\nstandby = "{standby}"\n'
+
+
+def test_only_stores_of_this_machine_are_served_and_a_lost_one_stops_nothing(tmp_path: Path) -> None:
+    home = _existing_home(tmp_path / "crm")
+    home.config.write_text(home.config.read_text().replace(home.settings.store[0].endpoint or "", "https://s3.example"))
+    shutil.rmtree(home.storage("S2"))
+    home = Home.at(home.folder)
+    assert (home.owns_primary, [store.name for store in home.local_stores]) == (False, ["S2", "S3"])
+    assert obstacles(home) == []
+    with pytest.raises(BadInput, match="no store S1 on this machine"):
+        Home.at(home.folder, new_store="S1")
+
+
+def test_an_agent_starts_unasked_only_where_its_files_are(tmp_path: Path) -> None:
+    home = _existing_home(tmp_path / "crm")
+    base = home.config.read_text()
+
+    def agents(sets: str, *chosen: str) -> list[str]:
+        home.config.write_text(base + sets)
+        return local_agents(Home.at(home.folder).settings, chosen)
+
+    two_hosts = _set("a", tmp_path) + _set("b", tmp_path, "threefold_files_b")
+    assert agents(_set("a", tmp_path / "elsewhere")) == []
+    assert agents(_set("a", "s3://bucket")) == agents(two_hosts) == ["threefold_files"]
+    assert agents(two_hosts, "threefold_files_b") == ["threefold_files_b"]
+    assert agents(two_hosts, "none") == []
+    with pytest.raises(BadInput, match="standby name c"):
+        agents(two_hosts, "c")

@@ -1,0 +1,126 @@
+"""`threefold up` for an existing database: from an unprepared primary, through a disaster, to protected again."""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+import shutil
+import signal
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from dataclasses import replace
+from pathlib import Path
+
+import pytest
+
+from tests.support.command_line import last_line, place, threefold
+from tests.support.invariant import check_invariant
+from tests.support.ports import free_port
+from tests.support.postgres.cluster import PASSWORD, SUPERUSER, Cluster, cluster
+from tests.support.processes import VERB, Process
+from threefold.assembly.local.home import Home
+from threefold.postgres.server.process import Server
+
+__all__ = ["place"]  # a fixture
+pytestmark = [pytest.mark.long, pytest.mark.usefixtures("quick_passphrases")]
+RUNNING = "Threefold is running."
+ADMIN = ("--admin", SUPERUSER)
+
+
+@asynccontextmanager
+async def _up(home: Home, until: str, *options: str) -> AsyncIterator[Process]:
+    environment = {"PGPASSWORD": PASSWORD, "THREEFOLD_METRICS_LISTEN": "off"}
+    up = Process(["-c", VERB, "up", home.folder, *options], home.folder.parent / "up.log", environment)
+    try:
+        await up.wait_for_output(until)
+        yield up
+    finally:
+        up.signal(signal.SIGTERM)
+        await up.ended()
+        print(up.output)
+
+
+async def _threefold(*arguments: str | Path) -> dict[str, object]:
+    done = await asyncio.to_thread(threefold, *map(str, arguments), "--json", PGPASSWORD=PASSWORD)
+    assert done.returncode == 0, done.stdout + done.stderr
+    return last_line(done)
+
+
+async def _init(place: Path, primary: Cluster, *options: str | Path) -> Home:
+    dsn = f"host=127.0.0.1 port={primary.server.port} user={SUPERUSER} dbname=postgres"
+    await _threefold("init", place / "crm", "--database", dsn, "--port", str(free_port(3)), *options)
+    return Home.at(place / "crm")
+
+
+async def test_from_an_unprepared_primary_through_a_disaster_to_protected_again(place: Path) -> None:
+    async with cluster(18, settings={"fsync": "on"}) as primary:
+        (primary.server.data_dir / "pg_hba.conf").write_text(f"host all {SUPERUSER} 127.0.0.1/32 scram-sha-256\n")
+        await primary.set(work_mem="5MB")
+        (uploads := place / "uploads").mkdir()
+        home = await _init(place, primary, *FILES)
+
+        async with _up(home, RUNNING, *ADMIN) as up:
+            assert ": protected" in up.output
+            assert "All three stores are on this machine" in up.output
+            assert await primary.sql("SHOW synchronous_standby_names") == [(NAMES,)]
+            assert PASSWORD not in up.output + Path(f"/proc/{_pid(home, 'protect')}/environ").read_text()
+            (uploads / "offer.pdf").write_text("offer")
+            await primary.sql("CREATE TABLE attachments AS SELECT 'offer.pdf' AS path")
+            primary.server.kill()
+            os.kill(_pid(home, "S1"), signal.SIGKILL)
+            for lost in (home.storage("S1"), uploads):
+                shutil.rmtree(lost)
+        assert "Whether commits wait now is unknown" in up.output
+
+        recovered = replace(primary, server=Server(primary.server.binaries, place / "recovered", primary.server.port))
+        try:
+            async with _up(home, "Waiting for it", *ADMIN, "--new-store", "S1") as up:
+                target = ("--into", place / "recovered", "--start", "--port", str(primary.server.port), "--production")
+                await _threefold("recover", "--config", home.config, *target)
+                await up.wait_for_output(RUNNING)
+                check_invariant(await recovered.sql("TABLE attachments") == [("offer.pdf",)], "a row is lost")
+                # FILE
+                assert "each confirmed change is on two of three stores" in up.output
+                assert "taking a snapshot" in up.output
+            assert "Commits now wait for threefold" in up.output
+
+            commit = await recovered.begin_unconfirmed("CREATE TABLE later ()")
+            result = await _threefold("down", home.folder, "--release", *ADMIN)
+            assert (result["released"], result["commits_wait"]) == (True, False)
+            await commit
+        finally:
+            recovered.server.kill()
+
+
+@pytest.mark.nightly
+async def test_the_printed_steps_work_and_due_jobs_run(place: Path) -> None:
+    async with cluster(18, settings={"fsync": "on"}, all_databases=True) as primary:
+        home = await _init(place, primary)
+        async with _up(home, "The password is in") as up:
+            assert await up.ended() == 3
+        await primary.sql("".join(line for line in up.output.splitlines() if line.endswith(";")))
+        await primary.sql(f"ALTER ROLE threefold PASSWORD '{home.secret('threefold.password')}'")
+
+        due = dict.fromkeys(("prune", "scrub", "drill"), "2020-01-01T00:00:00Z")
+        (home.folder / "schedule.json").write_text(json.dumps(due))
+        async with _up(home, RUNNING) as up:
+            assert "unprotected" in up.output
+            for statement in up.output.partition("One step is left")[2].splitlines()[1:3]:
+                await primary.sql(statement)
+            for job in due:
+                await up.wait_for_output(f"{job}: done")
+            os.kill(_pid(home, "protect"), signal.SIGKILL)
+            await primary.sql("CREATE TABLE after_the_restart ()")
+        assert "Commits now wait" in up.output
+
+        async with _up(home, "The storage servers run: ", "--stores-only"):
+            assert (await _threefold("list", "--config", home.config))["snapshots"]
+
+
+def _pid(home: Home, name: str) -> int:
+    return int(home.pid_file(name).read_text())
+
+
+FILES = ()
+NAMES = "ANY 1 (threefold)"
