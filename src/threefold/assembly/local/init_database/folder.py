@@ -85,7 +85,7 @@ def _settings(choices: Choices) -> str:
     for each, port in zip(choices.stores, choices.ports, strict=True):
         values = each.store.model_dump(exclude_defaults=True) if isinstance(each, Bucket) else _own(each.name, port)
         tables.append(_table("[[store]]", values))
-    for part in choices.parts:
+    for part in sorted(choices.parts, key=lambda each: each.path is None):
         if part.path is not None:
             tables.append(_table("[[files]]", part.table.model_dump(exclude_defaults=True)))
         elif part.is_missing and part.preset is not None:
