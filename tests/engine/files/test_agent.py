@@ -9,17 +9,15 @@ import pytest
 
 from tests.support.sites.protect_process import site
 from tests.support.storage.files import stored_contents, write_files
-from tests.support.waiting import until
 from threefold.assembly.bootstrap.files import set_stores
 from threefold.engine.health.files_beacon import find_agent
 
 pytestmark = pytest.mark.long
 BOTH = "FIRST 2 (threefold, threefold_files)"
-WAITING = "SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep'"
 
 
 async def test_confirmed_commits_have_their_files_after_kills_and_restarts():
-    async with site() as here:
+    async with site(settings={"synchronous_standby_names": BOTH}) as here:
         root = here.home / "uploads"
         write_files(root, {"old/contract.pdf": b"signed"})
         here.configure(more='[[files]]\nname = "attachments"\npath = "uploads"\n')
@@ -27,7 +25,6 @@ async def test_confirmed_commits_have_their_files_after_kills_and_restarts():
         await agent.wait_for_output("no DRaaS server protects this primary")
         await here.protect()
         await agent.wait_for_output("files stored")
-        await here.primary.set(synchronous_standby_names=BOTH)
         await here.primary.sql("CREATE TABLE attachments (name text)")
         confirmed = {"old/contract.pdf": b"signed"}
 
@@ -44,7 +41,7 @@ async def test_confirmed_commits_have_their_files_after_kills_and_restarts():
         await second.wait_for_output("another agent is connected as threefold_files")
         agent.signal(signal.SIGSTOP)
         waiting = asyncio.create_task(uploads(1))
-        await until(lambda: here.primary.sql(WAITING), "a commit that waits for the agent")
+        await here.primary.until_waiting("SyncRep", 8)
         assert not waiting.done()
         agent.kill()
         await waiting
