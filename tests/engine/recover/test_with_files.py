@@ -1,0 +1,95 @@
+"""`recover`, `list`, `verify` and `eject` on a site whose files a real agent protects."""
+
+from __future__ import annotations
+
+import json
+import shutil
+from pathlib import Path
+
+import pytest
+
+from tests.support.sites.protect_process import Site, site, until
+from tests.support.storage.files import write_files
+from tests.support.storage.written_versions import found_in
+from threefold.postgres.server.process import Server
+
+WAIT = "FIRST 2 (threefold, threefold_files)"
+CONFIRMING = "SELECT FROM pg_stat_replication WHERE application_name = 'threefold_files' AND flush_lsn IS NOT NULL"
+
+
+async def _upload(here: Site, files: dict[str, bytes]) -> None:
+    write_files(here.home / "docs", files)
+    await here.primary.sql("INSERT INTO uploads VALUES (1)")
+
+
+async def _value(here: Site, expression: str) -> str:
+    return str((await here.primary.sql(f"SELECT ({expression})::text"))[0][0])
+
+
+async def _history(here: Site) -> dict[str, bytes]:
+    """Overwrites one file between commits. Returns its content at each target."""
+    await here.primary.sql("CREATE TABLE uploads (n int)")
+    await _upload(here, {"offer": b"snapshot", "deleted": b"deleted"})
+    await here.done("snapshot")
+    targets = {"immediate": b"snapshot"}
+    await _upload(here, {"offer": b"time"})
+    targets[await _value(here, "clock_timestamp()")] = b"time"
+    await _upload(here, {"offer": b"position"})
+    targets[await _value(here, "pg_current_wal_insert_lsn()")] = b"position"
+    await _upload(here, {"offer": b"point"})
+    await _value(here, "pg_create_restore_point('before')")
+    (here.home / "docs/deleted").unlink()
+    await _upload(here, {"offer": b"latest", "new/file": b"new"})
+    return targets | {"name:before": b"point"}
+
+
+async def _printed(here: Site, *arguments: str | Path, code: int = 0, config: Path | None = None) -> str:
+    process = here.run(*arguments, config=config)
+    assert await process.ended() == code, process.output
+    return process.output
+
+
+@pytest.mark.long
+async def test_files_come_back_for_each_target_and_after_a_disaster() -> None:
+    async with site() as here:
+        home = here.home
+        write_files(home, {"docs/offer": b"", "key": b"secret"})
+        without_files = here.configure(to="bare.toml")
+        here.configure(more="".join(f'[[files]]\nname = "{name}"\npath = "{name}"\n' for name in ("docs", "key")))
+        protecting, agent = await here.protect(), here.run("files", "run")
+        await until(lambda: here.primary.sql(CONFIRMING), "a confirming agent")
+        await here.primary.set(synchronous_standby_names=WAIT)
+        targets = await _history(here)
+        await here.whole()
+        for process in (protecting, agent):
+            process.kill()
+        here.destroy_primary()
+        expected = found_in(home / "docs") | {b"deleted": b"deleted"}
+        shutil.rmtree(home / "docs")
+
+        for number, (target, content) in enumerate(targets.items()):
+            await here.done("recover", "--to", target, "--into", home / f"at{number}", "--from", "S3")
+            assert (home / f"at{number}.files/docs/offer").read_bytes() == content, target
+            shutil.rmtree(home / f"at{number}")
+        assert (await here.done("list"))["file_sets"] == ["docs", "key"]
+        verified = await here.done("verify", "--deep")
+        assert [bool(each["bytes_read"]) for each in verified["files"]] == [True, True]
+        await here.done("eject", "--store", "S2", "--to", home / "ejected")
+        assert found_in(home / "ejected/files/docs") == expected
+        assert f"| `files/key` | `{home}/key` | 1 |" in (home / "ejected/README.md").read_text()
+
+        # The key has no free path, which fails only the key. The second run continues with it.
+        here.stores["S1"].kill()
+        write_files(home, {"new/data.files/key": b"other"})
+        data, old = home / "new/data", here.primary.server
+        here.servers.append(Server(old.binaries, data, old.port))
+        command = "recover", "--into", data, "--start", "--port", str(old.port), "--production"
+        first = await _printed(here, *command, code=1, config=without_files)
+        for text in ("accepts writes", "files of key are not recovered", "1 file deleted shortly", "Add a [[files]]"):
+            assert text in first
+        assert found_in(home / "docs") == expected
+        (home / "key").unlink()
+        second = json.loads((await _printed(here, *command, "--json")).splitlines()[-1])
+        assert [each["complete"] for each in second["files"]] == [True, True]
+        assert (home / "key").read_bytes() == b"secret"
+        assert "is not empty" in await _printed(here, *command, code=3)
