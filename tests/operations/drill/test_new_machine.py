@@ -75,7 +75,7 @@ def test_a_step_passes_only_as_far_as_its_checks(results: tuple[bool | None, ...
 
 def test_the_report_says_that_a_command_may_have_read_productions_files() -> None:
     plain, with_command = (
-        next(general_limits(ApplicationCheck("shop", command=command), has_crm=False)) for command in (None, "true")
+        next(general_limits(ApplicationCheck("shop", command=command), (), has_crm=False)) for command in (None, "true")
     )
     assert "Files outside the database" in plain
     assert with_command == f"{plain} The command may have read production's files."

@@ -14,6 +14,7 @@ from threefold.kernel.errors import NotFound
 from threefold.kernel.progress import NoProgress
 from threefold.operations.drill.application import ApplicationCheck, check_command, check_owner
 from threefold.operations.drill.copy import PORT, Copy
+from threefold.operations.drill.file_access import FileAccess
 from threefold.operations.drill.integrity import check_integrity
 from threefold.operations.drill.isolation import described, disable_connections, prove
 from threefold.operations.drill.new_machine import AccessRules, inspect_needs
@@ -94,7 +95,7 @@ async def test_only_a_committed_write_counts_for_the_command(copy):
     psql = copy.server.binaries.program("psql")
     for end, passed in (("ROLLBACK", None), ("COMMIT", True)):
         wanted = ApplicationCheck("postgres", command=f"{psql} -Xc 'BEGIN; CREATE TABLE written (); {end}'")
-        check = await check_command(copy, wanted, Sandbox.of_this_machine(), SystemClock(), print)
+        check = await check_command(copy, wanted, Sandbox.of_this_machine(), FileAccess(), SystemClock(), print)
         assert check.passed is passed, check.detail
 
 

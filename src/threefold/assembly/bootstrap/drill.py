@@ -17,6 +17,7 @@ from psycopg.conninfo import make_conninfo
 from threefold.assembly.bootstrap.components import Components, journal_of
 from threefold.assembly.bootstrap.drill_identity import system_id
 from threefold.assembly.bootstrap.keys import keyring_from
+from threefold.assembly.bootstrap.referenced_sets import referenced_sets
 from threefold.assembly.bootstrap.source import source_config
 from threefold.assembly.settings.drill import DEFAULT_PLAN, DrillPlan
 from threefold.assembly.settings.sections import Settings
@@ -66,6 +67,9 @@ def drill_setup(parts: Components, plan: DrillPlan, prices: Prices) -> DrillSetu
     crm = _crm_part(parts, plan, sandbox)
     source = _source(settings, with_roles=plan.url is not None)
     database = crm.database if crm else source.database if source else database_name(settings.system.dsn)
+    first, second = settings.sites()
+    sets = referenced_sets(parts, [first, second] if second.data_dir else [first])
+    scope = Scope(settings.system.name, plan.name, socket.gethostname(), tuple(parts.stores), threefold=version())
     return DrillSetup(
         stores=parts.stores,
         keyring=parts.keyring,
@@ -75,7 +79,7 @@ def drill_setup(parts: Components, plan: DrillPlan, prices: Prices) -> DrillSetu
         sandbox=sandbox,
         watch=disaster_watch(parts),
         tariff=Tariff(prices, providers),
-        scope=Scope(settings.system.name, plan.name, socket.gethostname(), tuple(parts.stores), threefold=version()),
+        scope=replace(scope, file_sets=tuple(each.name for each in sets)),
         terms=_terms(plan),
         application=ApplicationCheck(
             database=plan.database or database or "postgres",
@@ -92,6 +96,7 @@ def drill_setup(parts: Components, plan: DrillPlan, prices: Prices) -> DrillSetu
         crm=crm,
         promote_source=partial(_promote, source, parts.clock) if source else None,
         not_checked=tuple(_kept_here(parts)),
+        file_sets=sets,
     )
 
 

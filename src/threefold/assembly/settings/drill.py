@@ -61,7 +61,7 @@ class DrillPlan(Section):
         min_length=1,
         description="The application check: a shell command that logs in to the copy, reads and writes, and exits "
         "with 0. It runs in the folder of the settings, and gets the copy in PGHOST, PGPORT, PGUSER, PGPASSWORD, "
-        "PGDATABASE and DATABASE_URL.",
+        "PGDATABASE and DATABASE_URL, and each set of files in THREEFOLD_DRILL_FILES_NAME.",
     )
     command_ports: tuple[Annotated[int, Field(ge=1, le=65535)], ...] = Field(
         default=(),
@@ -69,8 +69,9 @@ class DrillPlan(Section):
     )
     isolate_command: bool = Field(
         default=True,
-        description="Deny `command` all connections except to the copy and to `command_ports`. Turn it off for a "
-        "command that needs Docker, sudo or DNS; it can then reach production, and the report says so.",
+        description="Deny `command` all connections except to the copy and to `command_ports`, and production's "
+        "files. Turn it off for a command that needs Docker, sudo or DNS; it can then reach production, and the "
+        "report says so.",
     )
     url: Address | None = Field(
         default=None,

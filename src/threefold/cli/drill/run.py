@@ -97,7 +97,7 @@ async def _drill(parts: Components, setup: DrillSetup, output: Output) -> None:
         kept = await archive.keep(result)
     if result.outcome == "passed" and result.recovery_seconds:
         parts.recorder.recovered(result.recovery_seconds, drill.recovered_bytes)
-    _show(result, kept, output)
+    _show(result, kept, drill.unmatched_files, output)
 
 
 @contextmanager
@@ -126,12 +126,12 @@ def _money(amount: float, currency: str) -> str:
     return f"less than 0.01 {currency}" if 0 < amount < 0.01 else f"{amount:,.2f} {currency}"
 
 
-def _show(result: DrillResult, kept: Kept, output: Output) -> None:
-    """Raises an error for a drill that has not passed."""
+def _show(result: DrillResult, kept: Kept, unmatched: list[str], output: Output) -> None:
+    """Raises an error for a drill that has not passed. ``unmatched``: files, which the report does not name."""
     for warning in kept.warnings:
         output.warn(warning)
     report = {"folder": kept.folder, "name": kept.name, "sha256": kept.sha256, "stored": kept.stored}
-    facts = {**asdict(result), "report": report, "next_due": kept.next_due}
+    facts = {**asdict(result), "report": report, "next_due": kept.next_due, "unmatched_files": unmatched}
     deviations = len(result.deviations) if result.outcome == "passed" else 0
     reservation = f", with {plural(deviations, 'deviation')}" if deviations else ""
     verdict = f"[bold {_COLOURS[result.outcome]}]The drill {result.outcome}{reservation}.[/]"
@@ -140,7 +140,8 @@ def _show(result: DrillResult, kept: Kept, output: Output) -> None:
     output.result(facts, _steps(result), _summary(result), "", verdict, f"Report: {kept.folder / 'report.html'}")
     if (failure := result.failure) is not None:
         error = Refused if result.outcome == "stopped" else ThreefoldError
-        raise error(f"the drill {result.outcome} at the step {failure.step}: {failure.reason}", hint=failure.hint)
+        reason = failure.reason + (f"; for example {', '.join(unmatched)}" if unmatched else "")
+        raise error(f"the drill {result.outcome} at the step {failure.step}: {reason}", hint=failure.hint)
 
 
 def _steps(result: DrillResult) -> Table:
@@ -156,6 +157,8 @@ def _summary(result: DrillResult) -> Table:
     rows = words.facts_table()
     for each in result.objectives:
         rows.add_row(each.name, f"{each.result} (objective: {each.target})")
+    for files in result.files.sets:
+        rows.add_row("Files", f"{files.name}: {files.summary}")
     for title, text in (("Command", result.criteria.command), ("Test instance", result.criteria.url)):
         if text:
             rows.add_row(title, escape(text))

@@ -21,6 +21,7 @@ from threefold.kernel.http_client import Fault, NoAnswer, Reading, Request, send
 from threefold.kernel.words import first_line
 from threefold.operations.drill.commands import running
 from threefold.operations.drill.copy import Connection, Copy, Login, rows_of
+from threefold.operations.drill.file_access import FileAccess
 from threefold.operations.drill.relay import HOST, Relay
 from threefold.operations.drill.result import Check, Isolation, TableResult
 from threefold.operations.drill.sandbox import Sandbox
@@ -92,7 +93,10 @@ def with_application(found: Isolation, wanted: ApplicationCheck, sandbox: Sandbo
         if wanted.command_ports:
             ports = ", ".join(map(str, wanted.command_ports))
             limits.append(f"The drill plan lets the application's command connect to these ports of any host: {ports}.")
-        limits.append("The application's command can read and write the files of the user who runs the drill.")
+        limits.append(
+            "Unless a measure denies it, the application's command can read and write the files of the user who runs "
+            "the drill."
+        )
     elif wanted.command:
         why = "this machine cannot restrict it" if wanted.isolate_command else "the drill plan turns its isolation off"
         limits.append(f"The application's command can reach other servers and files, because {why}.")
@@ -102,15 +106,15 @@ def with_application(found: Isolation, wanted: ApplicationCheck, sandbox: Sandbo
 
 
 async def check_command(
-    copy: Copy, wanted: ApplicationCheck, sandbox: Sandbox, clock: Clock, say: Callable[[str], None]
+    copy: Copy, wanted: ApplicationCheck, sandbox: Sandbox, files: FileAccess, clock: Clock, say: Callable[[str], None]
 ) -> Check:
     login = await copy.login(wanted.database, wanted.user)
     before, began = await _next_transaction(copy), clock.monotonic()
     async with Relay(copy.socket) as relay:
         await relay.open()
         arguments = ["/bin/sh", "-c", wanted.command or ""]
-        variables, ports = _variables(login, relay.port), (relay.port, *wanted.command_ports)
-        restriction = sandbox.for_command(ports) if wanted.is_isolated(sandbox) else None
+        variables, ports = _variables(login, relay.port) | files.variables, (relay.port, *wanted.command_ports)
+        restriction = files.restriction(sandbox, ports if wanted.is_isolated(sandbox) else None)
         with running(arguments, copy.workspace, variables, cwd=wanted.folder, before_exec=restriction) as command:
             code = await command.wait(clock, wanted.timeout_s)
             output = command.output.replace(login.password, "[password]").strip()

@@ -22,6 +22,7 @@ _READS_AT_ONCE: Final = 4
 _BYTES_PER_READ: Final = 2**20
 _WATCH_READS_S: Final = 22  # disaster.py
 _MARGIN_BYTES: Final = 128 * 2**20
+_BLOCK_BYTES: Final = 4096
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +39,15 @@ class Tariff:
 
 
 @dataclass(frozen=True, slots=True)
+class FileLoad:
+    """The sets of files. ``paths``: files, folders and links. ``stored_bytes``: of all their versions in a store."""
+
+    paths: int = 0
+    size_bytes: int = 0
+    stored_bytes: int = 0
+
+
+@dataclass(frozen=True, slots=True)
 class Workload:
     """``stored_bytes``: of the snapshot's chunks in a store. ``read_bytes_s``: of one connection; 0: not measured."""
 
@@ -48,18 +58,22 @@ class Workload:
     last_drill: Recovered | None = None
     last_recovery: Recovered | None = None
     read_bytes_s: float = 0.0
+    files: FileLoad = FileLoad()
 
 
 def estimate(work: Workload, tariff: Tariff, free_bytes: int) -> Estimate:
-    download = work.stored_bytes + work.wal_bytes
+    files = work.files
+    download = work.stored_bytes + work.wal_bytes + files.stored_bytes
+    beside = files.size_bytes + files.paths * _BLOCK_BYTES + _MARGIN_BYTES
+    of_files = [f"The files have {size(files.size_bytes)}."] if files.paths else []
     recovery_s, basis = _recovery_time(work, download)
-    seconds = recovery_s + _CHECKS_S + 2 * work.database_bytes / _ASSUMED_BYTES_S
+    seconds = recovery_s + _CHECKS_S + (2 * work.database_bytes + files.size_bytes) / _ASSUMED_BYTES_S
     reads = download / _BYTES_PER_READ + seconds * _WATCH_READS_S
     money = max(download / _GB * each.egress + reads / _MILLION * each.get for each in tariff.providers.values())
     return Estimate(
         seconds=round(seconds, 1),
         # The log takes room twice: as WAL, and as the rows that it adds.
-        disk_bytes=work.database_bytes + 2 * work.wal_bytes + 3 * work.segment_bytes + _MARGIN_BYTES,
+        disk_bytes=work.database_bytes + 2 * work.wal_bytes + 3 * work.segment_bytes + beside,
         free_bytes=free_bytes,
         download_bytes=download,
         money=money,
@@ -68,6 +82,7 @@ def estimate(work: Workload, tariff: Tariff, free_bytes: int) -> Estimate:
             f"The newest snapshot has {size(work.database_bytes)}, and {size(work.wal_bytes)} of log follow it.",
             f"{basis} The checks are assumed to read the data twice at {size(_ASSUMED_BYTES_S)}/s.",
             f"The cost is that of reading everything from the most expensive store. {tariff.basis}",
+            *of_files,
         ),
     )
 

@@ -18,6 +18,7 @@ CRITERIA: Final = {  # and the step that checks each
     "The newest state of the database is recovered from the stores.": "recover",
     "The copy cannot connect to other servers.": "isolation",
     "Every table is readable, and no validated foreign key has a row without a parent.": "integrity",
+    "Every set of files is recovered, with each file that a reference query names.": "files",
     "The application logs in to the copy, and commits a write.": "application",
     "PostgreSQL needs no file of the primary's machine.": "new-machine",
     "The copy and the drill's processes are removed.": "clean-up",
@@ -71,7 +72,7 @@ class Terms:
             self.rto_seconds,
             self.rpo_seconds or 0.0,
             self.source or "the defaults",
-            tuple(CRITERIA),
+            tuple(text for text, step in CRITERIA.items() if step != "files" or result.scope.file_sets),
             self.command,
             self.url,
         )
@@ -114,8 +115,8 @@ def missed(result: DrillResult) -> list[str]:
 
 def concluded(result: DrillResult, terms: Terms, now: datetime) -> DrillResult:
     """The result with its objectives and deviations."""
-    checks = (*result.isolation.proofs, *result.integrity.checks, *result.application, *result.contact_centre)
-    checks += (*result.new_machine, *result.clean_up)
+    checks = (*result.isolation.proofs, *result.integrity.checks, *result.files.checks, *result.application)
+    checks += (*result.contact_centre, *result.new_machine, *result.clean_up)
     texts = [f"{each.name}: {each.detail}" for each in checks if not each.passed] + missed(result)
     point, failure = result.recovery_point, result.failure
     if point is not None and point.lost_seconds is None:

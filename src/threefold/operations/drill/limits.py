@@ -17,9 +17,14 @@ _ALWAYS: Final = (
 _CRM: Final = "The CRM's mail servers, webhooks, erasure ledger and telephone system were not tried."
 
 
-def general_limits(wanted: ApplicationCheck, *, has_crm: bool) -> Iterator[str]:
-    readers = [name for name, used in (("command", wanted.command), ("test instance", wanted.url)) if used]
-    yield _FILES + (f" The {' and the '.join(readers)} may have read production's files." if readers else "")
+def general_limits(wanted: ApplicationCheck, sets: Sequence[str], *, has_crm: bool) -> Iterator[str]:
+    """``sets``: the names in [[files]]. With them, the drill finds out later which files the command can reach."""
+    command = wanted.command and not sets
+    readers = [name for name, used in (("command", command), ("test instance", wanted.url)) if used]
+    files = f"Files outside the database and outside [[files]] ({', '.join(sets)}) were not recovered or checked."
+    yield (files if sets else _FILES) + (
+        f" The {' and the '.join(readers)} may have read production's files." if readers else ""
+    )
     yield from _ALWAYS
     if not wanted.url:
         yield "The roles' own passwords were not tried: the drill set new ones in the copy."

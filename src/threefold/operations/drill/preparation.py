@@ -22,7 +22,7 @@ from threefold.kernel.progress import NoProgress
 from threefold.kernel.words import size
 from threefold.operations.cost.measurements import bandwidth, last_recovery
 from threefold.operations.cost.traffic_recorder import read_record
-from threefold.operations.drill.costs import Tariff, Workload, estimate
+from threefold.operations.drill.costs import FileLoad, Tariff, Workload, estimate
 from threefold.operations.drill.recovery_point import LogAtStart, doubt_about
 from threefold.operations.drill.result import Estimate
 from threefold.operations.drill.workspace import WORK_DIR_HINT
@@ -78,6 +78,7 @@ async def prepare(
     *,
     folder: Path,
     tariff: Tariff,
+    files: FileLoad,
     find_binaries: Callable[[int], Binaries],
     note: Callable[[str], None],
 ) -> Preparation:
@@ -100,6 +101,7 @@ async def prepare(
         last_drill=last_recovery(records[:1]),
         last_recovery=last_recovery(records[1:]),
         read_bytes_s=bandwidth(records[1:]),
+        files=files,
     )
     free = shutil.disk_usage(existing_parent(folder)).free
     return Preparation(LogAtStart(log, doubt), binaries, estimate(work, tariff, free), record or ServerRecord())

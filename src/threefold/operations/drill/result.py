@@ -9,6 +9,8 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Literal
 
+from threefold.kernel.words import plural, size
+
 Outcome = Literal["passed", "failed", "stopped"]  # stopped: it gave way to a real disaster
 StepOutcome = Literal["passed", "failed", "stopped", "skipped"]  # skipped: its subject was not checked
 
@@ -33,6 +35,7 @@ class Scope:
     plan_version: str = ""
     approved_by: str = ""
     approved_at: str = ""
+    file_sets: tuple[str, ...] = ()
     next_due: str = ""  # if this drill passed; a failed or stopped drill does not move the date
 
 
@@ -95,7 +98,7 @@ class Step:
 class Phase:
     """Content 5: a part of the recovery time."""
 
-    name: str  # stable: plan, restore, wal, replay, application
+    name: str  # stable: plan, restore, wal, replay, files, application
     title: str
     seconds: float
 
@@ -170,6 +173,41 @@ class Integrity:
     checks: tuple[Check, ...] = ()
     tables: tuple[TableResult, ...] = ()
     foreign_keys: tuple[ForeignKeyResult, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class FileSetResult:
+    """A recovered set. ``references``: the rows that name a file; None if the set was not checked against rows.
+
+    ``sizes``, ``checksums``: the rows whose file had the stated one. ``faults``: the number of rows for each kind.
+    """
+
+    name: str
+    path: str
+    files: int
+    size_bytes: int
+    references: int | None = None
+    sizes: int = 0
+    checksums: int = 0
+    faults: dict[str, int] = field(default_factory=dict)
+
+    @property
+    def summary(self) -> str:
+        recovered, wrong = (
+            f"{plural(self.files, 'file')} recovered ({size(self.size_bytes)})",
+            sum(self.faults.values()),
+        )
+        if self.references is None:
+            return f"{recovered}, not checked against rows"
+        return f"{recovered}; {plural(self.references, 'reference')} checked, {wrong or 'none'} failed"
+
+
+@dataclass(frozen=True, slots=True)
+class FileResults:
+    """Content 6. It has no name of a file."""
+
+    checks: tuple[Check, ...] = ()
+    sets: tuple[FileSetResult, ...] = ()
 
 
 @dataclass(frozen=True, slots=True)
@@ -256,6 +294,7 @@ class DrillResult:
     recovery_seconds: float | None = None
     recovery_point: RecoveryPoint | None = None
     integrity: Integrity = field(default_factory=Integrity)
+    files: FileResults = field(default_factory=FileResults)
     application: tuple[Check, ...] = ()
     contact_centre: tuple[Check, ...] = ()
     isolation: Isolation = field(default_factory=Isolation)

@@ -53,6 +53,11 @@ class Drill:
         done = self._steps.recovered
         return done.bytes_needed + done.wal_end - done.wal_start if done else 0
 
+    @property
+    def unmatched_files(self) -> list[str]:
+        """The first files that have failed the drill. The report does not name them."""
+        return self._steps.files.unmatched
+
     def interrupt(self, reason: str) -> None:
         if not self._interrupted.done():
             self._interrupted.set_result(reason)

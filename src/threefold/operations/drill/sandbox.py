@@ -6,7 +6,7 @@ denies the ways to send without connect(): datagram sockets, all sockets but Uni
 writes to the drill's folder, which keeps a trigger away from production's files and from a mail spool.
 
 The application's command has to connect to the copy. Landlock limits its TCP connections to a list of ports, and a
-second filter denies it all other sockets.
+second filter denies it all other sockets. A mount namespace, or else Landlock, keeps it away from production's files.
 
 The functions that the methods `for_...` return run between fork and exec, so they take no locks.
 """
@@ -22,8 +22,11 @@ import socket
 import struct
 import subprocess
 import sys
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from contextlib import suppress
 from dataclasses import dataclass
+from functools import reduce
+from operator import or_
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -56,8 +59,15 @@ _LOAD_TYPE: Final = ((_LOAD, _ARGUMENTS[1], None, None), (_AND, 0xF, None, None)
 _AF_NETLINK, _MSG_FASTOPEN = 16, 0x20000000
 # linux/landlock.h. `_CHANGES`: write, remove, make, refer.
 _WRITE_FILE, _CHANGES, _TRUNCATE, _CONNECT_TCP = 1 << 1, 0b11_1111_1111_0010, 1 << 14, 1 << 1
+_EXECUTE, _READ_FILE = 1 << 0, 1 << 2
+_OF_A_FILE: Final = _EXECUTE | _WRITE_FILE | _READ_FILE | _TRUNCATE
 _PATH_RULE, _PORT_RULE = 1, 2
 _WITH_REFER, _WITH_TRUNCATE, _WITH_NETWORK = 2, 3, 4  # versions of its interface
+# linux/sched.h, linux/mount.h, linux/prctl.h, linux/capability.h
+_NEW_MOUNTS, _NEW_USERS, _BIND, _RECURSIVE, _PRIVATE = 0x20000, 0x10000000, 1 << 12, 1 << 14, 1 << 18
+_SET_DUMPABLE, _DROP_CAPABILITY, _SYS_PTRACE, _SYS_ADMIN = 4, 24, 19, 21
+
+_Rules = Mapping[Path, int]  # the rights below each path
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,27 +98,38 @@ class Sandbox:
 
     def for_server(self, folder: Path) -> Callable[[], None]:
         """No connections, and writes only in ``folder``. PostgreSQL shuts down when this process ends."""
-        return self._restriction(folder, _server_filter() if self.seccomp else b"", signal.SIGQUIT)
+        return self._restriction(self._writes_in(folder), _server_filter() if self.seccomp else b"", signal.SIGQUIT)
 
     def for_client(self, folder: Path) -> Callable[[], None]:
         """No TCP connections, and writes only in ``folder``."""
-        return self._restriction(folder, b"", signal.SIGKILL)
+        return self._restriction(self._writes_in(folder), b"", signal.SIGKILL)
 
-    def for_command(self, ports: Collection[int]) -> Callable[[], None]:
-        """No connections but TCP to ``ports``, of any host. Only if `limits_commands`."""
-        return self._restriction(None, _command_filter(), signal.SIGKILL, ports)
+    def for_command(
+        self, ports: Collection[int], denied: Collection[Path] = (), own: Iterable[Path] = ()
+    ) -> Callable[[], None]:
+        """No connections but TCP to ``ports``, of any host. Only if `limits_commands`.
+
+        No file is read or written in ``denied``, except in ``own``. Landlock can only allow, so everything beside these
+        paths is allowed. The folders above them then take no new entries.
+        """
+        rights = _CHANGES | _OF_A_FILE
+        allowed = [*_beside(denied), *own] if denied else []
+        rules = {path: rights if os.path.isdir(path) else _OF_A_FILE for path in allowed}  # noqa: PTH112 - never raises
+        return self._restriction(rules, _command_filter(), signal.SIGKILL, ports)
+
+    def _writes_in(self, folder: Path) -> _Rules:
+        return {folder: _CHANGES | (_TRUNCATE if self.landlock >= _WITH_TRUNCATE else 0), Path(os.devnull): _WRITE_FILE}
 
     def _restriction(
-        self, folder: Path | None, instructions: bytes, at_parents_end: int, ports: Collection[int] = ()
+        self, allowed: _Rules, instructions: bytes, at_parents_end: int, ports: Collection[int] = ()
     ) -> Callable[[], None]:
-        """``folder``: None leaves the files open."""
+        """A right that ``allowed`` names is denied elsewhere."""
         if sys.platform != "linux":
             return lambda: None
         libc, parent = _libc(), os.getpid()
         prctl, syscall = libc.prctl, libc.syscall
         code = ctypes.create_string_buffer(instructions)
-        changes = _CHANGES | (_TRUNCATE if self.landlock >= _WITH_TRUNCATE else 0) if folder else 0
-        writable = ((folder, changes), (os.devnull, _WRITE_FILE)) if folder else ()
+        changes = reduce(or_, allowed.values(), 0)
         handled = struct.pack("QQ", changes, _CONNECT_TCP) if self.limits_tcp else struct.pack("Q", changes)
 
         def restrict() -> None:
@@ -118,9 +139,11 @@ class Sandbox:
             _call(prctl, _SET_NO_NEW_PRIVS, 1, 0, 0, 0)
             if self.limits_writes:
                 rules = _call(syscall, _CREATE_RULESET, handled, len(handled), 0)
-                for path, rights in writable:
-                    rule = struct.pack("=Qi", rights, os.open(path, os.O_PATH))
-                    _call(syscall, _ADD_RULE, rules, _PATH_RULE, rule, 0)
+                for path, rights in allowed.items():
+                    with suppress(FileNotFoundError, PermissionError):  # without its rule, a path is denied
+                        opened = os.open(path, os.O_PATH)
+                        _call(syscall, _ADD_RULE, rules, _PATH_RULE, struct.pack("=Qi", rights, opened), 0)
+                        os.close(opened)
                 for port in ports:
                     _call(syscall, _ADD_RULE, rules, _PORT_RULE, struct.pack("QQ", _CONNECT_TCP, port), 0)
                 _call(syscall, _RESTRICT_SELF, rules, 0)
@@ -129,6 +152,40 @@ class Sandbox:
                 _call(prctl, _SET_SECCOMP, _MODE_FILTER, program, 0, 0)
 
         return restrict
+
+
+def with_mounts(mounted: Mapping[Path, Path], then: Callable[[], None] | None) -> Callable[[], None]:
+    """The process sees each value at the path of its key. Other processes see no change."""
+    libc, user, group = _libc(), os.geteuid(), os.getegid()
+    maps = {"setgroups": "deny", "uid_map": f"{user} {user} 1", "gid_map": f"{group} {group} 1"}
+
+    def mount() -> None:
+        folder = Path.cwd()
+        _call(libc.unshare, _NEW_MOUNTS | (_NEW_USERS if user else 0))
+        if user:
+            _call(libc.prctl, _SET_DUMPABLE, 1, 0, 0, 0)  # otherwise these files belong to root
+            for name, text in maps.items():
+                Path("/proc/self", name).write_bytes(text.encode())
+        _call(libc.mount, 0, b"/", 0, _RECURSIVE | _PRIVATE, 0)  # or the next mounts would appear in production
+        for target, source in mounted.items():
+            _call(libc.mount, bytes(source), bytes(target), 0, _BIND, 0)
+        os.chdir(folder)  # it may have been one of production's
+        for capability in (_SYS_ADMIN, _SYS_PTRACE):  # root could unmount, or use /proc/PID/root
+            _call(libc.prctl, _DROP_CAPABILITY, capability, 0, 0, 0)
+        if then is not None:
+            then()
+
+    return mount
+
+
+def _beside(paths: Collection[Path]) -> Iterator[Path]:
+    """The other entries of the folders above ``paths``. A link needs no rule, because that of its target applies."""
+    above = {parent for path in paths for parent in path.parents}
+    for folder in above:
+        if not any(folder.is_relative_to(path) for path in paths):
+            with suppress(OSError), os.scandir(folder) as entries:
+                found = (Path(entry) for entry in entries if not entry.is_symlink())
+                yield from (path for path in found if path not in above and path not in paths)
 
 
 def _libc() -> ctypes.CDLL:

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+from threefold.engine.files.referenced_set import ReferencedSet
 from threefold.engine.source.promotion import Promotion
 from threefold.kernel.clock import Clock
 from threefold.kernel.keys import Keyring
@@ -61,3 +62,4 @@ class DrillSetup:
     crm: CrmPart | None = None
     promote_source: Callable[[Copy], Awaitable[Promotion]] | None = None
     not_checked: tuple[str, ...] = ()
+    file_sets: tuple[ReferencedSet, ...] = ()

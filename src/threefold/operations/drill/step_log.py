@@ -17,6 +17,7 @@ TITLES: Final = {
     "isolation": "Isolate the copy, and prove it",
     "recovery-point": "Determine the recovery point",
     "integrity": "Check the data",
+    "files": "Recover the files, and check them",
     "application": "Let the application log in, read and write",
     "contact-centre": "Check the contact centre's plan",
     "new-machine": "Check what a new machine would lack",
@@ -42,6 +43,7 @@ class StepLog:
     def __init__(self, shown: Progress, clock: Clock, show_failure: Callable[[], None]) -> None:
         self.steps: list[Step] = []
         self.advance = shown.advance
+        self.show = shown.note  # without a line in the report
         self._shown = shown
         self._show_failure = show_failure
         self._clock = clock

@@ -12,18 +12,20 @@ from typing import Any, Final
 from threefold.engine.recover.run import RecoveryRequest, RecoveryResult, recover
 from threefold.engine.recover.targets import Latest
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
-from threefold.operations.drill import application, isolation, new_machine
+from threefold.operations.drill import application, files, isolation, new_machine
 from threefold.operations.drill.copy import Copy, own_settings, server_options
 from threefold.operations.drill.criteria import missed, objectives_of
+from threefold.operations.drill.file_access import FileAccess, file_access
 from threefold.operations.drill.integrity import check_integrity
 from threefold.operations.drill.limits import general_limits, machine_limits
 from threefold.operations.drill.preparation import Preparation, prepare
 from threefold.operations.drill.recovery_point import recovery_point
-from threefold.operations.drill.result import Check, DrillResult, Estimate, Phase
+from threefold.operations.drill.result import Check, DrillResult, Estimate, FileResults, Phase
 from threefold.operations.drill.setup import CrmPart, DrillSetup, PlanExport
 from threefold.operations.drill.step_log import StepLog
 from threefold.operations.drill.workspace import WORK_DIR_HINT
 from threefold.postgres.server.process import Server
+from threefold.storage.files.choice import Moment
 from threefold.storage.vault.server_record import ServerRecord
 
 _PHASES: Final = {
@@ -31,6 +33,7 @@ _PHASES: Final = {
     "restore": "Fetch the snapshot",
     "wal": "Fetch the log",
     "replay": "Replay, start and promote",
+    "files": "Fetch the files",
     "promote": "Promote the managed database's copy",
     "application": "Log in, read and write",
 }
@@ -51,11 +54,13 @@ class Steps:
         on_begin: Callable[[], None],
         announce: Callable[[Estimate], None],
     ) -> None:
-        limits = (*general_limits(setup.application, has_crm=setup.crm is not None), *setup.not_checked)
+        general = general_limits(setup.application, setup.scope.file_sets, has_crm=setup.crm is not None)
+        limits = (*general, *setup.not_checked)
         self.result = setup.terms.applied_to(replace(result, not_checked=limits))
         self.current = "estimate"
         self.recovered: RecoveryResult | None = None
         self.has_room = asyncio.Event()
+        self.files = files.DrilledFiles(setup.workspace.files, log)
         self._setup = setup
         self._log = log
         self._on_begin = on_begin
@@ -68,7 +73,7 @@ class Steps:
         own = own_settings(prepared.record, prepared.binaries.major)
         with self._step("recover"):
             recovered = self.recovered = await self._recover(prepared, own)
-        if recovered.server is None or recovered.promoted is None or recovered.plan is None:
+        if recovered.server is None or recovered.promoted is None or recovered.plan is None or recovered.moment is None:
             raise Unavailable("the recovery has not started the copy")
         with self._step("isolation"):
             rules = new_machine.AccessRules.of(recovered.into)
@@ -91,6 +96,9 @@ class Steps:
                 self.result.integrity.checks,
                 "check the same in production; `threefold verify --deep` checks the stores",
             )
+        if self._setup.file_sets:
+            with self._step("files"):
+                await self._check_files(copy, recovered.moment)
         crm = self._setup.crm if self._setup.crm and self._setup.crm.database in copy.databases else None
         with self._step("application"):
             await self._use(copy, crm)
@@ -120,6 +128,7 @@ class Steps:
                 setup.clock,
                 folder=setup.workspace.path,
                 tariff=setup.tariff,
+                files=await files.load_of(setup.file_sets),
                 find_binaries=setup.find_binaries,
                 note=self._log.note,
             )
@@ -160,6 +169,34 @@ class Steps:
         self._require(proofs, "no application was started; please report this")
         return copy
 
+    async def _check_files(self, copy: Copy, moment: Moment) -> None:
+        sets, clock = self._setup.file_sets, self._setup.clock
+        began = clock.monotonic()
+        recovered = [await self.files.recover(each, moment) for each in sets]
+        self._add_phase("files", clock.monotonic() - began)
+        self._add_files(recovered, files.RECOVERY_HINT)
+        compared = [check for each in sets if (check := await self.files.compare(each, copy))]
+        self._add_files(compared, files.ROWS_HINT)
+
+    def _add_files(self, checks: Sequence[Check], hint: str) -> None:
+        self._add(files=FileResults((*self.result.files.checks, *checks), tuple(self.files.results.values())))
+        self._require(checks, hint)
+
+    def _give_files(self) -> FileAccess:
+        """Decide how the command gets the recovered files, and add that to the report."""
+        setup, wanted, found = self._setup, self._setup.application, self.result.isolation
+        if not setup.file_sets:
+            return FileAccess()
+        sets = {setup.workspace.files / each.name: each.paths for each in setup.file_sets}
+        access = file_access(sets, setup.sandbox, isolate=wanted.isolate_command, cwd=wanted.folder)
+        measures, limits = (*found.measures, *access.measures), (*found.not_covered, *access.limits)
+        self._add(isolation=replace(found, measures=measures, not_covered=limits))
+        if access.exposed:
+            self._add(not_checked=(*access.limits, *self.result.not_checked))
+        for sentence in (*access.measures, *access.limits):
+            self._log.record(sentence)
+        return access
+
     async def _use(self, copy: Copy, crm: CrmPart | None) -> None:
         setup, wanted, clock = self._setup, self._setup.application, self._setup.clock
         if setup.promote_source is not None:
@@ -173,7 +210,8 @@ class Steps:
             self._used(Check("The CRM", None, f"its database {setup.crm.database} is not on the protected server"))
         if wanted.command:
             self._log.note(f"command: {setup.terms.command}")
-            check = await application.check_command(copy, wanted, setup.sandbox, clock, self._log.record)
+            access = self._give_files()
+            check = await application.check_command(copy, wanted, setup.sandbox, access, clock, self._log.record)
             self._used(check, hint=wanted.command_hint(setup.sandbox))
         if not any(each.passed for each in self.result.application):
             self._log.not_checked()

@@ -27,10 +27,20 @@ def already_running() -> Refused:
     return Refused("another drill of this system is running", hint="wait for its end; `threefold drill list` shows it")
 
 
+def _open_folders(root: Path) -> None:
+    """Only root can empty a recovered folder that is read-only. Links are not followed."""
+    for folder, names, _ in os.walk(root) if os.geteuid() else ():
+        for path in (Path(folder, name) for name in names):
+            with suppress(OSError):
+                if not path.is_symlink():
+                    path.chmod(0o700)
+
+
 class Workspace(TemporaryCopy):
     def __init__(self, work_dir: Path, system: str) -> None:
         super().__init__(work_dir, f"threefold-drill-{system}-{os.geteuid()}", shutdown_s=_SHUTDOWN_S, mark=MARK)
         self.sockets = self.path / "run"
+        self.files = self.path / "files"
         self._record = self.path / "drill.json"
 
     def claim(self) -> None:
@@ -70,6 +80,8 @@ class Workspace(TemporaryCopy):
 
     def clean(self, *, keep_record: bool = False) -> tuple[Check, ...]:
         """End the processes, delete the files, and check both."""
+        self.end_processes()
+        _open_folders(self.files)
         gone = self.remove(keep=[self._record] if keep_record else [])
         running = ", ".join(str(each.pid) for each in self.processes())
         return (

@@ -17,6 +17,7 @@ _MAX_ROWS: Final = 200
 _MAX_WRITES: Final = 10
 _MAX_OUTPUT_CHARACTERS: Final = 2000
 _NOT_REACHED: Final = "Not checked: the drill ended before this step."
+_NO_FILES: Final = "Files outside the database were not recovered: the settings have no [[files]]."
 _REPEATED: Final = ". The schedule repeats a failed drill within a week, until one passes."
 _BLANK: Final = "\n\n\u00a0"  # room for handwriting
 
@@ -69,10 +70,17 @@ def _result(result: DrillResult) -> Iterator[Block]:
         ("What to do", failure.hint if failure else ""),
         ("Recovery time", seconds(result.recovery_seconds) + (f" (objective: at most {seconds(rto)})" if rto else "")),
         ("Lost writes", number(point.lost_count if point else None)),
+        ("Files", _files_in_short(result)),
         ("Deviations", str(len(result.deviations))),
         ("Steps not checked", _bullets([step.title for step in result.steps if step.outcome == "skipped"])),
         ("Limits of this drill", _bullets(result.not_checked)),
     )
+
+
+def _files_in_short(result: DrillResult) -> str:
+    if not result.scope.file_sets:
+        return "not recovered: the settings have no [[files]]"
+    return _bullets([f"{each.name}: {each.summary}" for each in result.files.sets]) or "not recovered"
 
 
 def _scope(result: DrillResult) -> Iterator[Block]:
@@ -84,6 +92,7 @@ def _scope(result: DrillResult) -> Iterator[Block]:
         ("Ended", moment(result.ended_at)),
         ("System", scope.system),
         ("Databases", ", ".join(scope.databases)),
+        ("Sets of files", ", ".join(scope.file_sets)),
         ("Stores", ", ".join(scope.stores)),
         ("Machine", scope.machine),
         ("PostgreSQL", str(scope.postgresql or "")),
@@ -154,6 +163,8 @@ def _integrity(result: DrillResult) -> Iterator[Block]:
     integrity = result.integrity
     yield Subheading("Integrity")
     yield from _checks(integrity.checks)
+    yield Subheading("Files")
+    yield from _checks(result.files.checks, _NOT_REACHED if result.scope.file_sets else _NO_FILES)
     yield Subheading("Application")
     yield from _checks(result.application, "No application check was run.")
     yield Subheading("On a new machine")

@@ -1,0 +1,128 @@
+"""Recovers the sets of files for the copy's moment, and compares them with the rows that refer to them.
+
+The name of a file can identify a customer, and an erasure does not reach a report. So the report gets only counts. The
+names go to the operator: `DrilledFiles.unmatched`, and notes that the log does not keep.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from itertools import islice
+from pathlib import Path
+from typing import Final
+
+from threefold.engine.files.referenced_set import ReferencedSet
+from threefold.engine.files.references import Folder, check_references
+from threefold.engine.files.restore import restore_files
+from threefold.kernel.errors import BadInput, NotFound
+from threefold.kernel.words import plural, size
+from threefold.operations.drill.copy import Copy
+from threefold.operations.drill.costs import FileLoad
+from threefold.operations.drill.result import Check, FileSetResult
+from threefold.operations.drill.step_log import StepLog
+from threefold.storage.files.catalogue import open_catalogue
+from threefold.storage.files.choice import Moment
+from threefold.storage.files.version import shown
+
+RECOVERY_HINT: Final = (
+    "`threefold status` shows whether the agent stores them; `threefold verify --deep` checks the stores"
+)
+ROWS_HINT: Final = (
+    "if production has these files, see `threefold status` and `exclude` in [[files]]; if not, bring them back with "
+    "`threefold files restore`, or leave their rows out in `references`"
+)
+_NAMED: Final = 5
+_VERSIONS_AT_ONCE: Final = 5000
+# The search_path of the database's owner, in place of that of the drill's role.
+_SEARCH_PATH: Final = """\
+SELECT set_config('search_path', replace(coalesce((
+    SELECT substr(line, 13) FROM pg_db_role_setting, unnest(setconfig) line
+    WHERE starts_with(line, 'search_path=') AND setrole IN (0, datdba) AND setdatabase IN (0, d.oid)
+    ORDER BY setrole = 0, setdatabase = 0 LIMIT 1), (
+    SELECT setting FROM pg_file_settings WHERE name = 'search_path' AND applied), '"$user", public'),
+    '"$user"', datdba::regrole::text), false)
+FROM pg_database d WHERE datname = current_database()"""
+
+
+async def load_of(sets: Sequence[ReferencedSet]) -> FileLoad:
+    """The size of the newest state. A set that is not stored fails the drill later."""
+    count = total = stored = 0
+    for each in sets:
+        try:
+            async with open_catalogue(each.stores) as catalogue:
+                stored += sum(catalogue.objects().values())
+                chosen = iter(catalogue.select(catalogue.moment_at(None)))
+                while sizes := [one.version.size for one in islice(chosen, _VERSIONS_AT_ONCE)]:
+                    count, total = count + len(sizes), total + sum(sizes)
+                    await each.stores.clock.sleep(0)  # the drill keeps watching for a disaster
+        except NotFound:
+            continue
+    return FileLoad(count, total, stored)
+
+
+@dataclass
+class DrilledFiles:
+    """``folder``: gets each set under its name. ``unmatched``: the first files that fail a check, with the reasons."""
+
+    folder: Path
+    log: StepLog
+    results: dict[str, FileSetResult] = field(default_factory=dict)
+    unmatched: list[str] = field(default_factory=list)
+
+    async def recover(self, each: ReferencedSet, moment: Moment) -> Check:
+        name, target = f"The set {each.name} is recovered", self.folder / each.name
+        self.folder.mkdir(mode=0o700, exist_ok=True)
+        try:
+            async with open_catalogue(each.stores) as catalogue:
+                doubt, chosen = catalogue.incomplete(moment), catalogue.select(moment)
+                done = await restore_files(each.stores, catalogue, chosen, target, _Unrecorded(self.log), sync=False)
+        except NotFound:
+            return Check(name, passed=False, detail="the stores have none of its files")
+        self.results[each.name] = FileSetResult(each.name, each.source, done.files, done.size)
+        if not done.complete:
+            first = [*done.failed.first, *done.conflicts.first][:_NAMED]
+            self.unmatched += [f"{each.name}/{shown(path)} ({reason})" for path, reason in first]
+            lost = plural(done.failed.count + done.conflicts.count, "file")
+            return Check(name, passed=False, detail=f"{lost} could not be recovered")
+        if not target.exists():
+            return Check(name, passed=False, detail="the stores have none of its files for the recovered moment")
+        detail = f"{plural(done.files, 'file')}, {size(done.size)}"
+        if each.references is None:
+            detail += "; not checked against rows"
+        return Check(name, None, f"{detail}; {doubt}") if doubt else Check(name, passed=True, detail=detail)
+
+    async def compare(self, each: ReferencedSet, copy: Copy) -> Check | None:
+        """None for a single file without a query, such as a key: no row refers to it. Raises BadInput."""
+        name, target = f"The files that rows refer to are in {each.name}", self.folder / each.name
+        if each.references is None or each.database is None:
+            return None if target.is_file() else Check(name, None, "the set has no `references` in [[files]]")
+        if each.database not in copy.databases:
+            raise BadInput(
+                f"the copy has no database {each.database}, in which the query of {each.name} runs",
+                hint=f"correct `database` in [[files]]; the copy has {', '.join(copy.databases)}",
+            )
+        self.log.step("check-files", f"comparing the files of {each.name} with their rows", unit="files")
+        async with copy.session(each.database) as connection:
+            await connection.execute(_SEARCH_PATH)
+            folder = Folder(target, each.source)
+            found = await check_references(connection, each.name, each.references, folder, advance=self.log.advance)
+        self.unmatched += [f"{each.name}/{example}" for example in found.examples]
+        result = self.results[each.name] = replace(
+            self.results[each.name],
+            references=found.references,
+            sizes=found.sizes,
+            checksums=found.checksums,
+            faults={fault.name.lower(): number for fault, number in found.faults.items()},
+        )
+        proves_nothing = result.files and not found.references
+        return Check(name, None if proves_nothing else not found.faults, found.summary)
+
+
+class _Unrecorded:
+    """The progress of a restore, whose notes may name files."""
+
+    def __init__(self, log: StepLog) -> None:
+        self.step = log.step
+        self.advance = log.advance
+        self.note = log.show
