@@ -13,7 +13,9 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.assembly.bootstrap.components import Components, active_site_reader
 from threefold.assembly.bootstrap.crm_rules import INTERNAL_TABLES, rules_for
+from threefold.assembly.bootstrap.referenced_sets import referenced_sets
 from threefold.assembly.settings.sections import Settings
+from threefold.engine.files.referenced_set import ReferencedSet
 from threefold.engine.undo.audit_trail import AuditTrail
 from threefold.engine.undo.past.provider import Past
 from threefold.engine.undo.service import RecordsService
@@ -40,9 +42,18 @@ async def open_records(parts: Components, database: str | None = None) -> AsyncI
             partial(rules_for, settings.path(settings.crm.erasures) if settings.crm else None),
             audit_trail(parts),
             Timeouts(own.lock_timeout, own.statement_timeout),
+            partial(_live_sets, parts),
         )
     finally:
         await past.release()
+
+
+async def _live_sets(parts: Components) -> tuple[ReferencedSet, ...]:
+    if not parts.settings.files:
+        return ()
+    active = await active_site_reader(parts)()
+    first, second = parts.settings.sites()
+    return referenced_sets(parts, [second if active.site == second.name else first])
 
 
 def audit_trail(parts: Components) -> AuditTrail:

@@ -22,6 +22,9 @@ Limit = Annotated[int, typer.Option(help="The number of transactions to show.", 
 _MOMENT = "a time ago (10m, 2h, 3d), a time of day, or a date and time"
 _KEY = "The values of a composite key are separated by commas: 7,DE."
 Apply = Annotated[bool, typer.Option("--apply", help="Write the changes. Without it, they are only shown.")]
+RestoreFiles = Annotated[
+    bool, typer.Option("--restore-files", help="With --apply, first restore the rows' files that are gone.")
+]
 Rows = Annotated[
     int | None, typer.Option(min=1, help="List up to this many rows for each table and outcome.", metavar="N")
 ]
@@ -75,6 +78,7 @@ class UndoOptions(RecordsOptions, work="run:undo"):
     remove_created: Annotated[
         bool, typer.Option("--remove-created", help="Also remove created rows that are unchanged and unreferenced.")
     ] = False
+    restore_files: RestoreFiles = False
     apply: Apply = False
     rows: Rows = None
 
@@ -119,6 +123,7 @@ class RestoreOptions(RecordsOptions, work="run:restore"):
     table: TableName
     keys: Annotated[list[str], typer.Argument(help=f"The records' keys. {_KEY}", metavar="KEY...")]
     to: Annotated[str, typer.Option(help=f"The moment to restore: {_MOMENT}.", metavar="TIME")]
+    restore_files: RestoreFiles = False
     apply: Apply = False
     rows: Rows = None
 

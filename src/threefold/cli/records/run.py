@@ -20,7 +20,13 @@ from threefold.kernel.time_text import iso
 
 def undo(given: UndoOptions) -> None:
     request = UndoRequest(
-        given.transaction, given.table, tuple(given.key or ()), given.remove_created, given.apply, given.rows
+        given.transaction,
+        given.table,
+        tuple(given.key or ()),
+        given.remove_created,
+        given.apply,
+        given.rows,
+        given.restore_files,
     )
     return_all_buffers()
     report = ask(given, lambda records, progress: records.undo(progress, request, Author(user_at_host())))
@@ -43,7 +49,9 @@ def history(given: HistoryOptions) -> None:
 
 
 def restore(given: RestoreOptions) -> None:
-    request = RestoreRequest(given.table, tuple(given.keys), local_moment(given.to), given.apply, given.rows)
+    request = RestoreRequest(
+        given.table, tuple(given.keys), local_moment(given.to), given.apply, given.rows, given.restore_files
+    )
     return_all_buffers()
     report = ask(given, lambda records, progress: records.restore(progress, request, Author(user_at_host())))
     words = ["restore", given.table, *given.keys, "--to", iso(request.to)]

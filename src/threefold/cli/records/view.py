@@ -15,9 +15,12 @@ from rich.segment import Segment
 from rich.style import Style
 
 from threefold.engine.undo.results import (
+    FILE_LABELS,
     LABELS,
     WRITES,
     ExampleRow,
+    FilesReport,
+    FileState,
     LeftOut,
     Outcome,
     RowHistory,
@@ -60,6 +63,8 @@ def write_report(report: WriteReport, words: Sequence[str], options: str, limit:
     for table in report.tables:
         yield from _table(table, limit)
     yield from _left_out(report.left_out, limit)
+    for files in report.files:
+        yield from _files(files, limit)
     yield from _notes(report.notes)
     yield ""
     yield from _more_rows(report, limit)
@@ -67,7 +72,9 @@ def write_report(report: WriteReport, words: Sequence[str], options: str, limit:
         yield "To include rows that are left out, undo the transaction for their table, too."
     if any(table.created_kept for table in report.tables) and "--remove-created" not in words:
         yield "Created rows are kept. To remove them, add --remove-created."
-    rows = plural(report.rows_written, "row")
+    rows, restorable = plural(report.rows_written, "row"), sum(each.restorable for each in report.files)
+    if restorable and report.applied:
+        yield "[yellow]The rows lack their files.[/] `threefold files restore NAME/PATH` gets them."
     if not report.rows_written:
         yield "There is nothing to write. Nothing was changed."
     elif report.applied:
@@ -76,8 +83,9 @@ def write_report(report: WriteReport, words: Sequence[str], options: str, limit:
     else:
         if report.transaction is None and any(table.updated_back for table in report.tables):
             yield "[yellow]A restore also sets back later edits of these rows.[/] An undo keeps them."
+        rows += f", and restore {plural(restorable, 'file')}" if restorable else ""
         yield f"[yellow]This is a preview: nothing was changed.[/] To write {rows}:"
-        yield _command([*words, "--apply"], options)
+        yield _command([*words, *["--restore-files"] * bool(restorable), "--apply"], options)
 
 
 def _more_rows(report: WriteReport, limit: int) -> Lines:
@@ -120,6 +128,22 @@ def _left_out(tables: Sequence[LeftOut], limit: int) -> Lines:
             listed = f": {names}{'; ...' if len(rows) < number else ''}" if names else ""
             if number:
                 yield from _text(f"{table.table}, {plural(number, 'row')} {change}{listed}", 2, "yellow", hanging=4)
+
+
+def _files(files: FilesReport, limit: int) -> Lines:
+    yield ""
+    yield _Line(f"Files of these rows in {files.name}", "bold")
+    if files.problem:
+        yield from _text(f"not checked: {files.problem}", 2, "yellow", hanging=2)
+    for state, label in FILE_LABELS.items():
+        if number := getattr(files, state):
+            paths = [row.path for row in files.examples if row.state is state][:limit]
+            ending, style = (
+                ":" if len(paths) == number else ", for example:",
+                "green" if state is FileState.RESTORED else "yellow",
+            )
+            yield _Line(f"  {plural(number, 'file')} {label}{ending}", style)
+            yield from (_Line(f"    {path}") for path in paths)
 
 
 def _row_name(key: str, label: str) -> str:

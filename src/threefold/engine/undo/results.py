@@ -29,6 +29,7 @@ class UndoRequest:
     remove_created: bool = False
     apply: bool = False
     rows: int | None = None  # the number of examples for each table and outcome
+    restore_files: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,6 +39,7 @@ class RestoreRequest:
     to: datetime
     apply: bool = False
     rows: int | None = None  # the number of examples for each table and outcome
+    restore_files: bool = False
 
 
 class Outcome(StrEnum):
@@ -140,6 +142,45 @@ class LeftOut:
     examples: tuple[LeftOutRow, ...] = ()
 
 
+class FileState(StrEnum):
+    """Of a file that a returning row refers to, and that was not as the row says."""
+
+    RESTORED = "restored"
+    RESTORABLE = "restorable"
+    LOST = "lost"
+    DIFFERENT = "different"
+    UNKNOWN = "unknown"
+
+
+FILE_LABELS: Final = {
+    FileState.RESTORED: "restored",
+    FileState.RESTORABLE: "gone, but in the stores",
+    FileState.LOST: "gone, and not in the stores",
+    FileState.DIFFERENT: "with other content, which is kept",
+    FileState.UNKNOWN: "not checked",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class FileRow:
+    path: str
+    state: FileState
+
+
+@dataclass(frozen=True, slots=True)
+class FilesReport:
+    """The number of files of one set in each `FileState`, and some of each. ``problem``: why it was not checked."""
+
+    name: str
+    restored: int = 0
+    restorable: int = 0
+    lost: int = 0
+    different: int = 0
+    unknown: int = 0
+    problem: str = ""
+    examples: tuple[FileRow, ...] = ()
+
+
 @dataclass(frozen=True, slots=True)
 class WriteReport:
     """The result of an undo or a restore, or its preview."""
@@ -152,6 +193,7 @@ class WriteReport:
     tables: tuple[TableReport, ...]
     notes: tuple[str, ...] = ()
     left_out: tuple[LeftOut, ...] = ()
+    files: tuple[FilesReport, ...] = ()
 
     @property
     def rows_written(self) -> int:

@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager, closing
 from dataclasses import replace
 from datetime import datetime, timedelta
 from functools import partial
 from typing import Final
 
+from threefold.engine.files.referenced_set import ReferencedSet
 from threefold.engine.undo import live_view
 from threefold.engine.undo.audit_trail import AuditTrail, audit_marks, undo_action
 from threefold.engine.undo.catalog import read_catalog
@@ -38,6 +39,7 @@ from threefold.engine.undo.results import (
 from threefold.engine.undo.rules import ApplicationRules
 from threefold.engine.undo.session import LiveDatabase, Session
 from threefold.engine.undo.tables import Table, slow_search_notes
+from threefold.engine.undo.write.gone_files import GoneFiles
 from threefold.engine.undo.write.preparation import Scope
 from threefold.engine.undo.write.rights import check_rights
 from threefold.engine.undo.write.transaction import Timeouts, WriteOrder, WriteTransaction
@@ -50,7 +52,7 @@ _CLOCK_SKEW: Final = timedelta(minutes=1)
 
 
 class RecordsService:
-    """All questions raise ThreefoldError. ``find_live`` is called for each, so that they follow a fail-over."""
+    """All questions raise ThreefoldError. ``find_live`` and ``find_sets`` follow a fail-over."""
 
     def __init__(
         self,
@@ -59,10 +61,12 @@ class RecordsService:
         find_rules: Callable[[Session], Awaitable[ApplicationRules]],
         audit: AuditTrail,
         timeouts: Timeouts,
+        find_sets: Callable[[], Awaitable[Sequence[ReferencedSet]]],
     ) -> None:
         self._past = past
         self._find_live = find_live
         self._find_rules = find_rules
+        self._find_sets = find_sets
         self._audit = audit
         self._timeouts = timeouts
         self._lock = asyncio.Lock()
@@ -134,7 +138,7 @@ class RecordsService:
                 order = WriteOrder(
                     scope, action, author, request.apply, request.transaction, logged.commit.at, images.notes
                 )
-                return await self._write(view, replace(order, rows=request.rows), progress)
+                return await self._write(view, order, request, progress)
 
     async def restore(self, progress: Progress, request: RestoreRequest, author: Author) -> WriteReport:
         if request.apply:
@@ -154,7 +158,7 @@ class RecordsService:
                     action = f"restore of {_records(table, request.keys)} to {iso(request.to)}"
                     notes = slow_search_notes(images.searched)
                     order = WriteOrder(scope, action, author, request.apply, None, request.to, notes)
-                    return await self._write(view, replace(order, rows=request.rows), progress)
+                    return await self._write(view, order, request, progress)
 
     @property
     def last_commit(self) -> AuditEntry | None:
@@ -229,7 +233,17 @@ class RecordsService:
             self._last[1].close()
         self._last = None
 
-    async def _write(self, view: LiveView, order: WriteOrder, progress: Progress) -> WriteReport:
+    async def _write(
+        self, view: LiveView, order: WriteOrder, request: UndoRequest | RestoreRequest, progress: Progress
+    ) -> WriteReport:
+        sets = await self._find_sets()
+        if request.restore_files and not any(each.references for each in sets):
+            raise BadInput(
+                "cannot restore files: no [[files]] table has `references`",
+                hint="leave out --restore-files, or add the query that names the rows' files",
+            )
+        files = GoneFiles(sets, order.at, request.restore_files, progress) if sets else None
+        order = replace(order, rows=request.rows, files=files)
         progress.step("write", "writing" if order.apply else "trying the write, and rolling it back")
         return await WriteTransaction(view.session, view.rules, self._audit, self._timeouts).run(order)
 

@@ -33,8 +33,8 @@ _FIELDS: Final = {
     "changes": ("since", "until", "table"),
     "find": ("text", "at", "table"),
     "history": ("table", "key", "since"),
-    "undo": ("transaction", "table", "keys", "remove_created", "rows"),
-    "restore": ("table", "keys", "to", "rows"),
+    "undo": ("transaction", "table", "keys", "remove_created", "rows", "restore_files"),
+    "restore": ("table", "keys", "to", "rows", "restore_files"),
 }
 _DEFAULT_PERIOD: Final = timedelta(hours=1)
 _MAX_TRANSACTION_DIGITS: Final = 19
@@ -80,11 +80,20 @@ def parse_query(kind: str, fields: Mapping[str, str], now: datetime) -> Query:
         case "undo":
             keys = _keys(fields.get("keys", ""))
             return UndoRequest(
-                form.transaction(), form.optional("table"), keys, form.flag("remove_created"), rows=form.rows()
+                form.transaction(),
+                form.optional("table"),
+                keys,
+                form.flag("remove_created"),
+                rows=form.rows(),
+                restore_files=form.flag("restore_files"),
             )
         case _:
             return RestoreRequest(
-                form.text("table").strip(), _keys(form.text("keys")), form.time("to"), rows=form.rows()
+                form.text("table").strip(),
+                _keys(form.text("keys")),
+                form.time("to"),
+                rows=form.rows(),
+                restore_files=form.flag("restore_files"),
             )
 
 

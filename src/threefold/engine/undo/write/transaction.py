@@ -18,10 +18,12 @@ from threefold.engine.undo.session import Session, error_text
 from threefold.engine.undo.write.application_notes import application_notes
 from threefold.engine.undo.write.apply import MergeResult, merge
 from threefold.engine.undo.write.audit import AuditFile
+from threefold.engine.undo.write.gone_files import GoneFiles
 from threefold.engine.undo.write.left_out import left_out
 from threefold.engine.undo.write.live_rows import LiveRows
 from threefold.engine.undo.write.preparation import Prepared, Scope, prepare
 from threefold.engine.undo.write.report import table_report
+from threefold.engine.undo.write.returned_files import Returned, references_before
 from threefold.engine.undo.write.sequences import advance_sequences, sequence_notes
 from threefold.engine.undo.write.side_effects import unplanned_notes
 from threefold.kernel.errors import BadInput, ThreefoldError, Unavailable
@@ -70,6 +72,7 @@ class WriteOrder:
     at: datetime
     notes: Sequence[str] = ()
     rows: int | None = None  # the number of examples for each outcome
+    files: GoneFiles | None = None
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,12 +83,13 @@ class WriteTransaction:
     timeouts: Timeouts
 
     async def run(self, order: WriteOrder) -> WriteReport:
-        """Nothing has changed if this raises, unless the message says that the commit is not confirmed."""
+        """No row has changed if this raises, unless the message says that the commit is not confirmed."""
         attempts = _ATTEMPTS
         while True:
             attempts -= 1
             try:
-                report = await self._write(order)
+                report, returned = await self._write(order)
+                report = await self._with_files(order, report, returned)
                 return await self._commit(order, report) if order.apply and report.rows_written else report
             except psycopg.Error as error:
                 if not (attempts and isinstance(error, errors.DeadlockDetected | errors.SerializationFailure)):
@@ -94,18 +98,32 @@ class WriteTransaction:
                 with suppress(psycopg.Error):
                     await self.session.connection.rollback()
 
-    async def _write(self, order: WriteOrder) -> WriteReport:
+    async def _write(self, order: WriteOrder) -> tuple[WriteReport, list[Returned]]:
         session, live = self.session, LiveRows(self.session)
         await session.run("BEGIN ISOLATION LEVEL READ COMMITTED, READ WRITE")
         await session.configure({**self.timeouts.settings(), "work_mem": "32MB"}, local=True)
         await session.run(_SEARCH_PATH, [table.oid for table in order.scope.live_tables.values()])
         await self.rules.begin(session, order.action, order.author)
+        returned = await references_before(session, order.files.sets if order.files else ())
         prepared = await prepare(live, order.scope, self.rules)
         merged = await merge(live, prepared.stages, prepared.removing)
         report = await self._report(live, order, prepared, merged)
         if report.rows_written:
             await self.rules.finish(session, order.action, order.author, report.rows_written)
-        return report
+            for each in returned:
+                await each.read_after(session)
+        return report, returned
+
+    async def _with_files(self, order: WriteOrder, report: WriteReport, returned: list[Returned]) -> WriteReport:
+        if order.files is None or not report.rows_written:
+            return report
+        if order.apply:
+            await self.session.configure({"idle_in_transaction_session_timeout": "0"}, local=True)
+        else:
+            await self.session.connection.rollback()  # a preview keeps no lock while it reads files
+        found = [await order.files.settle(each, apply=order.apply, limit=order.rows) for each in returned]
+        notes = order.files.notes() if any(table.inserted_back for table in report.tables) else []
+        return replace(report, files=tuple(filter(None, found)), notes=(*report.notes, *notes))
 
     async def _report(self, live: LiveRows, order: WriteOrder, prepared: Prepared, merged: MergeResult) -> WriteReport:
         tables, sequences, notes = [], [], [*order.notes, *prepared.notes, *merged.notes]

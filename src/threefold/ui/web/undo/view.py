@@ -33,6 +33,13 @@ OUTCOMES: Final = {
     "created_kept": _unchanged("newly created, kept", "grey"),
     "already_back": _unchanged("already as before", "grey"),
 }
+_FILE_STATES: Final = {
+    "restored": "restored",
+    "restorable": "gone, but in the stores",
+    "lost": "gone, and not in the stores",
+    "different": "with other content, which is kept",
+    "unknown": "not checked",
+}
 MAX_ROWS: Final = 1000  # for each table and outcome
 _MORE_ROWS: Final = 100
 _WRITES: Final = ("updated_back", "inserted_back", "removed")
@@ -64,6 +71,15 @@ def outcome_groups(table: Json, *, applied: bool) -> list[Json]:
         }
         for outcome, text in OUTCOMES.items()
         if table[outcome]
+    ]
+
+
+def file_groups(files: Json) -> list[Json]:
+    """The states that occur among the files of a set, each with its count and its examples."""
+    return [
+        {"label": label, "count": files[state], "examples": [row for row in files["examples"] if row["state"] == state]}
+        for state, label in _FILE_STATES.items()
+        if files[state]
     ]
 
 

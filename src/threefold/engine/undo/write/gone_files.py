@@ -1,0 +1,168 @@
+"""Compares the files of returning rows with the set's folder, and restores the gone ones from the stores.
+
+It never overwrites a file. It runs before the commit, so no row becomes visible before its file.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import hashlib
+import os
+from collections import Counter
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from datetime import datetime
+from typing import Final
+
+from threefold.engine.files.referenced_set import ReferencedSet
+from threefold.engine.files.references import Fault, Folder, Reference
+from threefold.engine.files.restore import restore_files
+from threefold.engine.undo.results import FileRow, FilesReport, FileState
+from threefold.engine.undo.write.returned_files import Returned
+from threefold.kernel.errors import BadInput, NotFound, ThreefoldError
+from threefold.kernel.progress import Progress
+from threefold.storage.files.catalogue import Catalogue, open_catalogue
+from threefold.storage.files.choice import Chosen, Moment, Why, as_tree
+from threefold.storage.files.version import Kind, Version, shown, sort_key
+
+_EXAMPLES: Final = 20
+_STATES: Final = {
+    Fault.MISSING: FileState.LOST,  # until it is found in the stores
+    Fault.SIZE: FileState.DIFFERENT,
+    Fault.CHECKSUM: FileState.DIFFERENT,
+    Fault.OUTSIDE: FileState.UNKNOWN,
+    Fault.INVALID: FileState.UNKNOWN,
+    Fault.UNREADABLE: FileState.UNKNOWN,
+}
+
+
+@dataclass(frozen=True, slots=True)
+class GoneFiles:
+    """``at``: when the rows had their files. ``wanted``: the user has asked for the restore."""
+
+    sets: Sequence[ReferencedSet]
+    at: datetime
+    wanted: bool
+    progress: Progress
+
+    def notes(self) -> list[str]:
+        """For a write that inserts rows again."""
+        unchecked = [
+            each.name for each in self.sets if not (each.references or any(map(os.path.isfile, each.paths[:1])))
+        ]
+        listed = ", ".join(unchecked)
+        return [f"the rows' files in {listed} were not checked, because [[files]] has no `references`"] * bool(listed)
+
+    async def settle(self, returned: Returned, *, apply: bool, limit: int | None) -> FilesReport | None:
+        """None: no file is gone. A problem is only reported, unless it prevents a wanted restore."""
+        files, states = returned.files, dict[Reference, FileState]()
+        try:
+            if returned.error:
+                raise returned.error
+            await self._find(files, returned.references, states, restore=apply and self.wanted)
+        except ThreefoldError as error:
+            if apply and self.wanted:
+                raise type(error)(
+                    f"cannot restore the files of {files.name}: {error.message}",
+                    hint=f"no row was changed; {error.hint or 'try again'}, or leave out --restore-files",
+                ) from error
+            unknown = states.keys() or returned.references
+            problem = "; ".join(filter(None, (error.message, error.hint)))
+            return _report(files.name, dict.fromkeys(unknown, FileState.UNKNOWN), limit, problem)
+        return _report(files.name, states, limit) if states else None
+
+    async def _find(
+        self, files: ReferencedSet, references: list[Reference], states: dict[Reference, FileState], *, restore: bool
+    ) -> None:
+        if not references:
+            return
+        self.progress.step("check-files", f"looking for the rows' files in {files.name}")
+        folder = _folder_of(files)
+        states |= await asyncio.to_thread(_faulty, folder, references)
+        if not (gone := [each for each, state in states.items() if state is FileState.LOST]):
+            return
+        async with open_catalogue(files.stores) as catalogue:
+            moment, versions = catalogue.moment_at(self.at), dict[bytes, Version]()
+            for reference in gone:
+                path = folder.resolve(reference.path)
+                if path and (version := await _version_for(catalogue, moment, path, reference)):
+                    versions[path], states[reference] = version, FileState.RESTORABLE
+            if not (restore and versions):
+                return
+            chosen = as_tree(_with_parents(catalogue, moment, versions))
+            done = await restore_files(files.stores, catalogue, chosen, folder.root, self.progress)
+        for note in done.notes():
+            self.progress.note(note)
+        if done.failed.count:
+            raise ThreefoldError(done.problems()[0], hint="remove the cause")
+        written = [each for each in gone if states[each] is FileState.RESTORABLE]
+        wrong = await asyncio.to_thread(_faulty, folder, written)
+        states |= {each: FileState.DIFFERENT if each in wrong else FileState.RESTORED for each in written}
+
+
+def _folder_of(files: ReferencedSet) -> Folder:
+    if not files.paths:
+        raise BadInput("the set is in a bucket", hint="get the files with `threefold files restore`, and upload them")
+    if not os.path.isdir(root := files.paths[0]):  # noqa: PTH112 - it never raises
+        raise NotFound(f"this user finds no folder {root} here", hint="run the command where the files are")
+    return Folder(root)
+
+
+def _faulty(folder: Folder, references: Sequence[Reference]) -> dict[Reference, FileState]:
+    return {each: _STATES[fault] for each in references if (fault := folder.examine(each))}
+
+
+def _chosen(catalogue: Catalogue, moment: Moment, path: bytes) -> Version | None:
+    """The path's version at the moment, or its last one before."""
+    first = next(catalogue.select(moment, under=path, deleted=True), None)
+    return first.version if first and first.version.path == path else None
+
+
+async def _version_for(catalogue: Catalogue, moment: Moment, path: bytes, reference: Reference) -> Version | None:
+    """The version that the row describes. The path may have been overwritten before the row changed.
+
+    With a checksum, any stored content can be verified. Without one, the version has to be of the same history.
+    """
+    chosen, others = _chosen(catalogue, moment, path), catalogue.versions(path)
+    if chosen and chosen.kind is Kind.LINK:
+        return chosen
+    if reference.digest is None:
+        others = [each for each in others[: others.index(chosen)] if each.line == chosen.line] if chosen else []
+    fitting = [
+        each
+        for each in (chosen, *reversed(others))
+        if each and each.kind is Kind.FILE and reference.size in {None, each.size}
+    ]
+    if reference.digest is None:
+        return next(iter(fitting), None)
+    tried = set()
+    for version in fitting:
+        if version.data not in tried and await _digest(catalogue, version, reference.algorithm) == reference.digest:
+            return version
+        tried.add(version.data)
+    return None
+
+
+async def _digest(catalogue: Catalogue, version: Version, algorithm: str) -> bytes:
+    digest = hashlib.new(algorithm, usedforsecurity=False)
+    for name in version.chunks:
+        digest.update(*await catalogue.stores.chunks([(name, catalogue.place(name))]))
+    return digest.digest()
+
+
+def _with_parents(catalogue: Catalogue, moment: Moment, versions: Mapping[bytes, Version]) -> Iterator[Chosen]:
+    """In tree order. A folder that was deleted with its files gets its owner and mode back."""
+    parents = {b"/".join(parts[:n]) for parts in (path.split(b"/") for path in versions) for n in range(len(parts))}
+    for path in sorted({*parents, *versions}, key=sort_key):
+        version = versions.get(path) or _chosen(catalogue, moment, path)
+        if version and (path in versions or version.kind is Kind.FOLDER):
+            yield Chosen(version, Why.CURRENT)
+
+
+def _report(name: str, states: Mapping[Reference, FileState], limit: int | None, problem: str = "") -> FilesReport:
+    counts, examples = Counter[str](), []
+    for path, state in dict.fromkeys((reference.path, state) for reference, state in states.items()):
+        counts[state.value] += 1
+        if counts[state.value] <= (limit or _EXAMPLES):
+            examples.append(FileRow(shown(path), state))
+    return FilesReport(name, problem=problem, examples=tuple(examples), **counts)
