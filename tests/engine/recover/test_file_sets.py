@@ -1,4 +1,4 @@
-"""Where a recovery puts the sets of files, how it continues, and what `verify` finds in them. On memory stores."""
+"""The sets of files in `recover`, `eject` and `verify`, on memory stores."""
 
 from __future__ import annotations
 
@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from tests.support.storage.written_versions import FOLDER, Content, WrittenSet, found_in
+from threefold.engine.eject.file_sets import export_sets
 from threefold.engine.recover.destination import MARKER
 from threefold.engine.recover.file_sets import FilesRequest, RecoveredSet, only_files_remain, recover_files
 from threefold.engine.recover.files_moment import moment_json
@@ -95,6 +96,27 @@ async def test_a_second_run_adds_what_failed_and_keeps_the_applications_work(
     sets = await _recover(written, tmp_path, production=True)
     assert (sets["docs"].complete, sets["a-key"].restored) == (True, None)
     assert [(tmp_path / "live" / name).read_bytes() for name in "abc"] == [b"overwritten", b"second", b"uploaded"]
+
+
+async def test_files_that_the_agent_had_not_stored_are_reported(written: WrittenSet, tmp_path: Path) -> None:
+    await written.store({b"c": b"third"}, pending=2)
+    docs = (await _recover(written, tmp_path))["docs"]
+    assert (docs.written, docs.complete) == (True, False)
+    assert docs.incomplete == "2 changed files of docs had not been stored yet"
+
+
+async def test_another_export_follows_deletions_and_keeps_the_deleted_files(
+    written: WrittenSet, tmp_path: Path
+) -> None:
+    store, stores = written.memory["S2"], written.stores
+    for changes in ({b"old/c": b"third"}, {b"old/c": None}):
+        await written.store(changes)
+        (found,) = await export_sets(
+            store, stores.keyring, stores.clock, ["docs"], Moment(0, 1), tmp_path, NoProgress()
+        )
+    assert found_in(tmp_path / "files/docs") == DOCS
+    assert found_in(tmp_path / "deleted-files/docs") == {b"": FOLDER, b"old": FOLDER, b"old/c": b"third"}
+    assert (found.files, found.deleted_files, found.problems) == (2, 1, [])
 
 
 def test_a_folder_inside_the_database_is_refused(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ from tests.support.storage.stored_data import KEYRING
 from tests.support.waiting import until
 from threefold.kernel.clock import SystemClock
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
-from threefold.storage.files.choice import NO_LIMIT, Branch
+from threefold.storage.files.choice import Branch
 from threefold.storage.files.journal_writer import begin_run
 from threefold.storage.files.objects import Completeness, Entry
 from threefold.storage.files.set_stores import SetStores
@@ -53,8 +53,8 @@ class WrittenSet:
         self.stores = SetStores(self.memory, KEYRING, SystemClock(), name)
         self._source, self._count = source, 0
 
-    async def store(self, entries: Mapping[bytes, Content], **fields: Any) -> None:
-        """``fields``: those of `Version` that differ from the defaults."""
+    async def store(self, entries: Mapping[bytes, Content], pending: int = 0, **fields: Any) -> None:
+        """``pending``: changes that are not stored yet. ``fields``: those of each `Version`."""
         stores, catalogue = self.stores, Catalogue(self.stores)
         opening = Entry(branches=(Branch(1, 1, 0, 0, microseconds(BEGAN)),), source=self._source)
         writer = await begin_run(catalogue, lambda *_: opening)
@@ -66,7 +66,7 @@ class WrittenSet:
             for path, content in entries.items():
                 version = base._replace(path=path, changed_us=changed, after=self._count, before=self._count)
                 records += encode(_with_content(version, content, packer)._replace(**fields))
-            entry, pack = await packer.entry(Entry(versions=records, completeness=(Completeness(1, NO_LIMIT, 0),)))
+            entry, pack = await packer.entry(Entry(versions=records, completeness=(Completeness(1, 0, pending),)))
             await uploads.finish()
         writer.append(entry, pack, packer)
         await until(lambda: writer.settled == writer.sent, "stored entry", every=0.001)

@@ -9,12 +9,13 @@ from datetime import datetime
 from rich.markup import escape
 from rich.table import Table
 
+from threefold.assembly.bootstrap.components import Components
 from threefold.assembly.bootstrap.recovery import recovery_points_of
 from threefold.cli.list.options import ListOptions
 from threefold.cli.shared.words import moment, table
 from threefold.engine.recover.after_upgrade import last_state_command
 from threefold.engine.recover.replay_plan import segment_begin, usable_snapshots
-from threefold.kernel.errors import NotFound
+from threefold.kernel.errors import NotFound, Unavailable
 from threefold.kernel.words import size
 from threefold.operations.status.recovery_points import RecoveryPoints, points_json
 from threefold.storage.files.set_stores import stored_sets
@@ -28,16 +29,23 @@ from threefold.storage.vault.revisions import original
 
 async def list_points(given: ListOptions) -> None:
     async with given.open("list") as parts:
-        points, sets = await asyncio.gather(recovery_points_of(parts, given.output.note), stored_sets(parts.stores))
+        points, names = await asyncio.gather(recovery_points_of(parts, given.output.note), _file_sets(parts))
     if points.extent is None and not points.catalogue.summaries:
         raise NotFound("the stores have no log and no snapshot yet", hint="start `threefold protect` or `threefold up`")
-    names = sorted(sets)
     given.output.result(
         points_json(points) | {"until": points.until, "file_sets": names},
         _table(points.catalogue),
         _describe(points),
         *([f"A recovery includes the files of {', '.join(names)}:\n  threefold files list"] if names else []),
     )
+
+
+async def _file_sets(parts: Components) -> list[str] | None:
+    """None: unknown."""
+    try:
+        return await stored_sets(parts.stores)
+    except Unavailable:
+        return None
 
 
 def _table(catalogue: Catalogue) -> Table:

@@ -13,6 +13,7 @@ from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import Components
 from threefold.assembly.settings.sections import Settings
+from threefold.cli.shared.words import moment
 from threefold.engine.health.commit_rules import wanted_standby_names
 from threefold.engine.recover.destination import shown_path
 from threefold.engine.recover.file_sets import FilesRequest, RecoveredSet, recover_files
@@ -22,6 +23,7 @@ from threefold.kernel.progress import Progress
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.kernel.words import plural, size
 from threefold.storage.files.set_stores import stored_sets
+from threefold.storage.files.version import time_of
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +42,7 @@ class FilesOutcome:
                 "original": each.original or None,
                 "complete": each.complete,
                 "error": each.error.message if each.error else None,
+                "incomplete": each.incomplete or None,
                 **(each.restored.facts() if each.restored else {}),
                 "notes": each.notes,
             }
@@ -73,13 +76,18 @@ class FilesOutcome:
         if self.error:
             message = f"the database is recovered, but its files are not: {self.error.message}"
             raise ThreefoldError(message, hint="; ".join(filter(None, (self.error.hint, again))))
-        if failed := [each for each in self.sets if not each.complete]:
+        if failed := [each for each in self.sets if not each.written]:
             hint = next(
                 (each.error.hint for each in failed if each.error), "`threefold verify --deep` shows the damage"
             )
             raise ThreefoldError(
                 f"the database is recovered, but not all files of {', '.join(each.name for each in failed)}",
                 hint="; ".join(filter(None, (hint, "" if "same command" in hint else again))),
+            )
+        if reasons := [each.incomplete for each in self.sets if each.incomplete]:
+            raise ThreefoldError(
+                f"the database is recovered, but files may be missing: {'; '.join(reasons)}",
+                hint="all that the stores have for this moment is restored; `threefold files list` shows later files",
             )
 
 
@@ -127,8 +135,9 @@ def _set_lines(found: RecoveredSet) -> list[str]:
     done, where = found.restored, f"[bold]{escape(shown_path(str(found.into)))}[/]"
     if done is None:
         return [f"{where} contains the files of {found.name}, from the earlier run."]
-    missing = "" if found.complete else f", [red]except {done.failed.count + done.conflicts.count:,}[/]"
+    missing = "" if found.written else f", [red]except {done.failed.count + done.conflicts.count:,}[/]"
     return [
         f"{where} contains {found.name}: {plural(done.files, 'file')}, {size(done.size)}{missing}.",
+        *([f"  the newest file is from {moment(time_of(done.newest_us))}"] if done.newest_us else []),
         *(f"  {escape(line)}" for line in (*done.problems(), *found.notes)),
     ]

@@ -165,7 +165,7 @@ def sentence(done: RecoveryResult, port: int | None) -> str:
         else:
             lines.append("It is not protected yet: point \\[system] dsn at it and start `threefold protect`.")
     else:
-        lines.append(f"The files belong to {done.owner}. PostgreSQL was not started: at its start, it replays the log.")
+        lines.append(f"Its files belong to {done.owner}. PostgreSQL was not started: at its start, it replays the log.")
     return "\n".join(lines)
 
 

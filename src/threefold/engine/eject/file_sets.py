@@ -65,10 +65,11 @@ async def _export(
             return 0, 0
         with disk_errors(to):
             (to / folder).mkdir(mode=0o700, exist_ok=True)
-        # An interrupted export may have left files that look complete, so all are compared.
+        # All files are compared, because of a power failure. An incomplete store deletes none of another store's.
         done = await restore_files(
             stores, catalogue, chain([first], rest), to / folder / found.name, progress,
-            follow=False, existing=Existing.MIRROR if folder == FILES else Existing.REPLACE, trusted_before_ns=0,
+            existing=Existing.MIRROR if folder == FILES and not incomplete else Existing.REPLACE,
+            trusted_before_ns=0, follow=False,
         )  # fmt: skip
         found.problems += done.problems()
         for note in done.notes() if folder == FILES else ():

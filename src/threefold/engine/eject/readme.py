@@ -150,7 +150,7 @@ that keeps their owners, which the `chown` below changes.
 |---|---|---|
 {rows}
 {problems}
-For an earlier recovery target, add those in `{DELETED_FILES}/`, which has the last content of each deleted file.
+For an earlier recovery target, add those in `{DELETED_FILES}/` with `cp -an`: the last content of each deleted file.
 Earlier versions of overwritten files are not exported.
 """
 

@@ -167,6 +167,7 @@ def _count(version: Version, why: Why, result: Restored, name: bytes) -> None:
     if version.kind is Kind.FILE:
         result.files += 1
         result.size += version.size
+        result.newest_us = max(result.newest_us, version.changed_us)
     result.links += version.kind is Kind.LINK
     if why is not Why.CURRENT:
         result.extra.setdefault(why, Listing()).add(version.path or name)

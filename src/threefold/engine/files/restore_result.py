@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from threefold.kernel.words import plural
 from threefold.storage.files.choice import Why
-from threefold.storage.files.version import shown
+from threefold.storage.files.version import shown, time_of
 
 MAX_LISTED: Final = 100
 _MAX_IN_NOTE: Final = 3
@@ -58,6 +58,7 @@ class Restored:
     unchanged: int = 0
     removed: int = 0
     seconds: float = 0.0
+    newest_us: int = 0  # the time of the last change among the files
     failed: Listing = field(default_factory=Listing)
     conflicts: Listing = field(default_factory=Listing)
     extra: dict[Why, Listing] = field(default_factory=dict)
@@ -95,6 +96,7 @@ class Restored:
             "bytes": self.size,
             "bytes_fetched": self.fetched,
             "unchanged": self.unchanged,
+            "last_change": time_of(self.newest_us) if self.newest_us else None,
             "seconds": self.seconds,
             "failed": self.failed.facts(),
             "conflicts": self.conflicts.facts(),

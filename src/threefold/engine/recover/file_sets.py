@@ -59,7 +59,10 @@ class FilesRequest:
 
 @dataclass(slots=True)
 class RecoveredSet:
-    """``original``: its path or URL on the old site. ``restored``: None after an ``error``, or if it was done."""
+    """``original``: its path or URL on the old site. ``restored``: None after an ``error``, or if it was done.
+
+    ``incomplete``: why the stores themselves may lack files of this moment.
+    """
 
     name: str
     original: str = ""
@@ -67,10 +70,15 @@ class RecoveredSet:
     restored: Restored | None = None
     error: ThreefoldError | None = None
     notes: list[str] = field(default_factory=list)
+    incomplete: str = ""
     resumed: bool = False
 
     @property
     def complete(self) -> bool:
+        return self.written and not self.incomplete
+
+    @property
+    def written(self) -> bool:
         """After an interruption, a conflict is a file that the application has written since."""
         done = self.restored
         return self.error is None and (done is None or done.complete or (self.resumed and not done.failed.count))
@@ -95,6 +103,8 @@ async def recover_files(
     """Restore the ``stored`` and the configured sets, after `recover` with ``files``. Each has its own error."""
     recovery = _FilesRecovery(request, progress)
     sets = [RecoveredSet(name) for name in sorted({*request.configured, *stored})]
+    if sets:
+        progress.note("the database is recovered; its files follow")
     async with AsyncExitStack() as stack:
         ready = []
         for each in sets:  # all paths are taken first, because one set may be inside another
@@ -111,7 +121,7 @@ async def recover_files(
                 await recovery.restore(each, set_stores, catalogue)
             except ThreefoldError as error:
                 each.error = error
-    if all(each.complete for each in sets):
+    if all(each.written for each in sets):
         recovery.finish(sets)
     return sets
 
@@ -126,17 +136,19 @@ class _FilesRecovery:
 
     def take_path(self, found: RecoveredSet, catalogue: Catalogue) -> None:
         found.original = self._request.configured.get(found.name, catalogue.source)
+        found.incomplete = catalogue.incomplete(self._moment)
         root = next(catalogue.select(self._moment), None)
         if root is None:
             raise NotFound(
-                catalogue.incomplete(self._moment) or "the stores have none of its files for this moment",
+                found.incomplete or "the stores have none of its files for this moment",
                 hint=f"`threefold files restore {found.name} --into DIR` restores its newest state",
             )
+        kind = Kind.FOLDER if root.version.path else root.version.kind
         taken = self._record["taken"]
         obstacles: list[str] = []
         for path in self._request.candidates(found.name, found.original):
             found.resumed = taken.get(str(path)) == found.name
-            why = "belongs to another set" if str(path) in taken else _obstacle(path, root.version.kind)
+            why = "belongs to another set" if str(path) in taken else _obstacle(path, kind)
             if found.resumed or not why:
                 found.into, found.notes = path, [f"{each}, so the files are in {path}" for each in obstacles]
                 taken[str(path)] = found.name
@@ -155,8 +167,8 @@ class _FilesRecovery:
         found.restored = await restore_files(
             stores, catalogue, chosen, found.into, self._progress, existing=Existing.RESUME
         )
-        found.notes += filter(None, [catalogue.incomplete(self._moment), *found.restored.notes()])
-        if found.complete:
+        found.notes += found.restored.notes()
+        if found.written:
             self._record["done"].append(str(found.into))
             self._save(self._record)
 
