@@ -4,20 +4,24 @@ A listing only says what may be missing. Each object is decrypted and verified b
 object is created once, so a copy never replaces anything. An entry is copied only if it counts: it belongs to an epoch
 that is over, or is settled in the current one. Seals are copied only to the other slots.
 
+The files agent writes to the stores on its own, so only a regular pass finds the third copies that it has left out.
+
 The notice of an upgrade is the one exception: it is a beacon, and a newer one replaces an older one.
 """
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 from threefold.engine.protect.deployment import Deployment
 from threefold.engine.protect.fill_documents import DocumentRule
+from threefold.engine.protect.fill_files import JOURNAL, slot_copy
 from threefold.kernel import sealed_document
 from threefold.kernel.errors import Damaged
 from threefold.kernel.keys import Keyring
+from threefold.storage.files import objects as file_objects
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.deferred_entries import is_deferred
 from threefold.storage.quorum.documents import open_document
@@ -26,7 +30,7 @@ from threefold.storage.quorum.obsolete_keys import obsolete_keys_on
 from threefold.storage.quorum.upgrade_notice import copy_notice
 from threefold.storage.quorum.validation import EntryFilter, check_log_object, fits_slot
 from threefold.storage.stores.confirm import Stored, create_confirmed
-from threefold.storage.stores.store import ObjectStore, Unknown, list_keys, list_pages
+from threefold.storage.stores.store import Gone, ObjectStore, Unknown, list_keys, list_pages
 from threefold.storage.vault.delete_intents import read_marks
 from threefold.storage.vault.validation import check_object
 
@@ -34,13 +38,14 @@ from threefold.storage.vault.validation import check_object
 _VAULT = ("snapshots/", "packs/")
 _PARALLEL_SMALL = 8  # one at a time would take hours with a distant store
 _PARALLEL_LARGE = 2  # segments and packs: this many are in memory
+_SMALL = ("keys", object_keys.EPOCHS, object_keys.LOG, object_keys.TIMELINES, object_keys.DOCUMENTS, JOURNAL)
 # Objects of the layers above: encrypted with the key of a purpose, and with their own name as the header.
 _SEALED = {"switches": "switch", "degraded": "degraded", "intake": "intake"}
-_PRUNED = ("snapshots", "packs", object_keys.WAL)
-_LOG = (object_keys.LOG, object_keys.TIMELINES, object_keys.WAL, "snapshots", "packs")
-_PREFIXES = ("keys", object_keys.EPOCHS, object_keys.MEMBERS, "switches", "degraded", *_LOG, object_keys.DOCUMENTS)
+_PRUNED = ("snapshots", "packs", object_keys.WAL, object_keys.FILES)
+_DATA = (object_keys.LOG, object_keys.TIMELINES, object_keys.WAL, "snapshots", "packs", object_keys.FILES)
+_PREFIXES = ("keys", object_keys.EPOCHS, object_keys.MEMBERS, "switches", "degraded", *_DATA, object_keys.DOCUMENTS)
 # For a store that joins (store_replacement.py): what may be copied at any time, and what the last pass copies.
-AHEAD = ("keys", object_keys.EPOCHS, "degraded", *_LOG, object_keys.DOCUMENTS)
+AHEAD = ("keys", object_keys.EPOCHS, "degraded", *_DATA, object_keys.DOCUMENTS)
 LAST = (*_PREFIXES, "intake")
 _ALL_DOCUMENTS = DocumentRule()
 
@@ -75,7 +80,7 @@ async def fill(  # noqa: PLR0913 - options with defaults, given by name
     ``first_deferred``: for a joining store, the slot from which on entries may be left out (deferred_entries.py).
     """
     answering = list(sources)
-    pass_ = _Pass(target, keyring, codec, counts, progress, lambda key: documents.copy_of(key, answering, keyring))
+    pass_ = _Pass(target, keyring, codec, counts, progress, sources=answering, documents=documents)
     # First, because its readers count the answer of a store that is still being filled.
     pass_.complete = await copy_notice({each.name: each for each in (target, *sources)}, [target.name], keyring)
     # Objects that were replaced or are being pruned must not be copied back from a store that still has them.
@@ -96,7 +101,7 @@ async def fill(  # noqa: PLR0913 - options with defaults, given by name
             wanted = sizes.keys() - have - replaced
             if wanted and prefix in _PRUNED:
                 wanted -= (await read_marks([target, *sources], keyring)).intent_keys()
-            have |= await pass_.copy(source, sorted(wanted), prefix)
+            have |= await pass_.copy(source, sorted(wanted))
             if pass_.target_fails:
                 return FillResult(pass_.objects, pass_.bytes, complete=False)
     return FillResult(pass_.objects, pass_.bytes, pass_.complete, tuple(sorted(pass_.damaged)))
@@ -130,10 +135,8 @@ async def fill_joined(
     done = await fill(target, sources, keyring, codec, counts)
     damaged = {key for key in done.damaged if key.startswith(f"{object_keys.LOG}/")}
     if damaged and left is not None:
-        pass_ = _Pass(
-            target, keyring, codec, counts, lambda _: None, lambda key: _ALL_DOCUMENTS.copy_of(key, [], keyring)
-        )
-        damaged -= await pass_.copy(left, sorted(damaged), object_keys.LOG)
+        pass_ = _Pass(target, keyring, codec, counts, lambda _: None, sources=[left])
+        damaged -= await pass_.copy(left, sorted(damaged))
     return replace(done, complete=done.complete and not damaged, damaged=tuple(sorted(damaged)))
 
 
@@ -162,9 +165,12 @@ class _Pass:
         codec: Codec,
         counts: EntryFilter,
         progress: Callable[[int], None],
-        document: Callable[[str], Awaitable[bytes | Unknown | None]],
+        *,
+        sources: Sequence[ObjectStore],
+        documents: DocumentRule = _ALL_DOCUMENTS,
     ) -> None:
-        self._document = document
+        self._sources = sources
+        self._documents = documents
         self._target = target
         self._keyring = keyring
         self._codec = codec
@@ -176,29 +182,36 @@ class _Pass:
         self.damaged: set[str] = set()
         self.target_fails = False
 
-    async def copy(self, source: ObjectStore, wanted: Sequence[str], prefix: str) -> set[str]:
+    async def copy(self, source: ObjectStore, wanted: Sequence[str]) -> set[str]:
         """Copy objects, and return the keys that the target has now."""
         there: set[str] = set()
-        left = iter(wanted)
 
-        async def work() -> None:
+        async def work(left: Iterator[str]) -> None:
             for key in left:
                 if self.target_fails:
                     return
                 if await self._copy(source, key):
                     there.add(key)
 
-        small = prefix in {"keys", object_keys.EPOCHS, object_keys.LOG, object_keys.TIMELINES, object_keys.DOCUMENTS}
-        await asyncio.gather(*(work() for _ in range(_PARALLEL_SMALL if small else _PARALLEL_LARGE)))
+        for small, parallel in ((True, _PARALLEL_SMALL), (False, _PARALLEL_LARGE)):
+            left = iter([key for key in wanted if key.startswith(_SMALL) is small])
+            await asyncio.gather(*(work(left) for _ in range(parallel)))
         return there
 
+    async def _read(self, source: ObjectStore, key: str) -> bytes | Gone | Unknown | None:
+        if key.startswith(f"{object_keys.DOCUMENTS}/"):
+            return await self._documents.copy_of(key, self._sources, self._keyring)
+        if key.startswith(JOURNAL):
+            return await slot_copy(key, source, self._sources, self._keyring, settled_only=self._documents.settled_only)
+        return await source.read(key)
+
     async def _copy(self, source: ObjectStore, key: str) -> bool:
-        body = await (self._document(key) if key.startswith(f"{object_keys.DOCUMENTS}/") else source.read(key))
-        if not isinstance(body, bytes):
-            self.complete = self.complete and not isinstance(body, Unknown)
-            return False
-        # Decrypting a pack or a segment is slow, so it runs in a thread. Codecs are not thread-safe.
         try:
+            body = await self._read(source, key)
+            if not isinstance(body, bytes):
+                self.complete = self.complete and not isinstance(body, Unknown)
+                return False
+            # Decrypting a pack or a segment is slow, so it runs in a thread. Codecs are not thread-safe.
             if not await asyncio.to_thread(_may_be_copied, key, body, self._keyring, self._codec.fork(), self._counts):
                 return False
         except Damaged:
@@ -228,6 +241,9 @@ def open_object(key: str, body: bytes, keyring: Keyring, codec: Codec) -> LogObj
     """Decrypt an object; returns it if it is part of the log. Raises Damaged, also if it does not match its key."""
     if key.startswith(_VAULT):
         check_object(key, body, keyring)
+        return None
+    if key.startswith(f"{object_keys.FILES}/"):
+        file_objects.check_object(key, body, keyring)
         return None
     if key.startswith(f"{object_keys.DOCUMENTS}/"):
         open_document(key, keyring, body)

@@ -5,8 +5,8 @@ The order of the steps is the safety argument (docs/adr/0009-replace-a-store.md)
 1. While the old three stores still vote, most of the data is copied and then read back. Data that this pass misses does
    no harm.
 2. An epoch begins the middle membership, which consists of the two stores that stay. Its notice is written to both.
-3. A leader of the middle copies once more. Only this pass counts, because now nothing can settle that the two stores do
-   not hold.
+3. A leader of the middle fences the files agents (fill_files.py), and copies once more. Only this pass counts, because
+   now nothing can settle that the two stores do not hold.
 4. The new store gets its ``format`` object, and another epoch ends the middle.
 5. The next leader copies the newest entries, which both passes leave out (quorum/deferred_entries.py).
 
@@ -25,9 +25,10 @@ from dataclasses import dataclass, field, replace
 
 from threefold.engine.protect.fill import AHEAD, LAST, fill, open_object
 from threefold.engine.protect.fill_documents import DocumentRule
+from threefold.engine.protect.fill_files import fence_sets
 from threefold.engine.protect.log_init import admit
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import Damaged, NotFound, Unavailable
+from threefold.kernel.errors import Damaged, NotFound, ThreefoldError, Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.report import Report
 from threefold.storage.quorum import object_keys
@@ -113,6 +114,7 @@ class JoiningStore:
     reason: str = "waits to be filled"
     refused: bool = False  # not tried again in this epoch
     _probed: bool = False
+    _fenced: bool = False
     _verified: set[str] = field(default_factory=set)
 
     async def ahead(self, counts: EntryFilter) -> bool:
@@ -131,7 +133,7 @@ class JoiningStore:
         until it ends; so the data of the first pass is not read back again.
         """
         self.reason = "is getting the data that arrived while it was filled"
-        if not await self._ensure_announced():
+        if not await self._ensure_announced() or not await self._fence_files():
             return False
         if reason := await self._undecided():
             self._set_reason(reason)
@@ -160,6 +162,17 @@ class JoiningStore:
         except Unavailable as error:
             self._set_reason(error.message)
             return False
+        return True
+
+    async def _fence_files(self) -> bool:
+        """Fence once, because each time the agents scan their folders again."""
+        try:
+            if not self._fenced:
+                await fence_sets(dict(zip(self.membership.stores, self.staying, strict=True)), self.keyring, self.clock)
+        except ThreefoldError as error:
+            self._set_reason(f"cannot move the files agents to the new stores: {error.message}")
+            return False
+        self._fenced = True
         return True
 
     async def _may_join(self) -> bool:

@@ -1,0 +1,54 @@
+"""What filling a store has to know of the application's files: which seals to copy, and how to stop their agents.
+
+Every object under ``files/`` but a seal is copied from any store. For an entry, that has the effect of a delayed
+request of its writer. A seal on one store may share its slot with a confirmed entry on the other two, and a second copy
+of the seal would hide that entry. So it is copied if two sources hold a seal, or if all have answered and none has the
+entry. In the second case, a joining store gets it with the last pass, when the old stores can confirm no more entries.
+"""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Fenced
+from threefold.kernel.keys import Keyring
+from threefold.kernel.majority import QUORUM
+from threefold.storage.files import object_keys
+from threefold.storage.files.journal_writer import fence
+from threefold.storage.files.objects import is_seal
+from threefold.storage.files.set_stores import SetStores, stored_sets
+from threefold.storage.stores.store import Gone, ObjectStore, Unknown
+
+JOURNAL = f"{object_keys.PREFIX}/{object_keys.JOURNAL}/"
+
+
+async def slot_copy(
+    key: str, source: ObjectStore, sources: Sequence[ObjectStore], keyring: Keyring, *, settled_only: bool
+) -> bytes | Gone | Unknown | None:
+    """The object to create in a slot that ``source`` lists, or None. Raises Damaged."""
+    body = await source.read(key)
+    if not isinstance(body, bytes) or not is_seal(key, body, keyring):
+        return body
+    others = await asyncio.gather(*(each.read(key) for each in sources if each is not source))
+    copies = [each for each in others if isinstance(each, bytes)]
+    if any(len(each) == len(body) for each in copies):  # all seals have one size, and entries are longer
+        return body
+    if copies:
+        return copies[0]  # the entry, which the caller verifies
+    if len(others) < QUORUM - 1 or any(isinstance(each, Unknown) for each in others):
+        return Unknown("a store does not answer")
+    return None if settled_only else body
+
+
+async def fence_sets(staying: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> None:
+    """End every run that began before the replacement was announced. Raises Unavailable, Damaged.
+
+    An agent checks the membership once for each run. So afterwards each confirmed entry and its packs are either on a
+    store that stays already, where the last pass finds them, or are written to both of them.
+    """
+    for name in await stored_sets(staying):
+        with suppress(Fenced):  # by a run that began after the announcement
+            await fence(SetStores(staying, keyring, clock, name))
