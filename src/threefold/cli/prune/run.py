@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import asdict
 from functools import partial
 
+from rich.markup import escape
 from rich.table import Table
 
 from threefold.assembly.bootstrap.components import check_membership
@@ -31,17 +32,14 @@ async def prune(given: PruneOptions) -> None:
                 policy,
                 repack=thresholds_of(parts.settings),
                 still_members=partial(check_membership, parts),
+                file_sets=[each.name for each in parts.settings.files],
             )
             report = await pruning.run(dry_run=given.dry_run)
     output.result(asdict(report), *_human(report, policy))
 
 
 def _human(report: PruneReport, policy: RetentionPolicy) -> list[Table | str]:
-    kept = facts_table("Kept")
-    for name, why in sorted(report.kept.items()):
-        kept.add_row(name, why)
-    kept.add_row("log", f"from {report.wal_from} on" if report.wal_from else "all of it")
-    lines: list[Table | str] = [kept, *report.notes]
+    lines: list[Table | str] = [_kept(report), *report.notes]
     would = "would be " if report.dry_run else ""
     if report.dry_run and report.due:
         lines.append(
@@ -51,7 +49,7 @@ def _human(report: PruneReport, policy: RetentionPolicy) -> list[Table | str]:
     elif report.deleted:
         where = ", ".join(f"{number} on {name}" for name, number in sorted(report.deleted.items()))
         lines.append(f"Deleted: {where}; {size(report.freed_bytes)} freed.")
-    lines += _repack_lines(report, policy)
+    lines += [*_repack_lines(report, policy), *_file_lines(report)]
     if report.marked:
         lines.append(
             f"{plural(len(report.marked), 'object')} ({size(report.marked_bytes)}) {would}marked: no recovery point "
@@ -72,9 +70,20 @@ def _human(report: PruneReport, policy: RetentionPolicy) -> list[Table | str]:
         )
     for name, keys in sorted(report.held.items()):
         lines.append(f"[yellow]{name} did not delete {plural(len(keys), 'object')}:[/] {keys[0]} ...")
-    if not (report.marked or report.deleted or report.due or report.waiting or report.locked or report.repack.packs):
+    expires = report.repack.packs or any(each.expired for each in report.files.values())
+    if not (report.marked or report.deleted or report.due or report.waiting or report.locked or expires):
         lines.append("[green]Nothing to delete: recovery points need everything that is stored.[/]")
     return lines
+
+
+def _kept(report: PruneReport) -> Table:
+    kept = facts_table("Kept")
+    for name, why in sorted(report.kept.items()):
+        kept.add_row(name, why)
+    kept.add_row("log", f"from {report.wal_from} on" if report.wal_from else "all of it")
+    for name, pruned in report.files.items():
+        kept.add_row(f"files {name}", pruned.kept)
+    return kept
 
 
 def _repack_lines(report: PruneReport, policy: RetentionPolicy) -> list[str]:
@@ -93,6 +102,20 @@ def _repack_lines(report: PruneReport, policy: RetentionPolicy) -> list[str]:
     if repack.put_off:
         lines.append(f"[yellow]Repacking is postponed:[/] {repack.put_off}.")
     lines += [f"[yellow]Pack {pack} was not repacked:[/] {why}" for pack, why in sorted(repack.left.items())]
+    return lines
+
+
+def _file_lines(report: PruneReport) -> list[str]:
+    lines = []
+    for name, pruned in report.files.items():
+        if pruned.put_off:
+            lines.append(f"[yellow]Old versions of the files of {name} are kept:[/] {escape(pruned.put_off)}.")
+        elif pruned.expired or pruned.moved_bytes:
+            expire, move = ("would expire", "would be moved") if report.dry_run else ("expired", "moved")
+            lines.append(
+                f"Files {name}: {plural(pruned.expired, 'old version')} {expire}, "
+                f"{size(pruned.moved_bytes)} {move} into new packs."
+            )
     return lines
 
 

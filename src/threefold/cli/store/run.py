@@ -99,6 +99,11 @@ def _loss(report: ScrubReport) -> Damaged:
     point = report.newest_point
     if all(key.startswith("documents/") for key in report.lost):
         hint = "recovery is not affected; if this key file is up to date, delete the damaged documents by hand"
+    elif all(key.startswith("files/") for key in report.lost):
+        hint = (
+            "the database is not affected; to store the present files again, start their agent once with "
+            "`threefold files run --store-all`"
+        )
     elif point is None:
         hint = "if a store is unavailable, bring it back and run `threefold store scrub` again"
     else:
@@ -145,24 +150,23 @@ def _roles(parts: Components) -> dict[str, str]:
 
 
 def _status_tables(inventory: Inventory, roles: Mapping[str, str]) -> list[Table | str]:
+    has_files = any(each.holds.get("files", StoreListing()).objects for each in inventory.stores)
+    purposes = ("log", "wal", "packs", "manifests", *(["files"] if has_files else []))
     rows = table(
         "store",
         "role",
         "objects",
-        "log",
-        "wal",
-        "packs",
-        "manifests",
+        *purposes,
         "missing",
         "damaged",
         "answered",
         "p50",
         "p99",
         "score",
-        spare=("log", "wal", "packs", "manifests", "p50"),
+        spare=(*purposes, "p50"),
     )
     for each in inventory.stores:
-        holds = [each.holds.get(purpose, StoreListing()) for purpose in ("log", "wal", "packs", "manifests")]
+        holds = [each.holds.get(purpose, StoreListing()) for purpose in purposes]
         score = each.score
         rows.add_row(
             each.name,
@@ -179,7 +183,9 @@ def _status_tables(inventory: Inventory, roles: Mapping[str, str]) -> list[Table
     last = "No scrub yet. To verify everything: threefold store scrub"
     if scrub.run:
         last = f"Last scrub started {scrub.started}, " + (
-            "finished." if scrub.finished else f"not finished: it has reached {scrub.prefix}/."
+            "finished."
+            if scrub.finished
+            else f"not finished: it has reached {scrub.prefix or scrub.after.partition('/')[0]}/."
         )
     troubles = [
         f"[red]{each.name} could not be listed completely:[/] {each.trouble}"

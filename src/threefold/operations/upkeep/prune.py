@@ -9,7 +9,7 @@ Objects under a retention lock stay until the lock ends, and so does everything 
 before the intent is written; the mark of a locked object stays for a later run.
 
 Between the two phases, the run repacks packs that hold few live bytes (sparse.py, repack.py), so that the old packs can
-be deleted too.
+be deleted too. For the same reason it compacts the application's files (file_sets.py).
 
 Nothing is deleted on a store whose listing is incomplete. At least two stores must list completely. On each store
 manifests are deleted first, and packs and segments only when the store no longer lists the deleted manifests: a store
@@ -33,11 +33,13 @@ from threefold.kernel.majority import QUORUM, STORES
 from threefold.kernel.progress import Progress
 from threefold.kernel.sealed_document import nonce_from
 from threefold.kernel.tasks import cancel_and_wait
+from threefold.operations.upkeep.file_sets import PrunedSet, by_set, horizon_of
 from threefold.operations.upkeep.listing import union
 from threefold.operations.upkeep.reachability import FORK_BYTES, Survey, deletable_now
 from threefold.operations.upkeep.repack import Repack, RepackReport
 from threefold.operations.upkeep.sparse import Thresholds, plan_repack
 from threefold.operations.upkeep.survey import PREFIXES, Surveyor, SurveyResult
+from threefold.storage.quorum.object_keys import FILES
 from threefold.storage.quorum.objects import ZERO_LSN
 from threefold.storage.stores.confirm import Stored, create_confirmed
 from threefold.storage.stores.store import Locked, ObjectStore, Unknown
@@ -81,13 +83,18 @@ class PruneReport:
     held: dict[str, list[str]] = field(default_factory=dict)  # store → keys that the store did not delete
     away: dict[str, str] = field(default_factory=dict)  # store → why it was skipped or only partly processed
     repack: RepackReport = field(default_factory=RepackReport)
+    files: dict[str, PrunedSet] = field(default_factory=dict)  # by the name of the set
     notes: list[str] = field(default_factory=list)
+
+
+async def _always_members() -> None:
+    return
 
 
 class Prune:
     """One prune run."""
 
-    def __init__(
+    def __init__(  # noqa: PLR0913 - options with defaults, given by name
         self,
         stores: Mapping[str, ObjectStore],
         keyring: Keyring,
@@ -97,12 +104,13 @@ class Prune:
         *,
         fork_bytes: int = FORK_BYTES,
         repack: Thresholds | None = None,
-        still_members: Callable[[], Awaitable[None]] | None = None,
+        still_members: Callable[[], Awaitable[None]] = _always_members,
+        file_sets: Collection[str] = (),
     ) -> None:
         """``repack`` None disables repacking. ``still_members`` raises Unavailable if the membership has changed.
 
         After a membership change, a process that queries two of the new stores could miss an intent that is only on two
-        of the old ones.
+        of the old ones. ``file_sets``: the sets in the settings; others keep all their versions.
         """
         self._stores = stores
         self._keyring = keyring
@@ -111,6 +119,7 @@ class Prune:
         self._policy = policy
         self._thresholds = repack
         self._still_members = still_members
+        self._file_sets = file_sets
         self._surveyor = Surveyor(stores, keyring, clock, progress, policy, fork_bytes=fork_bytes)
 
     async def run(self, *, dry_run: bool = False) -> PruneReport:
@@ -139,6 +148,8 @@ class Prune:
             report.freed_bytes = _total_bytes(seen.survey, report.due)
         if self._thresholds is not None and not seen.verdict.blocked:
             seen = await self._repack(self._thresholds, seen, report.repack, dry_run=dry_run)
+        if seen.survey.listed[FILES]:
+            seen = await self._expire_files(seen, report)
         report.marked = sorted(seen.verdict.keys - marks.marked_keys())
         report.marked_bytes = _total_bytes(seen.survey, report.marked)
         if report.marked and not dry_run:
@@ -168,7 +179,7 @@ class Prune:
         intent_keys = list(expired)
         due = mark.keys & before.verdict.keys
         candidates = frozenset(await self._deletable(due, before.survey, report))
-        to_delete = frozenset[str]()
+        to_delete, undecided = frozenset[str](), mark.keys & before.files.undecided
         if candidates:
             self._progress.step("prune-delete", "deleting what was marked", total=len(candidates), unit="objects")
             first_intent = intent = await self._write_intent(mark, candidates)
@@ -176,6 +187,7 @@ class Prune:
             try:
                 seen = await self._surveyor.survey(own=first_intent.key)
                 to_delete = candidates & seen.verdict.keys
+                undecided |= candidates & seen.files.undecided
                 if to_delete and to_delete != candidates:
                     intent = await self._write_intent(mark, to_delete)
             except ThreefoldError:
@@ -195,7 +207,7 @@ class Prune:
             for error in ended:
                 if error is not None:
                     raise error
-        waiting = due - candidates
+        waiting = (due - candidates) | undecided
         spared = mark.keys - to_delete - waiting - self._already_deleted(mark, before.survey)
         report.spared += sorted(spared)
         unsure = report.away or any(set(keys) & mark.keys for keys in report.held.values())
@@ -336,11 +348,10 @@ class Prune:
         """
         if self._clock.now() - intent.at >= _INTENT_VALID_FOR:
             return False
-        if self._still_members is not None:
-            try:
-                await self._still_members()
-            except Unavailable:
-                return False
+        try:
+            await self._still_members()
+        except Unavailable:
+            return False
         pending = {asyncio.create_task(store.read(intent.key, length=1)) for store in self._stores.values()}
         on = 0
         try:
@@ -384,6 +395,30 @@ class Prune:
         # If the repack stopped early, some manifests still name the old packs, so nothing is saved until a later run.
         report.won_bytes = 0 if done.stopped else sum(e.dead for e in plan.packs if e.pack in done.packs) * copies
         return await self._surveyor.survey()
+
+    async def _expire_files(self, seen: SurveyResult, report: PruneReport) -> SurveyResult:
+        """Drop the versions of files that no stored snapshot needs, then survey again."""
+        if report.deleted:
+            seen = await self._surveyor.survey()
+        deleted = set(report.due)
+        snapshots = [each for name, each in seen.survey.summaries.items() if snapshot_key(name) not in deleted]
+        repack = self._thresholds is not None and not seen.away and len(self._stores) == STORES
+        for name in sorted(by_set(seen.survey.listed[FILES])):
+            if name not in self._file_sets:
+                report.files[name] = PrunedSet("all versions: the set is not in the settings")
+            elif seen.verdict.blocked:
+                report.files[name] = PrunedSet("all versions", put_off=seen.verdict.blocked)
+            else:
+                self._progress.step("prune-files", f"compacting the files of {name}", unit="objects")
+                report.files[name] = await self._surveyor.file_sets.expire(
+                    name, horizon_of(snapshots), self._still_members, repack=repack, dry_run=report.dry_run
+                )
+        if any(each.compacted for each in report.files.values()):
+            seen = await self._surveyor.survey()
+        report.notes += [
+            f"replaced objects of the files of {name} are kept: {why}" for name, why in seen.files.why.items()
+        ]
+        return seen
 
     # --- marks ---
 

@@ -19,6 +19,7 @@ Prune deletes:
   (quorum/log_walk.py, quorum/segments.py). Without that segment it would depend on a possibly stale listing, and could
   conclude that an epoch ended at its slot 0. So this segment and all later ones stay. The fork point of a new timeline
   may also need earlier log: it is less than one WAL record before the end of the log, and so less than `FORK_BYTES`.
+- *Objects of the application's files* that a newer manifest of their set replaces (file_sets.py).
 
 A manifest that was written after another prune's survey may still lose packs to that prune. The process that takes the
 snapshot detects this and withdraws it (vault/delete_intents.py), unless it crashes first; a revision is never

@@ -10,6 +10,8 @@ If the needed objects cannot be determined, for example because the log is unrea
 objects count as needed. Manifests first seen less than `_SETTLED` ago are skipped: their snapshot may still be
 withdrawn (vault/delete_intents.py), and `threefold snapshot` locks its own objects once the snapshot is final.
 
+The journal of the application's files is locked too, because its entries hold the content of small files.
+
 Documents stay locked, except those that their writer removes: earlier working copies and links of the plan, and the
 timeline entries of incidents, which are filed in the CRM. These keep the lock of their creation until it ends.
 """
@@ -86,6 +88,7 @@ class Renewal:
         self._surveyor = Surveyor(stores, keyring, clock, self._progress, policy)
         self._known: dict[tuple[str, str], datetime] = {}
         self._old = _SETTLED if once else min(_OLD, period / 2)
+        self._replaced_files: set[str] = set()
         self._first_seen: dict[str, float] = {}  # snapshots, by the monotonic clock
 
     async def run_pass(self) -> RenewalResult:
@@ -95,16 +98,19 @@ class Renewal:
         free, settled = await self._find_unneeded(done)
         free |= await self._replaced_wrapped_keys() | await self._unneeded_documents()
         self._progress.step("lock", "making locks longer", unit="objects")
+        needed: set[str] = set()
         for prefix in (*LOCKED_PREFIXES, MANIFESTS):
             silent: dict[str, str] = {}
             async for seen in union(self._locking, prefix, self._clock, silent):
                 if seen.key in free or (prefix == MANIFESTS and settled is not None and seen.key not in settled):
                     continue
+                needed.add(seen.key)
                 await self._extend_locks(done, [seen.key], seen.sizes)
                 self._progress.advance(1)
             for name, reason in silent.items():
                 done.why.setdefault(name, f"cannot list {prefix}: {reason}")
                 done.failed.setdefault(name, []).append(f"{prefix}/")
+        self._known = {copy: until for copy, until in self._known.items() if copy[1] in needed}
         return done
 
     async def _replaced_wrapped_keys(self) -> set[str]:
@@ -144,7 +150,11 @@ class Renewal:
             if now - self._first_seen.setdefault(name, now) < min_age
             and self._clock.now() - summary.stopped < self._old
         }
-        return seen.verdict.keys, {snapshot_key(name) for name in seen.survey.summaries.keys() - young}
+        # Replaced objects are never needed again, so those of an undecided set stay as they were last found.
+        self._replaced_files = seen.files.unneeded | (self._replaced_files & seen.files.undecided)
+        return seen.verdict.keys | self._replaced_files, {
+            snapshot_key(name) for name in seen.survey.summaries.keys() - young
+        }
 
     async def _extend_locks(self, done: RenewalResult, keys: Iterable[str], names: Collection[str]) -> None:
         wanted = [(name, key) for key in keys for name in self._locking if name in names]

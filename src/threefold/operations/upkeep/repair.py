@@ -31,9 +31,12 @@ from threefold.operations.upkeep.repair_plan import (
     ObjectCopy,
     RepairPlan,
     document_sources,
+    is_file_slot,
     plan_repair,
     prefix_of,
+    slot_sources,
 )
+from threefold.storage.files import objects as file_objects
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.documents import open_document
 from threefold.storage.quorum.objects import Codec
@@ -110,6 +113,8 @@ class Repairer:
             good = [name for name in good if copies[name].entry]
         elif prefix_of(key) == object_keys.DOCUMENTS:
             good = document_sources(copies)
+        elif is_file_slot(key):
+            good = slot_sources(copies)
         if decision.lost:
             states = ", ".join(f"{copy.state.value} on {name}" for name, copy in copies.items())
             findings.append(Defect("", key, "lost", states))
@@ -173,10 +178,13 @@ class Repairer:
         return sha256(open_document(key, self._keyring, body) if is_document else body).digest()
 
     def _check(self, key: str, body: bytes) -> bool:
-        """Verify the object. Returns whether it is a log entry. Raises Damaged."""
+        """Verify the object. Returns whether it is an entry of the log or of the files' journal. Raises Damaged."""
         prefix = prefix_of(key)
         if prefix in _VAULT:
             check_object(key, body, self._keyring)
+        elif prefix == object_keys.FILES:
+            file_objects.check_object(key, body, self._keyring)
+            return is_file_slot(key) and not file_objects.is_seal(key, body, self._keyring)
         elif prefix == object_keys.DOCUMENTS:
             open_document(key, self._keyring, body)
         elif prefix != SWITCHES:  # steps of a switch are not decrypted here: repair_plan.py compares the copies

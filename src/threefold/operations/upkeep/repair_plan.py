@@ -25,6 +25,9 @@ the delete, the key looks absent on that store until the good copy is written. T
 - Documents (documents/) are compared by their decrypted bodies. The body that two stores hold is copied. One that only
   one store holds is copied if all stores have answered: readers and writers then choose it too
   (quorum/document_procedures.py). An intact copy with another body is left alone.
+- The application's files (files/): a claim is copied from any store, and never deleted. In a slot of their journal, the
+  entry counts unless two stores hold a seal. A single seal is copied only if no other store can have the entry. A
+  damaged copy is replaced only by an entry, and only if it is longer than a seal. Manifests and packs are like packs/.
 - Invariant 5: only a damaged copy is deleted, and only if two other stores hold the object.
 - Invariant 6: only verified objects are copied. Damage is confirmed by a second read before it is acted on (repair.py).
 - Invariant 7: the copy on a store that did not answer is unknown, neither present nor absent. It is not changed.
@@ -38,16 +41,18 @@ from enum import Enum
 from typing import Final
 
 from threefold.kernel.majority import QUORUM, STORES
+from threefold.storage.files import object_keys as file_keys
 from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.document_procedures import winning_digest
 from threefold.storage.quorum.objects import SEAL_BYTES
 from threefold.storage.quorum.validation import EntryFilter
 
 SWITCHES: Final = "switches"
-# In scrub order: first the small objects that decide something. Documents are before them for the cursor's sake
-# (`cursor_prefix`).
+# In scrub order: first the small objects that decide something. Documents and files are before them for the cursor's
+# sake (`cursor_prefix`).
 PREFIXES: Final = (
     object_keys.DOCUMENTS,
+    object_keys.FILES,
     "keys",
     object_keys.EPOCHS,
     object_keys.MEMBERS,
@@ -58,7 +63,14 @@ PREFIXES: Final = (
     "snapshots",
     "packs",
 )
-PURPOSES: Final = {object_keys.LOG: "log", object_keys.WAL: "wal", "packs": "packs", "snapshots": "manifests"}
+PURPOSES: Final = {
+    object_keys.LOG: "log",
+    object_keys.WAL: "wal",
+    "packs": "packs",
+    "snapshots": "manifests",
+    object_keys.FILES: "files",
+}
+FILES_SEAL_BYTES: Final = 100  # at most; an entry of the files' journal is longer
 
 _NEVER_DELETED: Final = {
     object_keys.EPOCHS: "claims are never deleted, and a damaged one counts as a claim",
@@ -81,7 +93,7 @@ class CopyState(Enum):
 
 @dataclass(frozen=True, slots=True)
 class ObjectCopy:
-    """The state of one store's copy. ``entry``: the copy is an intact log entry, not a seal."""
+    """The state of one store's copy. ``entry``: the copy is an intact entry, not a seal."""
 
     state: CopyState
     size: int = 0
@@ -135,8 +147,8 @@ def prefix_of(key: str) -> str:
 
 
 def cursor_prefix(prefix: str) -> str:
-    """How a scrub's record names the prefix. Earlier versions fail on "documents", and take "" as the start."""
-    return "" if prefix == object_keys.DOCUMENTS else prefix
+    """How a scrub's record names the prefix. Earlier versions fail on later ones, and take "" as the start."""
+    return "" if prefix in {object_keys.DOCUMENTS, object_keys.FILES} else prefix
 
 
 def position_of(key: str) -> tuple[int, int] | None:
@@ -166,6 +178,8 @@ def plan_repair(
         return _announcement(copies)
     if prefix == object_keys.DOCUMENTS:
         return _document(copies)
+    if prefix == object_keys.FILES:
+        return _in_files(key, copies)
     if prefix == "keys":
         copies = _mark_minority_damaged(copies)
     return _content(copies)
@@ -202,6 +216,46 @@ def _document(copies: Mapping[str, ObjectCopy]) -> RepairPlan:
         found.why = dict.fromkeys((*found.missing, *found.damaged), why)
         return found
     return _content({name: copy for name, copy in copies.items() if name in sources or not copy.digest})
+
+
+def is_file_slot(key: str) -> bool:
+    return key.startswith(f"{file_keys.PREFIX}/{file_keys.JOURNAL}/")
+
+
+def slot_sources(copies: Mapping[str, ObjectCopy]) -> list[str]:
+    """The stores with the copy that counts in a slot of the files' journal."""
+    whole = _stores_in_state(copies, CopyState.WHOLE)
+    seals = [name for name in whole if not copies[name].entry]
+    return seals if len(seals) >= QUORUM else [name for name in whole if copies[name].entry] or seals
+
+
+def _in_files(key: str, copies: Mapping[str, ObjectCopy]) -> RepairPlan:
+    parsed = file_keys.parse(key)
+    if parsed is None:
+        return RepairPlan()  # of a later version
+    if parsed.kind == file_keys.JOURNAL:
+        return _file_slot(copies)
+    found = _content(copies)
+    if parsed.kind in {file_keys.RUNS, file_keys.CLAIMS}:
+        found.replace, found.lost = (), False
+        found.why |= dict.fromkeys(found.damaged, _NEVER_DELETED[object_keys.EPOCHS])
+    return found
+
+
+def _file_slot(copies: Mapping[str, ObjectCopy]) -> RepairPlan:
+    sources = slot_sources(copies)
+    found = _content({name: copy for name, copy in copies.items() if name in sources or not copy.digest})
+    if not sources:
+        return found
+    is_entry = copies[sources[0]].entry
+    found.replace = tuple(name for name in found.replace if is_entry and copies[name].size > FILES_SEAL_BYTES)
+    found.why = {name: _MAY_BE_A_SEAL for name in found.damaged if name not in found.replace} | found.why
+    unknown = len(copies) - len(found.unknown) < STORES
+    damaged_entry = any(copies[name].size != copies[sources[0]].size for name in found.damaged)
+    if not is_entry and len(sources) < QUORUM and (unknown or damaged_entry):
+        found.copy_to, found.lost = (), not unknown
+        found.why |= dict.fromkeys(found.missing, "one store has a seal, and another may have an entry")
+    return found
 
 
 def _announcement(copies: Mapping[str, ObjectCopy]) -> RepairPlan:

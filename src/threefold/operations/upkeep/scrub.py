@@ -23,11 +23,12 @@ from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.majority import QUORUM
 from threefold.kernel.progress import Progress
+from threefold.operations.upkeep.file_sets import NeededFiles
 from threefold.operations.upkeep.listing import ListedCopies, holdings, union
 from threefold.operations.upkeep.lost_objects import RecoveryPoint, newest_point
 from threefold.operations.upkeep.rate_limit import RateLimit
 from threefold.operations.upkeep.repair import Defect, Repairer
-from threefold.operations.upkeep.repair_plan import PREFIXES, LogFacts, cursor_prefix
+from threefold.operations.upkeep.repair_plan import PREFIXES, LogFacts, cursor_prefix, prefix_of
 from threefold.operations.upkeep.scrub_record import ScrubRecord, read_record, write_record
 from threefold.operations.upkeep.wal_needs import WalNeeds, first_needed_lsns
 from threefold.storage.quorum import object_keys
@@ -47,7 +48,7 @@ from threefold.storage.vault.manifest import Summary
 
 _BATCH: Final = 8
 _LARGE_BATCH: Final = 3  # for segments, packs and manifests: limits the memory use
-_LARGE_PREFIXES: Final = {object_keys.WAL, "packs", "snapshots"}
+_LARGE_PREFIXES: Final = {object_keys.WAL, "packs", "snapshots", object_keys.FILES}
 _SAVE_INTERVAL_S: Final = 5.0
 _MAX_CACHE_AGE_S: Final = 60.0  # for the marks and delete intents of prune, and the objects that snapshots need
 _KEPT_STARTS: Final = 3  # slot 0 of the newest epochs is never trimmed (quorum/trim.py)
@@ -109,6 +110,7 @@ class Scrub:
         self._facts: LogFacts | None = None
         self._saved_at = clock.monotonic()
         self._vault = Vault(stores, keyring, clock)
+        self._files = NeededFiles(stores, keyring, clock, _MAX_CACHE_AGE_S)
         self._snapshots: dict[str, Summary] = {}
         self._packs_of: dict[str, list[str]] = {}
         self._lost_log = ""
@@ -155,6 +157,9 @@ class Scrub:
         try:
             for prefix in PREFIXES[PREFIXES.index(self._record.prefix) if resumed and self._record.prefix else 0 :]:
                 after = self._record.after if cursor_prefix(prefix) == self._record.prefix else ""
+                if prefix == object_keys.DOCUMENTS and prefix_of(after) == object_keys.FILES:
+                    continue
+                after = after if prefix_of(after) == prefix else ""
                 self._record.prefix, self._record.after = cursor_prefix(prefix), after
                 await self._scrub_prefix(repairer, prefix, after, only, known)
             self._record.finished = True
@@ -284,6 +289,8 @@ class Scrub:
 
         The manifests name the packs; the extent of the log determines the segments.
         """
+        if prefix == object_keys.FILES:
+            return dict.fromkeys(await self._files.keys(), ())
         if prefix == "packs":
             await self._read_manifests()
             return {key: () for packs in self._packs_of.values() for key in packs}
@@ -311,6 +318,8 @@ class Scrub:
     async def _is_unneeded(self, key: str) -> bool:
         """Whether no snapshot that is listed now needs the object. If that is unknown, it counts as needed."""
         prefix = key.partition("/")[0]
+        if prefix == object_keys.FILES:
+            return await self._files.is_unneeded(key)
         if prefix not in {"snapshots", "packs", object_keys.WAL}:
             return False
         if self._clock.monotonic() - self._needs_at > _MAX_CACHE_AGE_S:
@@ -380,8 +389,8 @@ class Scrub:
             findings=record.findings,
             counts=record.counts,
             away=record.away,
-            notes=self._notes,
-            lost=[*lost, *([self._lost_log] if self._lost_log else [])],
+            notes=[*self._notes, *self._files.notes.values()],
+            lost=[*lost, *([self._lost_log] if self._lost_log else []), *sorted(self._files.unreadable)],
         )
         if report.lost:
             await self._read_manifests()

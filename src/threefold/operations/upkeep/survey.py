@@ -19,12 +19,13 @@ from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.majority import QUORUM, STORES
 from threefold.kernel.progress import Progress
+from threefold.operations.upkeep.file_sets import FileGarbage, FileSets
 from threefold.operations.upkeep.listing import union
 from threefold.operations.upkeep.lost_objects import wal_begin
 from threefold.operations.upkeep.reachability import FORK_BYTES, PruneDecision, Sizes, Survey, decide_prune
 from threefold.operations.upkeep.wal_needs import first_needed_lsns
 from threefold.postgres.wal.timeline import contains, parse_history
-from threefold.storage.quorum.object_keys import WAL, segment_of, segment_start
+from threefold.storage.quorum.object_keys import FILES, WAL, segment_of, segment_start
 from threefold.storage.quorum.parts import part_of
 from threefold.storage.quorum.recovery_reader import Extent, expected_segments, read_extent
 from threefold.storage.stores.store import ObjectStore
@@ -36,7 +37,7 @@ from threefold.storage.vault.presence import has_one, presence_of
 from threefold.storage.vault.retention import RetentionPolicy
 from threefold.storage.vault.revisions import by_original
 
-PREFIXES: Final = ("snapshots", "packs", WAL)  # in the order in which prune deletes them on a store
+PREFIXES: Final = ("snapshots", "packs", WAL, FILES)  # in the order in which prune deletes them on a store
 _MAX_CONCURRENT_MANIFESTS: Final = 8  # sequential reads would take one round trip for each manifest
 
 Segments = Mapping[int, Sequence[tuple[str, ...]]]  # part of the log → its segments, each with its possible keys
@@ -49,6 +50,7 @@ class SurveyResult:
     survey: Survey
     verdict: PruneDecision
     away: Mapping[str, str]
+    files: FileGarbage
 
 
 class Surveyor:
@@ -65,6 +67,7 @@ class Surveyor:
         fork_bytes: int = FORK_BYTES,
     ) -> None:
         self.manifests: dict[str, Manifest] = {}  # all manifests read so far; manifests are immutable
+        self.file_sets = FileSets(stores, keyring, clock)
         self._stores = stores
         self._keyring = keyring
         self._clock = clock
@@ -121,7 +124,10 @@ class Surveyor:
             for part, each in extents.items()
             if isinstance(each, Extent)
         }
-        return await self._decide(survey, segments, silent)
+        survey, verdict = await self._decide(survey, segments, silent)
+        files = await self.file_sets.garbage(listed[FILES], whole)
+        verdict.keys |= files.unneeded
+        return SurveyResult(survey, verdict, silent, files)
 
     async def _extents(self, newest: Extent, summaries: Iterable[Summary]) -> dict[int, Extent | str]:
         """For each part of the log that has a snapshot: its extent, or why it is unreadable."""
@@ -148,7 +154,9 @@ class Surveyor:
             )
         return frozenset[str]().union(*(each.keys for each in marks.intents if each.key != own))
 
-    async def _decide(self, survey: Survey, segments: Segments, silent: Mapping[str, str]) -> SurveyResult:
+    async def _decide(
+        self, survey: Survey, segments: Segments, silent: Mapping[str, str]
+    ) -> tuple[Survey, PruneDecision]:
         """Decide which objects are unneeded, and confirm the kept snapshots by key. If one fails, decide again.
 
         A kept snapshot can make others redundant, and a listing does not prove that it is complete (invariant 2).
@@ -163,7 +171,7 @@ class Surveyor:
             self._confirmed |= set(unconfirmed) - lost - doubtful - set(survey.endangered)
             doubtful -= set(survey.endangered)
             if not (lost or doubtful or behind):
-                return SurveyResult(survey, verdict, silent)
+                return survey, verdict
             survey = replace(
                 survey,
                 unusable={**survey.unusable, **dict.fromkeys(lost, "a pack of it is on no store")},

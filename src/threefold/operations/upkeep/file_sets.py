@@ -1,0 +1,170 @@
+"""The sets of the application's files, for prune and scrub: which objects are needed, and which versions expire.
+
+Prune handles a set in two steps. A compaction writes a manifest without the versions that are older than every stored
+snapshot. The objects that this manifest replaces are then marked and deleted like all others. The horizon includes
+snapshots that are only marked: they can be recovered until they are deleted, and a later run may spare them.
+
+A replaced object may hold the only other copy of some content. So it counts as unneeded only while the manifest and its
+packs are on two stores, asked by key, and are listed by every store with a complete listing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from dataclasses import dataclass, field
+
+from threefold.kernel.clock import Clock
+from threefold.kernel.errors import Damaged, NotFound, Unavailable
+from threefold.kernel.keys import Keyring
+from threefold.kernel.majority import QUORUM
+from threefold.operations.upkeep.reachability import Sizes
+from threefold.storage.files import object_keys
+from threefold.storage.files.choice import Horizon
+from threefold.storage.files.compaction import compact, needed, settled_manifest, unneeded
+from threefold.storage.files.set_stores import SetStores, stored_sets
+from threefold.storage.quorum.parts import line_of
+from threefold.storage.stores.store import ObjectStore
+from threefold.storage.vault.manifest import Summary
+from threefold.storage.vault.presence import has_one, presence_of
+
+
+@dataclass(slots=True)
+class FileGarbage:
+    """``undecided``: the keys of the sets whose objects cannot be deleted now. ``why``: the reason, by set."""
+
+    unneeded: set[str] = field(default_factory=set)
+    undecided: set[str] = field(default_factory=set)
+    why: dict[str, str] = field(default_factory=dict)
+
+
+@dataclass(frozen=True, slots=True)
+class PrunedSet:
+    """``kept``: which versions stay. ``expired``: the number of the others. ``moved_bytes``: into new packs."""
+
+    kept: str
+    expired: int = 0
+    moved_bytes: int = 0
+    compacted: bool = False
+    put_off: str = ""
+
+
+def by_set(keys: Iterable[str]) -> dict[str, list[str]]:
+    """The keys of each set. Those of a later version belong to none."""
+    found: dict[str, list[str]] = {}
+    for key in keys:
+        if parsed := object_keys.parse(key):
+            found.setdefault(parsed.name, []).append(key)
+    return found
+
+
+def horizon_of(snapshots: Collection[Summary]) -> Horizon:
+    """A moment that no recovery from these snapshots precedes."""
+    return Horizon(
+        min(line_of(each.part, each.timeline) for each in snapshots),
+        min(each.start for each in snapshots),
+        min(min(each.started, each.stopped) for each in snapshots),
+    )
+
+
+class FileSets:
+    """All sets in the stores."""
+
+    def __init__(self, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock) -> None:
+        self._stores = stores
+        self._keyring = keyring
+        self._clock = clock
+        self._confirmed: set[str] = set()  # packs that two stores have returned by key
+
+    async def garbage(self, listed: Sizes, listing: Collection[str]) -> FileGarbage:
+        """``listing``: the stores with a complete listing."""
+        found = FileGarbage()
+        self._confirmed &= listed.keys()
+        for name, keys in by_set(listed).items():
+            if not any(key.startswith(object_keys.prefix(object_keys.MANIFESTS, name)) for key in keys):
+                continue
+            try:
+                found.unneeded |= await self._unneeded(name, keys, listed, set(listing))
+            except (Damaged, Unavailable) as error:
+                found.undecided.update(keys)
+                found.why[name] = error.message
+        return found
+
+    async def _unneeded(self, name: str, keys: Iterable[str], listed: Sizes, listing: set[str]) -> set[str]:
+        settled = await settled_manifest(SetStores(self._stores, self._keyring, self._clock, name))
+        if settled is None:
+            raise Unavailable("their newest manifest is not on two stores yet")
+        number, manifest = settled
+        packs = {each.key for each in manifest.containers}
+        for key in sorted({*packs, object_keys.numbered(object_keys.MANIFESTS, name, number)}):
+            if lacking := listing - listed.get(key, {}).keys():
+                raise Unavailable(f"{key} is missing on {', '.join(sorted(lacking))}; run `threefold store scrub`")
+        asked = [(key,) for key in sorted(packs - self._confirmed)]
+        for (key,), presence in (await presence_of(self._stores, asked, has_one, enough=QUORUM)).items():
+            if len(presence.on) < QUORUM:
+                raise Unavailable(f"{key} is not known to be on two stores")
+            self._confirmed.add(key)
+        return unneeded(name, number, manifest, keys)
+
+    async def expire(
+        self, name: str, horizon: Horizon, still_members: Callable[[], Awaitable[None]], *, repack: bool, dry_run: bool
+    ) -> PrunedSet:
+        """Compact a set. Raises what ``still_members`` raises, except Unavailable."""
+        stores = SetStores(self._stores, self._keyring, self._clock, name, still_members=still_members)
+        try:
+            done = await compact(stores, horizon, repack=repack, dry_run=dry_run)
+        except NotFound:
+            return PrunedSet("no files are stored yet")
+        except (Damaged, Unavailable) as error:
+            return PrunedSet("all versions", put_off=error.message)
+        kept = f"the versions from {horizon.time:%Y-%m-%d %H:%M} UTC on"
+        return PrunedSet(kept, done.dropped, done.moved_bytes, done.written)
+
+
+class NeededFiles:
+    """The keys of the objects with versions and content, for a scrub. They are read again after ``max_age_s``.
+
+    ``unreadable``: the prefixes of the manifests of sets whose list of files is lost. ``notes``: why, by set.
+    """
+
+    def __init__(self, stores: Mapping[str, ObjectStore], keyring: Keyring, clock: Clock, max_age_s: float) -> None:
+        self.unreadable: set[str] = set()
+        self.notes: dict[str, str] = {}
+        self._stores = stores
+        self._keyring = keyring
+        self._clock = clock
+        self._max_age_s = max_age_s
+        self._cache: dict[str, tuple[float, set[str] | None]] = {}
+
+    async def keys(self) -> list[str]:
+        """Of all sets, also the keys that no store lists."""
+        try:
+            names = await stored_sets(self._stores)
+        except Unavailable as error:
+            self.notes[""] = f"cannot check that the files are complete: {error.message}"
+            return []
+        return [key for name in names for key in await self._of(name) or ()]
+
+    async def is_unneeded(self, key: str) -> bool:
+        """If that is unknown, the object counts as needed."""
+        parsed = object_keys.parse(key)
+        keys = await self._of(parsed.name) if parsed else None
+        return keys is not None and key not in keys
+
+    async def _of(self, name: str) -> set[str] | None:
+        if name not in self._cache or self._clock.monotonic() - self._cache[name][0] > self._max_age_s:
+            keys = None
+            try:
+                keys = await self._read(name)
+            except (Damaged, Unavailable) as error:
+                self.notes[name] = f"cannot check that the files of {name} are complete: {error.message}"
+                if isinstance(error, Damaged):
+                    self.unreadable.add(object_keys.prefix(object_keys.MANIFESTS, name))
+            self._cache[name] = self._clock.monotonic(), keys
+        return self._cache[name][1]
+
+    async def _read(self, name: str) -> set[str]:
+        stores = SetStores(self._stores, self._keyring, self._clock, name)
+        found = set(await needed(stores))
+        if not found and await stores.newest(object_keys.CLAIMS):  # only a set with files is compacted
+            raise Damaged("their manifest is missing")
+        return found
