@@ -88,6 +88,15 @@ async def test_a_stopped_service_holds_back_only_what_it_lacks_until_it_is_forgo
         await system.registry(silent).forget("sentinel@h")
 
 
+async def test_an_older_process_holds_back_only_the_first_set_of_files(system: _System) -> None:
+    await system.registry().require_files()
+    system.older("protect")
+    with pytest.raises(Refused, match="files is unknown to protect@h"):
+        await system.registry().require_files()
+    system.put(DocumentFormat("any"), "files/runs/attachments/00000001", {})
+    await system.registry().require_files()
+
+
 @pytest.mark.parametrize(
     ("role", "key"),
     [("protect", "beacons/leader"), ("standby", "beacons/agent-eu"), ("sentinel", "beacons/sentinel-office")],

@@ -35,6 +35,7 @@ from threefold.operations.cost import traffic
 from threefold.operations.upgrade import registration
 from threefold.operations.upgrade.liveness import Liveness
 from threefold.operations.upgrade.processes import COMMANDS, EARLIER_BUILDS, LEADER, KnownProcess, why_held_back
+from threefold.storage.files.set_stores import stored_sets
 from threefold.storage.stores.beacons import PREFIX, decode_copies, write_beacon
 from threefold.storage.stores.fan_out import answers_before_deadline
 from threefold.storage.stores.store import ObjectStore, Unknown, list_keys
@@ -73,6 +74,14 @@ class Registry:
         except Unavailable as error:
             return error.message
         return why_held_back((each for each in found if not (takes_over and each.name == LEADER)), feature)
+
+    async def require_files(self) -> None:
+        """Check that the files agent may write. Raises Refused, Unavailable.
+
+        Only the first set is held back. Later, commits may wait for the agent, and a stop would protect nothing.
+        """
+        if not await stored_sets(self._stores) and (reason := await self.gate(Feature.FILES)):
+            raise Refused(reason, hint="upgrade Threefold first: `threefold upgrade check` lists the steps")
 
     async def forget(self, name: str, *, force: bool = False) -> list[str]:
         """Remove a retired process. Returns the stores that still show it. Raises NotFound, Refused, Unavailable.
