@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
+from tests.support.docs.pages import table_rows
 from tests.support.postgres.cluster import PASSWORD, cluster
 from threefold.engine.health.applications import Application, application_in, presets, recognise
 from threefold.postgres.sql import read_only_session
@@ -75,6 +76,11 @@ def test_paths_follow_the_name_of_the_database() -> None:
     assert Application(presets()["redmine"], "redmine_sales").files[0].paths == ["/var/lib/redmine/sales/files"]
     assert Application(presets()["redmine"], "redmine").files[1].paths == ["/etc/redmine/default"]
     assert "/var/lib/odoo/filestore/acme" in Application(presets()["odoo"], "acme").files[0].paths
+
+
+def test_the_guide_states_the_evidence_of_each_preset() -> None:
+    rows = table_rows("docs/howto/protect-an-existing-postgresql.md", "preset")
+    assert {row[0]: row[-1] for row in rows} == {each.name: each.evidence for each in presets().values()}
 
 
 def test_only_zammad_is_complete_without_files() -> None:

@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from tests.support.docs.guide import Guide
-from tests.support.docs.own_site import own
+from tests.support.docs.own_site import application, own
 from tests.support.docs.pages import blocks
-from tests.support.docs.terminal import Terminal, Typed, terminal
+from tests.support.docs.terminal import UP, Terminal, Typed, terminal
 from tests.support.ports import free_port
 from tests.support.postgres.cluster import PASSWORD
 from tests.support.sites.protect_process import Site
@@ -15,9 +15,26 @@ from tests.support.sites.protect_process import Site
 STREAMING = '"streaming"'
 
 
+@pytest.mark.nightly
+async def test_protect_an_existing_postgresql_with_two_buckets_and_a_folder() -> None:
+    """The README and the tutorial run the same commands with three buckets and with three folders."""
+    page = "docs/howto/protect-an-existing-postgresql.md"
+    async with application() as (here, shell, words):
+        for name, query in (("S1", "region=eu-central-1"), ("S2", "endpoint=https://s2.example:9101")):
+            words[f"acme-dr/crm?{query}"] = f"crm-dr/crm?endpoint=http://127.0.0.1:{here.stores[name].port}"
+        words["init dr"] = f"init dr --port {free_port(3)}"
+        await Guide(f"{page}#write-the-settings", shell, words).rest()
+        guide = Guide(f"{page}#start-the-protection", shell)
+        up = await guide.start(UP)
+        assert ": protected" in up.output
+        await guide.rest()
+        assert await up.ended() == 0
+        assert await here.primary.sql("SHOW synchronous_standby_names") == [("",)]
+
+
 @pytest.mark.long
 async def test_protect_an_existing_postgresql() -> None:
-    page = "docs/howto/protect-an-existing-postgresql.md"
+    page = "docs/howto/protect-an-existing-postgresql.md#step-by-step"
     role, admits, waits = (block.text for block in blocks(page) if block.language in {"sql", "text"})
     async with own() as (here, shell):
         server, port = here.primary.server, free_port()

@@ -93,6 +93,11 @@ class Guide:
         command, _ = self._next()
         assert command.text.startswith(beginning), command
 
+    def skip_to(self, beginning: str) -> None:
+        """Leave out all commands before the next one that begins so: the caller says which tests run them."""
+        while not self._left[0].text.startswith(beginning):
+            self._left.pop(0)
+
     def _next(self) -> tuple[Command, str]:
         command = self._left.pop(0)
         written = "|".join(re.escape(each) for each in sorted(self.words, key=len, reverse=True))
