@@ -51,6 +51,7 @@ async def test_each_alert_fires_and_resolves_and_each_panel_has_data() -> None:
                 await scenario.endpoints()
                 await scenario.dashboard()
                 await asyncio.gather(scenario.full_disk(), scenario.slow_stores(), scenario.dead_source(managed))
+                await scenario.lost_file_then_dead_agent()
                 await scenario.commits_without_the_stores()
                 await scenario.dead_store_then_dead_leader()
                 await scenario.outage_of_primary_and_stores()
@@ -78,7 +79,15 @@ class Scenario:
         self.ports: dict[str, int] = {}
         self.panels = _dashboard_queries()
         self.crm = f"localhost:{free_port()}"
+        self.file = sites.here.home / "application.key"
+        self.file.write_text("key")
         sites.more = f"""
+[[files]]
+name = "keys"
+path = "{self.file}"
+wait = false
+scan = "1s"
+on_failover = "stay"
 [alerts]
 webhook = "{hook.url}"
 delay = "1s"
@@ -117,6 +126,7 @@ password = "env:PRIMARY_PASSWORD"
         await answers(self.processes["protect"], "/readyz", 200)
         for verb in ("crm serve", "records watch", "sentinel"):
             self.start(verb)
+        self.files_agent = start(self.here, "files", "run")
         self.start("records serve", "--listen", "127.0.0.1:0")
         await managed.result("source", "init")
         self.start("source run", "--config", managed.site.config, **managed.site.environment())
@@ -183,6 +193,19 @@ password = "env:PRIMARY_PASSWORD"
         await self.server.has(f"({self.panels['Protection']}) == 0")
         await managed.source.server.start()
         await self.server.resolves("SourceNotFollowed")
+
+    async def lost_file_then_dead_agent(self) -> None:
+        self.file.unlink()
+        await self.server.fires("FilesFault")
+        await self.announced("files/keys/root-missing", "fault_began")
+        self.files_agent.kill()
+        await self.server.fires("FilesAgentDown")
+        await self.server.has(f"({self.panels['Protection']}) == 0")
+        assert "FilesFault" in await self.server.firing(), "unknown must not resolve an alert"
+        self.file.write_text("key")
+        self.files_agent = start(self.here, "files", "run")
+        await self.server.resolves("FilesAgentDown", "FilesFault")
+        await self.announced("files/keys/root-missing", "fault_ended")
 
     async def slow_stores(self) -> None:
         async def slow_commit_fires() -> bool:

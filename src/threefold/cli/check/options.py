@@ -6,7 +6,7 @@ from threefold.cli.shared.options import (
 
 
 class CheckOptions(SystemOptions, work="run:check"):
-    """Check that the primary, the three stores and the keys are ready for protection.
+    """Check that the primary, the files, the three stores and the keys are ready for protection.
 
     Each store is tested with concurrent creates of the same object: a store where two writers succeed is refused. If
     retention locks are configured, a small locked object is written, which these credentials must not be able to

@@ -18,6 +18,7 @@ from threefold.assembly.bootstrap.failover import failover_readiness
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.check.options import CheckOptions
 from threefold.cli.protect.run import spool_of
+from threefold.engine.check.applications import NO_FILES, without_files
 from threefold.engine.check.log_check import check_log
 from threefold.engine.check.queries import Level, PreflightFinding, judge, query_primary, try_replication
 from threefold.engine.failover.preflight import check_readiness
@@ -32,7 +33,7 @@ from threefold.storage.vault.chunk_store import Vault
 
 _LOCK_OFF: Final = "set lock = true for this store if it can lock objects (docs/howto/lock-the-copies.md)"
 _SHORT_LOCK: Final = timedelta(days=3)
-_SCOPE: Final = "Files outside the database (attachments, keys) are not protected."
+_WITH_FILES: Final = "Outside the database, only the paths in [[files]] are protected."
 _MARKS = {Level.FINE: "[green]✓[/]", Level.WARNING: "[yellow]![/]", Level.FAILED: "[bold red]✗[/]"}
 
 
@@ -52,14 +53,15 @@ async def check(given: CheckOptions) -> None:
         findings = [*primary, *tried, *locks, *await _keys(parts), *_alerts(given.settings)]
         findings += [*check_readiness(readiness), *calls]
     failed = [finding for finding in findings if finding.level is Level.FAILED]
+    scope = _WITH_FILES if given.settings.files else NO_FILES
     facts = {
         "findings": [
             {"name": each.name, "level": each.level, "detail": each.detail, "remedy": each.remedy} for each in findings
         ],
         "ready": not failed,
-        "note": _SCOPE,
+        "note": scope,
     }
-    output.result(facts, _table(findings), _SCOPE, "" if failed else "[green]Ready.[/]")
+    output.result(facts, _table(findings), escape(scope), "" if failed else "[green]Ready.[/]")
     if failed:
         names = ", ".join(finding.name for finding in failed)
         raise Refused(
@@ -69,27 +71,51 @@ async def check(given: CheckOptions) -> None:
 
 
 async def _active_site(parts: Components) -> list[PreflightFinding]:
-    """Check the active site's primary and its log. If the active site is unknown, the configured primary."""
+    """Check the active site's primary, its log and its files. If that site is unknown, the configured primary."""
     primary = primary_of(parts.settings)
     try:
-        primary = (await active_site_reader(parts)()).primary or primary
+        active = await active_site_reader(parts)()
     except ThreefoldError as error:
         detail = f"cannot check whether the primary continues the log: {error.message}"
-        return [*await _primary(parts, primary), PreflightFinding("log", Level.WARNING, detail, error.hint)]
-    findings, log = await asyncio.gather(_primary(parts, primary), _log(parts, primary))
+        return [
+            *await _primary(parts, primary, parts.settings.sites()[0].name),
+            PreflightFinding("log", Level.WARNING, detail, error.hint),
+        ]
+    primary = active.primary or primary
+    findings, log = await asyncio.gather(_primary(parts, primary, active.site), _log(parts, primary))
     return [*findings, log]
 
 
-async def _primary(parts: Components, primary: PrimaryAddress) -> list[PreflightFinding]:
+async def _primary(parts: Components, primary: PrimaryAddress, site: str) -> list[PreflightFinding]:
     connection = await try_replication(primary.dsn)
     try:
         facts = await query_primary(primary.dsn, primary.slot)
     except ThreefoldError as error:
-        return [connection, PreflightFinding("primary", Level.FAILED, error.message, error.hint)]
+        failed = PreflightFinding("primary", Level.FAILED, error.message, error.hint)
+        return [connection, failed, *await _files(parts, None, site)]
     sync = parts.settings.system.durability == "sync"
     interval = await _snapshot_interval(parts) if facts.settings.get("summarize_wal") == "on" else None
-    findings = judge(facts, sync=sync, application_name=primary.application_name, snapshot_interval=interval)
+    findings = judge(
+        facts,
+        sync=sync,
+        application_name=primary.application_name,
+        snapshot_interval=interval,
+        agents=tuple({each.standby for each in parts.settings.files}),
+        awaited=primary.agents,
+    )
+    if not parts.settings.files:
+        known = (each.application for each in facts.databases)
+        findings += [without_files(each) for each in known if each and each.needs_files]
+    findings += await _files(parts, primary.dsn, site)
     return [connection, *findings, _binaries(parts, int(facts.settings["server_version_num"]) // 10000)]
+
+
+async def _files(parts: Components, dsn: str | None, site: str) -> list[PreflightFinding]:
+    if not parts.settings.files:
+        return []
+    from threefold.assembly.bootstrap.files_check import check_files  # noqa: PLC0415 - only with [[files]]
+
+    return await check_files(parts, dsn, site)
 
 
 async def _snapshot_interval(parts: Components) -> timedelta | None:

@@ -9,7 +9,7 @@ from rich.markup import escape
 
 from threefold.cli.shared.words import table
 from threefold.engine.check.applications import NO_FILES, without_files
-from threefold.engine.health.files_condition import SetCondition
+from threefold.engine.health.files_condition import Cause, SetCondition
 from threefold.engine.health.protection import Protection
 from threefold.kernel.words import duration, size
 from threefold.operations.status.system_status import ProtectionStatus
@@ -45,5 +45,5 @@ def coloured(state: Protection) -> str:
 
 def _rpo(condition: SetCondition) -> str:
     if condition.rpo_s is None:
-        return "unknown"
+        return "no change measured" if condition.faults.keys() <= {Cause.NOT_AWAITED, Cause.FOLLOWS} else "unknown"
     return "0" if condition.lossless else duration(condition.rpo_s)

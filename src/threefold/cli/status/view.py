@@ -28,6 +28,7 @@ from threefold.operations.status.system_status import ProtectionStatus, SystemSt
 from threefold.operations.status.watcher import Watcher
 
 _COLOURS: Final = {"voting": "green", "behind": "yellow", "filling": "yellow", "silent": "red", "lost": "red"}
+_UNKNOWN_RPO: Final = "unknown: see above"
 _MAX_ALERTS: Final = 3
 PROTECTED_TEXT: Final = "each confirmed change is on two of three stores"
 
@@ -122,6 +123,8 @@ def _rpo(status: ProtectionStatus, leader: LeaderStatus) -> str:
     if status.assessment.protected and not status.applications:
         return "0: no confirmed change would be lost"
     rpo = _database_rpo(status, leader)
+    if rpo == _UNKNOWN_RPO:
+        return rpo
     if status.applications:
         return f"database: {rpo}; its files would be lost"
     return f"database: {rpo}; files: see below" if status.files else rpo
@@ -135,7 +138,7 @@ def _database_rpo(status: ProtectionStatus, leader: LeaderStatus) -> str:
         return "0"
     if assessment.protection is Protection.DEGRADED and leader.durability == "async":
         return f"{duration(leader.rpo_seconds)}; max_lag at most"
-    return "unknown: see above"
+    return _UNKNOWN_RPO
 
 
 def _stores_table(leader: LeaderStatus, stores: tuple[StoreSeen, ...], *, lives: bool) -> Table:

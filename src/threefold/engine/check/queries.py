@@ -9,6 +9,7 @@ from __future__ import annotations
 from contextlib import suppress
 
 from threefold.engine.check.rules import Level, PreflightFinding, judge
+from threefold.engine.health.applications import application_in
 from threefold.engine.health.primary_facts import (
     OVERRIDABLE,
     SETTINGS,
@@ -139,6 +140,7 @@ async def _database(dsn: str, name: str) -> DatabaseFacts:
                 "SELECT oid::regclass::text AS name FROM pg_class"
                 " WHERE relpersistence = 'u' AND relkind IN ('r', 'm', 'p') ORDER BY 1"
             )
+            application = await application_in(inside, name)
     except ThreefoldError as error:
         return DatabaseFacts(name, unseen=error.message)
-    return DatabaseFacts(name, tuple(table["name"] for table in tables))
+    return DatabaseFacts(name, tuple(table["name"] for table in tables), application=application)

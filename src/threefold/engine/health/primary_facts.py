@@ -9,6 +9,7 @@ import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 
+from threefold.engine.health.applications import Application
 from threefold.kernel.sql_text import identifier
 
 SETTINGS = (
@@ -75,6 +76,7 @@ class DatabaseFacts:
     name: str
     unlogged: tuple[str, ...] = ()
     unseen: str = ""  # why it could not be checked
+    application: Application | None = None
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,0 +1,74 @@
+"""Checks the sets of files in the settings, as far as this host can see them."""
+
+from __future__ import annotations
+
+import asyncio
+import socket
+from contextlib import suppress
+from pathlib import Path
+
+from threefold.assembly.bootstrap.components import Components
+from threefold.assembly.bootstrap.file_paths import path_at
+from threefold.assembly.settings.files import FileSet
+from threefold.assembly.settings.sections import Settings
+from threefold.engine.check.files import LocalSet, check_path, check_query, check_watches
+from threefold.engine.check.files_survey import Survey
+from threefold.engine.check.rules import Level, PreflightFinding
+from threefold.engine.health.files_beacon import AgentStatus, find_agent
+from threefold.kernel.errors import BadInput
+
+
+async def check_files(parts: Components, dsn: str | None, site: str) -> list[PreflightFinding]:
+    """``dsn``: the primary's, if it answers. ``site``: the active one."""
+    sets = parts.settings.files
+    checked = await asyncio.gather(*(_check_set(parts, each, dsn, site) for each in sets))
+    watched = [survey for each, (_, survey) in zip(sets, checked, strict=True) if survey and each.wait]
+    watches = check_watches(sum(each.folders for each in watched), complete=all(each.complete for each in watched))
+    return [*(finding for findings, _ in checked for finding in findings), *watches]
+
+
+async def _check_set(
+    parts: Components, files: FileSet, dsn: str | None, site: str
+) -> tuple[list[PreflightFinding], Survey | None]:
+    settings, name = parts.settings, f"files {files.name}"
+    agent, _ = await find_agent(parts.stores, parts.keyring, files.standby)
+    agent = agent if agent and agent.state == "running" else None
+    status = next((each for each in agent.sets if each.name == files.name), None) if agent else None
+    root, survey = _root(settings, site, files), None
+    if (reason := _not_here(files, agent)) or root is None:
+        findings = [
+            PreflightFinding(name, Level.FINE, reason or f"not checked here: these settings lack its path at {site}")
+        ]
+    else:
+        waits = files.wait and settings.source is None
+        local = LocalSet(files.name, root, files.exclude, waits, _server_folders(settings))
+        findings, survey = await check_path(local, parts.clock)
+    if agent and status:
+        findings += [
+            PreflightFinding(name, Level.WARNING, f"the agent on {agent.host} reported: {each.message}", each.hint)
+            for each in status.problems
+        ]
+    if files.references and files.database and dsn:
+        findings.append(await check_query(files.name, files.references, dsn, files.database, root if survey else None))
+    return findings, survey
+
+
+def _root(settings: Settings, site: str, files: FileSet) -> Path | None:
+    with suppress(BadInput):
+        return next((Path(path_at(settings, each, files)) for each in settings.sites() if each.name == site), None)
+    return None
+
+
+def _not_here(files: FileSet, agent: AgentStatus | None) -> str:
+    if files.is_bucket:
+        return "a bucket, which the agent scans; `threefold status` shows whether it can"
+    if agent is not None and agent.host != socket.gethostname():
+        return f"not checked here: the agent last ran on {agent.host}, where `threefold check` can see the files"
+    return ""
+
+
+def _server_folders(settings: Settings) -> dict[Path, str]:
+    data = {site.data_dir: "a data folder of PostgreSQL" for site in settings.sites() if site.data_dir}
+    return data | {
+        settings.folder / "storage" / each.name: "the folder of a Threefold store" for each in settings.store
+    }

@@ -1,0 +1,169 @@
+"""The checks of `threefold check` for one set of files: its path, and its reference query.
+
+The files may be on another host, and the agent may run as another user. So each finding says where and as whom it
+looked, and only one fails the check: a set that contains a server's own folder. `threefold up` refuses to start after a
+failed check, which a missing volume or an outdated query must not cause.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+import pwd
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+import psycopg
+
+from threefold.engine.check.files_survey import Examples, Survey, survey, watch_limit
+from threefold.engine.check.rules import Level, PreflightFinding
+from threefold.engine.files.folder import remote_file_system
+from threefold.engine.files.references import Connection, Folder, check_references, normalised, read_only
+from threefold.engine.files.source import excluding
+from threefold.kernel.clock import Clock
+from threefold.kernel.deadline import deadline
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.threads import in_own_thread
+from threefold.kernel.words import plural, size
+from threefold.postgres import server_errors
+from threefold.postgres.conninfo import checked_conninfo
+from threefold.storage.files.version import shown
+
+_SURVEY_S: Final = 5.0
+_TIMEOUT_S: Final = 15.0
+_MAX_REFERENCES: Final = 1000
+_WATCH_RESERVE: Final = 1.25  # for new folders, and for the user's other programs
+
+
+@dataclass(frozen=True, slots=True)
+class LocalSet:
+    """A set as this machine would see it. ``servers``: the folders of known servers, with what they are."""
+
+    name: str
+    root: Path
+    exclude: tuple[str, ...] = ()
+    waits: bool = True
+    servers: Mapping[Path, str] = field(default_factory=dict)
+
+
+async def check_path(files: LocalSet, clock: Clock) -> tuple[list[PreflightFinding], Survey | None]:
+    """The findings, and the survey unless the path could not be read."""
+    name, until = f"files {files.name}", clock.monotonic() + _SURVEY_S
+
+    def look() -> tuple[list[PreflightFinding], Survey]:
+        found = survey(files.root, excluding(files.exclude), lambda: clock.monotonic() < until)
+        return [*_servers(files, found), *_contents(files, found), *_file_system(files)], found
+
+    try:
+        async with asyncio.timeout(_TIMEOUT_S):
+            return await asyncio.wrap_future(in_own_thread(look))
+    except TimeoutError:
+        detail, remedy = f"{_path(files.root)} does not answer", "check its file system"
+    except FileNotFoundError:
+        detail = f"{_path(files.root)} not found on this host"
+        remedy = "correct `path` in [[files]], or run `threefold check` on the host that has the files"
+    except OSError as error:
+        detail = f"user {_user()} cannot read {_path(files.root)}: {(error.strerror or 'unknown reason').lower()}"
+        remedy = "run `threefold check` as the agent's user"
+    return [PreflightFinding(name, Level.WARNING, detail, remedy)], None
+
+
+def _servers(files: LocalSet, found: Survey) -> Iterator[PreflightFinding]:
+    """Storing such a folder changes it, without end. The survey cannot recognise one that this user may not read."""
+    root, excluded, inside = files.root.resolve(), excluding(files.exclude), dict(found.servers)
+    for folder, kind in files.servers.items():
+        if (real := folder.resolve()).is_relative_to(root) and os.path.lexists(real):
+            parts = [os.fsencode(each) for each in real.relative_to(root).parts]
+            if not any(excluded(b"/".join(parts[: number + 1])) for number in range(len(parts))):
+                inside.setdefault(b"/".join(parts), kind)
+    for path, kind in inside.items():
+        detail = f"{_path(root / os.fsdecode(path))} is {kind}, which must not be in a set of files"
+        remedy = f'add "/{shown(path)}" to `exclude` in [[files]]' if path else "correct `path` in [[files]]"
+        yield PreflightFinding(f"files {files.name}", Level.FAILED, detail, remedy)
+
+
+def _contents(files: LocalSet, found: Survey) -> Iterator[PreflightFinding]:
+    name, root = f"files {files.name}", _path(files.root)
+    if found.unreadable.count:
+        detail = f"user {_user()} cannot read {_some(found.unreadable, 'path')}"
+        yield PreflightFinding(name, Level.WARNING, detail, f"give the agent's user read access to all of {root}")
+    elif found.complete and not found.files:
+        yield PreflightFinding(
+            name, Level.WARNING, f"{root} has no files", "is the path right, and its volume mounted?"
+        )
+    else:
+        amount = f"{'' if found.complete else 'more than '}{plural(found.files, 'file')} ({size(found.size)})"
+        yield PreflightFinding(name, Level.FINE, f"{amount} at {root}, readable for user {_user()}")
+    if found.links_out.count:
+        detail = f"the set does not include the targets of {_some(found.links_out, 'link')}, which are outside it"
+        yield PreflightFinding(name, Level.WARNING, detail, "add [[files]] for each target that the application needs")
+
+
+def _file_system(files: LocalSet) -> Iterator[PreflightFinding]:
+    if files.waits and (kind := remote_file_system(files.root)):
+        detail = f"commits cannot wait for files on {kind}: they are scanned, and a disaster loses the newest"
+        yield PreflightFinding(f"files {files.name}", Level.WARNING, detail, "set wait = false in [[files]]")
+
+
+def check_watches(folders: int, *, complete: bool) -> Iterator[PreflightFinding]:
+    """``folders``: those of all sets on this machine that commits wait for."""
+    limit = watch_limit()
+    if limit is None or not folders:
+        return
+    detail = f"{'' if complete else 'more than '}{plural(folders, 'folder')} to watch, and {limit:,} watches allowed"
+    if folders * _WATCH_RESERVE <= limit:
+        yield PreflightFinding("inotify", Level.FINE, detail)
+    else:
+        remedy = f"-- shell, and in /etc/sysctl.d: sysctl fs.inotify.max_user_watches={2 * folders}"
+        yield PreflightFinding("inotify", Level.WARNING, f"{detail}: without a watch, commits wait for scans", remedy)
+
+
+async def check_query(name: str, query: str, dsn: str, database: str, root: Path | None) -> PreflightFinding:
+    """Run the reference query on the primary. With ``root``, look for the files of its first rows there."""
+    title = f"references of {name}"
+    try:
+        conninfo = checked_conninfo(dsn, dbname=database, application_name="threefold check")
+        async with await psycopg.AsyncConnection.connect(conninfo, autocommit=True, prepare_threshold=None) as link:
+            with deadline(link.pgconn.socket, _TIMEOUT_S):
+                return PreflightFinding(title, *await _run_query(link, name, query, root))
+    except psycopg.Error as error:
+        detail = f"cannot open database {database}: {server_errors.one_line(str(error))}"
+        return PreflightFinding(title, Level.WARNING, detail, "check `database` in [[files]], and pg_hba.conf")
+    except TimeoutError as error:
+        return PreflightFinding(title, Level.WARNING, f"not checked: {error}", "threefold drill run")
+    except ThreefoldError as error:
+        if isinstance(error.__cause__, psycopg.errors.InsufficientPrivilege):  # the role needs no rights on tables
+            detail = "not run, because the role may not read its tables; a drill runs it in the recovered copy"
+            return PreflightFinding(title, Level.FINE, detail)
+        return PreflightFinding(title, Level.WARNING, f"every drill would fail: {error.message}", error.hint)
+
+
+async def _run_query(link: Connection, name: str, query: str, root: Path | None) -> tuple[Level, str, str]:
+    if root is None:
+        async with read_only(link, name):
+            await normalised(link, name, query)
+        return Level.FINE, "the query runs; its files were not looked for on this host", ""
+    found = await check_references(link, name, query, Folder(root), checksums=False, limit=_MAX_REFERENCES)
+    detail = ("the first " if found.references == _MAX_REFERENCES else "") + found.summary
+    if not found.faults:
+        return Level.FINE, detail, ""
+    remedy = "correct `path` or `references` in [[files]], or restore these files: a drill fails without them"
+    return Level.WARNING, f"{detail}: {', '.join(found.examples)}", remedy
+
+
+def _some(examples: Examples, noun: str) -> str:
+    more = ", ..." if examples.count > len(examples.first) else ""
+    return f"{plural(examples.count, noun)} ({', '.join(map(shown, examples.first))}{more})"
+
+
+def _path(path: Path) -> str:
+    return shown(os.fsencode(path))
+
+
+def _user() -> str:
+    try:
+        return pwd.getpwuid(os.getuid()).pw_name
+    except KeyError:  # in a container
+        return str(os.getuid())

@@ -1,0 +1,108 @@
+"""Looks at the path of a set on this machine, for `threefold check`. It reads no file's content. Blocking."""
+
+from __future__ import annotations
+
+import os
+import stat
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+_MAX_EXAMPLES: Final = 3
+_WATCH_LIMIT: Final = Path("/proc/sys/fs/inotify/max_user_watches")
+# Folders that grow with each stored change, by the entries that identify them.
+_SERVER_FOLDERS: Final = {
+    "a data folder of PostgreSQL": {b"PG_VERSION", b"global", b"pg_wal"},
+    "the folder of a Threefold store": {b"LOCK", b"journal", b"objects"},
+}
+
+
+@dataclass
+class Examples:
+    """How many paths have a property, and the first of them."""
+
+    count: int = 0
+    first: list[bytes] = field(default_factory=list)
+
+    def add(self, path: bytes) -> None:
+        self.count += 1
+        self.first += [path][: _MAX_EXAMPLES - len(self.first)]
+
+
+@dataclass
+class Survey:
+    """Paths are relative to the set. ``complete``: false if the time ran out, so that the counts are lower bounds."""
+
+    files: int = 0
+    size: int = 0
+    folders: int = 0
+    complete: bool = True
+    unreadable: Examples = field(default_factory=Examples)
+    links_out: Examples = field(default_factory=Examples)  # links to something that exists outside the set
+    servers: dict[bytes, str] = field(default_factory=dict)  # what these folders are
+
+
+def survey(root: Path, excluded: Callable[[bytes], bool], has_time: Callable[[], bool]) -> Survey:
+    """Raises OSError if the root is absent or cannot be reached."""
+    base, found = os.fsencode(root.resolve()), Survey()
+    if not stat.S_ISDIR((info := root.stat()).st_mode):
+        _add_file(found, base, b".", info)
+        return found
+    todo = [b""]
+    while todo and found.complete:
+        folder = todo.pop()
+        found.folders += 1
+        try:
+            with os.scandir(os.path.join(base, folder)) as scan:  # noqa: PTH118 - names are bytes
+                entries = list(scan)
+        except OSError as error:
+            if not isinstance(error, FileNotFoundError):
+                found.unreadable.add(folder or b".")
+            continue
+        names = {each.name for each in entries}
+        if kind := next((kind for kind, marks in _SERVER_FOLDERS.items() if marks <= names), None):
+            found.servers[folder] = kind
+            continue
+        for entry in entries:
+            path = b"/".join((folder, entry.name)) if folder else entry.name
+            found.complete = has_time()
+            if not found.complete:
+                break
+            if not excluded(path) and _add_entry(found, base, path, entry):
+                todo.append(path)
+    return found
+
+
+def _add_entry(found: Survey, base: bytes, path: bytes, entry: os.DirEntry[bytes]) -> bool:
+    """Returns whether it is a folder."""
+    try:
+        info = entry.stat(follow_symlinks=False)
+    except FileNotFoundError:
+        return False
+    except OSError:
+        found.unreadable.add(path)
+        return False
+    if stat.S_ISREG(info.st_mode):
+        _add_file(found, entry.path, path, info)
+    elif stat.S_ISLNK(info.st_mode):
+        with suppress(OSError):
+            if os.path.commonpath([base, os.path.realpath(entry.path, strict=True)]) != base:
+                found.links_out.add(path)
+    return stat.S_ISDIR(info.st_mode)
+
+
+def _add_file(found: Survey, whole: bytes, path: bytes, info: os.stat_result) -> None:
+    found.files += 1
+    found.size += info.st_size
+    if not os.access(whole, os.R_OK):
+        found.unreadable.add(path)
+
+
+def watch_limit() -> int | None:
+    """How many folders one user may watch. None: unknown."""
+    try:
+        return int(_WATCH_LIMIT.read_text())
+    except (OSError, ValueError):
+        return None

@@ -1,0 +1,73 @@
+"""`threefold status` and `threefold check` with a real files agent, compared with what commits do."""
+
+from __future__ import annotations
+
+import asyncio
+import signal
+from typing import Any
+
+import pytest
+
+from tests.engine.health.test_status import StatusCommand, _commit, _run_sql, protected_site
+from tests.support.sites.protect_process import Site, until
+from tests.support.waiting import HANG_S
+
+
+async def _until(status: StatusCommand, said: str) -> dict[str, Any]:
+    answer: dict[str, Any] = {}
+
+    async def says() -> bool:
+        answer.update(await status.facts())
+        return any(said in each["text"] for each in answer["reasons"])
+
+    await until(says, said, HANG_S, lambda: str(answer))
+    assert not answer["protected"]
+    return answer
+
+
+async def _follow_hint(env: Site, answer: dict[str, Any], said: str) -> None:
+    hint = next(each["hint"] for each in answer["reasons"] if said in each["text"])
+    await _run_sql(env, hint.partition("on the primary: ")[2].partition(";")[0])
+
+
+@pytest.mark.long
+async def test_the_status_follows_the_agent_and_its_hints_work(capsys: pytest.CaptureFixture[str]) -> None:
+    async with protected_site(capsys) as (env, _, status):
+        await _run_sql(env, "CREATE TABLE django_migrations AS SELECT 'a.pdf' AS path")
+        await until(lambda: _names_django(status), "the warning about Django")
+        (env.home / "media").mkdir()
+        (env.home / "media/a.pdf").write_text("a")
+        query = "SELECT path FROM django_migrations"
+        env.configure(more=f'[[files]]\nname = "media"\npath = "media"\ndatabase = "postgres"\nreferences = "{query}"')
+        await _until(status, "has not run yet")
+
+        agent = env.run("files", "run", log="files")
+        await until(lambda: _has_counted(status), "the first copy")
+        await _follow_hint(env, await _until(status, "do not wait for them"), "do not wait for them")
+        await status.until_protected()
+        (files,) = (await status.facts())["files"]
+        assert (files["rpo_seconds"], files["synchronous"], files["files"]) == (0, True, 1)
+        checked = env.run("check", "--json")
+        await checked.ended()
+        assert "every commit waits for threefold and threefold_files" in checked.output
+        assert "rows refer to 1 file; all are present" in checked.output
+
+        agent.signal(signal.SIGSTOP)
+        commit = asyncio.create_task(_commit(env, ""))
+        await _until(status, "commits wait: the files agent threefold_files has stopped confirming")
+        agent.kill()
+        answer = await _until(status, "commits wait: the files agent threefold_files is not connected")
+        assert not commit.done()
+        await _follow_hint(env, answer, "commits wait")
+        await asyncio.wait_for(commit, HANG_S)
+        answer = await _until(status, "new files are not protected")
+        assert not any("commits" in each["text"] for each in answer["reasons"])
+
+
+async def _names_django(status: StatusCommand) -> bool:
+    return bool((await status.facts())["applications_without_files"] == [{"name": "Django", "database": "postgres"}])
+
+
+async def _has_counted(status: StatusCommand) -> bool:
+    (files,) = (await status.facts())["files"]
+    return files["files"] == 1 and [each["kind"] for each in files["reasons"]] == ["not-awaited"]
