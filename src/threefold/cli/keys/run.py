@@ -83,7 +83,8 @@ async def _prepare_key(given: RotateOptions) -> None:
         facts,
         f"Key [bold]{keyring.newest}[/] is prepared: it is stored in {path}, and wrapped in every store.\n"
         f"No data is encrypted with it yet. Copy {path} to every host that has one (the second DRaaS server, the other "
-        "site's agent, sentinels, the CRM) and restart the processes there. Then run: threefold keys rotate --activate",
+        "site's agent, sentinels, the CRM, files agents) and restart the processes there; a files agent reloads it. "
+        "Then run: threefold keys rotate --activate",
     )
 
 

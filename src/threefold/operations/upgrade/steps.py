@@ -13,7 +13,8 @@ from threefold.operations.upgrade.processes import COMMANDS, EARLIER_BUILDS, Kno
 from threefold.operations.upgrade.situation import RunningCluster, Situation, Stage
 
 # Any order is safe. In this one, readers come before the leader, and commits wait only at the end.
-_ORDER: Final = {"sentinel": 1, "standby": 2, "protect": 3}
+_ORDER: Final = {"sentinel": 1, "standby": 2, "files": 3, "protect": 4}
+_WAITS: Final = {"protect": " Commits wait while the leader restarts.", "files": " Commits may wait for its scan."}
 # A new cluster starts with the defaults of these.
 KEPT_SETTINGS: Final = ("synchronous_standby_names", "synchronous_commit", "max_slot_wal_keep_size")
 _CHECKSUMS_BY_DEFAULT: Final = 18
@@ -69,7 +70,7 @@ def _process_step(process: KnownProcess) -> UpgradeStep:
         return UpgradeStep(text, f"threefold upgrade forget {shlex.quote(process.name)}")
     if process.role == COMMANDS:
         return UpgradeStep(f"Install this version on {process.host}, and register it there.", "threefold upgrade check")
-    waits = " Commits wait while the leader restarts." if process.role == "protect" else ""
+    waits = _WAITS.get(process.role, "")
     where = f" on {process.host}" if process.host and not process.version else ""
     return UpgradeStep(f"Restart {process.name}{where} with this version.{waits}")
 
