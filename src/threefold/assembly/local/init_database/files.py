@@ -144,7 +144,7 @@ class FileChoice:
 
     def _ask_for_others(self) -> None:
         self.dialogue.say("Does the application keep attachments or keys outside the database?")
-        while answer := self.dialogue.ask("A folder or file to protect [no more]"):
+        while answer := self.dialogue.ask("A folder or file to protect [done]"):
             try:
                 self._add(answer)
             except BadInput as error:

@@ -41,7 +41,7 @@ async def file_columns(dsn: str, database: str, folder: Path) -> list[tuple[str,
         for table in await sql.rows(_TEXT_COLUMNS):
             values = ", ".join(f"left({column}, 1024)" for column in table["columns"])
             query = f"SELECT ARRAY[{values}] AS texts FROM {table['name']} LIMIT {_SAMPLE_ROWS}"  # noqa: S608
-            with suppress(BadInput, Refused):  # denied, or dropped meanwhile
+            with suppress(BadInput, Refused):  # denied, or just dropped
                 rows = await sql.rows(query.replace("%", "%%"))
                 for number, column in enumerate(table["columns"]):
                     paths = [text for row in rows if isinstance(text := row["texts"][number], str) and text]
