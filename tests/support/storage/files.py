@@ -37,9 +37,9 @@ def memory_set(name: str = "attachments", store=MemoryStore) -> SetStores:
 class Keeping:
     """A running keeper. Its errors are raised by the methods that wait."""
 
-    def __init__(self, protected: ProtectedSet, primary: Primary, keeper=Keeper) -> None:
+    def __init__(self, protected: ProtectedSet, primary: Primary, keeper=Keeper, on_confirmed=lambda: None) -> None:
         self.primary = primary
-        self.keeper = keeper(protected, primary, Condition(protected.name, protected.location), lambda: None)
+        self.keeper = keeper(protected, primary, Condition(protected.name, protected.location), on_confirmed)
         self.task = asyncio.create_task(self.keeper.run())
 
     def send_wal(self, size: int = 100) -> int:

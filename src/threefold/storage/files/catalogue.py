@@ -86,12 +86,15 @@ class Catalogue:
         """Why files may be missing at this moment; "" if there is no reason."""
         lines, name = list(lineage(self.summary.branches, moment)), self.stores.name
         for key, healed_us in self.summary.lost.items():
-            if not healed_us or (moment.at is not None and microseconds(moment.at) < healed_us):
+            if not healed_us or _is_before(moment, healed_us):
                 return f"the stores have lost {key}, which held changes of {name}"
+        line, lsn, expired_us = self.summary.expired
+        if (moment.line, moment.end) < (line, lsn) or (not moment.committed and _is_before(moment, expired_us)):
+            return f"the versions of {name} from before {iso(time_of(expired_us))} have expired"
         if not lines:
             return f"the files of {name} were not yet protected at this point"
         began = self.summary.branches[lines[-1]].began_us
-        if moment.at is not None and microseconds(moment.at) < began:
+        if _is_before(moment, began):
             return f"the files of {name} are protected only since {iso(time_of(began))}"
         state = next(self.summary.completeness[line] for line in lines if line in self.summary.completeness)
         if state.pending == objects.NEVER_SCANNED:
@@ -215,6 +218,10 @@ async def newer_manifest(stores: SetStores, than: int) -> tuple[int, Manifest] |
         if claim == before:
             break
     return None
+
+
+def _is_before(moment: Moment, time_us: int) -> bool:
+    return moment.at is not None and microseconds(moment.at) < time_us
 
 
 def _settles(later: Slot, earlier: Slot) -> bool:

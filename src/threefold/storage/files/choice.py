@@ -99,7 +99,9 @@ def parent_of(branches: Mapping[int, Branch], part: int, timeline: int, forks: F
     earlier = [line for line in branches if line < line_of(part, timeline)]
     ancestors = [line for line in earlier if timeline_of(line) in left_at]
     parent = max(ancestors or earlier, default=0)
-    return parent, left_at.get(timeline_of(parent), min(left_at.values()))
+    limit = left_at.get(timeline_of(parent), min(left_at.values()))
+    # A new part has left the old history, which includes the changes after the last commit that both have.
+    return parent, limit - (part_of(parent) < part and timeline_of(parent) != timeline)
 
 
 def lineage(branches: Mapping[int, Branch], moment: Moment) -> Lineage:

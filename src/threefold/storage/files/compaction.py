@@ -81,6 +81,9 @@ def _drop_versions(catalogue: Catalogue, horizon: Horizon | None) -> int:
             table.add(b"".join(map(versions.encode, kept)))
         table.write("INSERT INTO used VALUES (?)", [(name,) for each in kept for name in each.chunks])
     table.query("DELETE FROM chunks WHERE name NOT IN used")
+    if dropped:
+        expired = horizon.line, horizon.lsn, versions.microseconds(horizon.time)
+        catalogue.summary.expired = max(expired, catalogue.summary.expired)
     return dropped
 
 

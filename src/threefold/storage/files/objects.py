@@ -103,6 +103,7 @@ class Summary:
     completeness: dict[int, Completeness] = field(default_factory=dict)
     ends: dict[int, int] = field(default_factory=dict)  # earlier run → its slots that count
     lost: dict[str, int] = field(default_factory=dict)  # entries that no store has → when healed, or 0
+    expired: tuple[int, int, int] = (0, 0, 0)  # line, position and time before which versions were dropped
 
     def add(self, run: int, slot: int, entry: Entry) -> None:
         self.run, self.count, self.packs = run, slot + 1, entry.packs
@@ -170,6 +171,7 @@ def encode_manifest(manifest: Manifest, key: str, keyring: Keyring, nonce: bytes
         "branches": list(map(astuple, summary.branches.values())),
         "completeness": list(summary.completeness.values()),
         "lost": summary.lost,
+        "expired": summary.expired,
         "ends": list(summary.ends.items()),
         "containers": manifest.containers,
         "versions": len(manifest.version_pieces),
@@ -218,6 +220,7 @@ def decode_manifest(key: str, body: bytes, keyring: Keyring) -> Manifest:
         completeness={each[0]: Completeness(*each) for each in record["completeness"]},
         ends=dict(record["ends"]),
         lost=record["lost"],
+        expired=tuple(record["expired"]),
     )
     containers = tuple(Container(*each) for each in record["containers"])
     return Manifest(summary, containers, pieces[: record["versions"]], pieces[record["versions"] :])
