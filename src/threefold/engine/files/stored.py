@@ -92,7 +92,7 @@ class StoredFiles:
 
     def _current(self, records: list[bytes]) -> bytes:
         for record in reversed(records):
-            kind, run, line, after = versions.origin_of(record)
-            if is_visible(self._lines, line, run, after):
+            kind, run, line, after, before, watched = versions.origin_of(record)
+            if is_visible(self._lines, run, line, after, before, watched):
                 return record if kind else b""
         return b""

@@ -36,7 +36,8 @@ SHORTLY_US: Final = 60_000_000  # how long before its row a file may be deleted,
 _COMMIT_DISORDER_US: Final = 100_000  # the times of concurrent commits are not in the order of their positions
 
 Forks = Sequence[tuple[int, int]]  # each ancestor of a timeline, with the position at which it was left
-Lineage = Mapping[int, tuple[int, int]]  # line → its visible versions: the highest ``after``, and the first hidden run
+# Line → its visible versions: the highest ``after``, the first hidden run, and the highest ``before`` of a scan.
+Lineage = Mapping[int, tuple[int, int, int]]
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,30 +100,33 @@ def parent_of(branches: Mapping[int, Branch], part: int, timeline: int, forks: F
     earlier = [line for line in branches if line < line_of(part, timeline)]
     ancestors = [line for line in earlier if timeline_of(line) in left_at]
     parent = max(ancestors or earlier, default=0)
-    limit = left_at.get(timeline_of(parent), min(left_at.values()))
-    # A new part has left the old history, which includes the changes after the last commit that both have.
-    return parent, limit - (part_of(parent) < part and timeline_of(parent) != timeline)
+    return parent, left_at.get(timeline_of(parent), min(left_at.values()))
 
 
 def lineage(branches: Mapping[int, Branch], moment: Moment) -> Lineage:
     """The versions that belong to the history of a moment."""
-    line, limit, hidden = moment.line, NO_LIMIT, NO_LIMIT
-    if line not in branches:
-        line, limit = parent_of(branches, moment.part, moment.timeline, moment.forks, moment.end)
-    found = {}
-    while branch := branches.get(line):
-        found[line] = limit, hidden
-        line, limit, hidden = branch.parent, min(limit, branch.limit), min(hidden, branch.first_run)
+    own = branches.get(moment.line)
+    found = {own.line: (NO_LIMIT, NO_LIMIT, NO_LIMIT)} if own else {}
+    parent = parent_of(branches, moment.part, moment.timeline, moment.forks, moment.end)
+    child = own or Branch(moment.line, NO_LIMIT, *parent, 0)
+    limit = hidden = scanned = NO_LIMIT
+    while branch := branches.get(child.parent):
+        limit, hidden = min(limit, child.limit), min(hidden, child.first_run)
+        if part_of(branch.line) < part_of(child.line) and timeline_of(branch.line) != timeline_of(child.line):
+            # The rest of that history was abandoned: what followed the last common commit, and what scans found later.
+            limit, scanned = min(limit, child.limit - 1), min(scanned, child.limit)
+        found[branch.line] = limit, hidden, scanned
+        child = branch
     return found
 
 
-def is_visible(lines: Lineage, line: int, run: int, after: int) -> bool:
+def is_visible(lines: Lineage, run: int, line: int, after: int, before: int, watched: bool) -> bool:
     ends = lines.get(line)
-    return ends is not None and after <= ends[0] and run < ends[1]
+    return ends is not None and after <= ends[0] and run < ends[1] and (watched or before <= ends[2])
 
 
 def visible(versions: Iterable[Version], lines: Lineage) -> list[Version]:
-    return [each for each in versions if is_visible(lines, each.line, each.run, each.after)]
+    return [v for v in versions if is_visible(lines, v.run, v.line, v.after, v.before, v.watched)]
 
 
 class Chooser:
@@ -175,6 +179,10 @@ class Chooser:
             return None
         if possible := [each for each in later if each.kind and each.after < self._moment.committed]:
             return possible[0]
+        limit, _, scanned = self._lines.get(self._own_line, (0, 0, 0))
+        if scanned != NO_LIMIT:  # no agent has run since a recovery to an earlier point, which gave these files too
+            found = [v for v in versions if v.line == self._own_line and v.after <= limit < v.before]
+            return next((each for each in found[:1] if each.kind and not each.watched), None)
         until = (self._committed_at if self._moment.at is None else self._at) + SHORTLY_US
         # Beyond the position where the line was left, too: the agent may have received more WAL than the stores.
         own = [each for each in versions if each.line == self._own_line and each.after >= self._moment.committed]
