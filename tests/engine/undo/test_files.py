@@ -98,6 +98,8 @@ async def test_what_cannot_be_checked_is_reported_and_stops_a_requested_restore(
             with pytest.raises(ThreefoldError, match=f"cannot restore the files of attachments: .*{problem}"):
                 await other.undo(transaction, restore_files=True)
     assert not await shop.sql("SELECT FROM customers WHERE id = 3")
+    async with with_set(shop, name="never-stored") as other:
+        assert states(await other.undo(transaction, apply=False)) == {"3/offer": "lost"}
 
     assert states(await shop.undo(transaction)) == {"3/offer": "restorable"}
     assert not (shop.site.home / "uploads/3").exists()

@@ -45,7 +45,7 @@ async def test_the_command_gets_the_recovered_files_and_leaves_productions_alone
     assert [checked[name] for name in ("files", "references", "sizes", "checksums", "faults")] == [2, 2, 2, 2, {}]
     assert (key["files"], key["references"]) == (1, None)
     assert [each["text"] for each in result["deviations"]] == [
-        "The files that rows refer to are in themes: the set has no `references` in [[files]]"
+        "The set themes matches its rows: the set has no `references` in [[files]]"
     ]
     assert "files" in [phase["name"] for phase in result["phases"]]
     assert result["cost"]["disk_bytes"] < result["estimate"]["disk_bytes"]

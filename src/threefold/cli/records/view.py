@@ -83,7 +83,7 @@ def write_report(report: WriteReport, words: Sequence[str], options: str, limit:
     else:
         if report.transaction is None and any(table.updated_back for table in report.tables):
             yield "[yellow]A restore also sets back later edits of these rows.[/] An undo keeps them."
-        rows += f", and restore {plural(restorable, 'file')}" if restorable else ""
+        rows += f" and {plural(restorable, 'file')}" if restorable else ""
         yield f"[yellow]This is a preview: nothing was changed.[/] To write {rows}:"
         yield _command([*words, *["--restore-files"] * bool(restorable), "--apply"], options)
 

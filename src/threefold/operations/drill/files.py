@@ -94,7 +94,7 @@ class DrilledFiles:
 
     async def compare(self, each: ReferencedSet, copy: Copy) -> Check | None:
         """None for a single file without a query, such as a key: no row refers to it. Raises BadInput."""
-        name, target = f"The files that rows refer to are in {each.name}", self.folder / each.name
+        name, target = f"The set {each.name} matches its rows", self.folder / each.name
         if each.references is None or each.database is None:
             return None if target.is_file() else Check(name, None, "the set has no `references` in [[files]]")
         if each.database not in copy.databases:

@@ -10,6 +10,7 @@ import hashlib
 import os
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
@@ -81,7 +82,11 @@ class GoneFiles:
         states |= await asyncio.to_thread(_faulty, folder, references)
         if not (gone := [each for each, state in states.items() if state is FileState.LOST]):
             return
-        async with open_catalogue(files.stores) as catalogue:
+        async with AsyncExitStack() as stack:
+            try:
+                catalogue = await stack.enter_async_context(open_catalogue(files.stores))
+            except NotFound:  # no agent has stored the set
+                return
             moment, versions = catalogue.moment_at(self.at), dict[bytes, Version]()
             for reference in gone:
                 path = folder.resolve(reference.path)
