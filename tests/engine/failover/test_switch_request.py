@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 
 import pytest
 
+from threefold.engine.failover.agent_beacon import AgentStatus
 from threefold.engine.failover.switching.steps import Active
 from threefold.engine.failover.switching.switch_request import SwitchRequest, check_site, describe
 from threefold.kernel.errors import Refused
@@ -21,6 +22,17 @@ def test_a_dry_run_reports_a_refusal_with_its_hint() -> None:
     assert "no agent maintains a standby at cloud" in refused["error"]
     assert "threefold standby --site cloud" in refused["hint"]
     assert describe(replace(TO_CLOUD, here=True), NOW, forced=False)["refused"] is None
+
+
+def test_only_a_planned_switch_is_refused_for_missing_files() -> None:
+    copy = {"name": "uploads", "path": "/srv/uploads", "problems": ["the first copy of uploads was not finished"]}
+    agent = AgentStatus("cloud", "", 0, "", "", "", 0, "", "standby", copy_ready=True, position={"files": [copy]})
+    request = replace(TO_CLOUD, target=agent, planned=True)
+    plan = describe(request, NOW, forced=False)
+    assert "complete the files uploads in /srv/uploads" in plan["steps"]
+    assert "first copy" in plan["refused"]["error"]
+    assert describe(replace(request, without_files=True), NOW, forced=False)["refused"] is None
+    assert describe(replace(request, planned=False), NOW, forced=False)["refused"] is None
 
 
 def test_a_switch_to_the_active_site_is_refused() -> None:

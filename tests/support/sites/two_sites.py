@@ -25,6 +25,7 @@ from tests.support.sites.protect_process import HANG_S, VERB, Failed, Process, S
 from tests.support.waiting import TimedOut
 from threefold.assembly.bootstrap.components import journal_of
 from threefold.engine.failover.agent_beacon import AgentStatus, read_agent
+from threefold.engine.failover.switching.files_agents import stop_agent
 from threefold.engine.failover.switching.steps import Switch
 from threefold.postgres.server.process import Server
 
@@ -166,7 +167,13 @@ strict = {str(self.strict).lower()}
         """Sends the clients of `CommitClients` to another site."""
         self.here.primary = self.cluster(site)
 
+    def copies(self, site: str) -> Path:
+        """The default folder of the site's copies of the application's files."""
+        return self.folders[site].with_name(f"{self.folders[site].name}.files")
+
     def close(self) -> None:
+        for lock in (lock for name in self.folders for lock in self.copies(name).glob("*.lock")):
+            stop_agent(lock)
         for name in (AWAY, THIRD):
             if (self.folders[name] / "PG_VERSION").exists():
                 self.cluster(name).server.kill()

@@ -10,9 +10,8 @@ from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
 
-import psycopg
-
 from threefold.assembly.bootstrap.components import Components, agent_lock, conninfo_of, journal_of
+from threefold.assembly.bootstrap.site_files import site_files_of
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.engine.failover.agent import Agent
 from threefold.engine.failover.agent_beacon import wait_for_agent
@@ -23,11 +22,13 @@ from threefold.engine.failover.detection.monitor_report import REPORT_INTERVAL_S
 from threefold.engine.failover.detection.store_monitor import read_reports
 from threefold.engine.failover.preflight import FailoverReadiness
 from threefold.engine.failover.switching.journal import SwitchJournal
+from threefold.engine.failover.switching.site_files import SiteFiles
 from threefold.engine.failover.switching.stale_switch import StaleSwitchMonitor, agent_named
 from threefold.engine.failover.switching.standby_manager import StandbyManager
 from threefold.engine.failover.switching.steps import Active, Switch
-from threefold.engine.failover.switching.switch import SYNCHRONOUS, SwitchDeps
+from threefold.engine.failover.switching.switch import SwitchDeps
 from threefold.engine.health.beacon import read_leader
+from threefold.engine.health.commit_rules import wanted_standby_names
 from threefold.engine.recover.log import open_log_quickly
 from threefold.engine.snapshot.needed_log import snapshot_log
 from threefold.engine.snapshot.run import take_snapshot
@@ -38,7 +39,7 @@ from threefold.engine.standby.server import StandbyPlace
 from threefold.engine.standby.warm_standby import Standby
 from threefold.kernel.errors import BadInput, Refused, ThreefoldError, Unavailable
 from threefold.kernel.machine_id import this_machine
-from threefold.kernel.progress import Progress
+from threefold.kernel.progress import NoProgress, Progress
 from threefold.kernel.report import Report
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.sql import read_only_session
@@ -78,7 +79,13 @@ def lock_data_dir(data_dir: Path) -> Iterator[None]:
 
 
 def standby_manager_of(
-    parts: Components, site: Site, progress: Progress, report: Report, *, rebuild: bool = False
+    parts: Components,
+    site: Site,
+    progress: Progress,
+    report: Report,
+    *,
+    rebuild: bool = False,
+    files: SiteFiles | None = None,
 ) -> StandbyManager:
     """What restores that site's standby and keeps it up to date. Raises BadInput."""
     host, _, port = site.listen.rpartition(":")
@@ -86,8 +93,9 @@ def standby_manager_of(
     data_dir, login = data_dir_of(parts.settings, site), conninfo_of(parts.settings, parts.settings.system.dsn)
     open_log = partial(open_log_quickly, cache=cache)
     deps = CopyDeps(parts.stores, parts.keyring, parts.clock, progress, parts.binaries, open_log)
-    standby = Standby(StandbyPlace(site.name, data_dir, host, int(port), login), deps)
-    return StandbyManager(standby, parts.clock, report, rebuild=rebuild, cache=cache)
+    names = wanted_standby_names(files.own_waited if files else ())
+    standby = Standby(StandbyPlace(site.name, data_dir, host, int(port), login, standby_names=names), deps)
+    return StandbyManager(standby, parts.clock, report, rebuild=rebuild, cache=cache, files=files)
 
 
 def switch_operations(
@@ -102,11 +110,6 @@ def switch_operations(
 ) -> SwitchDeps:
     """The operations of a switch to that site. ``on_step`` is called after every step."""
     dsn = conninfo_of(parts.settings, site.dsn)
-
-    async def secure() -> None:
-        async with await psycopg.AsyncConnection.connect(dsn, autocommit=True) as connection:
-            await connection.execute(f"ALTER SYSTEM SET synchronous_standby_names = '{SYNCHRONOUS}'")
-            await connection.execute("SELECT pg_reload_conf()")
 
     async def snapshot() -> str:
         async with await ReplicationLink.connect(dsn, application_name="threefold snapshot") as link:
@@ -136,20 +139,21 @@ def switch_operations(
         ready=standby_manager.ready,
         surplus=standby_manager.surplus,
         promoted=standby_manager.promoted,
-        secure=secure,
         snapshot=snapshot,
         cache=standby_manager.cache,
+        files=standby_manager.files,
         on_step=on_step,
     )
 
 
 async def agent_of(
-    parts: Components, site: Site, progress: Progress, report: Report, *, rebuild: bool, goes_on: bool = False
+    parts: Components, site: Site, config: Path, report: Report, *, rebuild: bool, goes_on: bool = False
 ) -> Agent:
-    """The agent of that site. ``goes_on``: see `Agent`."""
-    settings = parts.settings
+    """The agent of that site. ``config``: the file of the settings. ``goes_on``: see `Agent`."""
+    settings, progress = parts.settings, NoProgress()
+    files = site_files_of(parts, site, progress, report, config)
     journal = journal_of(parts, by=agent_named(site.name))
-    standby_manager = standby_manager_of(parts, site, progress, report, rebuild=rebuild)
+    standby_manager = standby_manager_of(parts, site, progress, report, rebuild=rebuild, files=files)
     dsns = {each.name: each.dsn for each in settings.sites()}
     try:
         active = await journal.active()

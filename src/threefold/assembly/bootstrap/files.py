@@ -6,8 +6,10 @@ from collections.abc import Callable
 from functools import partial
 from pathlib import Path
 
-from threefold.assembly.bootstrap.components import Components, check_membership, conninfo_of
+from threefold.assembly.bootstrap.components import Components, check_membership, site_of
+from threefold.assembly.bootstrap.file_paths import path_at
 from threefold.assembly.bootstrap.files_bucket import open_bucket
+from threefold.assembly.bootstrap.files_primary import primary_finder
 from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.files.agent import Agent
@@ -38,15 +40,13 @@ def sets_of_agent(settings: Settings, standby: str | None) -> list[FileSet]:
     return [each for each in settings.files if each.standby == (standby or names[0])]
 
 
-def agent_of(parts: Components, standby: str | None, *, store_all: bool = False) -> Agent:
-    """Raises BadInput."""
+def agent_of(parts: Components, standby: str | None, *, site: str | None = None, store_all: bool = False) -> Agent:
+    """``site``: whose files this host has; by default the first. Raises BadInput."""
     settings = parts.settings
     sets = sets_of_agent(settings, standby)
-
-    async def where() -> str | None:
-        return conninfo_of(settings, settings.system.dsn)
-
-    protected = [_protected(parts, each, settings.path(Path(each.path)), store_all=store_all) for each in sets]
+    here = site_of(settings, site or settings.sites()[0].name)
+    where = primary_finder(parts, sets, here, named=site is not None)
+    protected = [_protected(parts, each, Path(path_at(settings, here, each)), store_all=store_all) for each in sets]
     return Agent(sets[0].standby, protected, where)
 
 

@@ -38,6 +38,13 @@ class FailoverOptions(KeyOptions, work="run:failover"):
     abandon: Annotated[
         bool, typer.Option("--abandon", help="End the switch under way, if its site is not active yet.")
     ] = False
+    without_files: Annotated[
+        bool,
+        typer.Option(
+            "--without-files",
+            help="Switch only the database, and leave the copies of the application's files as they are.",
+        ),
+    ] = False
     reason: Reason = ""
     until: Annotated[
         str, typer.Option(help="Return when the new site is serving, or is protected.", metavar="STEP")

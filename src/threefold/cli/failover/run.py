@@ -14,6 +14,7 @@ from threefold.assembly.bootstrap.failover import (
     standby_manager_of,
     switch_operations,
 )
+from threefold.assembly.bootstrap.site_files import site_files_of
 from threefold.assembly.settings.sections import Site
 from threefold.cli.failover.options import FailoverOptions
 from threefold.cli.failover.switch_waits import WaitNotes
@@ -79,7 +80,7 @@ async def _switch_over(given: FailoverOptions) -> None:
                 **order_facts(request),
             )
         if request.target is None and given.here:
-            switch = await _execute_switch(parts, journal, site, switch, output, until)
+            switch = await _execute_switch(parts, journal, site, switch, given)
         else:
             switch = await _follow(parts, journal, switch, output, until)
     _print_result(output, switch)
@@ -98,17 +99,19 @@ async def _read_request(
     if given.planned:
         source = await wait_for_agent(parts.stores, active.site, parts.keyring, parts.clock)
     leader = await read_leader(parts.stores, parts.keyring)
-    return SwitchRequest(to, active, given.planned, target, source, leader, given.here), site
+    return SwitchRequest(to, active, given.planned, target, source, leader, given.here, given.without_files), site
 
 
 async def _execute_switch(
-    parts: Components, journal: SwitchJournal, site: Site, switch: Switch, output: Output, until: StepKind
+    parts: Components, journal: SwitchJournal, site: Site, switch: Switch, given: FailoverOptions
 ) -> Switch:
     """Carry out the switch in this process."""
+    output, until, files = given.output, StepKind(given.until), None
     print_steps = _StepPrinter(output)
     try:
         with lock_data_dir(data_dir_of(parts.settings, site)), output.progress() as progress:
-            standby_manager = standby_manager_of(parts, site, progress, log_event)
+            files = site_files_of(parts, site, progress, log_event, given.config)
+            standby_manager = standby_manager_of(parts, site, progress, log_event, files=files)
             operations = switch_operations(
                 parts, site, standby_manager, journal, progress, log_event, on_step=print_steps
             )
@@ -117,7 +120,12 @@ async def _execute_switch(
             switch = await procedure.to_serving(operations, switch)
             return switch if until is StepKind.SERVING else await procedure.to_protected(operations, switch)
     except AbandonedError as abandoned:
+        if files is not None:
+            files.agents.stop()
         raise _abandoned_error(abandoned.switch) from None
+    finally:
+        if files is not None:
+            await files.close()
 
 
 async def _follow(parts: Components, journal: SwitchJournal, switch: Switch, output: Output, until: StepKind) -> Switch:
@@ -168,8 +176,7 @@ def _abandoned_error(switch: Switch) -> Refused:
 
 
 def _print_result(output: Output, switch: Switch) -> None:
-    serving = switch.step(StepKind.SERVING)
-    differences = list(serving.facts.get("differences", ())) if serving else []
+    differences = _facts_of(switch, StepKind.SERVING, "differences")
     facts = {
         "switch": switch.number,
         "active": switch.target,
@@ -177,9 +184,32 @@ def _print_result(output: Output, switch: Switch) -> None:
         "steps": [step_facts(step) for step in switch.steps],
         "differences": differences,
     }
+    files, absent = _facts_of(switch, StepKind.PROMOTING, "files"), _facts_of(switch, StepKind.PROTECTED, "absent")
+    if files:
+        facts |= {"files": files, "absent_files_agents": absent}
     last = switch.last
     headline = f"[bold]{switch.target}[/] is the active site, {last.kind.value} after {duration(last.seconds)}."
-    output.result(facts, *_difference_lines(switch.target, differences), headline)
+    output.result(facts, *_difference_lines(switch.target, differences), *_files_lines(files, absent), headline)
+
+
+def _facts_of(switch: Switch, kind: StepKind, name: str) -> list[Any]:
+    step = switch.step(kind)
+    return list(step.facts.get(name, ())) if step else []
+
+
+def _files_lines(files: list[dict[str, Any]], absent: list[str]) -> list[str]:
+    lines = []
+    for each in files:
+        where = f"are in {each['path']} on {each['host']}" if each["copied"] else f"stay in {each['path']}"
+        lines.append(escape(f"The files {each['name']} {where}."))
+        lines += [f"  [red]incomplete:[/] {escape(text)}" for text in each["problems"]]
+        lines += [f"  - {escape(text)}" for text in each["notes"]]
+    lines += [
+        f"[yellow]Commits do not wait for the files agent {name}:[/] it has not confirmed. When it runs, "
+        "`threefold check` shows how to add it."
+        for name in absent
+    ]
+    return lines
 
 
 def _difference_lines(site: str, differences: list[str]) -> list[str]:

@@ -24,4 +24,4 @@ def run_agent(given: RunOptions) -> None:
 
 async def _run(given: RunOptions) -> None:
     async with open_parts(given.settings, verb="files") as parts:
-        await agent_of(parts, given.standby, store_all=given.store_all).run()
+        await agent_of(parts, given.standby, site=given.site, store_all=given.store_all).run()

@@ -31,6 +31,14 @@ class RunOptions(SystemOptions, work="agent:run_agent"):
         str | None,
         typer.Option(help="The standby name of this host's sets, if the settings have several.", metavar="NAME"),
     ] = None
+    site: Annotated[
+        str | None,
+        typer.Option(
+            help="The site whose current files this host has. Default: the first. The agent waits while another site "
+            "is active.",
+            metavar="NAME",
+        ),
+    ] = None
     store_all: Annotated[
         bool, typer.Option("--store-all", help="Upload every file again, because all stores have lost some content.")
     ] = False

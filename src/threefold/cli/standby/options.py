@@ -31,7 +31,8 @@ class StandbyOptions(SystemOptions, work="run:standby"):
         typer.Option(
             "--rebuild",
             help="Turn the existing data folder, such as an old primary's, into a standby. Only the differences are "
-            "fetched from the stores. No server may run on the folder.",
+            "fetched from the stores. No server may run on the folder. The application's files become copies too; "
+            "those that the stores lack are set aside.",
         ),
     ] = False
     metrics_listen: MetricsListen = None

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from functools import partial
+from pathlib import Path
 
 from threefold.assembly.bootstrap.components import open_parts, site_of, store_configs
 from threefold.assembly.bootstrap.failover import agent_of, data_dir_of, lock_data_dir
@@ -16,7 +17,6 @@ from threefold.engine.failover.agent import Agent
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.metrics import Sample
-from threefold.kernel.progress import NoProgress
 from threefold.kernel.report import log_event
 from threefold.operations.monitoring.system_metrics import STANDBY_READY
 
@@ -45,7 +45,7 @@ async def _standby(given: StandbyOptions, site: Site, monitors: Monitors) -> Non
     reload = SettingsReload(given.config, check_usable, SystemClock(), log_event)
     before: Settings | None = None
     while not stop.is_set():
-        run = _AgentRun(reload, stop, monitors)
+        run = _AgentRun(reload, stop, monitors, given.config)
         try:
             with monitors.endpoint.publishing(partial(run.samples, site), run.not_ready, system=found.system.name):
                 new = await run.until_reload(
@@ -71,7 +71,8 @@ async def _standby(given: StandbyOptions, site: Site, monitors: Monitors) -> Non
 class _AgentRun:
     """Runs the agent with one version of the settings. PostgreSQL and the standby keep running when it ends."""
 
-    def __init__(self, reload: SettingsReload, stop: asyncio.Event, monitors: Monitors) -> None:
+    def __init__(self, reload: SettingsReload, stop: asyncio.Event, monitors: Monitors, config: Path) -> None:
+        self._config = config
         self._monitors = monitors
         self._reload = reload
         self._stop = stop
@@ -92,7 +93,7 @@ class _AgentRun:
         async with self._monitors.observing(found, open_parts(found, verb="standby")) as (parts, feed):
             with lock_data_dir(data_dir_of(found, site)):
                 agent = self.agent = await agent_of(
-                    parts, site, NoProgress(), log_event, rebuild=rebuild, goes_on=goes_on
+                    parts, site, self._config, log_event, rebuild=rebuild, goes_on=goes_on
                 )
                 agent.monitor.report_leader_to(feed)
                 work = asyncio.create_task(agent.run())

@@ -11,6 +11,7 @@ from threefold.engine.failover.switching.steps import StepKind
 from threefold.kernel.words import duration, plural
 from threefold.operations.status.system_status import Sites
 
+_MAX_PROBLEMS = 3
 _ROLE_TEXTS = {
     "active": "[green]active[/]",
     "standby": "[green]standby[/]",
@@ -26,6 +27,7 @@ def sites_lines(sites: Sites) -> list[Table | str]:
     lines: list[Table | str] = []
     if sites.agents or sites.switches.newest is not None:
         lines += [f"[bold]{sites.active.site}[/] is the active site.", *_switch_lines(sites), _agents_table(sites)]
+        lines += _copies_lines(sites)
     lines += _deficiency_lines(sites)
     for name, agent in sites.agents.items():
         if sites.ages[name] >= SILENCE_S:
@@ -75,6 +77,19 @@ def _agents_table(sites: Sites) -> Table:
             )
         rows.add_row(name, role, escape(copy), agent.sentence if age < SILENCE_S else "")
     return rows
+
+
+def _copies_lines(sites: Sites) -> list[str]:
+    """The copies of the application's files. The table has the reason of a blocked one."""
+    lines = []
+    for name, agent in sites.agents.items():
+        for copy in agent.position.get("files", ()) if sites.ages[name] < SILENCE_S else ():
+            state = f"{duration(copy['age_s'])} old" if copy["state"] == "current" else copy["state"]
+            lines.append(escape(f"Files {copy['name']} at {name}: {state}, in {copy['path']}"))
+            lines += [f"  [yellow]incomplete:[/] {escape(text)}" for text in copy["problems"][:_MAX_PROBLEMS]]
+            if copy["kept"]:
+                lines.append(escape(f"  Files that only {name} had are in {copy['kept']}; delete it when done."))
+    return lines
 
 
 def _deficiency_lines(sites: Sites) -> list[str]:

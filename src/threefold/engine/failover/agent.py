@@ -57,6 +57,8 @@ class Agent:
             raise (expected or group.exceptions)[0] from None
         finally:
             self._role.name = "stopped"
+            if self._deps.standby_manager.files is not None:
+                await self._deps.standby_manager.files.close()
             await asyncio.shield(self._publish())
 
     async def _reads(self) -> None:

@@ -92,6 +92,7 @@ class SiteRole:
                 switch = await procedure.to_serving(hands, switch)
                 await self._journal.read()
             self.name = "active"
+            self._keep_files_agents(switch.number)
             await self._deps.standby_manager.serve(start=True)
             await procedure.to_protected(hands, switch)
         except AbandonedError as abandoned:
@@ -112,6 +113,7 @@ class SiteRole:
                 await self._journal.read()
             return
         self._stopped_at = None
+        self._keep_files_agents(active.made_active)
         # Start PostgreSQL only if a switch made this site active, or if this agent stopped it for an abandoned switch.
         # Any other primary is managed by its operator, and so is every primary during an upgrade.
         stopped = away is not None and stops_here and away.abandoned
@@ -120,6 +122,15 @@ class SiteRole:
             runs = await self._deps.standby_manager.serve(start=True)
         if not runs:
             self._log_once("active", "this site is active, but its PostgreSQL is not running")
+
+    def _keep_files_agents(self, made_active: int) -> None:
+        """Keep the files agents running, if the switch that made this site active has started them."""
+        files, switches = self._deps.standby_manager.files, self._journal.switches
+        if files is None or switches is None:
+            return
+        steps = (each.step(StepKind.PROMOTING) for each in switches.all if each.number == made_active)
+        if any(step is not None and step.facts.get("agents") for step in steps):
+            files.start_agents()
 
     def _target_timed_out(self, away: Switch) -> bool:
         """Whether the target's agent died after this site stopped for a planned switch: then no site serves."""

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Mapping
+from dataclasses import replace
 from typing import Final
 
-from threefold.engine.recover.destination import disk_errors, read_marker
+from threefold.engine.recover import overrides
+from threefold.engine.recover.configure import AUTO_CONF
+from threefold.engine.recover.destination import disk_errors, read_marker, write_durably
 from threefold.engine.recover.start import Promoted
 from threefold.engine.standby.copy import CopyDeps
 from threefold.engine.standby.differences import differences
 from threefold.engine.standby.feed import put_histories, taken_timelines
+from threefold.engine.standby.files_copy import newest_moment
 from threefold.engine.standby.log_feeder import LogFeeder, pg_wal_of
 from threefold.engine.standby.position import StandbyPosition
 from threefold.engine.standby.server import POLL_S, StandbyRunner
@@ -21,6 +25,7 @@ from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.server.control import read_control, read_limits
 from threefold.postgres.wal.timeline import begins_at, history_name, parse_history, timeline_at
+from threefold.storage.files.choice import Moment
 from threefold.storage.quorum.recovery_reader import Extent
 
 _TIMELINE_LOOKUP_TIMEOUT_S: Final = 60.0
@@ -34,6 +39,7 @@ class Promotion:
         self._feeder = feeder
         self._follower = settings
         self._replayed_timeline = 0  # reached by `complete`; the timeline that PostgreSQL reports lags behind
+        self._reached = Moment(0, 0)
 
     @property
     def differences(self) -> list[str]:
@@ -64,6 +70,31 @@ class Promotion:
         finally:
             newer.cancel()
         self._replayed_timeline = timeline
+        self._reached = replace(newest_moment(log.extent), end=end, committed=end)
+
+    async def moment(self) -> Moment:
+        """The moment that `complete` has reached, for the choice of the files. Raises Unavailable.
+
+        A standby that was restarted may have replayed no commit. Its last one is then before its checkpoint.
+        """
+        ((committed_at,),) = await self._runner.queries.rows(
+            "SELECT coalesce(pg_last_xact_replay_timestamp(), checkpoint_time) FROM pg_control_checkpoint()"
+        )
+        return replace(self._reached, committed_at=committed_at)
+
+    async def confirming_standbys(self) -> set[str]:
+        """The standbys of the promoted server that have confirmed a position. Raises Unavailable."""
+        rows = await self._runner.queries.rows(
+            "SELECT application_name FROM pg_stat_replication WHERE state = 'streaming' AND flush_lsn IS NOT NULL"
+        )
+        return {name for (name,) in rows}
+
+    def require(self, standby_names: str) -> None:
+        """Set synchronous_standby_names on the promoted server. ALTER SYSTEM would need a superuser."""
+        path, setting = self._data_dir / AUTO_CONF, {"synchronous_standby_names": standby_names}
+        with disk_errors(self._data_dir):
+            write_durably(path, overrides.appended(path.read_text(errors="surrogateescape"), setting))
+        self._runner.server.reload()
 
     async def promote(self, *, settings: Mapping[str, str]) -> Promoted:
         """Promote the standby. ``settings`` are in force from the first write on.

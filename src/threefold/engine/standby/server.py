@@ -20,7 +20,7 @@ from threefold.engine.standby.differences import SOCKETS, differences, fit_to_ma
 from threefold.engine.standby.folder import missing_wal, port_of_running, repeated_copy, update_marker
 from threefold.engine.standby.position import StandbyPosition, StandbyQueries
 from threefold.engine.standby.replay import STALL_S, NotReplaying, RepeatsCopy, ReplayFails, ReplayWatch
-from threefold.engine.standby.settings import standby_overrides, with_larger_wal_keep_size
+from threefold.engine.standby.settings import SYNCHRONOUS_STANDBY_NAMES, standby_overrides, with_larger_wal_keep_size
 from threefold.engine.standby.tablespaces import place_tablespaces, set_writable, without_files
 from threefold.engine.standby.upstream import own_conninfo, primary_conninfo
 from threefold.kernel.clock import Clock
@@ -55,6 +55,7 @@ class StandbyPlace:
     port: int
     login: str  # the connection string of [system] dsn with its password; that role queries the standby's position
     settings: Mapping[str, str] = field(default_factory=dict)  # override the settings in all files
+    standby_names: str = SYNCHRONOUS_STANDBY_NAMES  # the value that a promotion will probably need
 
 
 class StandbyRunner:
@@ -311,7 +312,7 @@ class StandbyRunner:
         if self._receiver_off and not cancel_queries:
             return
         control = await read_control(self.server.binaries, self.data_dir)
-        self.write_overrides(
+        self._write_own(
             standby_overrides(control.limits, control.segment_size, follow="", cancel_queries=cancel_queries)
         )
         self.server.reload()
@@ -344,7 +345,10 @@ class StandbyRunner:
                     "lower",
                     hint=f"remove {name} from the standby's own settings",
                 )
-        self.write_overrides(standby_overrides(control.limits, control.segment_size, follow=follow))
+        self._write_own(standby_overrides(control.limits, control.segment_size, follow=follow))
+
+    def _write_own(self, settings: Mapping[str, str]) -> None:
+        self.write_overrides({**settings, "synchronous_standby_names": self.place.standby_names})
 
     def write_overrides(self, settings: Mapping[str, str]) -> None:
         path = self.data_dir / AUTO_CONF

@@ -20,11 +20,12 @@ from enum import Enum
 from pathlib import Path
 from typing import Any, Final
 
+from threefold.engine.health.commit_rules import wanted_standby_names
 from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.wal.layout import PAGE_BYTES, first_boundary, records
 
-SYNCHRONOUS_STANDBY_NAMES: Final = "ANY 1 (threefold)"
+SYNCHRONOUS_STANDBY_NAMES: Final = wanted_standby_names()
 MB: Final = 1024 * 1024
 _MIN_WAL_KEEP_MB: Final = 256
 _MIN_AHEAD_BYTES: Final = 256 * MB

@@ -215,4 +215,6 @@ def _json_value(value: Any) -> Any:
         return value
     if isinstance(value, list | tuple):
         return [_json_value(each) for each in value]
+    if isinstance(value, dict):
+        return {name: _json_value(each) for name, each in value.items()}
     return str(value)

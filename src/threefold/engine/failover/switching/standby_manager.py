@@ -11,6 +11,7 @@ from math import inf
 from typing import Any, Final
 
 from threefold.engine.failover.policy import StandbyReadiness
+from threefold.engine.failover.switching.site_files import SiteFiles
 from threefold.engine.standby.feed import ForeignCopy, PgWal
 from threefold.engine.standby.position import StandbyPosition
 from threefold.engine.standby.promotion import Promotion
@@ -48,16 +49,18 @@ class StandbyManager:
         *,
         rebuild: bool = False,
         cache: EntryCache | None = None,
+        files: SiteFiles | None = None,
     ) -> None:
         """``rebuild``: allows replacing a data directory that does not belong to the history of the log.
 
-        ``cache``: the one through which ``standby`` reads the log.
+        ``cache``: the one through which ``standby`` reads the log. ``files``: None if the settings have no [[files]].
         """
+        self.files = files
         self.cache = cache or EntryCache()
         self._standby = standby
         self._clock = clock
         self._report = report
-        self._rebuild = rebuild
+        self._rebuild = self._rebuilds_files = rebuild
         self._lock = asyncio.Lock()
         self._prepared = False
         self.had_copy = False  # prepared at least once: `rebuild` permits one replacement and is used up
@@ -94,6 +97,8 @@ class StandbyManager:
 
     async def _keep(self, follow: str | None) -> None:
         server = await self._prepare()
+        if self.files is not None:
+            await self.files.follow()
         if server.pid is None:
             await self._start(follow)
         elif follow != self._following:
@@ -107,6 +112,8 @@ class StandbyManager:
         if position.streaming:
             self._fed_at = now
         self.copy, self._last_logged = StandbyReadiness(ready=True), ""
+        if self.files is not None and (fault := self.files.fault):
+            self.failed(fault)
         if position.streaming:
             await self._tidy(now)
 
@@ -158,6 +165,9 @@ class StandbyManager:
                 done = await self._standby.prepare(rebuild=self._rebuild)
             finally:
                 self.working = ""
+            if self.files is not None and self._rebuilds_files:
+                self.files.permit_rebuild()
+            self._rebuilds_files = False
             self.held_up("")
             self._report("copy prepared", how=done.how, snapshot=done.snapshot, fetched=done.bytes_fetched)
             self._prepared, self._rebuild, self.had_copy = True, False, True
@@ -175,6 +185,8 @@ class StandbyManager:
         """The standby's position for the beacon, also during a switch, and the hint for its fault."""
         position = self._standby.runner.last_position if self._prepared else None
         facts: dict[str, Any] = {"hint": self.copy.hint} if self.copy.hint else {}
+        if self.files is not None and (copies := self.files.facts()):
+            facts["files"] = copies
         if position is None or position.primary:
             return facts
         return facts | {
@@ -256,6 +268,8 @@ class StandbyManager:
     async def promoted(self) -> Promotion:
         """The standby after ``promoting`` was decided. `promote` starts the server if it is not running."""
         async with self._lock:
+            if self.files is not None:
+                await self.files.hand_over()
             return self._standby.promotion
 
     # --- while this site is active ---
@@ -265,6 +279,8 @@ class StandbyManager:
         async with self._lock:
             self._prepared, self._following, self._fed_at, self.position = False, None, None, None
             self._silent_since = self._lookup = None
+            if self.files is not None:
+                await self.files.hand_over()
             server = self.server
             if server is None:
                 return False
@@ -290,6 +306,8 @@ class StandbyManager:
             server = self.server
             if self._prepared or server is None or server.pid is not None:
                 return
+            if self.files is not None and not (server.data_dir / "standby.signal").exists():
+                self.files.permit_rebuild()
             done = await self._standby.demote()
             self._report("the former primary is a standby now", how=done.how, fetched=done.bytes_fetched)
             self._prepared = self.had_copy = True

@@ -41,12 +41,12 @@ class StepKind(StrEnum):
     The comments list the facts that a step carries.
     """
 
-    ORDERED = "ordered"  # to, source, reason, evidence, planned
+    ORDERED = "ordered"  # to, source, reason, evidence, planned, without_files
     STOPPED = "stopped"  # lsn: the checkpoint of the source's clean shutdown
     FENCED = "fenced"  # epoch, end, timeline: no lower epoch can extend the log
-    PROMOTING = "promoting"  # dsn: by which other sites reach the PostgreSQL that is about to serve
+    PROMOTING = "promoting"  # dsn: of the PostgreSQL that is about to serve; files, agents, waits: site_files.py
     SERVING = "serving"  # timeline, at, dsn, differences: how the new primary differs from the old one
-    PROTECTED = "protected"  # epoch, snapshot
+    PROTECTED = "protected"  # epoch, snapshot, absent: the files agents that commits should wait for, but do not
     ABANDONED = "abandoned"  # why
 
 

@@ -10,7 +10,8 @@ Why two sites never acknowledge commits at the same time:
    (protect/candidacy.py).
 2. The fence claims an epoch, seals all lower ones, and creates slot 0. The log then ends at L, permanently: no old
    leader can settle another byte.
-3. The standby is replayed to the last whole record before L, and only then promoted.
+3. The standby is replayed to the last whole record before L, and only then promoted. Its copies of the
+   application's files are completed for L first (site_files.py).
 4. Only an epoch that continues the new timeline acknowledges commits (protect/continuity.py).
 """
 
@@ -23,9 +24,12 @@ from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Any, Final, Protocol
 
+from threefold.engine.failover.switching.files_wait import confirming_agents
 from threefold.engine.failover.switching.journal import SwitchJournal
+from threefold.engine.failover.switching.site_files import FilesIncomplete, FilesLacking, SiteFiles
 from threefold.engine.failover.switching.steps import StepKind, Switch
 from threefold.engine.health.beacon import read_leader
+from threefold.engine.health.commit_rules import wanted_standby_names
 from threefold.engine.recover.start import Promoted
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Fenced, NotFound, ThreefoldError, Unavailable
@@ -33,6 +37,7 @@ from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.report import Report
 from threefold.kernel.tasks import cancel_and_wait
+from threefold.storage.files.choice import Moment
 from threefold.storage.quorum.announcements import newest_announcement
 from threefold.storage.quorum.claim import highest_claim
 from threefold.storage.quorum.constants import QUORUM
@@ -49,7 +54,6 @@ from threefold.storage.quorum.start import log_after_start, opening, start
 from threefold.storage.quorum.store_status import read_store_statuses
 from threefold.storage.stores.store import ObjectStore
 
-SYNCHRONOUS: Final = "ANY 1 (threefold)"
 # The time limit for the source's clean shutdown, whose checkpoint writes all dirty buffers.
 STOP_TIMEOUT_S: Final = 60.0
 _POLL_S: Final = 0.1
@@ -63,7 +67,10 @@ class StandbyCopy(Protocol):
     @property
     def differences(self) -> list[str]: ...
     async def complete(self, end: Lsn, timeline: int, fenced: Extent | None = None) -> None: ...
+    async def moment(self) -> Moment: ...
     async def promote(self, *, settings: Mapping[str, str]) -> Promoted: ...
+    async def confirming_standbys(self) -> set[str]: ...
+    def require(self, standby_names: str) -> None: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,9 +89,9 @@ class SwitchDeps:
     # Returns the standby's WAL beyond the log's end, if it has that timeline and system identifier.
     surplus: Callable[[Lsn, int, int], Awaitable[bytes]]
     promoted: Callable[[], Awaitable[StandbyCopy]]  # returns the standby once ``promoting`` is decided
-    secure: Callable[[], Awaitable[None]]  # if not strict: makes commits wait for protection from now on
     snapshot: Callable[[], Awaitable[str]]  # takes a snapshot of this site's PostgreSQL and returns its id
     cache: EntryCache  # the entries of the log that were read before the switch
+    files: SiteFiles | None = None  # None: the settings have no [[files]]
     on_step: Callable[[Switch], None] = field(default=lambda _: None)  # after each step
     held_up: Callable[[str, str], None] = field(default=lambda *_: None)  # why it waits, and a hint; "": it goes on
 
@@ -102,6 +109,8 @@ async def to_serving(deps: SwitchDeps, switch: Switch) -> Switch:
 
     Raises AbandonedError, and Refused if a later switch has taken over.
     """
+    if deps.files is not None and not switch.order.facts.get("without_files"):
+        deps.files.start_agents()
     if not switch.took_over:
         preparing = asyncio.create_task(_prepare(deps))
         try:
@@ -110,8 +119,8 @@ async def to_serving(deps: SwitchDeps, switch: Switch) -> Switch:
             copy = await preparing
         finally:
             await cancel_and_wait(preparing)
-        await _completed(deps, switch, copy, log)
-        switch = await _step(deps, switch, StepKind.PROMOTING, dsn=deps.dsn)
+        files = await _completed(deps, switch, copy, log)
+        switch = await _step(deps, switch, StepKind.PROMOTING, dsn=deps.dsn, **files)
     if switch.step(StepKind.SERVING) is None:
         switch = await _serving(deps, switch)
     return switch
@@ -122,8 +131,7 @@ async def to_protected(deps: SwitchDeps, switch: Switch) -> Switch:
     if switch.last.kind is not StepKind.SERVING:
         return switch
     epoch = await _streaming(deps, switch)
-    if not deps.strict:
-        await deps.secure()
+    absent = await _secure(deps, switch)
     while True:
         try:
             snapshot = await deps.snapshot()
@@ -132,7 +140,7 @@ async def to_protected(deps: SwitchDeps, switch: Switch) -> Switch:
             _held_up(deps, "cannot take a snapshot yet", error)
             await deps.clock.sleep(_RETRY_S)
             await deps.journal.propose(switch, StepKind.SERVING)  # raises Refused if a later switch has taken over
-    return await _step(deps, switch, StepKind.PROTECTED, epoch=epoch, snapshot=snapshot)
+    return await _step(deps, switch, StepKind.PROTECTED, epoch=epoch, snapshot=snapshot, **absent)
 
 
 # --- one step each ---
@@ -278,33 +286,45 @@ async def set_fence(
     return Extent(log, scope.stores, log_after_start(found, first), {}, ())
 
 
-async def _completed(deps: SwitchDeps, switch: Switch, copy: StandbyCopy, log: Extent | None) -> None:
+async def _completed(deps: SwitchDeps, switch: Switch, copy: StandbyCopy, log: Extent | None) -> dict[str, Any]:
+    """Returns the facts about the files."""
     until = deps.clock.monotonic() + STOP_TIMEOUT_S
     while True:
         try:
             end, timeline, log = await _promotion_point(deps, switch, log)
             await copy.complete(end, timeline, log)
+            files = await _completed_files(deps, switch, copy)
         except (Unavailable, Fenced) as error:
             log = None  # other stores may answer by the next attempt
             _held_up(deps, "the standby is not complete yet", error)
-            if switch.planned and deps.clock.monotonic() > until:
+            if switch.planned and (deps.clock.monotonic() > until or isinstance(error, FilesLacking)):
                 # Only the source can serve now: let it continue.
                 why = f"the standby cannot reach the log's end: {error.message}"
                 switch = await deps.journal.propose(switch, StepKind.ABANDONED, why=why)
                 _raise_if_abandoned(switch)
-            await deps.clock.sleep(_POLL_S)
+            await deps.clock.sleep(_RETRY_S if isinstance(error, FilesIncomplete) else _POLL_S)
             switch = await _refresh(deps, switch)
             _raise_if_abandoned(switch)
         else:
             deps.report("copy complete", switch=switch.number, end=str(end))
-            return
+            return files
+
+
+async def _completed_files(deps: SwitchDeps, switch: Switch, copy: StandbyCopy) -> dict[str, Any]:
+    if deps.files is None:
+        return {}
+    if switch.order.facts.get("without_files"):
+        return deps.files.skipped()
+    if stopped := switch.step(StepKind.STOPPED):
+        await deps.files.until_source_stored(stopped.lsn("lsn"))
+    return await deps.files.complete(await copy.moment(), planned=switch.planned)
 
 
 async def _serving(deps: SwitchDeps, switch: Switch) -> Switch:
-    """Promote the standby. In strict mode its commits wait for a DRaaS server from the start."""
+    """Promote the standby. In strict mode its commits wait for a DRaaS server and this site's files agents."""
     copy = await deps.promoted()
-    settings = {"synchronous_standby_names": SYNCHRONOUS if deps.strict else ""}
-    promoted = await copy.promote(settings=settings)
+    names = wanted_standby_names(_require_step(switch, StepKind.PROMOTING).facts.get("waits", ()))
+    promoted = await copy.promote(settings={"synchronous_standby_names": names if deps.strict else ""})
     return await _step(
         deps,
         switch,
@@ -315,6 +335,28 @@ async def _serving(deps: SwitchDeps, switch: Switch) -> Switch:
         site=deps.site,
         differences=copy.differences,
     )
+
+
+async def _secure(deps: SwitchDeps, switch: Switch) -> dict[str, list[str]]:
+    """Make commits wait for the DRaaS server and the files agents. Returns the facts about agents that are absent."""
+    copy, files = await deps.promoted(), deps.files
+    required = _require_step(switch, StepKind.PROMOTING).facts.get("waits", ()) if deps.strict else ()
+    agents = list(required)
+
+    async def confirming() -> set[str]:
+        await deps.journal.propose(switch, StepKind.SERVING)  # raises Refused if a later switch has taken over
+        return await copy.confirming_standbys()
+
+    if files is not None:
+        skipped = files.agents.programs if switch.order.facts.get("without_files") else ()
+        hoped = [name for name in files.waited if name not in skipped]
+        agents = await confirming_agents(
+            files, confirming, deps.clock, required=required, hoped=hoped, held_up=deps.held_up
+        )
+        deps.held_up("", "")
+    if not deps.strict or set(agents) != set(required):
+        copy.require(wanted_standby_names(agents))
+    return {"absent": [name for name in files.waited if name not in agents]} if files else {}
 
 
 async def _streaming(deps: SwitchDeps, switch: Switch) -> int:

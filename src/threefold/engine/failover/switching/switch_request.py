@@ -5,7 +5,7 @@ A switch is refused
 - if the active site looks healthy, and the switch is neither planned nor forced with --yes;
 - if a switch to another site is in progress;
 - if the target has no agent, and its data directory is not on this machine;
-- if it is planned, and the standby is not ready or is far behind.
+- if it is planned, and the standby is not ready, is far behind, or lacks files.
 """
 
 from __future__ import annotations
@@ -41,6 +41,12 @@ class SwitchRequest:
     source: AgentStatus | None
     leader: LeaderStatus | None
     here: bool  # the target's data folder is on this machine
+    without_files: bool = False
+
+    @property
+    def copies(self) -> list[dict[str, Any]]:
+        """The target's copies of the application's files, unless the switch leaves them out."""
+        return list(self.target.position.get("files", ())) if self.target and not self.without_files else []
 
     @property
     def seems_healthy(self) -> bool:
@@ -75,20 +81,32 @@ def check_request(request: SwitchRequest, *, forced: bool) -> None:
             f"{active.site} looks healthy: {health_evidence(request)}",
             hint="for a clean shutdown and switch: --planned; to switch anyway: --yes",
         )
-    if request.planned and request.target is not None and not request.target.copy_ready:
-        raise Refused(
-            f"the standby at {request.to} is not ready: {request.target.copy_why or 'it is being prepared'}",
-            hint=str(request.target.position.get("hint") or "wait until `threefold status` shows that it follows"),
-        )
-    if request.planned and bytes_behind(request) > _MAX_BEHIND_BYTES:
-        raise Refused(
-            f"the standby at {request.to} is {bytes_behind(request) / 1e6:.0f} MB behind: the pause would be long",
-            hint="wait until `threefold status` shows that it follows",
-        )
+    if request.planned and request.target is not None:
+        _check_standby(request, request.target)
     if request.target is None and not request.here:
         raise Refused(
             f"no agent maintains a standby at {request.to}, and its data directory is not on this machine",
             hint=f"at {request.to} run: threefold standby --site {request.to}; or run this command there with --here",
+        )
+
+
+def _check_standby(request: SwitchRequest, target: AgentStatus) -> None:
+    wait = "wait until `threefold status` shows that it follows"
+    only_files = request.without_files and target.copy_why.startswith("files ")
+    if not target.copy_ready and not only_files:
+        raise Refused(
+            f"the standby at {request.to} is not ready: {target.copy_why or 'it is being prepared'}",
+            hint=str(target.position.get("hint") or wait),
+        )
+    if bytes_behind(request) > _MAX_BEHIND_BYTES:
+        raise Refused(
+            f"the standby at {request.to} is {bytes_behind(request) / 1e6:.0f} MB behind: the pause would be long",
+            hint=wait,
+        )
+    if lacking := next((each for each in request.copies if each["problems"]), None):
+        raise Refused(
+            f"the standby at {request.to} lacks files of {lacking['name']}: {lacking['problems'][0]}",
+            hint="`threefold status` shows the files agent; to switch without the files: --without-files",
         )
 
 
@@ -107,7 +125,8 @@ def health_evidence(request: SwitchRequest) -> str:
 
 def order_facts(request: SwitchRequest) -> dict[str, Any]:
     """Further facts of the order. ``agent``: the switch waits until the agent at the source has stopped PostgreSQL."""
-    return {"agent": request.planned and request.source is not None}
+    facts = {"agent": request.planned and request.source is not None}
+    return facts | {"without_files": True} if request.without_files else facts
 
 
 def refusal(request: SwitchRequest, *, forced: bool) -> Refused | None:
@@ -130,7 +149,8 @@ def describe(request: SwitchRequest, now: datetime, *, forced: bool) -> dict[str
     steps += [
         "fence the log: the current DRaaS server can confirm no further commits",
         f"replay the log to its end at {request.to}" if target else f"restore the database at {request.to}",
-        "promote it",
+        *(f"complete the files {each['name']} in {each['path']}" for each in request.copies),
+        "promote it" if not request.copies else "promote the database, and start the files agent",
         "protect it: a new epoch, a new timeline, a new snapshot",
     ]
     return {

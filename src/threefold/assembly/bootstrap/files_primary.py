@@ -1,0 +1,44 @@
+"""Finds the primary that a files agent follows."""
+
+from __future__ import annotations
+
+import socket
+from collections.abc import Sequence
+from typing import Final
+
+from threefold.assembly.bootstrap.components import Components, conninfo_of, journal_of
+from threefold.assembly.settings.files import FileSet
+from threefold.assembly.settings.sections import Site
+from threefold.engine.failover.switching.files_site_rule import why_idle
+from threefold.engine.files.agent import Where
+from threefold.kernel.report import log_event
+
+_IDLE_PAUSE_S: Final = 5.0  # each read of the journal costs requests
+
+
+def primary_finder(parts: Components, sets: Sequence[FileSet], site: Site, *, named: bool) -> Where:
+    """``site``: whose files the agent has. ``named``: it was given with --site."""
+    settings, journal, logged = parts.settings, journal_of(parts), ""
+    dsns = {each.name: each.dsn for each in settings.sites()}
+    names, stays = [each.name for each in sets], any(each.on_failover == "stay" for each in sets)
+    host = None if named else socket.gethostname()
+
+    async def where() -> str | None:
+        nonlocal logged
+        switches = await journal.read()
+        active = switches.active(journal.primary_site)
+        why = (
+            "" if stays else why_idle(switches, first_site=journal.primary_site, site=site.name, sets=names, host=host)
+        )
+        if why and why != logged:
+            log_event(why)
+        logged = why
+        if why:
+            await parts.clock.sleep(0 if active.under_way else _IDLE_PAUSE_S)
+            return None
+        await parts.registry.require_files()
+        # A site knows its own address best; other sites use the one that its switch has recorded.
+        dsn = site.dsn if active.site == site.name else active.dsn or dsns[active.site]
+        return conninfo_of(settings, dsn)
+
+    return where

@@ -1,0 +1,86 @@
+"""Builds a site's copies of the application's files, and what starts its files agents after a switch."""
+
+from __future__ import annotations
+
+import socket
+import sys
+from functools import partial
+from pathlib import Path
+
+from threefold.assembly.bootstrap.components import Components
+from threefold.assembly.bootstrap.file_paths import files_folder, moving_standbys, path_at
+from threefold.assembly.bootstrap.files import set_stores
+from threefold.assembly.bootstrap.keys import keyring_from, opener_of_environment
+from threefold.assembly.settings.files import FileSet
+from threefold.assembly.settings.sections import Settings, Site
+from threefold.engine.failover.switching.files_agents import FilesAgents
+from threefold.engine.failover.switching.site_files import SiteFiles, SiteSet
+from threefold.engine.files.source import excluding
+from threefold.engine.health.files_beacon import find_agent
+from threefold.engine.protect.agent_process import AgentProgram
+from threefold.engine.recover.log import open_log_quickly
+from threefold.engine.standby.files_copy import CopyPlace, FilesCopy, newest_moment
+from threefold.kernel.errors import BadInput
+from threefold.kernel.progress import Progress
+from threefold.kernel.report import Report
+from threefold.storage.files.choice import Moment
+
+
+def site_files_of(parts: Components, site: Site, progress: Progress, report: Report, config: Path) -> SiteFiles | None:
+    """None if the settings have no [[files]]. ``config``: their file. Raises BadInput."""
+    settings = parts.settings
+    if not settings.files:
+        return None
+    sets = [
+        SiteSet(
+            each.name,
+            path_at(settings, site, each),
+            each.standby,
+            _copy_of(parts, site, each, progress, report) if each.is_copied else None,
+        )
+        for each in settings.files
+    ]
+    names = moving_standbys(settings.files) if _keys_need_no_person(settings) else []
+    agents = FilesAgents({name: _program(site, name, config) for name in names}, parts.clock, report)
+    beacon = partial(find_agent, parts.stores, parts.keyring)
+    return SiteFiles(sets, agents, beacon, parts.clock, waited=settings.files_standbys, host=socket.gethostname())
+
+
+def _copy_of(parts: Components, site: Site, files: FileSet, progress: Progress, report: Report) -> FilesCopy:
+    async def newest() -> Moment:
+        return newest_moment((await open_log_quickly(parts.stores, parts.keyring, parts.clock, progress.note)).extent)
+
+    path = Path(path_at(parts.settings, site, files))
+    place = CopyPlace(path, files_folder(site), excluding(files.exclude), _conflict(parts.settings, site, files))
+    return FilesCopy(set_stores(parts, files.name, progress.note), place, newest, progress, report)
+
+
+def _conflict(settings: Settings, site: Site, files: FileSet) -> BadInput | None:
+    """Why a copy at the set's path would change other files."""
+    path = path_at(settings, site, files)
+    if any(each != files and path_at(settings, site, each) == path for each in settings.files):
+        return BadInput(f"another set also has the path {path} at {site.name}", hint="give each set its own path")
+    one, other = settings.sites()
+    same_host = one.listen.rpartition(":")[0] == other.listen.rpartition(":")[0]
+    if same_host and files.recovery_path and path_at(settings, one, files) == path_at(settings, other, files):
+        return BadInput(
+            f"both sites are on one host and have the path {path}",
+            hint='name another recovery_path in [[files]], or set on_failover = "shared"',
+        )
+    return None
+
+
+def _keys_need_no_person(settings: Settings) -> bool:
+    """Whether another process can get the keys. `failover --here` may have asked for the passphrase."""
+    try:
+        keyring_from(settings)
+    except BadInput:
+        return opener_of_environment() is not None
+    return True
+
+
+def _program(site: Site, standby: str, config: Path) -> AgentProgram:
+    options = ("--site", site.name, "--standby", standby, "--config", str(config.resolve()))
+    folder = files_folder(site)
+    command = (sys.executable, "-m", "threefold", "files", "run", *options)
+    return AgentProgram(command, folder / f"{standby}.lock", folder / f"{standby}.log")

@@ -1,0 +1,83 @@
+"""Runs the files agents of a site that a switch has made active, each as `threefold files run --site SITE`.
+
+Commits wait for them, so they outlive the process that starts them, as PostgreSQL does. Each inherits a lock, by which
+the next process finds it.
+"""
+
+from __future__ import annotations
+
+import fcntl
+import subprocess
+from collections.abc import Mapping
+from contextlib import suppress
+from math import inf
+from pathlib import Path
+from typing import Final
+
+import psutil
+
+from threefold.engine.protect.agent_process import AgentProgram, is_locked
+from threefold.kernel.clock import Clock
+from threefold.kernel.report import Report
+
+_RESTART_PAUSE_S: Final = 3.0
+
+
+class FilesAgents:
+    """``programs``: by standby name."""
+
+    def __init__(self, programs: Mapping[str, AgentProgram], clock: Clock, report: Report) -> None:
+        self.programs = programs
+        self._clock = clock
+        self._report = report
+        self._children: dict[str, subprocess.Popen[bytes]] = {}
+        self._started_at: dict[str, float] = {}
+
+    def start(self) -> None:
+        """Start each agent that does not run."""
+        now = self._clock.monotonic()
+        for name, program in self.programs.items():
+            if name in self._children and (code := self._children[name].poll()) is not None:
+                del self._children[name]
+                self._report("files agent ended", level="error", standby=name, code=code, log=str(program.log))
+            if now - self._started_at.get(name, -inf) < _RESTART_PAUSE_S or is_locked(program.lock):
+                continue
+            self._started_at[name] = now
+            try:
+                child = self._children[name] = _start(program)
+            except OSError as error:
+                self._report("cannot start the files agent", level="error", standby=name, reason=str(error))
+            else:
+                self._report("files agent started", standby=name, pid=child.pid, log=str(program.log))
+
+    def stop(self) -> None:
+        for name, program in self.programs.items():
+            stop_agent(program.lock)
+            if name in self._children and self._children[name].poll() is not None:
+                del self._children[name]
+
+
+def stop_agent(lock: Path) -> None:
+    """Ask the files agent that holds ``lock`` to end. Its number may be that of another process in a container."""
+    if is_locked(lock):
+        with suppress(psutil.Error, OSError, ValueError):
+            process = psutil.Process(int(lock.read_text()))
+            if {"threefold", "files", "run"} <= set(process.cmdline()):
+                process.terminate()
+
+
+def _start(program: AgentProgram) -> subprocess.Popen[bytes]:
+    program.lock.parent.mkdir(parents=True, exist_ok=True)
+    with program.lock.open("ab", buffering=0) as lock, program.log.open("ab") as log:
+        fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        lock.truncate(0)
+        child = subprocess.Popen(
+            program.command,
+            stdin=subprocess.DEVNULL,
+            stdout=log,
+            stderr=log,
+            start_new_session=True,
+            pass_fds=[lock.fileno()],
+        )
+        lock.write(b"%d" % child.pid)
+    return child

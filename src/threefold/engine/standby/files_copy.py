@@ -1,0 +1,298 @@
+"""A standby's copy of one set of files, kept up to date from the stores.
+
+A marker file outside the copy says that the folder is a copy, and so may be changed. It is removed before the site
+accepts writes. It also has the time up to which the copy is on the disk: later files are read again after a restart,
+because a power failure may have damaged them. Nothing that is intact is fetched twice.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import json
+import os
+from collections.abc import Awaitable, Callable, Collection
+from contextlib import AsyncExitStack, suppress
+from dataclasses import dataclass
+from enum import StrEnum
+from functools import partial
+from math import inf
+from pathlib import Path
+from typing import Any, Final
+
+from threefold.engine.files.restore import Existing, Restored, restore_files, restore_paths, sync_files
+from threefold.engine.recover.destination import disk_errors, write_durably
+from threefold.engine.recover.log import LogExtent
+from threefold.engine.standby.files_sweep import Excluded, find_surplus, remove_surplus
+from threefold.kernel.errors import NotFound, Refused, ThreefoldError, Unavailable
+from threefold.kernel.folders import sync_folder
+from threefold.kernel.progress import NoProgress, Progress
+from threefold.kernel.report import Report
+from threefold.kernel.words import plural
+from threefold.postgres.wal.timeline import parse_history
+from threefold.storage.files.catalogue import Catalogue, open_catalogue
+from threefold.storage.files.choice import Moment, lineage, visible
+from threefold.storage.files.set_stores import SetStores
+from threefold.storage.files.version import Version, microseconds
+
+_FOLLOW_INTERVAL_S: Final = 5.0
+_STALE_S: Final = 30.0  # as for the database: a shorter outage of the stores leaves the standby ready
+_SYNC_INTERVAL_S: Final = 60.0
+_RETRY_FAILED_S: Final = 300.0
+_COMPLETE_ATTEMPTS: Final = 3  # a file also fails if its stores do not answer in time
+_CTIME_LAG_NS: Final = 2 * 10**9  # the times of a file system are coarser than the clock
+
+
+class CopyState(StrEnum):
+    COPYING = "copying"
+    CURRENT = "current"
+    BLOCKED = "blocked"
+    NOT_STORED = "not stored"
+
+
+@dataclass(frozen=True, slots=True)
+class CopyPlace:
+    """``folder``: has the marker, and the files that were set aside. ``refusal``: why ``path`` cannot be a copy."""
+
+    path: Path
+    folder: Path
+    excluded: Excluded
+    refusal: ThreefoldError | None = None
+
+
+def newest_moment(extent: LogExtent) -> Moment:
+    """The newest versions in the log's history, without the extra files of a recovery."""
+    history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))
+    return Moment(extent.part, extent.timeline, tuple((each.timeline, each.at) for each in history.switches))
+
+
+class FilesCopy:
+    """``newest``: reads the `newest_moment`. ``problems``: why files are missing. For one coroutine at a time."""
+
+    def __init__(
+        self,
+        stores: SetStores,
+        place: CopyPlace,
+        newest: Callable[[], Awaitable[Moment]],
+        progress: Progress,
+        report: Report,
+    ) -> None:
+        self._stores, self._place, self._newest, self._progress = stores, place, newest, progress
+        self._report = partial(report, files=stores.name)
+        self._clock = stores.clock
+        self._marker = place.folder / f"{stores.name}.copy"
+        self._aside = place.folder / f"{stores.name}.kept"
+        self._opened = AsyncExitStack()
+        self._catalogue: Catalogue | None = None
+        self._moment: Moment | None = None  # that the copy has; None: all of it has to be compared
+        self._updated_at: float | None = None
+        self._compared_at = self._synced_at = -inf
+        self._unsynced = False
+        self._failed: list[str] = []
+        self._error: ThreefoldError | None = None
+        self.state = CopyState.COPYING
+        self.problems: list[str] = []
+        self.notes: list[str] = []
+
+    @property
+    def fault(self) -> ThreefoldError | None:
+        """Why a switch would have to wait for this copy."""
+        if self.state is CopyState.BLOCKED and self._error is not None:
+            return Unavailable(f"files {self._stores.name}: {self._error.message}", hint=self._error.hint)
+        if self.state is CopyState.COPYING:
+            return Unavailable(f"files {self._stores.name}: they are being restored from the stores")
+        return None
+
+    @property
+    def _root(self) -> Path:
+        """A link at the set's path is followed."""
+        return Path(os.path.realpath(self._place.path))
+
+    def facts(self) -> dict[str, Any]:
+        """For the agent's beacon. ``age_s``: since the copy last had all that the stores have."""
+        age_s = None if self._updated_at is None else round(self._clock.monotonic() - self._updated_at, 1)
+        return {
+            "path": str(self._place.path),
+            "state": self.state.value,
+            "age_s": age_s,
+            "problems": self.problems,
+            "kept": str(self._aside) if os.path.isdir(self._aside) else "",  # noqa: PTH112 - raises no PermissionError
+        }
+
+    # --- while another site is active ---
+
+    async def follow(self) -> None:
+        """Runs until it is cancelled."""
+        while True:
+            try:
+                await self.update()
+            except ThreefoldError as error:
+                self._not_updated(error)
+            except Exception as error:  # noqa: BLE001 - the database's standby goes on, and the status has the reason
+                self._not_updated(Refused(f"{type(error).__name__}: {error}"))
+                await self.close()
+            await self._clock.sleep(_FOLLOW_INTERVAL_S)
+
+    def _not_updated(self, error: ThreefoldError) -> None:
+        if self._error is None or self._error.message != error.message:
+            self._report("the copy of the files does not keep up", level="warning", reason=error.message)
+        self._error = error
+        recent = self._updated_at is not None and self._clock.monotonic() - self._updated_at < _STALE_S
+        if not (recent and isinstance(error, Unavailable)):
+            self.state = CopyState.BLOCKED
+
+    async def update(self) -> None:
+        """Write what has changed in the stores. Raises ThreefoldError."""
+        began, moment, self._moment = self._clock.monotonic(), self._moment, None  # None also after an interruption
+        catalogue, changed = await self._read()
+        if catalogue is not None:
+            if moment is None or changed is None or (self._failed and began - self._compared_at > _RETRY_FAILED_S):
+                moment = await self._newest()
+                await self._compare(catalogue, moment, NoProgress())
+            elif changed:
+                await self._write(catalogue, moment, changed)
+            if self._unsynced and began - self._synced_at > _SYNC_INTERVAL_S:
+                await self._sync()
+            self._moment = moment
+            self._is_current(catalogue, moment)
+        self._updated_at, self._error = began, None
+
+    def _is_current(self, catalogue: Catalogue, moment: Moment) -> None:
+        incomplete = catalogue.incomplete(moment)
+        self.state, self.problems = CopyState.CURRENT, [incomplete, *self._failed] if incomplete else self._failed
+
+    async def _read(self) -> tuple[Catalogue | None, Collection[bytes] | None]:
+        """The catalogue, None if the set was never stored; and the paths that have changed, None for any."""
+        if self._place.refusal is not None:
+            raise self._place.refusal
+        if self._catalogue is not None:
+            return self._catalogue, await self._refresh(self._catalogue)
+        try:
+            self._catalogue = await self._opened.enter_async_context(open_catalogue(self._stores))
+        except NotFound:
+            self.state, self.problems = CopyState.NOT_STORED, ["no files agent has stored them yet"]
+        return self._catalogue, None
+
+    async def _refresh(self, catalogue: Catalogue) -> Collection[bytes] | None:
+        table = catalogue.table
+        try:
+            return await catalogue.refresh()
+        except BaseException:
+            if catalogue.table is not table:  # it was being read again, and is incomplete
+                await self.close()
+            raise
+
+    async def _write(self, catalogue: Catalogue, moment: Moment, paths: Collection[bytes]) -> None:
+        self._synced_ns()
+        self._unsynced, path = True, self._place.path
+        restored = await restore_paths(
+            self._stores, catalogue, moment, paths, path, NoProgress(), existing=Existing.REPLACE, sync=False
+        )
+        if not restored.complete:
+            self._failed = restored.problems()
+
+    async def _compare(self, catalogue: Catalogue, moment: Moment, progress: Progress) -> Restored:
+        """Make the whole copy equal to ``moment``."""
+        root, trusted = self._root, self._synced_ns()
+        if self.state is not CopyState.CURRENT and self._error is None:
+            self.state = CopyState.COPYING
+        self._unsynced = True
+        await self._sweep(catalogue, moment, root)
+        restored = await restore_files(
+            self._stores,
+            catalogue,
+            catalogue.select(moment),
+            root,
+            progress,
+            existing=Existing.REPLACE,
+            trusted_before_ns=trusted,
+            sync=False,
+        )
+        await self._sync()
+        self._failed, self._compared_at = restored.problems(), self._clock.monotonic()
+        self._report("files compared", count=restored.files, fetched=restored.fetched, failed=restored.failed.count)
+        return restored
+
+    async def _sweep(self, catalogue: Catalogue, moment: Moment, root: Path) -> None:
+        def history(path: bytes) -> list[Version]:
+            return visible(catalogue.versions(path), lines)  # prune deletes the versions of an abandoned history
+
+        lines = lineage(catalogue.summary.branches, moment)
+        aside = self._aside / f"{self._clock.now():%Y%m%dT%H%M%S.%fZ}"
+        with disk_errors(root):
+            chosen = (each.version for each in catalogue.select(moment))
+            surplus = await find_surplus(root, chosen, history, self._place.excluded)
+            removal = asyncio.ensure_future(asyncio.to_thread(remove_surplus, root, surplus, aside))
+            try:
+                await asyncio.shield(removal)
+            finally:
+                await asyncio.wait({removal})  # it must not go on while a switch completes the copy
+        if surplus.only_here:
+            moved = plural(len(surplus.only_here), "file")
+            self._report(f"set aside {moved} that the stores do not have", level="warning", folder=str(aside))
+
+    # --- the marker ---
+
+    def claim(self) -> None:
+        """Make the folder a copy, whatever it contains. All of it is read once. Raises BadInput, Unavailable."""
+        if self._place.refusal is None and self._read_marker() is None:
+            self._write_marker(0)
+
+    def _synced_ns(self) -> int:
+        """Claims an empty folder. Raises Refused for any other that is not a copy."""
+        synced_ns, path = self._read_marker(), self._place.path
+        if synced_ns is not None:
+            return synced_ns
+        with disk_errors(path):
+            used = any(each.name != "lost+found" for each in path.iterdir()) if path.is_dir() else path.exists()
+        if used:
+            raise Refused(
+                f"{path} is in use, and is not a standby's copy",
+                hint="if the application no longer uses it: `threefold standby --rebuild` makes it one, and sets aside "
+                'what the stores lack; if both sites share it: on_failover = "shared" in [[files]]',
+            )
+        self._write_marker(0)
+        return 0
+
+    def _read_marker(self) -> int | None:
+        with disk_errors(self._marker), suppress(FileNotFoundError, ValueError, KeyError):
+            marker = json.loads(self._marker.read_text())
+            return int(marker["synced_ns"]) if marker["path"] == str(self._place.path) else None
+        return None
+
+    def _write_marker(self, synced_ns: int) -> None:
+        with disk_errors(self._marker):
+            self._marker.parent.mkdir(parents=True, exist_ok=True)
+            write_durably(self._marker, json.dumps({"path": str(self._place.path), "synced_ns": synced_ns}))
+
+    async def _sync(self) -> None:
+        until_ns = microseconds(self._clock.now()) * 1000 - _CTIME_LAG_NS
+        await sync_files(self._root)
+        self._write_marker(until_ns)
+        self._unsynced, self._synced_at = False, self._clock.monotonic()
+
+    # --- a switch to this site ---
+
+    async def complete(self, moment: Moment) -> None:
+        """Compare all of the copy with the end of the fenced log, and write it to the disk. Raises ThreefoldError."""
+        self._moment = None
+        catalogue, _ = await self._read()
+        if catalogue is None:
+            return
+        for _ in range(_COMPLETE_ATTEMPTS):
+            restored = await self._compare(catalogue, moment, self._progress)
+            if restored.complete:
+                break
+        self.notes, self._updated_at = restored.notes(), self._clock.monotonic()
+        self._is_current(catalogue, moment)
+
+    async def hand_over(self) -> None:
+        """The folder is no longer a copy. Raises BadInput, Unavailable."""
+        await self.close()
+        self.state, self._updated_at = CopyState.COPYING, None
+        with disk_errors(self._marker), suppress(FileNotFoundError):
+            self._marker.unlink()
+            sync_folder(self._marker.parent)
+
+    async def close(self) -> None:
+        self._catalogue = self._moment = None
+        await self._opened.aclose()

@@ -1,0 +1,132 @@
+"""Removes from a standby's copy of a set what the chosen versions do not have. All functions raise OSError.
+
+A file is deleted or left to be overwritten only if the stores have it in the same history. Any other is moved to a
+folder of its own: an upload that was never confirmed, or one that an application wrote to the wrong site. Excluded
+paths stay where they are.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import errno
+import os
+import shutil
+import stat
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import islice
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from threefold.engine.files.restore_disk import Folders, is_temporary, opened_parent, sync_file_system
+from threefold.storage.files.version import Kind, Version, sort_key
+
+_ENTRIES_AT_ONCE: Final = 400  # comparing them blocks the event loop
+_KINDS: Final = {stat.S_IFREG: Kind.FILE, stat.S_IFDIR: Kind.FOLDER, stat.S_IFLNK: Kind.LINK}
+
+Excluded = Callable[[bytes], bool]
+
+
+class Entry(NamedTuple):
+    """``path`` is relative to the set. ``target``: of a link."""
+
+    path: bytes
+    kind: Kind
+    size: int
+    mtime_ns: int
+    target: bytes
+
+    def is_same_as(self, version: Version) -> bool:
+        if self.kind is not version.kind:
+            return False
+        if self.kind is Kind.LINK:
+            return self.target == version.target
+        return self.kind is Kind.FOLDER or (self.size, self.mtime_ns) == (version.size, version.mtime_ns)
+
+
+@dataclass(slots=True)
+class Surplus:
+    """Paths in tree order. ``stored``: folders, and files that the stores have. ``only_here``: all other files."""
+
+    stored: list[Entry] = field(default_factory=list)
+    only_here: list[bytes] = field(default_factory=list)
+
+
+async def find_surplus(
+    root: Path, chosen: Iterable[Version], history: Callable[[bytes], Iterable[Version]], excluded: Excluded
+) -> Surplus:
+    """Compare ``root`` with ``chosen``, which is in tree order. ``history``: all versions of a path."""
+    surplus, entries, versions = Surplus(), _entries(os.fsencode(root), b"", excluded), iter(chosen)
+    version = next(versions, None)
+    while batch := await asyncio.to_thread(list, islice(entries, _ENTRIES_AT_ONCE)):
+        for entry in batch:
+            key, skipped = sort_key(entry.path), 0
+            while version is not None and sort_key(version.path) < key:
+                version, skipped = next(versions, None), skipped + 1
+                if skipped % _ENTRIES_AT_ONCE == 0:
+                    await asyncio.to_thread(int)  # lets the event loop run
+            wanted = version if version is not None and version.path == entry.path else None
+            if wanted is not None and entry.is_same_as(wanted):
+                continue
+            if entry.kind is not Kind.FOLDER and not any(map(entry.is_same_as, history(entry.path))):
+                surplus.only_here.append(entry.path)
+            elif wanted is None:
+                surplus.stored.append(entry)
+    return surplus
+
+
+def _entries(root: bytes, path: bytes, excluded: Excluded) -> Iterator[Entry]:
+    """The entry at ``path`` and all below it, in tree order."""
+    where = os.path.join(root, path) if path else root  # noqa: PTH118 - names are bytes
+    try:
+        found = os.lstat(where)
+        kind = _KINDS.get(stat.S_IFMT(found.st_mode))
+        target = os.readlink(where) if kind is Kind.LINK else b""  # noqa: PTH115
+        names = sorted(os.listdir(where)) if kind is Kind.FOLDER else []  # noqa: PTH208
+    except FileNotFoundError:
+        return
+    if kind is not None:
+        yield Entry(path, kind, found.st_size, found.st_mtime_ns, target)
+    for name in names:
+        inner = path + b"/" + name if path else name
+        if inner != b"lost+found" and not is_temporary(name) and not excluded(inner):
+            yield from _entries(root, inner, excluded)
+
+
+def remove_surplus(root: Path, surplus: Surplus, aside: Path) -> None:
+    """Move what exists only here below ``aside``, and delete the rest."""
+    name = os.fsencode(root.name)
+    with opened_parent(root) as top, Folders(top) as folders:
+
+        def entry(path: bytes) -> tuple[int, bytes]:
+            return folders.entry(name + b"/" + path if path else name)
+
+        copied = [path for path in surplus.only_here if not _move(*entry(path), root, path, aside)]
+        if surplus.only_here:
+            sync_file_system(aside)
+        for path in copied:
+            folder, last = entry(path)
+            os.unlink(last, dir_fd=folder)
+        for each in reversed(surplus.stored):
+            folder, last = entry(each.path)
+            if each.kind is not Kind.FOLDER:
+                os.unlink(last, dir_fd=folder)
+            elif each.path:
+                with suppress(OSError):  # it still has excluded files
+                    os.rmdir(last, dir_fd=folder)
+
+
+def _move(folder: int, name: bytes, root: Path, path: bytes, aside: Path) -> bool:
+    """Returns False if ``aside`` is on another file system: the file was copied then."""
+    aside.mkdir(mode=0o700, parents=True, exist_ok=True)
+    target = aside / os.fsdecode(path or name)
+    target.parent.mkdir(parents=True, exist_ok=True)
+    try:
+        os.rename(name, target, src_dir_fd=folder)
+    except OSError as error:
+        if error.errno != errno.EXDEV:
+            raise
+        shutil.copy2(root / os.fsdecode(path), target, follow_symlinks=False)
+        return False
+    return True

@@ -1,0 +1,145 @@
+"""A standby's copy of a set follows the stores, and destroys nothing that only its folder has."""
+
+from __future__ import annotations
+
+import errno
+import os
+from collections.abc import AsyncIterator, Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+
+from tests.support.storage.files import keeping, memory_set, write_files
+from tests.support.storage.written_versions import BEGAN, FOLDER, MTIME_NS, Link, WrittenSet, found_in
+from threefold.engine.files.source import excluding
+from threefold.engine.standby.files_copy import CopyPlace, CopyState, FilesCopy
+from threefold.kernel.errors import Refused
+from threefold.kernel.progress import NoProgress
+from threefold.storage.files.choice import Moment
+
+FIRST: Any = {b"": FOLDER, b"a": FOLDER, b"a/1": b"one", b"a-\xff": b"odd", b"link": Link(b"a/1")}
+
+
+class Site:
+    def __init__(self, folder: Path) -> None:
+        self.written, self.folder, self.root = WrittenSet(), folder, folder / "docs"
+        self.moment = Moment(0, 1)
+        self.fetched: list[int] = []
+        self.copies: list[FilesCopy] = []
+
+    def start(self) -> FilesCopy:
+        """The copy as a new agent has it."""
+
+        async def newest() -> Moment:
+            return self.moment
+
+        def report(_: str, **facts: Any) -> None:
+            self.fetched += [facts["fetched"]] if "fetched" in facts else []
+
+        place = CopyPlace(self.root, self.folder / "own", excluding(["*.cache"]))
+        self.copies.append(FilesCopy(self.written.stores, place, newest, NoProgress(), report))
+        return self.copies[-1]
+
+    def kept(self) -> dict[bytes, Any]:
+        (aside,) = self.folder.glob("own/docs.kept/*")
+        return {path: each for path, each in found_in(aside).items() if each is not FOLDER}
+
+    def write(self, path: str, content: bytes) -> None:
+        """With the time of the stored versions."""
+        (self.root / path).parent.mkdir(parents=True, exist_ok=True)
+        (self.root / path).write_bytes(content)
+        os.utime(self.root / path, ns=(MTIME_NS, MTIME_NS))
+
+
+@pytest.fixture
+async def site(tmp_path: Path) -> AsyncIterator[Site]:
+    here = Site(tmp_path)
+    yield here
+    for copy in here.copies:
+        await copy.close()
+
+
+async def test_it_follows_changes_and_fetches_nothing_again_after_a_restart(site: Site) -> None:
+    site.written.stores, source = memory_set("docs"), site.folder / "source"
+    copy = site.start()
+    await copy.update()
+    assert (copy.state, copy.fault) == (CopyState.NOT_STORED, None)
+    write_files(source, {"a/1": b"one", "b/1": b"old"})
+    async with keeping(site.written.stores, source) as agent:
+        await copy.update()
+        assert found_in(site.root) == found_in(source)
+        (source / "b").rename(source / "c")
+        write_files(source, {"a/1": b"changed"})
+        await agent.commit()
+    await copy.update()
+    assert found_in(site.root) == found_in(source)
+    await site.start().update()
+    assert site.fetched == [6, 0]  # by the two comparisons of the whole copy
+    assert not copy.facts()["kept"]
+
+
+async def test_a_file_that_a_power_failure_has_damaged_is_fetched_again(site: Site) -> None:
+    await site.written.store(FIRST)
+    await site.start().update()
+    site.write("a/1", b"\0\0\0")
+    await site.start().update()
+    assert found_in(site.root) == FIRST
+
+
+@pytest.mark.parametrize("other_disk", [False, True])
+async def test_a_used_folder_needs_permission_and_its_own_files_are_set_aside(
+    site: Site, monkeypatch: pytest.MonkeyPatch, other_disk: bool
+) -> None:
+    await site.written.store({**FIRST, b"deleted": b"stored"})
+    await site.written.store({b"deleted": None})
+    own = {"a/1": b"changed here", "new/upload": b"unconfirmed", "link/below": b"in a replaced folder"}
+    for path, content in {**own, "deleted": b"stored", "new/page.cache": b"excluded"}.items():
+        site.write(path, content)
+    before, copy = found_in(site.root), site.start()
+    with pytest.raises(Refused, match="is not a standby's copy"):
+        await copy.update()
+    assert found_in(site.root) == before
+
+    if other_disk:
+        monkeypatch.setattr(os, "rename", _within_one_folder(os.rename))
+    copy.claim()
+    await copy.update()
+    assert found_in(site.root) == {**FIRST, b"new": FOLDER, b"new/page.cache": b"excluded"}
+    assert site.kept() == {path.encode(): content for path, content in own.items()}
+
+    await copy.hand_over()
+    with pytest.raises(Refused):
+        await site.start().update()
+
+
+def _within_one_folder(rename: Callable[..., None]) -> Callable[..., None]:
+    def limited(*paths: Any, **folders: Any) -> None:
+        if "dst_dir_fd" not in folders:
+            raise OSError(errno.EXDEV, os.strerror(errno.EXDEV))
+        rename(*paths, **folders)
+
+    return limited
+
+
+async def test_files_of_an_abandoned_history_are_set_aside(site: Site) -> None:
+    await site.written.store(FIRST)
+    await site.written.store({b"a/1": b"after the fork", b"later": b"too"})
+    await site.start().update()
+    site.moment = Moment(0, 2, forks=((1, 1),))
+    await site.start().update()
+    assert found_in(site.root) == FIRST
+    assert site.kept() == {b"a/1": b"after the fork", b"later": b"too"}
+
+
+async def test_completion_repairs_the_copy_ends_with_the_log_and_lists_lost_files(site: Site) -> None:
+    await site.written.store(FIRST)
+    copy = site.start()
+    await copy.update()
+    await site.written.store({b"last": b"confirmed", b"lost": b"damaged everywhere"})
+    await site.written.store({b"a-\xff": b"beyond the log's end"})
+    await site.written.damage(b"damaged everywhere")
+    (site.root / "a/1").unlink()
+    await copy.complete(Moment(0, 1, end=2, committed=2, committed_at=BEGAN))
+    assert found_in(site.root) == {**FIRST, b"last": b"confirmed"}
+    assert [each.partition(":")[0] for each in copy.problems] == ["lost"]
