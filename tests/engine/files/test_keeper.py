@@ -14,6 +14,7 @@ from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import run_ready_tasks
 from threefold.engine.files import intake, observer, recorder
 from threefold.engine.files.folder import Folder
+from threefold.engine.files.mounts import remote_file_system
 from threefold.engine.files.observer import Primary
 from threefold.engine.files.source import excluding
 from threefold.kernel.errors import Fenced, ThreefoldError
@@ -348,6 +349,26 @@ async def test_a_full_disk_ends_the_keeper_with_a_message_and_confirms_nothing(s
         with pytest.raises(ThreefoldError, match="database or disk is full"):
             await running.commit()
         assert running.keeper.confirmed < running.primary.position
+
+
+MOUNTS = rb"""21 1 8:1 / / rw - ext4 /dev/sda1 rw
+22 21 0:40 / /srv/shared\040files rw shared:5 - nfs4 nas:/files rw
+23 22 8:2 / /srv/shared\040files/local rw - xfs /dev/sda2 rw
+24 21 0:41 / /opt/app/uploads/archive rw - fuse.sshfs nas: rw
+"""
+
+
+@pytest.mark.parametrize(
+    ("path", "kind"),
+    [
+        ("/srv/shared files/a", "nfs4"),
+        ("/srv/shared files/local/a", ""),
+        ("/srv/shared", ""),
+        ("/opt/app", "fuse.sshfs"),
+    ],
+)
+def test_file_systems_that_cannot_be_watched(path, kind):
+    assert remote_file_system(Path(path), MOUNTS) == kind
 
 
 @pytest.mark.parametrize(

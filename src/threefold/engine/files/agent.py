@@ -10,7 +10,9 @@ from dataclasses import replace
 from typing import Final
 
 from threefold.engine.files.condition import Condition
+from threefold.engine.files.folder import Folder
 from threefold.engine.files.keeper import Keeper
+from threefold.engine.files.mounts import remote_file_system
 from threefold.engine.files.observer import Primary, ProtectedSet
 from threefold.engine.files.primary_link import PrimaryLink, connect
 from threefold.engine.health.files_beacon import AgentStatus, FilesProblem, FilesProblemKind, SetStatus, write_agent
@@ -43,7 +45,7 @@ class Agent:
         on_status: Callable[[AgentStatus], None] = lambda _: None,
     ) -> None:
         self._standby = standby
-        self._sets = sets
+        self._sets = list(sets)
         self._stores = sets[0].stores
         self._clock = self._stores.clock
         self._where = where
@@ -165,6 +167,7 @@ class Agent:
         condition, pause = self._conditions[each.name], _RESTART_S[0]
         while True:
             await self._connected.wait()
+            each = self._scanned_if_remote(each)
             keeper = self._keepers[each.name] = Keeper(each, primary, condition, self._confirm)
             try:
                 await keeper.run()
@@ -176,6 +179,13 @@ class Agent:
                 del self._keepers[each.name]
             pause = _RESTART_S[0] if keeper.confirmed else min(2 * pause, _RESTART_S[1])
             await self._clock.sleep(pause)
+
+    def _scanned_if_remote(self, each: ProtectedSet) -> ProtectedSet:
+        if each.waits and isinstance(each.source, Folder) and (kind := remote_file_system(each.source.root)):
+            self._report(f"commits cannot wait for files on {kind}: they are scanned", level="warning", set=each.name)
+            each = replace(each, waits=False)
+            self._sets = [each if other.name == each.name else other for other in self._sets]
+        return each
 
     def _received(self) -> None:
         for keeper in self._keepers.values():

@@ -8,7 +8,6 @@ import errno
 import grp
 import os
 import pwd
-import re
 import stat as modes
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
@@ -16,12 +15,11 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
+from threefold.engine.files.mounts import remote_file_system as remote_file_system  # noqa: PLC0414
 from threefold.engine.files.source import Opened, Stat, excluding
 from threefold.storage.files.version import Kind
 from threefold.storage.vault.chunker import CHUNK_BYTES
 
-# Other hosts change these file systems without an event in this kernel.
-_REMOTE: Final = re.compile(r"nfs.*|cifs|smb.*|ceph|9p|virtiofs|afs|lustre|gfs2|ocfs2|gpfs|beegfs|fuse(\..*)?")
 _GONE: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 _KINDS: Final = {modes.S_IFREG: Kind.FILE, modes.S_IFDIR: Kind.FOLDER, modes.S_IFLNK: Kind.LINK}
 _NS_MAX: Final = 2**63 - 1
@@ -110,16 +108,6 @@ class Folder:
         self.before_listing(folder, self._full(folder))
         names = sorted(os.listdir(self._full(folder)))
         return map((folder + b"/" if folder else b"").__add__, names)
-
-
-def remote_file_system(path: Path) -> str:
-    """The type of the file system of this path, if changes on it cannot be watched; otherwise ""."""
-    real, mount, kind = Path(os.path.realpath(path)), Path("/"), ""
-    for line in Path("/proc/self/mountinfo").read_bytes().splitlines():
-        place = Path(os.fsdecode(re.sub(rb"\\([0-7]{3})", lambda found: bytes([int(found[1], 8)]), line.split()[4])))
-        if real.is_relative_to(place) and place.is_relative_to(mount):
-            mount, kind = place, line.partition(b" - ")[2].split()[0].decode()
-    return kind if _REMOTE.fullmatch(kind) and kind != "fuse.fuse-overlayfs" else ""
 
 
 def _stat(found: os.stat_result) -> Stat | None:

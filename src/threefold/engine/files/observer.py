@@ -11,6 +11,7 @@ from threefold.engine.files.folder import Folder
 from threefold.engine.files.source import Source
 from threefold.engine.files.watch import Happened, Watch
 from threefold.kernel.clock import Clock
+from threefold.kernel.errors import ThreefoldError
 from threefold.storage.files.choice import Forks
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import microseconds
@@ -128,6 +129,9 @@ class Observer:
         self.position = position
 
     def tick(self, *, scanning: bool) -> None:
+        """Raises ThreefoldError if the set can no longer be watched."""
+        if self._watch is not None and self._watch.remote:
+            raise ThreefoldError(f"{self._set.location} is now on {self._watch.remote}, which cannot be watched")
         if scanning and self._set.scan_s + (took := self._clock.monotonic() - self._scan_began) > self.scan_seconds:
             self._measure(took)
         if self._watch is not None and not scanning and not self.noticed:

@@ -15,6 +15,7 @@ from typing import Final
 from inotify_simple import INotify, flags
 
 from threefold.engine.files.folder import Folder
+from threefold.engine.files.mounts import MountWatch, remote_file_system
 from threefold.kernel.errors import ThreefoldError
 
 _CLOSED: Final = int(flags.CLOSE_WRITE | flags.MOVED_TO | flags.MOVED_FROM | flags.DELETE)
@@ -50,7 +51,9 @@ class Watch:
                 f"cannot watch {folder.root}: {error.strerror}", hint="raise the sysctl fs.inotify.max_user_instances"
             ) from None
         self.blind: set[bytes] = set()  # folders for which the kernel had no watch left
+        self.remote = ""  # the type of a file system that was mounted since, and that cannot be watched
         self._folder = folder
+        self._mounts = MountWatch(folder.root)
         self._paths: dict[int, bytes] = {}
         self._lock = threading.Lock()  # a scan adds watches in another thread
         self._root = folder.identity()
@@ -59,13 +62,14 @@ class Watch:
     def close(self) -> None:
         with self._lock:
             self._inotify.close()
+        self._mounts.close()
 
     def read(self) -> list[tuple[bytes, Happened]]:
         """Empty the queue."""
         with self._lock:
             found = [each for event in self._inotify.read(timeout=0) if (each := self._meaning(*event))]
-        if (root := self._folder.identity()) != self._root:
-            self._root = root
+        if (root := self._folder.identity()) != self._root or self._mounts.changed():
+            self._root, self.remote = root, remote_file_system(self._folder.root)
             found.append((b"", Happened.TREE))
         return found
 

@@ -135,7 +135,10 @@ class Catalogue:
         if isinstance(failure, UnknownMasterKey):
             raise failure
         if failure:
-            raise Damaged(f"the list of the files of {self.stores.name} is unreadable: {failure.message}") from failure
+            raise Damaged(
+                f"the list of the files of {self.stores.name} is unreadable: {failure.message}",
+                hint="if `threefold store scrub` cannot repair it, give the set a new name in [[files]]",
+            ) from failure
 
     async def refresh(self) -> set[bytes] | None:
         """Read what was stored since. Returns the paths with new versions; None: any. Raises as `load` does."""

@@ -272,6 +272,8 @@ def _encode(record: Mapping[str, Any], rest: bytes, key: str, keyring: Keyring, 
 
 
 def _decode(key: str, body: bytes, keyring: Keyring) -> tuple[dict[str, Any], bytes]:
-    plain = open_object(body[_START.size : header_end(key, body)], _PURPOSE, key, keyring)
+    if (end := header_end(key, body)) > len(body):
+        raise Damaged(f"{key} is truncated")
+    plain = open_object(body[_START.size : end], _PURPOSE, key, keyring)
     line, _, rest = zstandard.decompress(plain).partition(b"\n")
     return json.loads(line), rest

@@ -1,0 +1,62 @@
+"""The rule for one path. The target's last commit ends at position 100, at second 1000."""
+
+from dataclasses import replace
+
+import pytest
+
+from threefold.storage.files.choice import Branch, Chooser, Chosen, Moment, Why, as_tree
+from threefold.storage.files.version import Kind, Version, time_of
+from threefold.storage.quorum.parts import line_of
+
+BRANCHES = {1: Branch(1, 1, 0, 0, 0)}
+TARGET = Moment(0, 1, (), 100, 100, time_of(1000 * 10**6), time_of(1000 * 10**6))
+
+
+def version(content, after, second, *, before=None, watched=True):
+    kind = Kind.FILE if content else Kind.DELETED
+    origin = {"run": 1, "line": 1, "after": after, "before": before or after, "changed_us": second * 10**6}
+    return Version(b"path", data=content, kind=kind, watched=watched, **origin)
+
+
+OLD = version(b"old", 10, 10)
+
+
+@pytest.mark.parametrize(
+    ("versions", "expected"),
+    [
+        ([OLD, version(b"new", 99, 5000)], (b"new", Why.CURRENT)),  # positions decide, whatever the clock says
+        ([OLD, version(b"new", 100, 1001)], (b"old", Why.CURRENT)),
+        ([OLD, version(b"new", 10, 5000, before=500, watched=False)], (b"old", Why.CURRENT)),
+        ([OLD, version(b"new", 10, 900, before=500, watched=False)], (b"new", Why.CURRENT)),
+        ([version(b"new", 10, 5000, before=500, watched=False)], (b"new", Why.APPEARED_SHORTLY_AFTER)),
+        ([version(b"late", 150, 1059)], (b"late", Why.APPEARED_SHORTLY_AFTER)),
+        ([version(b"late", 150, 1061)], None),
+        ([OLD, version(b"", 90, 941)], (b"old", Why.DELETED_SHORTLY_BEFORE)),
+        ([OLD, version(b"", 90, 939)], None),
+    ],
+)
+def test_an_earlier_target(versions, expected):
+    chosen = Chooser(BRANCHES, TARGET).choose(versions)
+    assert (chosen and (chosen.version.data, chosen.why)) == expected
+
+
+def test_the_end_of_the_log_has_later_changes_but_no_deletion_after_its_last_commit():
+    chooser = Chooser(BRANCHES, replace(TARGET, at=None))
+    assert chooser.choose([OLD, new := version(b"new", 100, 9000)]) == (new, Why.CHANGED_AFTER_LAST_COMMIT)
+    assert chooser.choose([OLD, version(b"", 100, 9000)]) == (OLD, Why.DELETED_SHORTLY_BEFORE)
+
+
+@pytest.mark.parametrize("agent_ran", [False, True])
+def test_a_new_part_inherits_nothing_from_after_its_fork(agent_ran):
+    line = line_of(1, 2)
+    branches = BRANCHES | ({line: Branch(line, 2, 1, 100, 0)} if agent_ran else {})
+    chooser = Chooser(branches, replace(TARGET, part=1, timeline=2, forks=((1, 100),), end=300, committed=300, at=None))
+    for abandoned in (version(b"bad", 100, 1001), version(b"bad", 10, 1001, before=500, watched=False)):
+        assert chooser.choose([OLD, abandoned]).version == OLD
+    assert chooser.choose([version(b"bad", 400, 1001)]) is None
+
+
+def test_nothing_is_chosen_below_a_link():
+    kinds = {b"": Kind.FOLDER, b"a": Kind.LINK, b"a/extra": Kind.FILE, b"ab": Kind.FILE}
+    chosen = as_tree(Chosen(Version(path, kind=kind), Why.CURRENT) for path, kind in kinds.items())
+    assert [each.version.path for each in chosen] == [b"", b"a", b"ab"]

@@ -1,0 +1,113 @@
+"""Taking a journal over, and compacting it, while stores are away or have lost their data."""
+
+from datetime import UTC, datetime, timedelta
+
+import pytest
+
+from tests.support.storage.files import keeping, memory_set, store_folder, stored_contents, write_files
+from tests.support.storage.memory import MemoryStore
+from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
+from threefold.kernel.keys import Keyring
+from threefold.storage.files import object_keys, set_stores
+from threefold.storage.files.catalogue import open_catalogue
+from threefold.storage.files.choice import Horizon, Moment
+from threefold.storage.files.compaction import compact, settled_manifest, unneeded
+from threefold.storage.files.journal_writer import fence
+from threefold.storage.files.objects import check_object, is_seal
+from threefold.storage.files.set_stores import SetStores
+from threefold.storage.stores.store import Unknown
+
+LAST = object_keys.slot_key("attachments", 1, 2)
+FILES = {"first": b"1", "second": b"2"}
+
+
+class Store(MemoryStore):
+    away = False
+
+    async def create(self, key, body):
+        return Unknown("away") if self.away else await super().create(key, body)
+
+    async def read(self, key, **options):
+        return Unknown("away") if self.away else await super().read(key, **options)
+
+
+@pytest.fixture
+async def stores(tmp_path, monkeypatch):
+    monkeypatch.setattr(set_stores, "_ABSENCE_GRACE_S", 0.001)
+    monkeypatch.setattr(set_stores, "_PAUSES_S", (0.001, 0.001))
+    found = memory_set(store=Store)
+    write_files(tmp_path, {"first": b"1"})
+    async with keeping(found, tmp_path) as running:
+        write_files(tmp_path, FILES)
+        await running.commit()
+    return found
+
+
+async def test_an_entry_on_one_store_is_repeated_and_survives_the_loss_of_that_store(stores):
+    s1, s2, s3 = stores.stores.values()
+    del s2.objects[LAST], s3.objects[LAST]
+    await fence(stores.another())
+    s1.away = True
+    assert await stored_contents(stores) == FILES
+
+
+async def test_an_emptied_store_does_not_make_a_confirmed_entry_absent(stores, monkeypatch):
+    monkeypatch.setattr(set_stores, "TIMEOUT_S", 0.05)
+    s1, s2, s3 = stores.stores.values()
+    s1.objects.clear()
+    del s3.objects[LAST]
+    assert await stored_contents(stores) == FILES
+    s2.away = True
+    with pytest.raises(Unavailable):
+        await stored_contents(stores)
+
+
+async def test_a_manifest_covers_no_entry_that_is_on_one_store(stores):
+    for name in ("S2", "S3"):
+        del stores.stores[name].objects[LAST]
+    await compact(stores)
+    assert LAST not in unneeded("attachments", *await settled_manifest(stores), stores.stores["S1"].objects)
+
+
+async def test_seals_and_claims_are_never_unneeded_and_nothing_is_while_a_later_number_is_claimed(stores):
+    await fence(stores.another())
+    await compact(stores)
+    objects = stores.stores["S1"].objects
+    staying = objects.keys() - unneeded("attachments", *await settled_manifest(stores), objects)
+    assert [is_seal(key, objects[key], stores.keyring) for key in staying if "/journal/" in key] == [True]
+    assert sum("/runs/" in key or "/claims/" in key for key in staying) == 3
+    await stores.claim(object_keys.CLAIMS)
+    assert await settled_manifest(stores) is None
+
+
+async def test_expired_versions_are_dropped_and_a_moment_before_them_says_so(stores, tmp_path):
+    write_files(tmp_path, {"first": b"new"})
+    await store_folder(stores, tmp_path)
+    later = datetime.now(UTC) + timedelta(hours=1)
+    assert (await compact(stores, Horizon(1, 10_000, later))).dropped
+    assert not (await compact(stores, Horizon(1, 10_000, later))).written
+    async with open_catalogue(stores) as catalogue:
+        assert len(catalogue.versions(b"first")) == 1
+        assert "have expired" in catalogue.incomplete(Moment(0, 1, end=1100, committed=1100))
+        assert not catalogue.incomplete(Moment(0, 1))
+    assert await stored_contents(stores) == {**FILES, "first": b"new"}
+
+
+async def test_an_outdated_key_file_is_an_error_and_no_lost_entry(stores, tmp_path):
+    newer = stores.keyring.followed_by(bytes(32)).activated()
+    await store_folder(SetStores(stores.stores, newer, stores.clock, stores.name), tmp_path)
+    with pytest.raises(UnknownMasterKey):
+        await stored_contents(stores)
+
+
+async def test_every_changed_byte_and_another_key_are_detected(stores):
+    await compact(stores)
+    for key, body in stores.stores["S1"].objects.items():
+        if key.startswith("files/"):
+            check_object(key, body, stores.keyring)
+            flipped = (body[:at] + bytes([body[at] ^ 1]) + body[at + 1 :] for at in range(0, len(body), 7))
+            for damaged in (body[:-1], body + b"\0", *flipped):
+                with pytest.raises(Damaged):
+                    check_object(key, damaged, stores.keyring)
+            with pytest.raises(Damaged):
+                check_object(key, body, Keyring(bytes(32)))
