@@ -18,6 +18,33 @@ x-health: &health
   start_period: 1m
 
 services:
+  # Everything for an existing database in one container: `threefold up` on the folder of `threefold init --database`.
+  up:
+    <<: *threefold
+    profiles: [up]
+    command: [up, /etc/threefold, --json]
+    environment:
+      TMPDIR: /var/lib/threefold  # a drill needs room for a copy of the database
+    volumes:
+      - ${THREEFOLD_DIR:-/etc/threefold/crm}:/etc/threefold
+      - ${THREEFOLD_FILES:-/srv/files}:${THREEFOLD_FILES:-/srv/files}:ro,rslave
+      - work:/var/lib/threefold
+    healthcheck:
+      <<: *health
+      test: [CMD, curl, -fsS, --noproxy, "*", "http://127.0.0.1:9780/readyz"]
+
+  # The files agent alone, on the application's host.
+  files:
+    <<: *threefold
+    profiles: [files]
+    command: [files, run]
+    environment:
+      TMPDIR: /var/lib/threefold
+    volumes:
+      - ${THREEFOLD_DIR:-/etc/threefold/crm}:/etc/threefold:ro
+      - ${THREEFOLD_FILES:-/srv/files}:${THREEFOLD_FILES:-/srv/files}:ro,rslave
+      - work:/var/lib/threefold
+
   protect:
     <<: *threefold
     command: [protect, --wait, --metrics-listen, "0.0.0.0:9780"]
@@ -62,3 +89,4 @@ services:
 
 volumes:
   storage:
+  work:

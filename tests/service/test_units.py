@@ -22,6 +22,7 @@ from threefold.service.units import Runtime, Service, targets_dir_of, unit_files
 WARM = '[recovery]\nstandby = "warm"\ndata_dir = "standby/data"\n'
 CRM = '[crm]\ndsn = "dbname=crm"\nrecords_url = "http://127.0.0.1:1"\nrecords_token = "file:token"\n'
 SOURCE = '[source]\ndsn = "host=managed dbname=app"\n'
+FILES = '[[files]]\nname = "uploads"\npath = "."\n'
 
 
 class Systems:
@@ -54,14 +55,14 @@ def systems(tmp_path: Path) -> Systems:
 
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="needs systemd-analyze")
 def test_systemd_accepts_every_unit_and_reads_its_paths(systems: Systems) -> None:
-    systems.add(more=WARM + CRM + SOURCE + "[plan]\n")
+    systems.add(more=WARM + CRM + SOURCE + "[plan]\n" + FILES)
     for arguments in (["crm"], ["crm", "--role", "watch,sentinel"], ["--all", "--role", "protect,sentinel"]):
         assert systems.changes(*arguments)
     keys = write_secret(systems.folder / "keys", f"id hunter2{'s' * 32}")
     storage = ["s1", "--data", systems.folder / "s1", "--credentials", keys, "--listen", "127.0.0.1:443"]
     assert threefold("service", "install-storage", *storage, "--unit-dir", systems.units).code == 0
     files = sorted(systems.units.iterdir())
-    assert len(files) == 19
+    assert len(files) == 20
     assert not any("hunter2" in file.read_text() for file in files)
 
     done = subprocess.run(["systemd-analyze", "verify", *files], capture_output=True, text=True, check=False)
@@ -97,6 +98,19 @@ def test_a_daily_timer_starts_due_drills_and_the_plan_is_served(systems: Systems
     writable = set(systems.values("drill@crm", "ReadWritePaths"))
     assert {f"-{systems.folder}/drills/crm", f"-{systems.folder}/copy"} <= writable
     assert "plan serve --config" in " ".join(systems.values("plan@crm", "ExecStart"))
+
+
+def test_the_files_agent_is_installed_where_the_files_are_and_can_only_read(systems: Systems) -> None:
+    systems.add(more=WARM + FILES.replace('"."', '"uploads"') + 'recovery_path = "copies/uploads"\n')
+    assert "threefold-files@crm.service" not in systems.changes("crm")
+    assert f"-{systems.folder}/copies" in systems.values("standby@crm", "ReadWritePaths")
+    assert "--agent: threefold_files" in systems.install("crm", "--role", "files").stderr
+    (systems.folder / "uploads").mkdir()
+    assert list(systems.changes("crm", "--role", "files")) == ["threefold-files@crm.service"]
+    assert systems.values("files@crm", "ExecStart")[-2:] == ["--standby", "threefold_files"]
+    assert systems.values("files@crm", "AmbientCapabilities") == ["CAP_DAC_READ_SEARCH"]
+    assert systems.values("files@crm", "ReadWritePaths") == [f"-{systems.state}/tmp"]
+    assert systems.values("files@crm", "RequiresMountsFor") == []
 
 
 @pytest.mark.parametrize("user", ["threefold", "postgres"])

@@ -92,7 +92,7 @@ def check_access(services: Sequence[Service], runtime: Runtime, account: Account
                 raise BadInput(f"{path} not found", hint="relative paths start at the folder of the settings file")
         more = f" and {len(closed) - 1} more files" if len(closed) > 1 else ""
         raise BadInput(f"the user {account.name} cannot read {closed[0]}{more}", hint=_grant(closed, account))
-    writes = {path for each in services for path in (*each.folders, *each.files, *each.data_dirs)}
+    writes = {path for each in services for path in (*each.folders, *each.files, *each.data_dirs, *each.disks)}
     for path in sorted({runtime.state_dir, runtime.temporary_dir, runtime.targets_dir, *writes}):
         if _closed_parents(path, account) or (os.path.lexists(path) and not _may(account, "-w", path)):
             raise BadInput(

@@ -11,6 +11,8 @@ from threefold.kernel.errors import BadInput
 
 class Role(StrEnum):
     PROTECT = "protect"
+    FILES = "files"
+    STORES = "stores"
     STANDBY = "standby"
     SENTINEL = "sentinel"
     SOURCE = "source"

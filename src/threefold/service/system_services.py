@@ -2,15 +2,22 @@
 
 from __future__ import annotations
 
+import os
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
+from datetime import timedelta
 from pathlib import Path
 from typing import Final
 
 from threefold.assembly.bootstrap.calls import spool_folders
 from threefold.assembly.bootstrap.components import site_of
 from threefold.assembly.bootstrap.failover import data_dir_of
+from threefold.assembly.bootstrap.file_paths import folders_written_at
+from threefold.assembly.local.file_agents import agent_names, local_agents
+from threefold.assembly.local.home import Home
+from threefold.assembly.local.schedule import JOBS, Job
+from threefold.assembly.local.up_lock import LOCK
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.kernel.errors import BadInput, Fenced
 from threefold.postgres.conninfo import database_name
@@ -23,6 +30,8 @@ _STORES: Final = ("system", "keys", "store")
 # role: (description, command, the sections whose secrets it reads)
 _ROLES: Final = {
     Role.PROTECT: ("DRaaS server", "protect --wait", (*_STORES, "alerts")),
+    Role.FILES: ("files agent", "files run", (*_STORES, "files")),
+    Role.STORES: ("local storage servers", "up --stores-only", _STORES),
     Role.STANDBY: ("standby agent", "standby", (*_STORES, "alerts")),
     Role.SENTINEL: ("sentinel", "sentinel", (*_STORES, "alerts")),
     Role.SOURCE: ("copy of the managed database", "source run", ("system", "source")),
@@ -30,24 +39,23 @@ _ROLES: Final = {
     Role.RECORDS: ("records API", "records serve --api-only", (*_STORES, "records", "crm")),
     Role.WATCH: ("mass change alerts", "records watch", (*_STORES, "records", "alerts")),
     Role.PLAN: ("disaster plan", "plan serve", (*_STORES, "crm", "calls")),
-    Role.SNAPSHOT: ("daily snapshot", "snapshot", _STORES),
-    Role.PRUNE: ("daily prune", "prune", _STORES),
-    Role.SCRUB: ("monthly scrub", "store scrub --rate 20MB/s", _STORES),
-    Role.DRILL: ("drill, when it is due", "drill run --if-due", _STORES),
-}
-_SCHEDULES: Final = {
-    Role.SNAPSHOT: Schedule("*-*-* 00:00", spread="4h", retry="15min"),
-    Role.PRUNE: Schedule("*-*-* 05:00", spread="2h", retry="1h"),
-    Role.SCRUB: Schedule("*-*-01 08:00", spread="1d", retry="1d"),
-    Role.DRILL: Schedule("*-*-* 01:00", spread="3h", retry=None),  # the command decides when to try again
+    Role.SNAPSHOT: ("daily snapshot", JOBS["snapshot"].command, _STORES),
+    Role.PRUNE: ("daily prune", JOBS["prune"].command, _STORES),
+    Role.SCRUB: ("monthly scrub", JOBS["scrub"].command, _STORES),
+    Role.DRILL: ("drill, when it is due", JOBS["drill"].command, _STORES),
 }
 _SOCKET_DIRS: Final = (Path("/run/postgresql"), Path("/tmp"))  # noqa: S108 - Debian's default and PostgreSQL's own
 _SLOW_WATCHDOG_S: Final = 300  # these processes delete and scan large folders between two iterations of the event loop
 
 
-def system_services(system: SystemSettings, roles: Sequence[Role], site: str | None) -> list[Service]:
-    """One service for each role; without ``roles``, for those that the settings imply. Raises BadInput."""
-    return [_service(system, role, site) for role in _roles(system, roles)]
+def system_services(
+    system: SystemSettings, roles: Sequence[Role], site: str | None, agent: str | None = None
+) -> list[Service]:
+    """One service for each role; without ``roles``, for those that the settings imply. Raises BadInput.
+
+    ``agent``: the standby name of this host's files agent.
+    """
+    return [_service(system, role, site, agent) for role in _roles(system, roles, agent)]
 
 
 def shared_services(systems: Sequence[SystemSettings], roles: Sequence[Role], site: str | None) -> list[Service]:
@@ -64,17 +72,21 @@ def shared_services(systems: Sequence[SystemSettings], roles: Sequence[Role], si
     return services
 
 
-def _roles(system: SystemSettings, chosen: Sequence[Role]) -> list[Role]:
+def _roles(system: SystemSettings, chosen: Sequence[Role], agent: str | None = None) -> list[Role]:
     settings = system.settings
     if not isinstance(settings, Settings):
         return list(chosen or [Role.CRM])
     implied = {
+        Role.FILES: local_agents(settings, [agent] if agent else []),
+        # A folder of plain `init` also has storage/, but its settings may name servers of `install-storage`.
+        Role.STORES: Home(settings.folder, settings).local_stores
+        and not os.path.lexists(settings.folder / "secrets/postgres.password"),
         Role.SOURCE: settings.source,
         Role.CRM: settings.crm,
         Role.RECORDS: settings.crm and settings.crm.records_url,
         Role.PLAN: "plan" in settings.model_fields_set,
     }
-    roles = set(chosen) or {Role.PROTECT, *_SCHEDULES, *(role for role, setting in implied.items() if setting)}
+    roles = set(chosen) or {Role.PROTECT, *map(Role, JOBS), *(role for role, setting in implied.items() if setting)}
     if Role.PROTECT in roles and _has_agent(settings):
         roles.add(Role.STANDBY)  # `protect` would otherwise start it, without a watchdog and outside the journal
     return [role for role in Role if role in roles]
@@ -84,7 +96,7 @@ def _has_agent(settings: Settings) -> bool:
     return settings.recovery.standby == "warm" and settings.recovery.data_dir is not None
 
 
-def _service(system: SystemSettings, role: Role, site: str | None) -> Service:
+def _service(system: SystemSettings, role: Role, site: str | None, agent: str | None = None) -> Service:
     if role is Role.STORAGE:
         raise BadInput("a storage server belongs to no system", hint="see threefold service install-storage --help")
     description, command, sections = _ROLES[role]
@@ -95,28 +107,65 @@ def _service(system: SystemSettings, role: Role, site: str | None) -> Service:
         arguments=(*command.split(), *site_option, "--config", str(system.file)),
         environment_files=(system.environment_file,),
         reads=system.needed_files(sections),
-        schedule=_SCHEDULES.get(role),
+        schedule=_schedule(JOBS[role]) if role in JOBS else None,
     )
     settings = system.settings
     if role is Role.CRM:
         return _crm(service, system)
     if not isinstance(settings, Settings):
         raise _missing(system, role, "[[store]]")
-    match role:
-        case Role.PROTECT:
-            return _protect(service, system, settings)
-        case Role.STANDBY:
-            return _standby(service, system, settings, site_of(settings, site))
-        case Role.SOURCE:
-            return _source(service, system, settings)
-        case Role.RECORDS:
-            return _records(service, system, settings)
-        case Role.PLAN:
-            return _plan(service, system, settings)
-        case Role.DRILL:
-            return _drill(service, system, settings)
-        case _:
-            return service
+    if role is Role.FILES:
+        return _files(service, system, settings, agent)
+    if role is Role.STANDBY:
+        return _standby(service, system, settings, site_of(settings, site))
+    additions = {
+        Role.PROTECT: _protect,
+        Role.STORES: _stores,
+        Role.SOURCE: _source,
+        Role.RECORDS: _records,
+        Role.PLAN: _plan,
+        Role.DRILL: _drill,
+    }
+    return additions[role](service, system, settings) if role in additions else service
+
+
+def _schedule(job: Job) -> Schedule:
+    calendar = f"*-*-{'01' if job.monthly else '*'} {job.hour:02}:00"
+    return Schedule(calendar, _span(job.spread), _span(job.retry) if job.retry else None)
+
+
+def _span(time: timedelta) -> str:
+    minutes = time // timedelta(minutes=1)
+    return next(f"{minutes // size}{unit}" for unit, size in (("d", 1440), ("h", 60), ("min", 1)) if not minutes % size)
+
+
+def _files(service: Service, system: SystemSettings, settings: Settings, agent: str | None) -> Service:
+    """Raises BadInput on a host without the files: its agent would confirm commits without seeing them."""
+    if not settings.files:
+        raise _missing(system, Role.FILES, "[[files]]")
+    for each in settings.files:
+        system.path(Path(each.path))  # refuses "~"
+    here = local_agents(settings, [agent] if agent else [])
+    if not here:
+        raise BadInput(
+            f"cannot tell which files of {system.name} are on this host",
+            hint=f"install the agent where the paths of [[files]] exist, or name it with --agent: "
+            f"{', '.join(agent_names(settings))}",
+        )
+    return replace(service, arguments=(*service.arguments, "--standby", here[0]), reads_all=True)
+
+
+def _stores(service: Service, system: SystemSettings, settings: Settings) -> Service:
+    home = Home(settings.folder, settings)
+    if home.owns_primary or not home.local_stores or home.config != system.file.resolve():
+        raise _missing(system, Role.STORES, "the local stores of `threefold init --database`")
+    return replace(
+        service,
+        arguments=("up", str(home.folder), "--stores-only"),
+        folders=(home.folder / "run", home.folder / "log"),
+        files=(home.folder / LOCK,),
+        disks=tuple(home.storage(store.name).resolve() for store in home.local_stores),
+    )
 
 
 def _protect(service: Service, system: SystemSettings, settings: Settings) -> Service:
@@ -138,7 +187,8 @@ def _source(service: Service, system: SystemSettings, settings: Settings) -> Ser
 def _standby(service: Service, system: SystemSettings, settings: Settings, site: Site) -> Service:
     """The server's log, its tablespaces and the agent's lock are next to the data folder.
 
-    A former primary also has the folders that its links lead to.
+    A former primary also has the folders that its links lead to. A copy of [[files]] that is not a folder yet is
+    written in its parent.
     """
     section = settings.system if site == settings.sites()[0] else settings.recovery
     data_dir = system.path(section.data_dir or data_dir_of(settings, site))  # the second raises the error
@@ -151,9 +201,10 @@ def _standby(service: Service, system: SystemSettings, settings: Settings, site:
     linked = []
     with suppress(PermissionError):
         linked = [link.resolve() for link in (data_dir / "pg_wal", *data_dir.glob("pg_tblspc/*")) if link.is_symlink()]
+    copies = (each if each.is_dir() else each.parent for each in folders_written_at(settings, site))
     return replace(
         service,
-        folders=(data_dir.parent,),
+        folders=(data_dir.parent, *(each for each in copies if not each.is_relative_to(data_dir.parent))),
         data_dirs=(data_dir, *(each for each in linked if not each.is_relative_to(data_dir.parent.resolve()))),
         socket_dirs=_SOCKET_DIRS,
         starts_postgres=True,

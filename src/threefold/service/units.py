@@ -34,6 +34,14 @@ _SANDBOX: Final = (
     "LockPersonality=yes",
     "SystemCallArchitectures=native",
 )
+# An application may give each new file the mode 600, so neither a group nor an ACL is enough. The folders are not named
+# in the unit: a bind mount would hide a replaced folder, and RequiresMountsFor would stop the agent, and so all
+# commits, when a volume is unmounted. Later mounts reach the service by systemd's default propagation.
+_READ_ALL: Final = (
+    "CapabilityBoundingSet=CAP_DAC_READ_SEARCH",
+    "AmbientCapabilities=CAP_DAC_READ_SEARCH",
+    "SystemCallFilter=~open_by_handle_at",
+)
 _TARGETS: Final = "THREEFOLD_METRICS_TARGETS"
 _PLAIN_WORD: Final = re.compile(r"[\w@+=:,./-]+", re.ASCII)
 _INVALID_CHARACTER: Final = re.compile(r"[\x00-\x1f\x7f\ud800-\udfff]")
@@ -83,6 +91,7 @@ class Service:
     folders: tuple[Path, ...] = ()
     files: tuple[Path, ...] = ()
     data_dirs: tuple[Path, ...] = ()  # of PostgreSQL: never created by the installation
+    disks: tuple[Path, ...] = ()  # of stores: never created, and not required, because two of three are enough
     socket_dirs: tuple[Path, ...] = ()  # where its PostgreSQL may create a socket, if they exist
     schedule: Schedule | None = None
     watchdog_s: int = 60
@@ -90,6 +99,7 @@ class Service:
     reloads: bool = False
     port: int | None = None
     final_exit_code: int | None = None  # no restart follows it
+    reads_all: bool = False  # it may read the files of all users, and writes only temporary files
 
     @property
     def enabled_unit(self) -> str:
@@ -117,6 +127,8 @@ def targets_dir_of(text: str) -> Path | None:
 
 def _service(service: Service, runtime: Runtime) -> Iterator[str]:
     writable = sorted({runtime.state_dir, runtime.targets_dir, *service.folders, *service.files, *service.data_dirs})
+    if service.reads_all:
+        writable = [runtime.temporary_dir]
     yield from ("[Unit]", f"Description={_literal(service.description)}")
     yield "Wants=network-online.target"
     yield "After=network-online.target nss-lookup.target remote-fs.target"
@@ -130,9 +142,11 @@ def _service(service: Service, runtime: Runtime) -> Iterator[str]:
     yield from (f"Environment={_word(f'{name}={value}')}" for name, value in environment.items())
     for path in service.environment_files:  # a pattern, without quotes
         yield "EnvironmentFile=-" + _literal(glob.escape(str(path)).replace("\\", "\\\\"))
-    yield from (f"ReadWritePaths={_word(f'-{path}')}" for path in (*writable, *service.socket_dirs))
+    yield from (f"ReadWritePaths={_word(f'-{path}')}" for path in (*writable, *service.disks, *service.socket_dirs))
     yield from _SANDBOX
-    if service.port and service.port < 1024:
+    if service.reads_all:
+        yield from _READ_ALL
+    elif service.port and service.port < 1024:
         yield from ("CapabilityBoundingSet=CAP_NET_BIND_SERVICE", "AmbientCapabilities=CAP_NET_BIND_SERVICE")
     elif runtime.user != "root":  # root starts PostgreSQL as another user, which needs capabilities
         yield "CapabilityBoundingSet="

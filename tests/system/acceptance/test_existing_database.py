@@ -58,12 +58,12 @@ async def test_from_an_unprepared_primary_through_a_disaster_to_protected_again(
         (primary.server.data_dir / "pg_hba.conf").write_text(f"host all {SUPERUSER} 127.0.0.1/32 scram-sha-256\n")
         await primary.set(work_mem="5MB")
         (uploads := place / "uploads").mkdir()
-        home = await _init(place, primary, *FILES)
+        home = await _init(place, primary, "--files", uploads)
 
         async with _up(home, RUNNING, *ADMIN) as up:
             assert ": protected" in up.output
             assert "All three stores are on this machine" in up.output
-            assert await primary.sql("SHOW synchronous_standby_names") == [(NAMES,)]
+            assert await primary.sql("SHOW synchronous_standby_names") == [("FIRST 2 (threefold, threefold_files)",)]
             assert PASSWORD not in up.output + Path(f"/proc/{_pid(home, 'protect')}/environ").read_text()
             (uploads / "offer.pdf").write_text("offer")
             await primary.sql("CREATE TABLE attachments AS SELECT 'offer.pdf' AS path")
@@ -75,15 +75,16 @@ async def test_from_an_unprepared_primary_through_a_disaster_to_protected_again(
 
         recovered = replace(primary, server=Server(primary.server.binaries, place / "recovered", primary.server.port))
         try:
-            async with _up(home, "Waiting for it", *ADMIN, "--new-store", "S1") as up:
+            async with _up(home, "Waiting for it", *ADMIN) as up:
                 target = ("--into", place / "recovered", "--start", "--port", str(primary.server.port), "--production")
                 await _threefold("recover", "--config", home.config, *target)
                 await up.wait_for_output(RUNNING)
                 check_invariant(await recovered.sql("TABLE attachments") == [("offer.pdf",)], "a row is lost")
-                # FILE
+                check_invariant((uploads / "offer.pdf").read_text() == "offer", "a file is lost")
                 assert "each confirmed change is on two of three stores" in up.output
                 assert "taking a snapshot" in up.output
-            assert "Commits now wait for threefold" in up.output
+                assert "--new-store S1" in up.output
+            assert "Commits now wait for threefold, threefold_files" in up.output
 
             commit = await recovered.begin_unconfirmed("CREATE TABLE later ()")
             result = await _threefold("down", home.folder, "--release", *ADMIN)
@@ -114,13 +115,12 @@ async def test_the_printed_steps_work_and_due_jobs_run(place: Path) -> None:
             await primary.sql("CREATE TABLE after_the_restart ()")
         assert "Commits now wait" in up.output
 
-        async with _up(home, "The storage servers run: ", "--stores-only"):
+        shutil.rmtree(home.storage("S1"))
+        async with _up(home, "The storage servers run: S", "--stores-only"):
             assert (await _threefold("list", "--config", home.config))["snapshots"]
+        async with _up(home, "store filled", "--new-store", "S1"):
+            await primary.sql("CREATE TABLE with_a_new_store ()")
 
 
 def _pid(home: Home, name: str) -> int:
     return int(home.pid_file(name).read_text())
-
-
-FILES = ()
-NAMES = "ANY 1 (threefold)"

@@ -37,6 +37,10 @@ class Job:
     retry: timedelta | None
     monthly: bool = False
 
+    @property
+    def command(self) -> str:
+        return " ".join((self.verb, *self.options))
+
     def next_after(self, moment: datetime, system: str) -> datetime:
         """The first regular time after ``moment``. Each system has its own, which is always the same."""
         offset = timedelta(minutes=zlib.crc32(f"{system} {self.verb}".encode()) % (self.spread // timedelta(minutes=1)))

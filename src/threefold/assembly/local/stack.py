@@ -158,9 +158,18 @@ class Stack:
         note("recovering the primary from the stores")
         try:
             target = ["--into", str(self.home.primary), "--start", "--port", str(self.home.primary_port)]
-            await self.run("recover", *target, "--production", note=note)
+            await self.run("recover", *target, "--production", *self._files_option(), note=note)
         finally:
             await self.primary.stop_recovered()
+
+    def _files_option(self) -> list[str]:
+        """Files are recovered only if some are lost."""
+        settings = self.home.settings
+        for path in (settings.path(Path(each.path)) for each in settings.files if not each.is_bucket):
+            with suppress(PermissionError):
+                if not path.exists() or (path.is_dir() and not any(path.iterdir())):
+                    return []
+        return ["--no-files"]
 
     async def start_primary(self) -> bool:
         """Start PostgreSQL. Returns True if the database was created now."""

@@ -47,12 +47,15 @@ class InstallOptions(UnitOptions, work="run:install"):
     """Write the systemd units of a system, and enable and start them.
 
     By default these are the DRaaS server, timers for snapshot, prune, scrub and drill, and what the settings describe:
-    a warm standby, a managed source, the CRM, the plan. Variables for env: secrets come from /etc/threefold/NAME.env. A
-    second run restarts only the services whose units changed.
+    the files agent if the files are on this host, local stores, a warm standby, a managed source, the CRM, the plan.
+    Variables for env: secrets come from /etc/threefold/NAME.env. A second run restarts only the services whose units
+    changed.
 
     [bold]Examples:[/]
 
     threefold service install crm
+
+    threefold service install crm --role files
 
     threefold service install crm --role sentinel --dry-run
     """
@@ -64,13 +67,17 @@ class InstallOptions(UnitOptions, work="run:install"):
     role: Annotated[
         list[str] | None,
         typer.Option(
-            help="Only these roles, separated by commas: protect, standby, sentinel, source, crm, records, watch, "
-            "plan, snapshot, prune, scrub, drill.",
+            help="Only these roles, separated by commas: protect, files, stores, standby, sentinel, source, crm, "
+            "records, watch, plan, snapshot, prune, scrub, drill.",
             metavar="ROLES",
         ),
     ] = None
     site: Annotated[
         str | None, typer.Option(help="This host's site, for the roles standby and sentinel.", metavar="NAME")
+    ] = None
+    agent: Annotated[
+        str | None,
+        typer.Option(help="The standby name of this host's files agent, or none.", metavar="NAME"),
     ] = None
 
 

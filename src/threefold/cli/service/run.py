@@ -22,13 +22,18 @@ from threefold.service.unit_folder import SYSTEM_UNITS, installed_units
 def install(given: InstallOptions) -> None:
     _require_one(given.name, given.every, "install")
     roles = parse_roles(given.role)
+    if given.name is None and given.agent:
+        raise BadInput(
+            "--agent applies to one system", hint="run: threefold service install NAME --role files --agent ..."
+        )
     if given.name is None:
         systems = [read_system(each, file) for each, file in all_systems(with_crm_only=True).items()]
         services, selection = shared_services(systems, roles, given.site), "--all"
     else:
         file = system_file(given.name)
-        services, selection = system_services(read_system(file.stem, file), roles, given.site), f"--system {file.stem}"
-    protects = any(service.arguments[0] == "protect" for service in services)
+        services = system_services(read_system(file.stem, file), roles, given.site, given.agent)
+        selection = f"--system {file.stem}"
+    protects = any(service.arguments[0] in {"protect", "files"} for service in services)
     check = f"threefold status {selection}" if protects else "threefold service list"
     variables = sorted({str(path) for each in services for path in each.environment_files if path.exists()})
     if protects and len(variables) == 1:
@@ -60,6 +65,8 @@ def uninstall(given: UninstallOptions) -> None:
         remove_units(names)
     if Role.PROTECT in removed_roles:
         output.warn("commits wait until a DRaaS server runs, or synchronous_standby_names is reset on the primary")
+    if Role.FILES in removed_roles:
+        output.warn("commits wait until the files agent runs, or its name is removed from synchronous_standby_names")
     if Role.STANDBY in removed_roles:
         output.warn("a PostgreSQL that the services started keeps running, but does not start after a reboot")
     for unit in installed:

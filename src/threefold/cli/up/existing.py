@@ -37,6 +37,7 @@ from threefold.operations.status.json_form import status_json
 from threefold.operations.status.system_status import SystemStatus
 
 _LAST_STEP: Final = frozenset({"synchronous_standby_names", "synchronous_commit", "standby"})  # findings of `check`
+_OF_A_STORE: Final = ("store ", "lock on ")
 _PRIMARY_POLL_S: Final = 2.0
 _ACTIVE_SITE_TIMEOUT_S: Final = 15.0
 _RELOAD_S: Final = 5.0
@@ -48,7 +49,7 @@ def protect(home: Home, given: UpOptions) -> None:
     output = given.output
     administrator = database.administrator(given.admin, home, output) if given.admin else None
     protection = _Protection(home, given, administrator)
-    execute(run(home, output, protection.run), output)
+    execute(run(home, output, protection.run), output, logs=given.stores_only)  # which is also a service
     facts, lines = execute(database.after_stop(home, protection.primary), output) if protection.began else ({}, [])
     output.result({"stopped": True, **facts}, "Threefold is stopped; no confirmed change is lost.", *lines)
 
@@ -164,7 +165,11 @@ class _Protection:
         findings = [each for each in findings if each["level"] != "fine" and each["name"] not in ignored]
         for finding in findings:
             self._output.warn(text.finding(finding))
-        if refuse and (failed := [each["name"] for each in findings if each["level"] == "failed"]):
+        failed = [each["name"] for each in findings if each["level"] == "failed"]
+        # A disaster may have taken a store with the primary. Two stores continue a log, but a new one needs three.
+        if any(name.startswith(_OF_A_STORE) for name in failed) and refuse and (await stack.run("status"))["log"]:
+            failed = [name for name in failed if not name.startswith(_OF_A_STORE)]
+        if refuse and failed:
             raise Refused(
                 f"not ready to protect: {', '.join(failed)}",
                 hint="follow the instructions above, then start `threefold up` again",

@@ -147,7 +147,7 @@ async def start_agents(stack: Stack, chosen: Sequence[str], reports: RestartCall
         else:
             reports.warn(
                 f"the files agent {name} is not started here. On the host that has {paths or 'its bucket'}, run: "
-                f"threefold files run --standby {name}"
+                f"threefold files run --standby {name}. If that is this host, start `up` with --agent {name}"
             )
     await stack.start_agents(here, reports)
     return here
