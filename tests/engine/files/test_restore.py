@@ -94,6 +94,19 @@ async def test_without_the_right_to_set_an_owner_there_is_a_note_and_no_set_id_b
     assert "the owner or group of 1 entry was not restored" in done.notes()[0]
 
 
+async def test_set_id_bits_that_a_service_may_not_set_are_left_out(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def restricted(descriptor: int, mode: int) -> None:
+        if mode & 0o6000:
+            raise PermissionError(errno.EPERM, "not permitted")
+        os.chmod(descriptor, mode)
+
+    monkeypatch.setattr(os, "fchmod", restricted)
+    done = await _restore(await _stored({b"": FOLDER}, mode=0o2775), tmp_path / "t")
+    assert (done.complete, (tmp_path / "t").stat().st_mode & 0o7777) == (True, 0o775)
+
+
 @pytest.mark.parametrize("existing", Existing)
 async def test_nothing_is_written_outside_the_target(tmp_path: Path, existing: Existing) -> None:
     outside, target = tmp_path / "outside", tmp_path / "target"
@@ -205,13 +218,13 @@ async def test_a_full_disk_leaves_no_half_file_and_the_next_run_continues(
 
 async def test_many_files_take_few_requests_and_one_sync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     written, synced, reads = await _stored({b"%d/%d" % (n % 7, n): b"%d" % n for n in range(900)}), [], []
-    read = written.stores.chunks
+    read = written.stores.reader.read
 
-    async def counted(wanted: Any) -> list[bytes]:
-        reads.append(len(wanted))
-        return await read(wanted)
+    async def counted(key: str, *arguments: Any, **options: Any) -> Any:
+        reads.append(key)
+        return await read(key, *arguments, **options)
 
-    monkeypatch.setattr(written.stores, "chunks", counted)
+    monkeypatch.setattr(written.stores.reader, "read", counted)
     monkeypatch.setattr(module, "sync_file_system", lambda path: synced.append(len(found_in(path))))
     await _restore(written, tmp_path, sync=True)
-    assert (reads, synced) == ([900], [908])
+    assert (len(reads), synced) == (1, [908])

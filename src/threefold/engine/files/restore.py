@@ -11,7 +11,7 @@ import asyncio
 import errno
 import os
 import sqlite3
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import closing, contextmanager, suppress
 from functools import partial
@@ -257,37 +257,69 @@ class _Restore:
             self._progress.advance(sum(place.size for place, _ in read))
 
     async def _fetch(self, read: Read) -> None:
-        pieces, places = [piece for _, piece in read], {piece.name: place for place, piece in read}
+        """One thread verifies and writes a chunk while it is in the processor's cache."""
+        first, last = read[0][0], read[-1][0]
+        reader, length = self._stores.reader, last.offset + last.stored - first.offset
+        fetching = partial(reader.read, first.key, _unverified, start=first.base + first.offset, length=length)
+        if (data := await self._answer(read, fetching)) is None:
+            return
+
+        def content(place: Place, name: bytes) -> bytes:
+            start = place.offset - first.offset
+            return self._stores.open_chunk(name, place, data[start : start + place.stored])
+
+        if damaged := await self._write(read, content):
+            await self._fetch_intact(damaged)
+
+    async def _fetch_intact(self, read: Read) -> None:
+        """Find a copy of each chunk on any store."""
+        places = {piece.name: place for place, piece in read}
         try:
-            content = await self._content(places)
+            chunks = await self._answer(read, partial(self._stores.chunks, list(places.items())))
         except Damaged as error:
             if len(places) == 1:
-                self._work.fail(pieces, error.message)
+                self._work.fail((piece for _, piece in read), error.message)
                 return
-            await self._fetch(read[: len(read) // 2])  # the other chunks may be intact
-            await self._fetch(read[len(read) // 2 :])
-        except (NotFound, Unavailable) as error:
-            if self._unanswered_in_a_row > _MAX_UNANSWERED_READS:
-                raise
-            self._work.fail(pieces, error.message, absent=isinstance(error, NotFound))
-        else:
-            self._writer.result.fetched += sum(place.size for place in places.values())
-            for piece, reason in await self.in_thread(self._writer.write, pieces, content):
-                self._work.fail([piece], reason)
-            self._sync_meanwhile()
+            await self._fetch_intact(read[: len(read) // 2])  # the other chunks may be intact
+            await self._fetch_intact(read[len(read) // 2 :])
+            return
+        if chunks is not None:
+            plain = dict(zip(places, chunks, strict=True))
+            await self._write(read, lambda _, name: plain[name])
 
-    async def _content(self, places: dict[bytes, Place]) -> dict[bytes, bytes]:
-        key = next(iter(places.values())).key
+    async def _write(self, read: Read, content: Callable[[Place, bytes], bytes]) -> Read:
+        """Returns the pieces whose content is damaged."""
+        damaged, failed = await self.in_thread(self._writer.write, read, content)
+        for piece, reason in failed:
+            self._work.fail([piece], reason)
+        self._writer.result.fetched += sum(place.size for place in {p for p, _ in read} - {p for p, _ in damaged})
+        self._sync_meanwhile()
+        return damaged
+
+    async def _answer(self, read: Read, fetching: Callable[[], Awaitable[T]]) -> T | None:
+        """None: the object cannot be read, which fails these pieces. Raises Damaged, Unavailable."""
+        key, pieces = read[0][0].key, (piece for _, piece in read)
         if key in self._unanswered:  # do not wait for the timeout again
-            raise Unavailable(self._unanswered[key], hint="run the command again when the stores answer")
+            self._work.fail(pieces, self._unanswered[key])
+            return None
         try:
-            chunks = await self._stores.chunks(list(places.items()))
+            answer = await fetching()
+        except NotFound as error:
+            self._work.fail(pieces, error.message, absent=True)
+            return None
         except Unavailable as error:
             self._unanswered[key] = error.message
             self._unanswered_in_a_row += 1
-            raise
+            if self._unanswered_in_a_row > _MAX_UNANSWERED_READS:
+                raise
+            self._work.fail(pieces, error.message)
+            return None
         self._unanswered_in_a_row = 0
-        return dict(zip(places, chunks, strict=True))
+        return answer
+
+
+async def _unverified(data: bytes) -> bytes:
+    return data
 
 
 def _check_room(target: Path, needed: int) -> None:

@@ -75,7 +75,10 @@ class Owners:
                 os.fchown(descriptor, -1, wanted.gid)
             if os.geteuid() not in {0, os.fstat(descriptor).st_uid}:
                 return  # an existing folder of another user
-        os.fchmod(descriptor, mode)
+        try:
+            os.fchmod(descriptor, mode)
+        except PermissionError:  # as in a service with RestrictSUIDSGID
+            os.fchmod(descriptor, mode & ~_SET_ID)
         os.utime(descriptor, ns=(wanted.mtime_ns, wanted.mtime_ns))
 
     def apply_to_link(self, folder: int, name: bytes, wanted: Attributes) -> None:

@@ -8,15 +8,15 @@ from __future__ import annotations
 
 import sqlite3
 from collections.abc import Iterable, Iterator
+from operator import itemgetter
 from typing import Final, NamedTuple
 
 from threefold.engine.files.restore_disk import Attributes
 from threefold.storage.files.objects import Place
-from threefold.storage.vault.pack import ChunkLocation
 from threefold.storage.vault.read_groups import adjacent_chunks
 
 _ROWS_AT_ONCE: Final = 4096  # also limits a read of tiny or equal files
-_READ_PLAIN_BYTES: Final = 8 * 2**20
+_READ_PLAIN_BYTES: Final = 16 * 2**20
 _PIECE: Final = "path, name, start, pieces, whole, overwrite, mode, uid, gid, mtime_ns"
 _SCHEMA: Final = f"""
 PRAGMA journal_mode = OFF;
@@ -70,7 +70,7 @@ class WorkList:
     def _reads(self, rows: sqlite3.Cursor) -> Iterator[Read]:
         while batch := rows.fetchmany(_ROWS_AT_ONCE):
             pieces = [(Place(*row[:6]), Piece(*row[6:])) for row in batch]
-            yield from adjacent_chunks(pieces, _location, plain_bytes=_READ_PLAIN_BYTES)
+            yield from adjacent_chunks(pieces, itemgetter(0), plain_bytes=_READ_PLAIN_BYTES)
         self._db.execute("DELETE FROM needed")
 
     def fail(self, pieces: Iterable[Piece], reason: str, *, absent: bool = False) -> None:
@@ -102,7 +102,3 @@ class WorkList:
 
     def is_kept(self, path: bytes) -> bool:
         return self._db.execute("SELECT 1 FROM kept WHERE path = ?", (path,)).fetchone() is not None
-
-
-def _location(item: tuple[Place, Piece]) -> ChunkLocation:
-    return item[0].location

@@ -12,15 +12,17 @@ import errno
 import os
 import stat
 import threading
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from enum import Enum
 from typing import Final
 
 from threefold.engine.files import restore_disk as disk
 from threefold.engine.files.restore_disk import Attributes, Folders, Owners
-from threefold.engine.files.restore_list import Piece, WorkList
+from threefold.engine.files.restore_list import Piece, Read, WorkList
 from threefold.engine.files.restore_result import Restored
+from threefold.kernel.errors import Damaged
+from threefold.storage.files.objects import Place
 from threefold.storage.files.version import Kind, Version
 from threefold.storage.vault.chunker import CHUNK_BYTES, ChunkNamer
 
@@ -201,16 +203,20 @@ class Writer:
                 except OSError as error:
                     self.result.failed.add(self.set_path(path), f"cannot delete its old entries: {_reason(error)}")
 
-    def write(self, pieces: Iterable[Piece], content: Mapping[bytes, bytes]) -> list[tuple[Piece, str]]:
-        """Returns the pieces that have failed, each with the reason. Thread-safe."""
-        failed = []
+    def write(self, read: Read, content: Callable[[Place, bytes], bytes]) -> tuple[Read, list[tuple[Piece, str]]]:
+        """Returns the pieces for which ``content`` raises Damaged, and failed ones with the reason. Thread-safe."""
+        damaged, failed, last, data = [], [], None, b""
         with Folders(self._top) as folders:
-            for piece in sorted(pieces):
+            for place, piece in read:
                 try:
-                    self._write(folders, piece, content[piece.name])
+                    if piece.name != last:
+                        data, last = content(place, piece.name), piece.name
+                    self._write(folders, piece, data)
+                except Damaged:
+                    damaged.append((place, piece))
                 except OSError as error:
                     failed.append((piece, _reason(error)))
-        return failed
+        return damaged, failed
 
     def _write(self, folders: Folders, piece: Piece, data: bytes) -> None:
         folder, name = folders.entry(piece.path)

@@ -10,11 +10,10 @@ snapshot contains some known data. Only the SHA-256 reads the whole content, and
 
 from __future__ import annotations
 
-import hmac
 from hashlib import sha256
 from typing import Final
 
-from threefold.kernel.keys import Keyring
+from threefold.kernel.keys import Hmac, Keyring
 
 CHUNK_BYTES: Final = 1024 * 1024
 CHUNK_ID_BYTES: Final = 32
@@ -26,12 +25,12 @@ class ChunkNamer:
     def __init__(self, keyring: Keyring) -> None:
         in_force = [key_id for key_id in keyring.ids if key_id == keyring.key_id]
         others = [key_id for key_id in keyring.ids if key_id != keyring.key_id]
-        self._keys = [keyring.subkey("vault chunk names", key_id) for key_id in in_force + others]
+        self._keys = [Hmac(keyring.subkey("vault chunk names", key_id)) for key_id in in_force + others]
 
     def names(self, plain: bytes | memoryview) -> list[bytes]:
         """The 32-byte names of some content, one for each master key. The first is the name for new chunks."""
         content = sha256(plain).digest()
-        return [hmac.digest(key, content, "sha256") for key in self._keys]
+        return [key.digest(content) for key in self._keys]
 
     def name(self, plain: bytes) -> bytes:
         """The name for a new chunk."""
