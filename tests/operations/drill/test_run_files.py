@@ -45,7 +45,7 @@ async def test_the_command_gets_the_recovered_files_and_leaves_productions_alone
     assert [checked[name] for name in ("files", "references", "sizes", "checksums", "faults")] == [2, 2, 2, 2, {}]
     assert (key["files"], key["references"]) == (1, None)
     assert [each["text"] for each in result["deviations"]] == [
-        "The set themes matches its rows: the set has no `references` in [[files]]"
+        "References of the set themes: the set has no `references` in [[files]]"
     ]
     assert "files" in [phase["name"] for phase in result["phases"]]
     assert result["cost"]["disk_bytes"] < result["estimate"]["disk_bytes"]
@@ -76,6 +76,6 @@ async def test_a_missing_or_different_file_fails_the_drill_and_only_the_operator
 
 
 async def test_a_set_that_no_agent_has_stored_fails_the_drill(here):
-    configure(here, more='[[files]]\nname = "forgotten"\npath = "themes"\n')
+    configure(here, more='[[files]]\nname = "unstored"\npath = "themes"\n')
     result = await drill(here, 1)
-    assert result["failure"]["reason"] == "The set forgotten is recovered: the stores have none of its files"
+    assert result["failure"]["reason"] == "Recovery of the set unstored: the stores have none of its files"

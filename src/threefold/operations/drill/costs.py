@@ -64,7 +64,7 @@ class Workload:
 def estimate(work: Workload, tariff: Tariff, free_bytes: int) -> Estimate:
     files = work.files
     download = work.stored_bytes + work.wal_bytes + files.stored_bytes
-    beside = files.size_bytes + files.paths * _BLOCK_BYTES + _MARGIN_BYTES
+    further = files.size_bytes + files.paths * _BLOCK_BYTES + _MARGIN_BYTES
     of_files = [f"The files have {size(files.size_bytes)}."] if files.paths else []
     recovery_s, basis = _recovery_time(work, download)
     seconds = recovery_s + _CHECKS_S + (2 * work.database_bytes + files.size_bytes) / _ASSUMED_BYTES_S
@@ -73,7 +73,7 @@ def estimate(work: Workload, tariff: Tariff, free_bytes: int) -> Estimate:
     return Estimate(
         seconds=round(seconds, 1),
         # The log takes room twice: as WAL, and as the rows that it adds.
-        disk_bytes=work.database_bytes + 2 * work.wal_bytes + 3 * work.segment_bytes + beside,
+        disk_bytes=work.database_bytes + 2 * work.wal_bytes + 3 * work.segment_bytes + further,
         free_bytes=free_bytes,
         download_bytes=download,
         money=money,

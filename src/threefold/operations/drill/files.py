@@ -71,7 +71,7 @@ class DrilledFiles:
     unmatched: list[str] = field(default_factory=list)
 
     async def recover(self, each: ReferencedSet, moment: Moment) -> Check:
-        name, target = f"The set {each.name} is recovered", self.folder / each.name
+        name, target = f"Recovery of the set {each.name}", self.folder / each.name
         self.folder.mkdir(mode=0o700, exist_ok=True)
         try:
             async with open_catalogue(each.stores) as catalogue:
@@ -94,7 +94,7 @@ class DrilledFiles:
 
     async def compare(self, each: ReferencedSet, copy: Copy) -> Check | None:
         """None for a single file without a query, such as a key: no row refers to it. Raises BadInput."""
-        name, target = f"The set {each.name} matches its rows", self.folder / each.name
+        name, target = f"References of the set {each.name}", self.folder / each.name
         if each.references is None or each.database is None:
             return None if target.is_file() else Check(name, None, "the set has no `references` in [[files]]")
         if each.database not in copy.databases:
