@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import shutil
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from pathlib import Path
 
 import pytest
@@ -15,6 +17,17 @@ from threefold.postgres.server.process import Server
 
 WAIT = "FIRST 2 (threefold, threefold_files)"
 CONFIRMING = "SELECT FROM pg_stat_replication WHERE application_name = 'threefold_files' AND flush_lsn IS NOT NULL"
+
+
+@asynccontextmanager
+async def _protected_until_disaster(here: Site) -> AsyncIterator[None]:
+    protecting, agent = await here.protect(), here.run("files", "run")
+    await until(lambda: here.primary.sql(CONFIRMING), "a confirming agent")
+    await here.primary.set(synchronous_standby_names=WAIT)
+    yield
+    protecting.kill()
+    agent.kill()
+    here.destroy_primary()
 
 
 async def _upload(here: Site, files: dict[str, bytes]) -> None:
@@ -56,14 +69,9 @@ async def test_files_come_back_for_each_target_and_after_a_disaster() -> None:
         write_files(home, {"docs/offer": b"", "key": b"secret"})
         without_files = here.configure(to="bare.toml")
         here.configure(more="".join(f'[[files]]\nname = "{name}"\npath = "{name}"\n' for name in ("docs", "key")))
-        protecting, agent = await here.protect(), here.run("files", "run")
-        await until(lambda: here.primary.sql(CONFIRMING), "a confirming agent")
-        await here.primary.set(synchronous_standby_names=WAIT)
-        targets = await _history(here)
-        await here.whole()
-        for process in (protecting, agent):
-            process.kill()
-        here.destroy_primary()
+        async with _protected_until_disaster(here):
+            targets = await _history(here)
+            await here.whole()
         expected = found_in(home / "docs") | {b"deleted": b"deleted"}
         shutil.rmtree(home / "docs")
 
@@ -93,3 +101,29 @@ async def test_files_come_back_for_each_target_and_after_a_disaster() -> None:
         assert [each["complete"] for each in second["files"]] == [True, True]
         assert (home / "key").read_bytes() == b"secret"
         assert "is not empty" in await _printed(here, *command, code=3)
+
+
+@pytest.mark.long
+@pytest.mark.nightly
+async def test_a_return_to_an_earlier_time_abandons_the_later_files() -> None:
+    async with site() as here:
+        docs = here.home / "docs"
+        docs.mkdir()
+        here.configure(more='[[files]]\nname = "docs"\npath = "docs"\n')
+        async with _protected_until_disaster(here):
+            before, returned, _ = list(await _history(here))[1:]
+        shutil.rmtree(docs)
+        await here.recover("--to", returned)
+        assert (docs / "offer").read_bytes() == b"position"
+        shutil.rmtree(docs / "new")  # an extra file, from shortly after the target
+        async with _protected_until_disaster(here):
+            await _upload(here, {"second": b"second"})
+            await here.done("snapshot")
+        await here.done("recover", "--into", here.home / "latest")
+        assert found_in(here.home / "latest.files/docs")[b"offer"] == b"position"
+        assert (here.home / "latest.files/docs/second").read_bytes() == b"second"
+        await here.done("recover", "--to", before, "--into", here.home / "before")
+        assert (here.home / "before.files/docs/offer").read_bytes() == b"time"
+        assert not (here.home / "before.files/docs/second").exists()
+        await here.done("eject", "--store", "S1", "--to", here.home / "ejected")
+        assert found_in(here.home / "ejected/files/docs") == found_in(here.home / "latest.files/docs")

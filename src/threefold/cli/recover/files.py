@@ -97,7 +97,7 @@ async def files_recovery(
 ) -> AsyncIterator[Callable[[Progress], Awaitable[FilesOutcome]]]:
     """Yields the function that recovers the files. It raises no error, which would hide the database's recovery.
 
-    The sets are listed meanwhile, so that a system without files does not wait for that.
+    The sets are listed in the background, so that a system without files does not wait for that.
     """
     stores = only_store(parts.stores, only)
     listing = asyncio.create_task(stored_sets(stores))

@@ -163,7 +163,7 @@ def sentence(done: RecoveryResult, port: int | None) -> str:
             lines.append(f"It is an isolated copy: its subscriptions, jobs and archiving are disabled{see_above}.")
             lines.append(f"To stop it:  kill -INT $(head -1 {shlex.quote(str(done.into / 'postmaster.pid'))})")
         else:
-            lines.append("It is not protected yet: point \\[system] dsn at it and start `threefold protect`.")
+            lines.append("It is not protected yet: point \\[system] dsn at it and start `threefold protect` or `up`.")
     else:
         lines.append(f"Its files belong to {done.owner}. PostgreSQL was not started: at its start, it replays the log.")
     return "\n".join(lines)

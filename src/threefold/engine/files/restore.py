@@ -176,7 +176,7 @@ def _count(version: Version, why: Why, result: Restored, name: bytes) -> None:
 class _Restore:
     """The part that runs in the event loop: it uses the catalogue and the stores, and passes work to the threads.
 
-    ``to_sync``: its file system is written to the disk meanwhile, so that little remains for the final sync.
+    ``to_sync``: its file system is written to the disk in the background, which shortens the final sync.
     """
 
     def __init__(
@@ -192,7 +192,7 @@ class _Restore:
     async def in_thread(self, work: Callable[..., T], *arguments: object) -> T:
         return await asyncio.get_running_loop().run_in_executor(self._threads, work, *arguments)
 
-    def _sync_meanwhile(self) -> None:
+    def _sync_in_background(self) -> None:
         fetched = self._writer.result.fetched
         if (
             self._to_sync
@@ -293,7 +293,7 @@ class _Restore:
         for piece, reason in failed:
             self._work.fail([piece], reason)
         self._writer.result.fetched += sum(place.size for place in {p for p, _ in read} - {p for p, _ in damaged})
-        self._sync_meanwhile()
+        self._sync_in_background()
         return damaged
 
     async def _answer(self, read: Read, fetching: Callable[[], Awaitable[T]]) -> T | None:

@@ -46,7 +46,7 @@ class Restored:
     """``files``, ``folders``, ``links`` and ``size`` count what was selected, including what has failed.
 
     ``unchanged``: files and links that were there already. ``conflicts``: paths at which something else was kept.
-    ``wrong_owners``: entries that the process had no right to give away. ``unknown_owners``: names that this machine
+    ``wrong_owners``: entries whose owner the process could not set. ``unknown_owners``: names that this machine
     lacks. The paths are relative to the set; a set's only file has the name of the target.
     """
 

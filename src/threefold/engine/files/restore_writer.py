@@ -156,6 +156,8 @@ class Writer:
                 if opened.st_nlink > 1:  # its other name may be outside the target
                     return False
                 self._owners.apply(descriptor, wanted)
+            elif self._existing.replaces and opened.st_nlink == 1 and found.st_ctime_ns <= version.changed_us * 1000:
+                self._owners.apply(descriptor, wanted)  # the new ctime lets the next restore trust it
             return True
         return False
 

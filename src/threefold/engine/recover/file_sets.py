@@ -52,7 +52,7 @@ class FilesRequest:
             raise BadInput(f"{existing_parent(self.into)} is not a folder", hint="name a folder with --files-into")
 
     def candidates(self, name: str, original: str) -> list[Path]:
-        """The possible paths of a set, the preferred one first. A set that was removed from the settings gets one."""
+        """A set's possible paths, the preferred one first. Not the original, if the settings have only other sets."""
         wanted = self.production and not self.into and (name in self.configured or not self.configured)
         return [*([Path(original)] if wanted and original.startswith("/") else []), self.folder / name]
 
@@ -173,7 +173,7 @@ class _FilesRecovery:
             self._save(self._record)
 
     def finish(self, sets: Sequence[RecoveredSet]) -> None:
-        """As root, give a private folder that has only the sets to the user that owns them, who may then use it."""
+        """As root, give a private folder that has only the sets to their owner, so that the application can use it."""
         folder = self._request.folder
         inside = [each.into for each in sets if each.into and each.into.parent == folder]
         with suppress(OSError):
