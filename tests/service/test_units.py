@@ -104,6 +104,7 @@ def test_the_files_agent_is_installed_where_the_files_are_and_can_only_read(syst
     systems.add(more=WARM + FILES.replace('"."', '"uploads"') + 'recovery_path = "copies/uploads"\n')
     assert "threefold-files@crm.service" not in systems.changes("crm")
     assert f"-{systems.folder}/copies" in systems.values("standby@crm", "ReadWritePaths")
+    assert systems.values("drill@crm", "RestrictNamespaces") == ["user", "mnt"]
     assert "--agent: threefold_files" in systems.install("crm", "--role", "files").stderr
     (systems.folder / "uploads").mkdir()
     assert list(systems.changes("crm", "--role", "files")) == ["threefold-files@crm.service"]

@@ -251,7 +251,7 @@ def _plan(service: Service, system: SystemSettings, settings: Settings) -> Servi
 def _drill(service: Service, system: SystemSettings, settings: Settings) -> Service:
     work_dir = (system.path(settings.drill.work_dir),) if settings.drill.work_dir else ()
     reports = system.path(settings.drill.reports) / settings.system.name
-    return replace(service, folders=(reports, *work_dir))
+    return replace(service, folders=(reports, *work_dir), mounts=bool(settings.files))
 
 
 def _merge(role: Role, services: Sequence[Service], systems_dir: Path) -> Service:

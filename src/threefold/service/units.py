@@ -99,6 +99,7 @@ class Service:
     reloads: bool = False
     port: int | None = None
     final_exit_code: int | None = None  # no restart follows it
+    mounts: bool = False  # it mounts folders in a namespace of its own
     reads_all: bool = False  # it may read the files of all users, and writes only temporary files
 
     @property
@@ -143,7 +144,8 @@ def _service(service: Service, runtime: Runtime) -> Iterator[str]:
     for path in service.environment_files:  # a pattern, without quotes
         yield "EnvironmentFile=-" + _literal(glob.escape(str(path)).replace("\\", "\\\\"))
     yield from (f"ReadWritePaths={_word(f'-{path}')}" for path in (*writable, *service.disks, *service.socket_dirs))
-    yield from _SANDBOX
+    for line in _SANDBOX:
+        yield "RestrictNamespaces=user mnt" if service.mounts and line.startswith("RestrictNamespaces=") else line
     if service.reads_all:
         yield from _READ_ALL
     elif service.port and service.port < 1024:

@@ -56,7 +56,7 @@ class SystemdUnit:
 class UnitRunner:
     """Follows a unit's commands, environment, writable paths, readiness, watchdog, restart and kill mode.
 
-    It does not change the user, and applies no other part of the sandbox.
+    It changes the user only for a unit that may read all files, and applies no other part of the sandbox.
     """
 
     def __init__(self, file: Path, scratch: Path, read_only: Path) -> None:
@@ -134,6 +134,10 @@ class UnitRunner:
         mounts = [["--bind", path, path] for path in writable if Path(path).exists()]
         mounts += [["--bind", *each.split(":")] for each in self._values("BindReadOnlyPaths")]
         mounts += [["-o", "remount,bind,ro", path] for path in (str(self._read_only), "/")]
+        user = []
+        if self._values("AmbientCapabilities") == ["CAP_DAC_READ_SEARCH"]:
+            capabilities = (f"--{each}=-all,+dac_read_search" for each in ("inh-caps", "ambient-caps", "bounding-set"))
+            user = ["setpriv", "--reuid", *self._values("User"), "--no-new-privs", *capabilities]
         script = " && ".join([*(shlex.join(["mount", "-n", *each]) for each in mounts), 'exec "$@"'])
         with (self._folder / "log").open("ab") as log:
             status = os.fstat(log.fileno())
@@ -147,6 +151,7 @@ class UnitRunner:
                     "-c",
                     script,
                     "sh",
+                    *user,
                     program.lstrip("-:"),
                     *arguments,
                 ],

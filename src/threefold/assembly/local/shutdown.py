@@ -40,7 +40,8 @@ class RunningServer:
 def servers(folder: Path, standby: Path | None = None) -> list[RunningServer]:
     """The running servers, in the order in which to stop them. ``standby``: the data folder of its PostgreSQL."""
     found = {}
-    for file in sorted((folder / "run").glob("*.pid")):
+    agents = switched_agents(folder / "primary", standby) if standby is not None else []
+    for file in sorted((folder / "run").glob("*.pid")) + agents:
         process = _process(file)
         if process is not None and names_folder(process.pid, folder):
             is_store = "storage" in _arguments(process)
@@ -57,6 +58,11 @@ def servers(folder: Path, standby: Path | None = None) -> list[RunningServer]:
             if process is not None and Path(process.cwd()) == data_dir.resolve():
                 found[process.pid] = RunningServer(name, process, _RANKS[name], database=True)
     return sorted(found.values(), key=lambda each: each.rank)
+
+
+def switched_agents(*data_dirs: Path) -> list[Path]:
+    """The lock files, with their process ids, of the files agents that a switch started at these sites."""
+    return [lock for each in data_dirs for lock in each.with_name(f"{each.name}.files").glob("*.lock")]
 
 
 def stop(folder: Path, standby: Path | None = None, note: Callable[[str], None] = lambda _: None) -> list[str]:

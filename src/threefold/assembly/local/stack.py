@@ -36,8 +36,9 @@ from threefold.assembly.local.processes import (
 )
 from threefold.assembly.local.records_commands import ALERTS, RECORDS, records_commands
 from threefold.assembly.local.restarts import RestartCallbacks, keep_running
-from threefold.assembly.local.shutdown import names_folder
+from threefold.assembly.local.shutdown import names_folder, switched_agents
 from threefold.assembly.settings.sections import Store
+from threefold.engine.failover.switching.files_agents import stop_agent
 from threefold.engine.protect.agent_process import is_locked
 from threefold.engine.recover.destination import refuse_running
 from threefold.kernel.clock import Clock
@@ -213,9 +214,11 @@ class Stack:
         return self.home.settings.path(recovery.data_dir)
 
     async def _stop_standby(self) -> None:
-        """Stop the agent and its PostgreSQL, which would otherwise keep running."""
+        """Stop the agent, its files agents and its PostgreSQL, which would otherwise keep running."""
         await self.children[STANDBY].stop()
         folder = self._standby_folder
+        for lock in switched_agents(self.home.primary, folder) if folder is not None else ():
+            stop_agent(lock)
         major = major_of(folder) if folder is not None else None
         if folder is None or major is None:
             return
