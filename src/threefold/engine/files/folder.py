@@ -22,6 +22,7 @@ from threefold.storage.vault.chunker import CHUNK_BYTES
 
 _GONE: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 _KINDS: Final = {modes.S_IFREG: Kind.FILE, modes.S_IFDIR: Kind.FOLDER, modes.S_IFLNK: Kind.LINK}
+_FOLDER: Final = Kind.FOLDER
 _NS_MAX: Final = 2**63 - 1
 
 
@@ -58,7 +59,7 @@ class Folder:
                     found = None if self.excluded(each) else _stat(os.lstat(self._full(each)))
                     if found is not None:
                         yield each, found
-                        if deep and found.kind is Kind.FOLDER:
+                        if found.kind is _FOLDER and deep:
                             levels.append(self._children(each))
                             break
                 except OSError as error:
@@ -112,16 +113,15 @@ class Folder:
 
 def _stat(found: os.stat_result) -> Stat | None:
     """None for a socket, a pipe or a device."""
-    mode = found.st_mode
-    kind = _KINDS.get(mode & 0o170000)
-    mtime = found.st_mtime_ns
-    if not -_NS_MAX < mtime < _NS_MAX:
-        mtime = 0
-    if kind is Kind.FOLDER:
-        return Stat(kind, mode & 0o7777, found.st_uid, found.st_gid, 0, mtime)
+    mode, inode, _, _, uid, gid, size = found[:7]
+    kind, mtime = _KINDS.get(mode & 0o170000), found.st_mtime_ns
     if kind is None:
         return None
-    return Stat(kind, mode & 0o7777, found.st_uid, found.st_gid, found.st_size, mtime, found.st_ctime_ns, found.st_ino)
+    if not -_NS_MAX < mtime < _NS_MAX:
+        mtime = 0
+    if kind is _FOLDER:
+        return Stat(kind, mode & 0o7777, uid, gid, 0, mtime)
+    return tuple.__new__(Stat, (kind, mode & 0o7777, uid, gid, size, mtime, found.st_ctime_ns, inode))
 
 
 def _content(descriptor: int, size: int) -> Iterator[bytes]:

@@ -45,7 +45,8 @@ class Recorder:
     ) -> None:
         moment = Moment(primary.part, primary.timeline)
         self.writer = writer
-        lines, trusted = lineage(catalogue.summary.branches, moment), not (protected.store_all or catalogue.lost)
+        branches, trusted = catalogue.summary.branches, not (protected.store_all or catalogue.lost)
+        lines = lineage(branches, moment) if len(branches) > 1 else None
         self.stored = StoredFiles(catalogue.table, lines, writer.run, trusted=trusted)
         self.completeness = catalogue.summary.completeness[moment.line]
         self.last_change_ns = 0

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Iterator
+from itertools import chain
 
 from threefold.engine.files.source import Stat
 from threefold.storage.files import version as versions
@@ -20,8 +21,8 @@ class StoredFiles:
     The table ``reusable`` has some of them: those stored since the start, and those of files that may have moved.
     """
 
-    def __init__(self, table: VersionTable, lines: Lineage, run: int, *, trusted: bool = True) -> None:
-        """Without ``trusted``, no file counts as stored until it is stored again."""
+    def __init__(self, table: VersionTable, lines: Lineage | None, run: int, *, trusted: bool = True) -> None:
+        """``lines``: None if all versions are visible. Without ``trusted``, no file counts as stored until it is stored again."""
         self._trusted = trusted
         self._run = run
         self._table = table
@@ -29,8 +30,8 @@ class StoredFiles:
         table.query("CREATE TABLE reusable (name BLOB PRIMARY KEY) WITHOUT ROWID")
 
     def current(self, path: bytes) -> Version | None:
-        record = self._current(self._table.records(path))
-        return versions.decode(record) if record else None
+        found = self._current((path, record) for record in self._table.records(path))
+        return versions.decode(found[0][1]) if found else None
 
     def is_trusted(self, version: Version) -> bool:
         """Whether the stores have its content."""
@@ -42,9 +43,10 @@ class StoredFiles:
     def totals(self) -> tuple[int, int, int]:
         """The number of files, their bytes, and their newest ctime."""
         files = size = newest = 0
+        file = int(Kind.FILE)
         for _, record in self._walk(b""):
             kind, _, _, _, length, _, ctime_ns, _ = versions.stat_of(record)
-            if kind == Kind.FILE:
+            if kind == file:
                 files, size, newest = files + 1, size + length, max(newest, ctime_ns)
         return files, size, newest
 
@@ -66,8 +68,9 @@ class StoredFiles:
             same = same and (self._trusted or self.is_trusted(versions.decode(record)))
             if not same or stat.ctime_ns >= doubt_ns:  # type: ignore[union-attr]
                 yield path, stat
-            end = versions.below(path)[1] if isinstance(stat, OSError) else wanted + b"\0"
-            while key < end:
+            if key == wanted:
+                key, record = next(stored, _END)
+            while not same and isinstance(stat, OSError) and key < versions.below(path)[1]:
                 key, record = next(stored, _END)
         while record:
             yield key.replace(b"\0", b"/"), None
@@ -88,11 +91,10 @@ class StoredFiles:
         self._table.write("INSERT OR IGNORE INTO reusable VALUES (?)", [(name,) for name in named])
 
     def _walk(self, tree: bytes) -> Iterator[tuple[bytes, bytes]]:
-        return ((key, record) for key, records in self._table.walk(tree) if (record := self._current(records)))
+        return chain.from_iterable(map(self._current, self._table.pages(tree)))
 
-    def _current(self, records: list[bytes]) -> bytes:
-        for record in reversed(records):
-            kind, run, line, after, before, watched = versions.origin_of(record)
-            if is_visible(self._lines, run, line, after, before, watched):
-                return record if kind else b""
-        return b""
+    def _current(self, rows: Iterable[tuple[bytes, bytes]]) -> list[tuple[bytes, bytes]]:
+        """The last visible record of each key, unless it is a deletion."""
+        if self._lines is not None:
+            rows = [row for row in rows if is_visible(self._lines, *versions.origin_of(row[1]))]
+        return [row for row in dict(rows).items() if row[1][versions.KIND_AT]]

@@ -17,7 +17,7 @@ from threefold.storage.vault.chunker import CHUNK_ID_BYTES
 _FIXED: Final = struct.Struct(">IBBIBHIIQqqQIIQQq?")
 _LENGTHS: Final = struct.Struct(">IBBI")  # of the four parts that follow `_FIXED`
 _STAT: Final = struct.Struct(">10xBHIIQqqQ")
-_ORIGIN: Final = struct.Struct(">10xB42xIIQQ8x?")
+_ORIGIN: Final = struct.Struct(">53xIIQQ8x?")
 _EPOCH: Final = datetime(1970, 1, 1, tzinfo=UTC)
 _MICROSECOND: Final = timedelta(microseconds=1)
 
@@ -102,7 +102,8 @@ def decode(record: bytes) -> Version:
 
 # Parts of a record, for loops over all files.
 stat_of: Final = _STAT.unpack_from  # from ``kind`` to ``inode``
-origin_of: Final = _ORIGIN.unpack_from  # ``kind``, from ``run`` to ``before``, and ``watched``
+origin_of: Final = _ORIGIN.unpack_from  # from ``run`` to ``before``, and ``watched``
+KIND_AT: Final = _LENGTHS.size
 
 
 def split(records: bytes) -> Iterator[tuple[bytes, bytes]]:

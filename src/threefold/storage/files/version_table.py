@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 import threading
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import count, groupby
+from itertools import chain, count, groupby
 from operator import itemgetter
 from typing import Any, Final
 
@@ -82,15 +82,15 @@ class VersionTable(Scratch):
 
     def walk(self, under: bytes = b"") -> Iterator[tuple[bytes, list[bytes]]]:
         """The sort key and the records of a path and of each path below it, in tree order."""
-        for key, rows in groupby(self._rows(*versions.below(under)), itemgetter(0)):
-            yield key, [row[2] for row in rows]
+        for key, rows in groupby(chain.from_iterable(self.pages(under)), itemgetter(0)):
+            yield key, [row[1] for row in rows]
 
-    def _rows(self, first: bytes, end: bytes) -> Iterator[tuple[bytes, int, bytes]]:
-        statement = "SELECT * FROM versions WHERE (key, number) > (?, ?) AND key < ? ORDER BY key, number LIMIT ?"
-        last: tuple[Any, ...] = (first, -1)
-        while True:
-            rows = self.query(statement, *last[:2], end, _PAGE)
-            yield from rows
-            if len(rows) < _PAGE:
-                return
-            last = rows[-1]
+    def pages(self, under: bytes = b"") -> Iterator[list[tuple[bytes, bytes]]]:
+        """The same as rows of key and record. A page has all rows of its paths."""
+        statement = "SELECT key, record FROM versions WHERE key >= ? AND key < ? ORDER BY key, number LIMIT ?"
+        first, end = versions.below(under)
+        while len(rows := self.query(statement, first, end, _PAGE)) == _PAGE:
+            last = rows[-1][0]
+            first = last + b"\0"
+            yield [row for row in rows if row[0] != last] + self.query(statement, last, first, -1)
+        yield rows
