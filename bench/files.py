@@ -1,0 +1,90 @@
+"""`python -m bench.files`: measures the protection of an application's files, and compares each ratio with its target.
+
+The methods are in files_commits.py and files_copy.py.
+"""
+
+from __future__ import annotations
+
+import argparse
+import json
+import sys
+from collections.abc import Callable, Iterator
+from pathlib import Path
+from typing import Any
+
+from bench import files_commits, files_copy
+from bench.machine import machine
+from threefold.kernel.errors import NotFound
+
+_PARTS: dict[str, Callable[[argparse.Namespace], dict[Any, Any]]] = {
+    "throughput": lambda given: files_commits.throughput(given.dir, given.clients, given.rounds, given.seconds),
+    "latency": lambda given: files_commits.latency(given.dir, given.rounds * given.seconds),
+    "idle": lambda given: files_commits.idle(given.dir, given.idle),
+    "copy": lambda given: files_copy.compare(given.dir, given.files, given.megabytes, given.rounds),
+    "restart": lambda given: files_copy.restarts(given.dir, given.many),
+}
+_HEADS = {
+    "throughput": "clients | TPS without the agent | with it",
+    "latency": "| p50 ms of a plain commit | with a file of 100 kB",
+    "idle": "| seconds | requests | % of a core | peak MB",
+    "copy": "| first copy: seconds | CPU s | peak MB | restore: seconds | CPU s | peak MB",
+    "restart": "| seconds until it confirms | until all is stored | CPU s | peak MB",
+}
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(prog="python -m bench.files", description="Measure the protection of files.")
+    parser.add_argument("--only", choices=tuple(_PARTS), action="append", help="run only this part; can be repeated")
+    parser.add_argument("--rounds", type=int, default=3, help="each measures every variant once; default: 3")
+    parser.add_argument("--seconds", type=float, default=5, help="length of a measurement of commits; default: 5")
+    parser.add_argument("--clients", type=int, nargs="+", default=[1, 8, 32], help="for throughput; default: 1 8 32")
+    parser.add_argument("--idle", type=float, default=120, help="seconds for idle; default: 120")
+    parser.add_argument("--files", type=int, default=100_000, help="number of files for copy; default: 100000")
+    parser.add_argument("--megabytes", type=float, default=5000, help="their total size; default: 5000")
+    parser.add_argument("--many", type=int, default=1_000_000, help="number of files for restart; default: 1000000")
+    parser.add_argument("--dir", type=Path, help="a folder on the disk to measure; copy needs 5 times the files' size")
+    parser.add_argument("--json", action="store_true", help="print only one JSON object to stdout")
+    options = parser.parse_args()
+    found: dict[str, Any] = {"machine": machine()}
+    for part in options.only or _PARTS:
+        print(f"... {part}", file=sys.stderr, flush=True)
+        try:
+            found[part] = _PARTS[part](options)
+        except NotFound as error:
+            print(f"not measured: {error.message}\nhint: {error.hint}", file=sys.stderr, flush=True)
+    if options.json:
+        print(json.dumps(found | {"ratios": {name: round(value, 2) for name, value, _ in _results(found)}}))
+    else:
+        _show(found)
+
+
+def _results(found: dict[str, Any]) -> Iterator[tuple[str, float, str]]:
+    """The name, the value and the target of each result."""
+    for clients, tps in found.get("throughput", {}).items():
+        yield f"tps_with_agent_{clients}_clients", tps["with"] / tps["without"], "at least 0.9"
+    if times := found.get("latency"):
+        yield "time_of_commit_with_file", times["file"] / times["plain"], "at most 2"
+    if idle := found.get("idle"):
+        yield "idle_requests", idle["requests"], "0"
+    if copy := found.get("copy"):
+        for step in ("copy", "restore"):
+            yield f"{step}_speed_against_restic", copy["restic"][f"{step}_s"] / copy["ours"][f"{step}_s"], "at least 1"
+    if starts := found.get("restart"):
+        yield "peak_memory_mb", max(start["peak_mb"] for start in starts.values()), "at most 300"
+        yield "seconds_of_restart", starts["restart after kill -9"]["confirms_s"], "at most 30"
+
+
+def _show(found: dict[str, Any]) -> None:
+    print("; ".join(f"{name}: {value}" for name, value in found["machine"].items()))
+    for part in (part for part in _HEADS if part in found):
+        rows = {part: found[part]} if part in {"latency", "idle"} else found[part]
+        print(f"\n| {_HEADS[part]} |\n|---|{'--:|' * _HEADS[part].count('|')}")
+        for name, figures in rows.items():
+            print(f"| {name} | {' | '.join(f'{value:.1f}' for value in figures.values())} |")
+    print("\n| result | | target |\n|---|--:|---|")
+    for name, value, target in _results(found):
+        print(f"| {name.replace('_', ' ')} | {value:.2f} | {target} |")
+
+
+if __name__ == "__main__":
+    main()
