@@ -84,7 +84,7 @@ async def test_every_confirmed_file_survives_a_failover_and_a_failback() -> None
         assert not (home / "unconfirmed").exists()
         assert not (home / "old").exists()
         status = here.run("status")
-        await status.wait_for_output(f"Files that only {HOME} had")
+        await status.wait_for_output(f"Files that only {HOME} may have")
         async with uploads.running(sites.cluster(AWAY), away):
             await uploads.progress(5)
             result = await here.done("failback")
@@ -163,3 +163,16 @@ async def test_a_planned_switch_takes_the_last_changes_of_a_scanned_set() -> Non
         assert (sites.copies(AWAY) / "uploads" / "late").exists()
         await sites.ready(HOME)
         assert (home / "late").exists()
+
+
+@pytest.mark.nightly
+async def test_a_planned_switch_is_abandoned_if_the_source_may_have_newer_files() -> None:
+    async with application() as (sites, _, agent):
+        sites.here.run("standby", "--site", HOME, log="agent-home")
+        await sites.agent()
+        agent.signal(signal.SIGTERM)
+        await agent.ended()
+        assert "threefold_files does not run" in (await sites.here.refused("failover", "--planned"))["error"]
+        sites.here.run("files", "run", log="files-home")
+        await sites.writes(HOME)
+        await sites.ready(AWAY)

@@ -12,7 +12,10 @@ import pytest
 
 from tests.support.storage.files import keeping, memory_set, write_files
 from tests.support.storage.written_versions import BEGAN, FOLDER, MTIME_NS, Link, WrittenSet, found_in
+from tests.support.waiting import until
+from threefold.engine.files.restore_writer import Writer
 from threefold.engine.files.source import excluding
+from threefold.engine.standby import files_copy
 from threefold.engine.standby.files_copy import CopyPlace, CopyState, FilesCopy
 from threefold.kernel.errors import Refused
 from threefold.kernel.progress import NoProgress
@@ -91,9 +94,11 @@ async def test_a_file_that_a_power_failure_has_damaged_is_fetched_again(site: Si
 async def test_a_used_folder_needs_permission_and_its_own_files_are_set_aside(
     site: Site, monkeypatch: pytest.MonkeyPatch, other_disk: bool
 ) -> None:
-    await site.written.store({**FIRST, b"deleted": b"stored"})
+    await site.written.store({**FIRST, b"deleted": b"stored", b"lost": b"not restored at the other site"})
+    await site.written.store({b"lost": None}, watched=False)
     await site.written.store({b"deleted": None})
     own = {"a/1": b"changed here", "new/upload": b"unconfirmed", "link/below": b"in a replaced folder"}
+    own["lost"] = b"not restored at the other site"
     for path, content in {**own, "deleted": b"stored", "new/page.cache": b"excluded"}.items():
         site.write(path, content)
     before, copy = found_in(site.root), site.start()
@@ -111,6 +116,25 @@ async def test_a_used_folder_needs_permission_and_its_own_files_are_set_aside(
     await copy.hand_over()
     with pytest.raises(Refused):
         await site.start().update()
+
+
+async def test_a_failback_does_not_read_the_files_again(site: Site, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The other site's agent has recorded them after they were written here."""
+    site.write("old", b"same")
+    (site.root / "old").chmod(0o640)
+    changed_ns = (site.root / "old").stat().st_ctime_ns
+    await site.written.store({b"": FOLDER, b"old": b"same"}, changed_us=changed_ns // 1000 + 1)
+    await until(
+        lambda: (site.folder / "now").touch() or (site.folder / "now").stat().st_ctime_ns > changed_ns + 1000,
+        "a later time",
+    )
+    monkeypatch.setattr(files_copy, "_CTIME_LAG_NS", 0)
+    copy = site.start()
+    copy.claim()
+    await copy.update()
+    monkeypatch.delattr(Writer, "_differing")
+    await copy.complete(site.moment)
+    assert not copy.problems
 
 
 def _within_one_folder(rename: Callable[..., None]) -> Callable[..., None]:

@@ -88,7 +88,9 @@ def _copies_lines(sites: Sites) -> list[str]:
             lines.append(escape(f"Files {copy['name']} at {name}: {state}, in {copy['path']}"))
             lines += [f"  [yellow]incomplete:[/] {escape(text)}" for text in copy["problems"][:_MAX_PROBLEMS]]
             if copy["kept"]:
-                lines.append(escape(f"  Files that only {name} had are in {copy['kept']}; delete it when done."))
+                lines.append(
+                    escape(f"  Files that only {name} may have had are in {copy['kept']}; delete it when done.")
+                )
     return lines
 
 

@@ -15,6 +15,7 @@ from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from enum import StrEnum
 from functools import partial
+from itertools import pairwise
 from math import inf
 from pathlib import Path
 from typing import Any, Final
@@ -196,7 +197,7 @@ class FilesCopy:
         if self.state is not CopyState.CURRENT and self._error is None:
             self.state = CopyState.COPYING
         self._unsynced = True
-        await self._sweep(catalogue, moment, root)
+        await self._sweep(catalogue, moment, root, first=not trusted)
         restored = await restore_files(
             self._stores,
             catalogue,
@@ -212,9 +213,15 @@ class FilesCopy:
         self._report("files compared", count=restored.files, fetched=restored.fetched, failed=restored.failed.count)
         return restored
 
-    async def _sweep(self, catalogue: Catalogue, moment: Moment, root: Path) -> None:
+    async def _sweep(self, catalogue: Catalogue, moment: Moment, root: Path, *, first: bool) -> None:
+        """``first``: the folder was the application's. A change that only a scan has found may then be a loss.
+
+        The other site's first scan records a file that its switch could not restore as deleted.
+        """
+
         def history(path: bytes) -> list[Version]:
-            return visible(catalogue.versions(path), lines)  # prune deletes the versions of an abandoned history
+            versions = visible(catalogue.versions(path), lines)  # prune deletes those of an abandoned history
+            return [each for each, following in pairwise(versions) if following.watched] if first else versions
 
         lines = lineage(catalogue.summary.branches, moment)
         aside = self._aside / f"{self._clock.now():%Y%m%dT%H%M%S.%fZ}"
@@ -228,7 +235,7 @@ class FilesCopy:
                 await asyncio.wait({removal})  # it must not go on while a switch completes the copy
         if surplus.only_here:
             moved = plural(len(surplus.only_here), "file")
-            self._report(f"set aside {moved} that the stores do not have", level="warning", folder=str(aside))
+            self._report(f"set aside {moved} that the stores may lack", level="warning", folder=str(aside))
 
     # --- the marker ---
 
@@ -289,9 +296,10 @@ class FilesCopy:
         """The folder is no longer a copy. Raises BadInput, Unavailable."""
         await self.close()
         self.state, self._updated_at = CopyState.COPYING, None
-        with disk_errors(self._marker), suppress(FileNotFoundError):
-            self._marker.unlink()
-            sync_folder(self._marker.parent)
+        if os.path.lexists(self._marker):  # noqa: ASYNC240 - one lookup; raises no PermissionError
+            with disk_errors(self._marker):
+                self._marker.unlink()
+                sync_folder(self._marker.parent)
 
     async def close(self) -> None:
         self._catalogue = self._moment = None

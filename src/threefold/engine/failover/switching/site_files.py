@@ -97,13 +97,13 @@ class SiteFiles:
     async def until_source_stored(self, stopped: Lsn) -> None:
         """Wait for the last changes of the agents at a source that has shut down. Raises FilesIncomplete.
 
-        Commits have not waited for large files and scanned sets.
+        Commits have not waited for large files and scanned sets. ``stopped``: the start of its last checkpoint record.
         """
         until = self._clock.monotonic() + _SOURCE_WAIT_S
         for standby in sorted({each.standby for each in self._sets if each.copy}):
             while True:
                 agent, certain = await self._beacon(standby)
-                if agent is not None and agent.stored_to and Lsn.parse(agent.stored_to) >= stopped:
+                if agent is not None and agent.stored_to and Lsn.parse(agent.stored_to) > stopped:
                     break
                 if certain and (agent is None or agent.state == "stopped"):
                     raise FilesLacking(f"the files agent {standby} does not run at the source")
