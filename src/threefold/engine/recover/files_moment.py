@@ -1,4 +1,4 @@
-"""The moment of a recovery, in the terms by which versions of files are chosen (storage/files/choice.py). Pure."""
+"""The moment of a recovery, in the terms by which versions of files are chosen (storage/files/choice.py)."""
 
 from __future__ import annotations
 
