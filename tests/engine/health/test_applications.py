@@ -6,7 +6,8 @@ from typing import Any
 
 from tests.support.docs.pages import table_rows
 from tests.support.postgres.cluster import PASSWORD, cluster
-from threefold.engine.health.applications import Application, application_in, presets, recognise
+from threefold.engine.health.applications import Application, presets
+from threefold.engine.health.recognition import application_in, recognise
 from threefold.postgres.sql import read_only_session
 
 MD5 = "900150983cd24fb0d6963f7d28e17f72"

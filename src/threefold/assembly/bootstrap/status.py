@@ -26,11 +26,12 @@ from threefold.assembly.bootstrap.systems import load_system
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.engine.failover.agent_beacon import AgentStatus, read_agent
 from threefold.engine.failover.switching.steps import Active, Switches
-from threefold.engine.health.applications import Application, recognise
+from threefold.engine.health.applications import Application
 from threefold.engine.health.beacon import LEADER, LeaderStatus, decode_each
 from threefold.engine.health.files_beacon import find_agent
 from threefold.engine.health.files_condition import BeaconSeen, assess_files, with_files
 from threefold.engine.health.protection import GRAVEST, Assessment, Protection, Reason, assess
+from threefold.engine.health.recognition import recognise
 from threefold.engine.protect.primary_watch import PrimaryAnswer, PrimaryLink
 from threefold.engine.snapshot.damaged_pages import read_damage
 from threefold.engine.undo.alerts.beacon import read_state

@@ -9,7 +9,6 @@ from __future__ import annotations
 from contextlib import suppress
 
 from threefold.engine.check.rules import Level, PreflightFinding, judge
-from threefold.engine.health.applications import application_in
 from threefold.engine.health.primary_facts import (
     OVERRIDABLE,
     SETTINGS,
@@ -19,6 +18,7 @@ from threefold.engine.health.primary_facts import (
     StandbyFacts,
     base_unit,
 )
+from threefold.engine.health.recognition import application_in
 from threefold.kernel.errors import ThreefoldError
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.sql import Row, SqlLink, read_only_session

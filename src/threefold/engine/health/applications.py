@@ -1,4 +1,4 @@
-"""Recognises applications by their tables, and knows which of their files are outside the database.
+"""The known applications, and which of their files are outside the database.
 
 Each application is one file in presets/, with the fields of `Preset` and `PresetFiles`. In a preset's texts,
 ``{database}`` is the database's name, ``{instance}`` is that name after its first underscore, and ``{schema}`` is the
@@ -14,9 +14,7 @@ from functools import cache
 from pathlib import Path
 from typing import Literal
 
-from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.sql_text import identifier
-from threefold.postgres.sql import SqlLink, read_only_session
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,14 +70,6 @@ class Application:
         return any(not each.optional for each in self.preset.files)
 
 
-@dataclass(frozen=True, slots=True)
-class Recognised:
-    """The applications of a server."""
-
-    applications: tuple[Application, ...]
-    unseen: tuple[str, ...]  # the databases that could not be read: whether they hold an application is unknown
-
-
 @cache
 def presets() -> Mapping[str, Preset]:
     """All presets, by the name of their file."""
@@ -89,37 +79,3 @@ def presets() -> Mapping[str, Preset]:
         files = tuple(PresetFiles(**each) for each in fields.pop("files"))
         found[file.stem] = Preset(**fields, files=files)
     return found
-
-
-async def application_in(sql: SqlLink, database: str) -> Application | None:
-    """The application in the session's database. Reads only pg_class, so it needs no privilege."""
-    rows = await sql.rows(
-        "SELECT nspname, array_agg(relname::text) AS tables FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace"
-        " WHERE relkind IN ('r', 'p') AND relname = ANY(%s) GROUP BY 1 ORDER BY nspname <> 'public', 1",
-        [table for preset in presets().values() for table in preset.tables],
-    )
-    for row in rows:
-        for preset in presets().values():
-            if set(preset.tables) <= set(row["tables"]):
-                return Application(preset, database, row["nspname"])
-    return None
-
-
-async def recognise(dsn: str, *, timeout_s: float = 10) -> Recognised:
-    """Look into each database of the server, beginning with that of ``dsn``.
-
-    Raises BadInput or Unavailable if the connection to the database of ``dsn`` fails.
-    """
-    async with read_only_session(dsn, timeout_s=timeout_s) as sql:
-        rows = await sql.rows(
-            "SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate"
-            " ORDER BY datname <> current_database(), datname"
-        )
-    found, unseen = [], []
-    for database in (row["datname"] for row in rows):
-        try:
-            async with read_only_session(dsn, dbname=database, timeout_s=timeout_s) as sql:
-                found.append(await application_in(sql, database))
-        except ThreefoldError:
-            unseen.append(database)
-    return Recognised(tuple(filter(None, found)), tuple(unseen))

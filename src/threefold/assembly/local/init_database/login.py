@@ -24,7 +24,7 @@ import psycopg
 from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.assembly.local.init_database.dialogue import Dialogue
-from threefold.engine.health.applications import Recognised, recognise
+from threefold.engine.health.recognition import Recognised, recognise
 from threefold.kernel.errors import BadInput, Refused, Unavailable
 from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.server_errors import one_line

@@ -1,0 +1,51 @@
+"""Recognises the applications of a server by their tables. Read-only."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+from threefold.engine.health.applications import Application, presets
+from threefold.kernel.errors import ThreefoldError
+from threefold.postgres.sql import SqlLink, read_only_session
+
+
+@dataclass(frozen=True, slots=True)
+class Recognised:
+    """The applications of a server."""
+
+    applications: tuple[Application, ...]
+    unseen: tuple[str, ...]  # the databases that could not be read: whether they hold an application is unknown
+
+
+async def application_in(sql: SqlLink, database: str) -> Application | None:
+    """The application in the session's database. Reads only pg_class, so it needs no privilege."""
+    rows = await sql.rows(
+        "SELECT nspname, array_agg(relname::text) AS tables FROM pg_class JOIN pg_namespace n ON n.oid = relnamespace"
+        " WHERE relkind IN ('r', 'p') AND relname = ANY(%s) GROUP BY 1 ORDER BY nspname <> 'public', 1",
+        [table for preset in presets().values() for table in preset.tables],
+    )
+    for row in rows:
+        for preset in presets().values():
+            if set(preset.tables) <= set(row["tables"]):
+                return Application(preset, database, row["nspname"])
+    return None
+
+
+async def recognise(dsn: str, *, timeout_s: float = 10) -> Recognised:
+    """Look into each database of the server, beginning with that of ``dsn``.
+
+    Raises BadInput or Unavailable if the connection to the database of ``dsn`` fails.
+    """
+    async with read_only_session(dsn, timeout_s=timeout_s) as sql:
+        rows = await sql.rows(
+            "SELECT datname FROM pg_database WHERE datallowconn AND NOT datistemplate"
+            " ORDER BY datname <> current_database(), datname"
+        )
+    found, unseen = [], []
+    for database in (row["datname"] for row in rows):
+        try:
+            async with read_only_session(dsn, dbname=database, timeout_s=timeout_s) as sql:
+                found.append(await application_in(sql, database))
+        except ThreefoldError:
+            unseen.append(database)
+    return Recognised(tuple(filter(None, found)), tuple(unseen))
