@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import sys
+from functools import partial
 from typing import Final
 
-from threefold.assembly.bootstrap.components import open_parts
 from threefold.assembly.bootstrap.files import agent_of, sets_of_agent
 from threefold.cli.files.options import RunOptions
+from threefold.cli.files.reopening import run_reopening
 from threefold.cli.shared.common import execute, until_signal
 from threefold.kernel.malloc import return_large_blocks
 
@@ -18,10 +19,6 @@ def run_agent(given: RunOptions) -> None:
     standby = sets_of_agent(given.settings, given.standby)[0].standby
     return_large_blocks()
     sys.setswitchinterval(_SWITCH_INTERVAL_S)
-    execute(until_signal(_run(given)), given.output, logs=True)
+    agent = partial(agent_of, standby=given.standby, site=given.site, store_all=given.store_all)
+    execute(until_signal(run_reopening(given, agent)), given.output, logs=True)
     given.output.result({"stopped": True, "standby": standby}, f"the agent {standby} has stopped")
-
-
-async def _run(given: RunOptions) -> None:
-    async with open_parts(given.settings, verb="files") as parts:
-        await agent_of(parts, given.standby, site=given.site, store_all=given.store_all).run()
