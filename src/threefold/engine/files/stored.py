@@ -22,7 +22,7 @@ class StoredFiles:
     """
 
     def __init__(self, table: VersionTable, lines: Lineage | None, run: int, *, trusted: bool = True) -> None:
-        """``lines``: None if all versions are visible. Without ``trusted``, no file counts as stored until it is stored again."""
+        """``lines``: None if all versions are visible. Without ``trusted``, only what this run has stored counts."""
         self._trusted = trusted
         self._run = run
         self._table = table
