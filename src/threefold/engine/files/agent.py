@@ -26,7 +26,7 @@ from threefold.storage.quorum.membership import StoreReplacedError
 _RECONNECT_S: Final = (0.1, 1.0)
 _RESTART_S: Final = (0.5, 10.0)
 _BEACON_POLL_S: Final = 0.25
-_BEACON_PERIOD_S: Final = 2.0  # for changed figures; a changed state is written at once
+_BEACON_PERIOD_S: Final = 2.0  # for changed figures; a changed state is written immediately
 
 # The primary's connection string; None while this agent must not work, because its site is not the active one.
 Where = Callable[[], Awaitable[str | None]]

@@ -41,7 +41,7 @@ class Noticed:
     def __init__(self) -> None:
         self.paths: dict[bytes, Stamp] = {}
         self.trees: dict[bytes, Stamp] = {}
-        self.created: set[bytes] = set()  # of ``paths``: no more is known than that they were created
+        self.created: set[bytes] = set()  # of ``paths``: those with no event but their creation
 
     def __bool__(self) -> bool:
         return bool(self.paths or self.trees)

@@ -44,7 +44,7 @@ class Source(Protocol):
     def walk(self, path: bytes, *, deep: bool = True) -> Iterator[tuple[bytes, Stat | OSError]]:
         """The path, and with ``deep`` all below it, in the order of `sort_key`. Nothing if it does not exist.
 
-        An OSError stands for the path and all below it, and can follow the `Stat` of a folder. Raises ThreefoldError
+        An OSError applies to the path and all below it, and can follow the `Stat` of a folder. Raises ThreefoldError
         if the rest is unknown.
         """
         ...

@@ -180,7 +180,7 @@ class Catalogue:
             self.add(each)
 
     async def _require_all_answers(self, lost: Slot) -> None:
-        """A manifest would give the entry up for good."""
+        """A manifest would drop the entry permanently."""
         key = object_keys.slot_key(self.stores.name, lost.run, lost.slot)
         for store in self.stores.stores.values():
             answer = await store.read(key, length=1)
@@ -216,7 +216,7 @@ async def newer_manifest(stores: SetStores, than: int) -> tuple[int, Manifest] |
             key = object_keys.numbered(object_keys.MANIFESTS, stores.name, number)
             if found := await stores.copies(key, objects.decode_manifest):
                 return number, found[0]
-        # A manifest that was claimed meanwhile may have replaced the absent ones.
+        # A manifest that was claimed since may have replaced the absent ones.
         before, claim = claim, await stores.newest(object_keys.CLAIMS, claim)
         if claim == before:
             break

@@ -207,7 +207,7 @@ async def _publish(catalogue: Catalogue, number: int, manifest: Manifest, horizo
     body = objects.encode_manifest(manifest, key, stores.keyring, stores.nonce())
     # A new branch may inherit versions from before the horizon.
     if horizon is not None and await _has_new_branch(catalogue):
-        raise Unavailable(f"a new history of {stores.name} began meanwhile", hint="run the command again")
+        raise Unavailable(f"a new history of {stores.name} began during the compaction", hint="run the command again")
     await stores.still_members()
     if not await stores.put(key, body):
         raise Damaged(f"a store has a different object with the key {key}")

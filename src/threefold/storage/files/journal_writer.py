@@ -2,7 +2,7 @@
 
 A writer claims the next run, and then seals each earlier run that could still grow: it creates a seal in the first free
 slot on two stores, so that no entry can ever be there on two. The earlier writer confirms an entry only when it and all
-before it are on two stores. So the new writer has read every confirmed entry, and the earlier one confirms no more.
+before it are on two stores. So the new writer has read every confirmed entry, and the earlier one confirms no other.
 
 The last entries of the sealed run may be on one store only, and their slots on the others may hold seals. They may be
 confirmed, if a store is lost. So slot 0 of the new run repeats them, with their content, and does not count their

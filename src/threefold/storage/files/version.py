@@ -37,7 +37,7 @@ class Version(NamedTuple):
 
     The change happened after the agent had received the WAL up to ``after`` on ``line`` (quorum/parts.py), and was read
     when it had received it up to ``before``. ``changed_us`` is its time by the primary's clock. ``watched``: the kernel
-    reported the change at once. Otherwise a scan found it, ``after`` may be much earlier, and the time is its ctime.
+    reported the change directly. Otherwise a scan found it, ``after`` may be much earlier, and the time is its ctime.
     """
 
     path: bytes
