@@ -118,9 +118,12 @@ async def test_the_agent_follows_an_upgrade_a_new_key_and_a_new_store(tmp_path: 
         count = len(application.confirmed)
         await until(lambda: len(application.confirmed) > count, "an upload without S3")
 
+        (here.home / "agent.toml").write_text(replaced.read_text().replace("master.key", "missing.key"))
+        await agent.wait_for_output("the previous ones stay in use")
+
         # With the new settings the agent does without S1.
         replaced.replace(here.home / "agent.toml")
-        await agent.wait_for_output("settings reloaded")
+        await until(lambda: agent.output.count("settings reloaded") > 1, "a second reload")
         here.stores["S1"].kill()
         uploading.cancel()
         await application.upload()
