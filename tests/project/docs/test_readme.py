@@ -28,6 +28,7 @@ async def test_the_readme_protects_and_recovers_an_application() -> None:
         await here.primary.sql("INSERT INTO documents VALUES ('offer.txt')")
 
         here.destroy_primary()
+        here.stores["S2"].kill()
         await up.interrupt()
         shutil.rmtree(offer.parent)
         await guide.to("threefold up")
