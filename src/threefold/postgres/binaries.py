@@ -192,7 +192,7 @@ def _inspect(bin_dir: Path, user: Account, program: str = "postgres") -> Binarie
         postgres = (bin_dir / "postgres").resolve(strict=True)
         if not (postgres.parent / "initdb").is_file():
             return f"{bin_dir} has no initdb"
-        command = [postgres if program == "postgres" else postgres.with_name(program), "--version"]
+        command = [str(postgres if program == "postgres" else postgres.with_name(program)), "--version"]
         result = subprocess.run(
             command, capture_output=True, text=True, timeout=20, check=False, cwd="/", **user.popen()
         )

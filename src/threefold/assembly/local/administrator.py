@@ -144,7 +144,8 @@ class Administrator:
     @asynccontextmanager
     async def _session(self, primary: ExistingPrimary) -> AsyncIterator[_Connection]:
         try:
-            connection = self._peer(primary) or await asyncio.to_thread(self._by_password, primary)
+            peer = self._peer(primary)
+            connection: _Connection = await asyncio.to_thread(self._by_password, primary) if peer is None else peer
         except psycopg.Error as error:
             raise Unavailable(
                 f"cannot log in to the primary as {self.name}: {one_line(str(error))}",

@@ -38,6 +38,7 @@ def down(given: DownOptions) -> None:
     output.result(
         {"folder": home, "stopped": stopped, **released, **facts},
         f"Stopped: {', '.join(stopped)}. No confirmed change is lost." if stopped else f"No server of {home} runs.",
+        *(["The wait is taken back."] if released.get("released") else []),
         *lines,
     )
 

@@ -109,12 +109,12 @@ class _Protection:
         stack.restart_stores(self._reports)
 
     async def _reach_primary(self) -> Access:
-        """Wait until the active site's primary answers. Meanwhile the stores can serve a recovery."""
-        reported = False
+        """Wait until the active site's primary answers. Until then the stores can serve a recovery."""
+        settings, reported = self._home.settings, False
         while True:
             system = ""
             with suppress(ThreefoldError, TimeoutError):  # the check reports stores that do not answer
-                async with asyncio.timeout(_ACTIVE_SITE_TIMEOUT_S), open_parts(self._home.settings) as parts:
+                async with asyncio.timeout(_ACTIVE_SITE_TIMEOUT_S), open_parts(settings, verb="look") as parts:
                     system = system_id(parts)
                     if active := (await active_site_reader(parts)()).primary:
                         self.primary = ExistingPrimary(active.dsn)
