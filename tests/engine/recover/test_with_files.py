@@ -95,6 +95,7 @@ async def test_files_come_back_for_each_target_and_after_a_disaster() -> None:
         first = await _printed(here, *command, code=1, config=without_files)
         for text in ("accepts writes", "files of key are not recovered", "1 file deleted shortly", "Add a [[files]]"):
             assert text in first
+        assert "can have a row without its file" in first
         assert found_in(home / "docs") == expected
         (home / "key").unlink()
         second = json.loads((await _printed(here, *command, "--json")).splitlines()[-1])

@@ -19,7 +19,7 @@ from threefold.engine.recover.file_sets import FilesRequest, only_files_remain
 from threefold.engine.recover.run import RecoveryRequest, RecoveryResult, ServerOptions
 from threefold.engine.recover.run import recover as recover_now
 from threefold.engine.recover.running_mark import present
-from threefold.engine.recover.targets import parse_target
+from threefold.engine.recover.targets import Latest, parse_target
 from threefold.kernel.errors import BadInput
 from threefold.kernel.malloc import keep_large_blocks
 from threefold.kernel.words import duration, size
@@ -31,6 +31,10 @@ _PHASES = {
     "replay": "replay, start, promote",
     "files": "fetch the files",
 }
+_UNCONFIRMED = (
+    "an upload whose commit was still waiting at the end of the log can have a row without its file; that commit was "
+    "never confirmed"
+)
 
 
 async def recover(given: RecoverOptions) -> None:
@@ -79,6 +83,9 @@ async def recover(given: RecoverOptions) -> None:
             files = FilesOutcome() if given.no_files else await recover_files(progress)
     if files.sets:
         recovery = replace(recovery, seconds={**recovery.seconds, "files": files.seconds})
+    if files.sets and isinstance(target, Latest):
+        output.note(_UNCONFIRMED)
+        recovery = replace(recovery, notes=(*recovery.notes, _UNCONFIRMED))
     promote = f"The managed database's copy is read-only until: threefold source promote --port {port or 'PORT'}"
     output.result(
         {**facts(recovery), "files": files.facts()},
