@@ -9,6 +9,7 @@ from typing import Any
 from tests.support.storage.memory import MemoryStore
 from tests.support.storage.pruning import DAY, SHORT_RETENTION
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES, SEGMENT, EpochWriter, StoredData, initialize_stores
+from tests.support.waiting import delay
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.progress import NoProgress
 from threefold.operations.upkeep.prune import Prune, PruneReport
@@ -66,7 +67,7 @@ class FileHistory:
             await self.data.snapshot(at=CLOCK.now(), start=start, stop=Lsn(start + 200), share=0, stores=self.stores)
             self._position += 200
             for _ in range(_CHANGES_A_DAY):
-                await CLOCK.sleep(DAY.total_seconds() / _CHANGES_A_DAY)
+                await delay(DAY.total_seconds() / _CHANGES_A_DAY)
                 await self.change()
         return self
 
