@@ -69,16 +69,16 @@ async def test_a_single_file_and_a_part_of_a_set_become_the_target(tmp_path: Pat
 
 
 async def test_folders_without_a_version_are_created(tmp_path: Path) -> None:
-    await _restore(await _stored({b"a/b/c": b"1", b"a/d": b"2"}), tmp_path / "t", existing=Existing.MIRROR)
+    await _restore(await _stored({b"a/b/c": b"1", b"a/d": b"2"}), tmp_path / "t")
     assert found_in(tmp_path / "t") == {b"": FOLDER, b"a": FOLDER, b"a/b": FOLDER, b"a/b/c": b"1", b"a/d": b"2"}
 
 
 async def test_the_name_of_an_owner_counts_before_its_number(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     given: set[tuple[int, int]] = set()
     monkeypatch.setattr(os, "fchown", lambda _, uid, gid: given.add((uid, gid)))
-    written = await _stored({b"": b"1"}, user=b"root", uid=4242, group=b"no-such-group", gid=4343)
+    written = await _stored({b"": b"1"}, user=b"root", uid=4242, group=b"no-such-group", gid=4343, mode=0o2755)
     done = await _restore(written, tmp_path / "t")
-    assert given == {(0, 4343)}
+    assert (given, (tmp_path / "t").stat().st_mode & 0o7777) == ({(0, 4343)}, 0o755)
     assert done.notes() == ["this machine has no group no-such-group: the stored numbers are used"]
 
 
@@ -89,7 +89,7 @@ async def test_without_the_right_to_set_an_owner_there_is_a_note_and_no_set_id_b
         raise PermissionError(errno.EPERM, "not permitted")
 
     monkeypatch.setattr(os, "fchown", refuse)
-    done = await _restore(await _stored({b"": b"1"}, uid=4242, mode=0o6755), tmp_path / "t")
+    done = await _restore(await _stored({b"": b"1"}, user=b"root", group=b"root", mode=0o6755), tmp_path / "t")
     assert (done.complete, (tmp_path / "t").stat().st_mode & 0o7777) == (True, 0o755)
     assert "the owner or group of 1 entry was not restored" in done.notes()[0]
 
@@ -147,26 +147,23 @@ async def test_resuming_rewrites_a_damaged_file_but_not_one_of_the_application(t
     assert found_in(tmp_path) == TREE | {b"a/one": b"newer"}
 
 
-async def test_changed_paths_and_a_mirror_bring_a_copy_up_to_date(tmp_path: Path) -> None:
-    written, one, other = await _stored(), tmp_path / "one", tmp_path / "other"
+async def test_changed_paths_bring_a_copy_up_to_date(tmp_path: Path) -> None:
+    written, one = await _stored(), tmp_path / "one"
     changes: dict[bytes, Content] = {
-        **dict.fromkeys((b"a/one", b"a/same", b"a/two", b"large")),
+        **dict.fromkeys((b"a/one", b"a/same", b"a/two")),
         b"a": b"was a folder",
         b"link": FOLDER,
         b"link/in": b"1",
         b"\xff\n[red]": b"new",  # with the same size and mtime
     }
     await _restore(written, one)
-    await _restore(written, other)
-    (other / "unknown").mkdir()
     await written.store(changes)
     async with open_catalogue(written.stores) as catalogue:
         await restore_paths(
             written.stores, catalogue, catalogue.moment_at(None), changes, one, NoProgress(),
             existing=Existing.REPLACE, sync=False,
         )  # fmt: skip
-    await _restore(written, other, existing=Existing.MIRROR, trusted_before_ns=0)
-    assert found_in(one) == found_in(other) == {path: new for path, new in (TREE | changes).items() if new is not None}
+    assert found_in(one) == {path: new for path, new in (TREE | changes).items() if new is not None}
     assert one.stat().st_mtime_ns == MTIME_NS
 
 

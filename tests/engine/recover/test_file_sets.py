@@ -8,6 +8,7 @@ from typing import Any
 
 import pytest
 
+from tests.support.storage.files import write_files
 from tests.support.storage.written_versions import FOLDER, Content, WrittenSet, found_in
 from threefold.engine.eject.file_sets import export_sets
 from threefold.engine.recover.destination import MARKER
@@ -111,10 +112,11 @@ async def test_another_export_follows_deletions_and_keeps_the_deleted_files(
     store, stores = written.memory["S2"], written.stores
     for changes in ({b"old/c": b"third"}, {b"old/c": None}):
         await written.store(changes)
+        write_files(tmp_path, {"files/docs/own": b"not in this store"})
         (found,) = await export_sets(
             store, stores.keyring, stores.clock, ["docs"], Moment(0, 1), tmp_path, NoProgress()
         )
-    assert found_in(tmp_path / "files/docs") == DOCS
+    assert found_in(tmp_path / "files/docs") == DOCS | {b"old": FOLDER, b"own": b"not in this store"}
     assert found_in(tmp_path / "deleted-files/docs") == {b"": FOLDER, b"old": FOLDER, b"old/c": b"third"}
     assert (found.files, found.deleted_files, found.problems) == (2, 1, [])
 

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import os
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field
 from itertools import chain
 from pathlib import Path
@@ -17,6 +18,7 @@ from threefold.kernel.progress import Progress
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Chosen, Moment, Why
 from threefold.storage.files.set_stores import SetStores
+from threefold.storage.files.version import Kind, Version
 from threefold.storage.stores.store import ObjectStore
 
 FILES: Final = "files"
@@ -65,10 +67,10 @@ async def _export(
             return 0, 0
         with disk_errors(to):
             (to / folder).mkdir(mode=0o700, exist_ok=True)
-        # All files are compared, because of a power failure. An incomplete store deletes none of another store's.
+        # All files are compared, because of a power failure.
         done = await restore_files(
             stores, catalogue, chain([first], rest), to / folder / found.name, progress,
-            existing=Existing.MIRROR if folder == FILES and not incomplete else Existing.REPLACE,
+            existing=Existing.REPLACE,
             trusted_before_ns=0, follow=False,
         )  # fmt: skip
         found.problems += done.problems()
@@ -79,6 +81,20 @@ async def _export(
     found.original = catalogue.source
     if incomplete := catalogue.incomplete(moment):
         found.problems.append(incomplete)
-    found.files, found.bytes = await write(FILES, catalogue.select(moment))
+    found.files, found.bytes = await write(FILES, _current(catalogue, moment, to / FILES / found.name))
     deleted = (each for each in catalogue.select(moment, deleted=True) if each.why is Why.DELETED)
     found.deleted_files, _ = await write(DELETED_FILES, deleted)
+
+
+def _current(catalogue: Catalogue, moment: Moment, exported: Path) -> Iterator[Chosen]:
+    """The files of the moment, and a deletion for each exported file that the store records as deleted.
+
+    Other files stay: they may come from a store that was further ahead, or from the user.
+    """
+    for each in catalogue.select(moment, deleted=True):
+        if each.why is not Why.DELETED:
+            yield each
+        elif each.version.kind is not Kind.FOLDER:
+            path = exported / os.fsdecode(each.version.path)
+            if os.path.lexists(path) and (path.is_symlink() or not path.is_dir()):
+                yield Chosen(Version(each.version.path), Why.CURRENT)

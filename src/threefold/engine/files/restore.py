@@ -72,8 +72,6 @@ async def restore_files(  # noqa: PLR0913 - options with defaults, given by name
         restore = _Restore(stores, work, writer, progress, target if sync else None)
         try:
             await restore.prepare(catalogue, _placed(chosen, under, os.fsencode(target.name), writer.result))
-            if existing is Existing.MIRROR:
-                await restore.in_thread(writer.delete_others)
             await restore.fetch(target)
             await restore.fetch_moved(target)
             await restore.in_thread(writer.finish)
@@ -87,7 +85,7 @@ async def restore_files(  # noqa: PLR0913 - options with defaults, given by name
     return writer.result
 
 
-async def restore_paths(  # noqa: PLR0913 - options with defaults, given by name
+async def restore_paths(
     stores: SetStores,
     catalogue: Catalogue,
     moment: Moment,
@@ -96,10 +94,9 @@ async def restore_paths(  # noqa: PLR0913 - options with defaults, given by name
     progress: Progress,
     *,
     existing: Existing = Existing.KEEP,
-    deleted: bool = False,
     sync: bool = True,
 ) -> Restored:
-    """Write only these paths and their parents into a copy of the set. ``deleted``: see `Catalogue.select`.
+    """Write only these paths and their parents into a copy of the set.
 
     If ``existing`` replaces files, a path that does not exist at the moment is deleted. Raises as `restore_files`.
     """
@@ -107,15 +104,14 @@ async def restore_paths(  # noqa: PLR0913 - options with defaults, given by name
 
     def choose() -> Iterator[Chosen]:
         for path in sorted(wanted, key=sort_key):
-            first = next(catalogue.select(moment, under=path, deleted=deleted), None)
+            first = next(catalogue.select(moment, under=path), None)
             if first and first.version.path == path:
                 yield first
             elif first is None and path and existing.replaces:
                 yield Chosen(Version(path), Why.CURRENT)
 
-    how = Existing.REPLACE if existing.replaces else existing
     return await restore_files(
-        stores, catalogue, as_tree(choose()), target, progress, existing=how, trusted_before_ns=0, sync=sync
+        stores, catalogue, as_tree(choose()), target, progress, existing=existing, trusted_before_ns=0, sync=sync
     )
 
 

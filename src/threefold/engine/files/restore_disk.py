@@ -21,7 +21,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 
-from threefold.storage.files.version import Version
+from threefold.storage.files.version import Kind, Version
 
 _FOLDER: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW
 _EXISTING_FILE: Final = os.O_NOFOLLOW | os.O_NONBLOCK  # opening a FIFO would block
@@ -45,23 +45,29 @@ class Owners:
     def __init__(self) -> None:
         self.refused = 0
         self.unknown: set[str] = set()
-        self._ids: dict[tuple[bytes, int, bytes, int], tuple[int, int]] = {}
+        self._ids: dict[tuple[bytes, bytes], tuple[int | None, int | None]] = {}
         self._lock = threading.Lock()
 
     def attributes(self, version: Version) -> Attributes:
-        owner = version.user, version.uid, version.group, version.gid
+        """A file gets no set-id bits if one of its names is unknown here: the number may belong to another account."""
+        owner = version.user, version.group
         if owner not in self._ids:
-            self._ids[owner] = self._id("user", *owner[:2]), self._id("group", *owner[2:])
-        return Attributes(stat.S_IMODE(version.mode), *self._ids[owner], version.mtime_ns)
+            self._ids[owner] = self._id("user", version.user), self._id("group", version.group)
+        (uid, gid), mode = self._ids[owner], stat.S_IMODE(version.mode)
+        if (uid is None or gid is None) and version.kind is Kind.FILE:
+            mode &= ~_SET_ID
+        return Attributes(
+            mode, version.uid if uid is None else uid, version.gid if gid is None else gid, version.mtime_ns
+        )
 
-    def _id(self, kind: str, name: bytes, number: int) -> int:
+    def _id(self, kind: str, name: bytes) -> int | None:
         text = os.fsdecode(name)
         try:
             return pwd.getpwnam(text).pw_uid if kind == "user" else grp.getgrnam(text).gr_gid
         except KeyError:
             if name:
                 self.unknown.add(f"{kind} {name.decode(errors='backslashreplace')}")
-            return number
+            return None
 
     def apply(self, descriptor: int, wanted: Attributes, *, counted: bool = True) -> None:
         """An entry with another owner gets no set-id bits, which would grant that owner's rights."""

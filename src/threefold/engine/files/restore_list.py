@@ -23,7 +23,6 @@ PRAGMA journal_mode = OFF;
 CREATE TABLE needed (key, pack, base, position, stored, size, {_PIECE});
 CREATE TABLE failed (reason, absent, {_PIECE});
 CREATE TABLE folders (path, mode, uid, gid, mtime_ns);
-CREATE TABLE kept (path PRIMARY KEY) WITHOUT ROWID;
 """
 
 
@@ -96,9 +95,3 @@ class WorkList:
         """Each folder before its parent."""
         rows = self._db.execute("SELECT * FROM folders ORDER BY rowid DESC")
         return ((path, Attributes(*attributes)) for path, *attributes in rows)
-
-    def keep(self, path: bytes) -> None:
-        self._db.execute("INSERT OR IGNORE INTO kept VALUES (?)", (path,))
-
-    def is_kept(self, path: bytes) -> bool:
-        return self._db.execute("SELECT 1 FROM kept WHERE path = ?", (path,)).fetchone() is not None

@@ -36,11 +36,10 @@ class Existing(Enum):
     KEEP = "keep"  # it stays, and is reported as a conflict
     RESUME = "resume"  # as KEEP, except for a file with the version's mtime: a restore wrote it before a power failure
     REPLACE = "replace"
-    MIRROR = "mirror"  # as REPLACE, and entries that were not chosen are deleted
 
     @property
     def replaces(self) -> bool:
-        return self in {Existing.REPLACE, Existing.MIRROR}
+        return self is Existing.REPLACE
 
 
 class Writer:
@@ -79,8 +78,6 @@ class Writer:
             with suppress(FileNotFoundError, NotADirectoryError):
                 self.result.removed += disk.remove(*folders.entry(path))
             return []
-        if self._existing is Existing.MIRROR:
-            self._work.keep(path)
         found = None if path.startswith(self._new_folder) else disk.status_of(*folders.entry(path))
         if version.kind is Kind.FOLDER:
             self._folder(folders, path, version, found)
@@ -185,25 +182,11 @@ class Writer:
         """Create the partial file, or continue that of an interrupted run. Returns the chunks that it lacks."""
         folder, name = folders.entry(path)
         partial = disk.partial_name(name)
-        if self._existing is Existing.MIRROR:
-            self._work.keep(path.removesuffix(name) + partial)
         with suppress(OSError), disk.opened_file(folder, partial, os.O_RDWR) as (descriptor, found):
             if found.st_uid == os.geteuid() and found.st_size <= version.size:
                 return self._differing(descriptor, version)
         os.close(disk.create_partial(folder, partial))
         return list(range(len(version.chunks)))
-
-    def delete_others(self) -> None:
-        """Delete the entries that were not chosen."""
-        with Folders(self._top) as folders:
-            for path, _ in self._work.folders():
-                try:
-                    folder = folders.open(path)
-                    for name in disk.names_in(folder):
-                        if name != b"lost+found" and not self._work.is_kept(path + b"/" + name):
-                            self.result.removed += disk.remove(folder, name)
-                except OSError as error:
-                    self.result.failed.add(self.set_path(path), f"cannot delete its old entries: {_reason(error)}")
 
     def write(self, read: Read, content: Callable[[Place, bytes], bytes]) -> tuple[Read, list[tuple[Piece, str]]]:
         """Returns the pieces for which ``content`` raises Damaged, and failed ones with the reason. Thread-safe."""
