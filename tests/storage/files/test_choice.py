@@ -26,6 +26,7 @@ OLD = version(b"old", 10, 10)
     [
         ([OLD, version(b"new", 99, 5000)], (b"new", Why.CURRENT)),  # positions decide, whatever the clock says
         ([OLD, version(b"new", 100, 1001)], (b"old", Why.CURRENT)),
+        ([OLD, version(b"new", 100, 1000)], (b"old", Why.CURRENT)),  # the agent's clock is a little behind
         ([OLD, version(b"new", 10, 5000, before=500, watched=False)], (b"old", Why.CURRENT)),
         ([OLD, version(b"new", 10, 900, before=500, watched=False)], (b"new", Why.CURRENT)),
         ([version(b"new", 10, 5000, before=500, watched=False)], (b"new", Why.APPEARED_SHORTLY_AFTER)),

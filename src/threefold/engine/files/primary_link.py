@@ -7,6 +7,7 @@ ends with it. The slot reserves no WAL, and the stream does not use it.
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from datetime import datetime
@@ -37,6 +38,7 @@ class PrimaryLink:
         self.primary = primary
         self._link = link
         self._confirmed = _NOWHERE
+        self._ahead = deque([primary.ahead_us], maxlen=8)  # the largest had the shortest delay
 
     def confirm(self, position: int) -> None:
         """Release the commits up to this position."""
@@ -66,7 +68,8 @@ class PrimaryLink:
             if isinstance(message, WalData):
                 primary.position = message.start + len(message.data)
             else:
-                primary.ahead_us = _ahead(messages.moment(message.sent_at), primary.clock.now())
+                self._ahead.append(_ahead(messages.moment(message.sent_at), primary.clock.now()))
+                primary.ahead_us = max(self._ahead)
                 if message.reply_asked:
                     self._send_status()
         if primary.position > before:

@@ -33,7 +33,7 @@ from threefold.storage.quorum.parts import line_of, part_of, timeline_of
 
 NO_LIMIT: Final = 2**63 - 1
 SHORTLY_US: Final = 60_000_000  # how long before its row a file may be deleted, or after its row be written
-_COMMIT_DISORDER_US: Final = 100_000  # the times of concurrent commits are not in the order of their positions
+_CLOCK_ERROR_US: Final = 100_000  # of the agent's estimate of the primary's clock, and of concurrent commits' order
 
 Forks = Sequence[tuple[int, int]]  # each ancestor of a timeline, with the position at which it was left
 # Line → its visible versions: the highest ``after``, the first hidden run, and the highest ``before`` of a scan.
@@ -156,8 +156,9 @@ class Chooser:
 
     def _has_happened(self, version: Version) -> bool:
         if version.after < self._moment.committed:
-            return version.watched or version.changed_us - _COMMIT_DISORDER_US <= self._at
-        return version.after <= self._moment.end and version.changed_us <= self._at
+            return version.watched or version.changed_us - _CLOCK_ERROR_US <= self._at
+        margin = _CLOCK_ERROR_US if self._moment.committed else 0
+        return version.after <= self._moment.end and version.changed_us + margin <= self._at
 
     def _why_current(self, contents: Sequence[Version]) -> Why:
         last, committed = contents[-1], self._moment.committed

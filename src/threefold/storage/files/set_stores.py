@@ -241,7 +241,7 @@ class SetStores:
             raise Unavailable(f"cannot store {key} on two stores", hint=_HINT) from None
 
     async def claim(self, kind: str) -> int:
-        """A number that is higher than all that were claimed before, and that no other writer gets. Raises Unavailable."""
+        """A number above all that were claimed before, and that no other writer gets. Raises Unavailable."""
         number = await self.newest(kind)
         if number:  # its writer may have reached one store only, whose loss would leave a gap
             await self._put_marker(kind, number)
