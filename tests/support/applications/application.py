@@ -25,6 +25,7 @@ class Application(ABC):
     """``home`` holds all that the application has outside its database."""
 
     name: ClassVar[str]  # of its preset, its database and its role
+    keys_set: ClassVar[str]  # the name that its preset gives to `keys`
     rows: ClassVar[str]  # a query for the id and the name of each attachment
 
     def __init__(self, home: Path, log: Path) -> None:
@@ -39,7 +40,8 @@ class Application(ABC):
 
     @property
     @abstractmethod
-    def key_files(self) -> list[Path]: ...
+    def keys(self) -> Path:
+        """The file or folder with the keys."""
 
     @abstractmethod
     async def install(self, database: Cluster) -> None:

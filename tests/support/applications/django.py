@@ -16,6 +16,7 @@ _PACKAGES = Path("/usr/lib/python3/dist-packages")
 
 class Django(Application):
     name = "django"
+    keys_set = "keys"
     rows = "SELECT id, name FROM documents_document"
 
     @property
@@ -23,14 +24,14 @@ class Django(Application):
         return self.home / "media"
 
     @property
-    def key_files(self) -> list[Path]:
-        return [self.home / ".env"]
+    def keys(self) -> Path:
+        return self.home / ".env"
 
     async def install(self, database: Cluster) -> None:
         if not all((_PACKAGES / name).exists() for name in ("django", "psycopg2")):
             pytest.skip("needs the packages python3-django and python3-psycopg2")
         self.attachments.mkdir(parents=True)
-        self.key_files[0].write_text(f"SECRET_KEY={secrets.token_hex(32)}\n")
+        self.keys.write_text(f"SECRET_KEY={secrets.token_hex(32)}\n")
         self._run(database, "migrate", "--run-syncdb")
         await self._succeeds()
 

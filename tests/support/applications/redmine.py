@@ -1,4 +1,4 @@
-"""Debian's Redmine, as an instance in a temporary folder. Clients use its REST API and the files of one project."""
+"""Debian's Redmine, as an instance in a temporary folder. Clients use its REST API."""
 
 from __future__ import annotations
 
@@ -24,6 +24,7 @@ _LOGIN = {"X-Redmine-API-Key": _API_KEY}
 
 class Redmine(Application):
     name = "redmine"
+    keys_set = "configuration"
     rows = "SELECT id, filename FROM attachments"
 
     @property
@@ -31,8 +32,8 @@ class Redmine(Application):
         return self.home / "files"
 
     @property
-    def key_files(self) -> list[Path]:
-        return [self.home / "config/secret_key.txt", self.home / "config/configuration.yml"]
+    def keys(self) -> Path:
+        return self.home / "config"
 
     async def install(self, database: Cluster) -> None:
         if not _DEFAULT_INSTANCE.exists():
@@ -40,10 +41,8 @@ class Redmine(Application):
         if not os.access(_DEFAULT_INSTANCE, os.R_OK):
             pytest.skip("needs root or the group www-data")
         self.attachments.mkdir(parents=True)
-        (self.home / "config").mkdir()
-        secret, configuration = self.key_files
-        secret.write_text(secrets.token_hex(16))
-        configuration.write_text(f"production:\n  database_cipher_key: k{secrets.token_hex(16)}\n")
+        self.keys.mkdir()
+        (self.keys / "secret_key.txt").write_text(secrets.token_hex(16))  # Redmine does not start without it
         await self._create_tables(database)
 
     async def _create_tables(self, database: Cluster) -> None:
@@ -67,7 +66,7 @@ class Redmine(Application):
             (self.home / name).mkdir(parents=True, exist_ok=True)
         login = {"database": self.name, "username": self.name, "password": PASSWORD}
         server = {"adapter": "postgresql", "host": "127.0.0.1", "port": database.server.port, "pool": 20}
-        (self.home / "config/database.yml").write_text(json.dumps({"production": server | login}))
+        (self.keys / "database.yml").write_text(json.dumps({"production": server | login}))
         # Debian appends the name of the instance to /usr/share/redmine/instances.
         environment = {"REDMINE_INSTANCE": f"../../../..{self.home}", "RAILS_ENV": "production"}
         self._spawn(["ruby", _SCRIPT, *arguments], environment | {"RAILS_LOG_TO_STDOUT": "1"})
@@ -75,9 +74,7 @@ class Redmine(Application):
     async def upload(self, http: httpx.AsyncClient, name: str, content: bytes) -> None:
         headers = _LOGIN | {"Content-Type": "application/octet-stream"}
         sent = await http.post("/uploads.json", params={"filename": name}, content=content, headers=headers)
-        token = sent.raise_for_status().json()["upload"]["token"]
-        attached = await http.post("/projects/contracts/files.json", json={"file": {"token": token}}, headers=_LOGIN)
-        attached.raise_for_status()
+        sent.raise_for_status()
 
     async def download(self, http: httpx.AsyncClient, key: int) -> httpx.Response:
         return await http.get(f"/attachments/download/{key}", headers=_LOGIN)

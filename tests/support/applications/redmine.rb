@@ -15,7 +15,6 @@ when 'migrate'
   admin = User.find_by!(login: 'admin')
   admin.update_columns(must_change_passwd: false)
   Token.create!(user: admin, action: 'api').update_columns(value: ARGV[1])
-  Project.create!(name: 'Contracts', identifier: 'contracts', is_public: false, enabled_module_names: ['files'])
 when 'serve'
   require 'rack/handler/webrick'
   Rack::Handler::WEBrick.run(Rails.application, Host: '127.0.0.1', Port: ARGV[1].to_i, AccessLog: [])

@@ -83,12 +83,17 @@ class Uploads:
                 self.confirmed.remove(name)
 
     async def check(self, database: Cluster, expected: Collection[str]) -> None:
-        """Each expected upload has a row, and the application serves the right content for every row."""
+        """Each expected upload has a row, and the application serves the right content for every row.
+
+        An upload that was never confirmed can have a row without a file: its commit still waited for the agent.
+        """
         ids = await self.rows(database)
         faults = [f"{name}: no row" for name in expected if name not in ids]
         async with self._application.client() as http:
             for name, key in ids.items():
                 answer = await self._application.download(http, key)
-                if (answer.status_code, answer.content) != (200, self._content(name)):
+                if not (answer.is_success or name in expected or name in self.confirmed):
+                    print(f"{name} was not confirmed, and has a row without a file")
+                elif (answer.status_code, answer.content) != (200, self._content(name)):
                     faults.append(f"{name}: status {answer.status_code}, {len(answer.content)} bytes")
         assert not faults, "\n".join([f"{len(faults)} of {len(ids)} attachments are lost:", *faults])
