@@ -79,7 +79,7 @@ class History:
         for store in self.stores.stores.values():
             store.chance = random.Random(self.chance.random())
         self.primary = Primary(self.stores.clock, 0, 1, (), 1000)
-        self.files, self.possible = {"keep": b"keep"}, {b"keep"}
+        self.files, self.possible = {"keep": b"keep"}, {b"keep", b""}
         self.commits, self.ancestry = [], []
         self.awaited, self.survivors = 0, None
         write_files(root, self.files)
@@ -113,7 +113,7 @@ class History:
         others = sorted(self.files.keys() - {"keep"})
         old = self.chance.choice(others) if others else None
         new = "/".join([*self.chance.choices("abc", k=self.chance.randrange(3)), f"{self.chance.randrange(6)}"])
-        action = self.chance.choice(("write", "write", "copy", "move", "delete")) if old else "write"
+        action = self.chance.choice(("write", "write", "copy", "move", "delete", "move folder")) if old else "write"
         if action in {"write", "copy"}:
             self.files[new] = self.files[old] if action == "copy" else self.chance.randbytes(8)
             self.possible.add(self.files[new])
@@ -122,9 +122,16 @@ class History:
             (self.root / new).parent.mkdir(parents=True, exist_ok=True)
             (self.root / old).rename(self.root / new)
             self.files[new] = self.files.pop(old)
+        elif action == "move folder":
+            self.move_folder(*self.chance.sample("abc", 2))
         else:
             (self.root / old).unlink()
             del self.files[old]
+
+    def move_folder(self, old, new):
+        if (self.root / old).exists() and not (self.root / new).exists():
+            (self.root / old).rename(self.root / new)
+            self.files = {new + path[1:] if path[0] == old else path: each for path, each in self.files.items()}
 
     async def commit(self):
         for _ in range(self.chance.randrange(4)):
@@ -139,7 +146,7 @@ class History:
             await self.pass_time()
             await self.crash()
         while self.survivors is None:
-            with suppress(Fenced):
+            with suppress(Fenced, NotFound):  # after these, the agent starts another keeper
                 await self.running.until(lambda: self.survivors, "confirmation")
             if self.running.task.done():
                 await self.crash()
@@ -186,7 +193,8 @@ class History:
             store.away = name == lost
 
     async def fence(self):
-        await fence(self.stores.another())
+        with suppress(Fenced):  # a keeper that is starting
+            await fence(self.stores.another())
 
     async def prune(self):
         oldest = self.chance.choice(self.ancestry[-6:])

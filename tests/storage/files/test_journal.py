@@ -1,5 +1,6 @@
 """Taking a journal over, and compacting it, while stores are away or have lost their data."""
 
+import os
 from datetime import UTC, datetime, timedelta
 
 import pytest
@@ -49,6 +50,18 @@ async def test_an_entry_on_one_store_is_repeated_and_survives_the_loss_of_that_s
     await fence(stores.another())
     s1.away = True
     assert await stored_contents(stores) == FILES
+
+
+async def test_a_repeated_entry_names_no_pack_that_a_manifest_may_have_replaced(stores, tmp_path):
+    write_files(tmp_path, {"large": (large := os.urandom(2_200_000))})
+    await store_folder(stores, tmp_path)
+    s1, s2, s3 = stores.stores.values()
+    old_packs = [key for key in s1.objects if "/packs/" in key]
+    del s2.objects[last := max(key for key in s1.objects if "/journal/" in key)], s3.objects[last]
+    await fence(stores.another())
+    for store in stores.stores.values():
+        await store.delete(old_packs)
+    assert (await stored_contents(stores))["large"] == large
 
 
 async def test_an_emptied_store_does_not_make_a_confirmed_entry_absent(stores, monkeypatch):

@@ -13,7 +13,6 @@ from threefold.storage.files.version_table import Scratch
 _SCHEMA: Final = """
 CREATE TABLE changes (gone, path BLOB, after, at, watched, size, ctime, PRIMARY KEY (gone, path)) WITHOUT ROWID;
 """
-_SHOWN: Final = 3
 
 
 class Backlog(Scratch):
@@ -53,9 +52,6 @@ class Backlog(Scratch):
             self.files -= len(changes)
             self.size -= sum(max(each.size, 0) for each in changes)
             self.earliest = self.earliest if self.files else None
-
-    def first_paths(self) -> list[bytes]:
-        return [path for (path,) in self.query("SELECT path FROM changes LIMIT ?", _SHOWN)]
 
     def _remove(self, rows: Sequence[Any]) -> list[Change]:
         self.write("DELETE FROM changes WHERE gone = ? AND path = ?", [row[:2] for row in rows])

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from threefold.engine.files.changes import Change
+from threefold.engine.files.changes import Change, is_within
 from threefold.engine.files.source import Opened, Source
 from threefold.engine.files.stored import StoredFiles
 from threefold.storage.files.packing import Packer
@@ -34,7 +34,10 @@ class Reading:
 
 @dataclass(slots=True)
 class Batch:
-    """``replaced``, ``released``: the paths and chunks that other entries have changed since this one was begun."""
+    """``replaced``, ``released``: the paths and chunks that other entries have changed since this one was begun.
+
+    ``compared``: the trees that a round has compared with the stored files since then, without knowing these reads.
+    """
 
     reading: Reading
     packer: Packer
@@ -45,6 +48,8 @@ class Batch:
     vanished: bool = False  # a file was gone before it was read, so it may be elsewhere now
     replaced: set[bytes] = field(default_factory=set)
     released: set[bytes] = field(default_factory=set)
+    compared: set[bytes] = field(default_factory=set)
+    deleted_since: list[Change] = field(default_factory=list)  # read, and gone when they were read again
     cancelled: bool = False
     _packed: set[bytes] = field(default_factory=set)
 
@@ -65,17 +70,27 @@ class Batch:
                 self.unreadable.append((change, error))
 
     def outdated(self) -> list[Change]:
-        """Remove the reads that another entry has overtaken, and return their changes."""
-        stale = [
-            each
-            for path, each in self.reads.items()
-            if path in self.replaced or not self.released.isdisjoint(each.reused)
-        ]
-        return [self.reads.pop(each.change.path).change for each in stale]
+        """Remove the reads that were overtaken. Returns the changes that have to be read again."""
+        stale = [each.change for each in self.reads.values() if self._is_overtaken(each)]
+        for change in stale:
+            del self.reads[change.path]
+        return stale
+
+    def within(self, trees: Container[bytes]) -> list[Change]:
+        """What was read in these trees."""
+        return [each.change for path, each in self.reads.items() if is_within(path, trees)]
+
+    def _is_overtaken(self, read: Read) -> bool:
+        path = read.change.path
+        if path in self.replaced or not self.released.isdisjoint(read.reused):
+            return True
+        return bool(self.compared) and read.previous is not None and is_within(path, self.compared)
 
     def _gone(self, change: Change, previous: Version | None) -> None:
-        self.vanished = self.vanished or previous is None or change.size >= 0
-        if previous is not None and self.reading.root_exists():
+        self.vanished = True
+        if (first := self.reads.get(change.path)) and first.version.kind:
+            self.deleted_since.append(change)
+        elif previous is not None and self.reading.root_exists():
             self.reads.setdefault(change.path, Read(change, Version(change.path), previous))
 
     def _found(self, change: Change, previous: Version | None, opened: Opened) -> Iterator[bool]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Container, Iterable
 from typing import Final, NamedTuple
 
 from threefold.engine.files.source import Stat
@@ -11,6 +11,7 @@ from threefold.engine.files.source import Stat
 WAIT_FILE_BYTES: Final = 64_000_000
 WAIT_BYTES: Final = 128_000_000
 WAIT_FILES: Final = 5000
+UNREADABLE_MAX: Final = 10_000  # paths that are remembered; the hourly scan finds the others
 _NOTICED_MAX: Final = 50_000  # beyond it, a scan needs less memory
 
 
@@ -86,3 +87,7 @@ def ancestors(path: bytes) -> Iterable[bytes]:
     while path:
         path = path.rpartition(b"/")[0]
         yield path
+
+
+def is_within(path: bytes, trees: Container[bytes]) -> bool:
+    return path in trees or any(each in trees for each in ancestors(path))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Container, Iterator
 from typing import Final
 
-from threefold.engine.files.changes import Change, ancestors
+from threefold.engine.files.changes import UNREADABLE_MAX, Change, is_within
 from threefold.engine.health.files_beacon import FilesProblem, FilesProblemKind
 from threefold.kernel import words
 from threefold.kernel.time_text import iso
@@ -14,7 +14,6 @@ from threefold.storage.files.version import Kind, Version, shown, time_of
 _MASS_WINDOW_US: Final = 600_000_000
 _MASS_SHOWN_US: Final = 86_400_000_000
 _MASS_FILES: Final = (20, 10_000)  # between these, a quarter of the set
-_UNREADABLE_MAX: Final = 10_000
 
 
 class Condition:
@@ -33,12 +32,12 @@ class Condition:
         self._mass: tuple[int, int] | None = None  # when it began, and the number of files
 
     def cannot_read(self, change: Change, error: OSError) -> None:
-        if len(self.unreadable) < _UNREADABLE_MAX:
+        if len(self.unreadable) < UNREADABLE_MAX:
             self.unreadable.setdefault(change.path, (change, error.strerror or str(error)))
 
     def forget_unreadable(self, trees: Container[bytes]) -> None:
         """A scan of these trees has found them again."""
-        for path in [path for path in self.unreadable if any(each in trees for each in (path, *ancestors(path)))]:
+        for path in [path for path in self.unreadable if is_within(path, trees)]:
             del self.unreadable[path]
 
     def stored(self, version: Version, previous: Version | None, now_us: int, *, moved: bool) -> None:

@@ -1,6 +1,6 @@
 """A folder or one file of this host as a `Source`. Only a link at the root is followed."""
 
-# ruff: noqa: PTH115, PTH116, PTH208 - names are bytes, and pathlib is too slow for a million files
+# ruff: noqa: PTH115, PTH208 - names are bytes, and pathlib is too slow for a million files
 
 from __future__ import annotations
 
@@ -35,13 +35,17 @@ class Folder:
         self.before_listing: Callable[[bytes, bytes], None] = lambda *_: None  # the relative and the real path
         self._real = os.path.realpath(bytes(root))
 
-    def identity(self) -> tuple[int, int] | None:
-        """Changes when the root is replaced, or something is mounted there. None: it is absent."""
+    def identity(self) -> tuple[int, int, bytes] | None:
+        """Changes when the root is replaced or moved, or something is mounted there. None: it is absent."""
         try:
-            found = os.stat(self.root)
+            descriptor = os.open(self.root, os.O_PATH | os.O_CLOEXEC)
         except OSError:
             return None
-        return found.st_dev, found.st_ino
+        try:
+            found = os.fstat(descriptor)
+            return found.st_dev, found.st_ino, os.readlink(b"/proc/self/fd/%d" % descriptor)
+        finally:
+            os.close(descriptor)
 
     def has(self, path: bytes) -> bool:
         return os.path.lexists(self._full(path))

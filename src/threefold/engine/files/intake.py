@@ -8,7 +8,15 @@ from itertools import chain, islice
 from typing import Final
 
 from threefold.engine.files.backlog import Backlog
-from threefold.engine.files.changes import WAIT_BYTES, WAIT_FILE_BYTES, WAIT_FILES, Change, Noticed, Stamp
+from threefold.engine.files.changes import (
+    UNREADABLE_MAX,
+    WAIT_BYTES,
+    WAIT_FILE_BYTES,
+    WAIT_FILES,
+    Change,
+    Noticed,
+    Stamp,
+)
 from threefold.engine.files.source import Source, Stat
 from threefold.engine.files.stored import StoredFiles
 
@@ -66,7 +74,8 @@ class Intake:
 
     def _checked(self, path: bytes, stamp: Stamp, found: Stat | OSError | None) -> Iterator[Change]:
         if isinstance(found, OSError):
-            self.unreadable.append((Change(path, stamp, 0), found))
+            if len(self.unreadable) < UNREADABLE_MAX:
+                self.unreadable.append((Change(path, stamp, 0), found))
             return
         if found is None:
             self.stored.may_have_moved(path)

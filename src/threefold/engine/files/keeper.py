@@ -122,13 +122,13 @@ class Keeper:
     def status(self) -> SetStatus:
         condition, backlog, now_us = self._condition, self._backlog, self._primary.now_us()
         earliest = backlog.earliest
-        paths = [each.path for each in self._from_backlog[:3]] or (backlog.first_paths() if backlog.files else [])
+        paths = [each.path for each in self._from_backlog[:3]]
         since = time_of(earliest.at_us - self._primary.ahead_us).replace(microsecond=0) if earliest else None
         return SetStatus(
             name=self._set.name,
             path=self._set.location,
             waits=self._set.waits,
-            starting=not self._scanned,
+            starting=not self.confirmed,
             scan_seconds=self._observer.scan_seconds,
             store_seconds=self._store_seconds,
             files=condition.files,
@@ -137,7 +137,7 @@ class Keeper:
             pending_bytes=backlog.size,
             pending_since=iso(since) if since else "",
             pending_paths=tuple(shown(path) or self._set.location for path in paths),
-            first_copy=self._first_copy and (bool(backlog.files) or not self._scanned),
+            first_copy=self._first_copy and (bool(backlog.files) or not self.confirmed),
             problems=(*self._stalled(), *condition.problems(now_us)),
         )
 
@@ -193,23 +193,28 @@ class Keeper:
                 continue
             began, position = self._clock.monotonic(), self._observer.position
             with recorder.batch(reading, uploads) as batch:
-                whole = await self._read_noticed(batch, began)
+                whole = await self._read_noticed(recorder, batch, began)
+                self._scanned = self._scanned or whole
                 again = await recorder.append(batch, uploads, self._completeness)
-            for change in again:
+            for change in (*again, *batch.deleted_since):
                 self._observer.noticed.add(change.path, change.stamp)
-            self._round, self._scanned = [], True
-            if not again:
+            self._round = []
+            if self._scanned and not again:
                 self._release(position, 0.0 if whole or not batch.reads else began)
             self._wake_backlog.set()
             self.received()
 
-    async def _read_noticed(self, batch: Batch, began: float) -> bool:
+    async def _read_noticed(self, recorder: Recorder, batch: Batch, began: float) -> bool:
         """Returns whether the whole set was scanned."""
         whole = False
         for _ in range(1 + _REREADS):
             noticed, doubt_ns = self._observer.take()
             self._round += noticed.stamps()
-            batch.vanished = False
+            for change in batch.within(noticed.trees):  # the comparison does not know what an earlier pass has read
+                noticed.paths.setdefault(change.path, change.stamp)
+            if self._set.waits:  # in a scanned set, the next scan corrects it
+                recorder.comparing(batch, noticed.trees)
+            batch.vanished = bool(noticed.trees)  # a folder may move while it is listed
             try:
                 changes = await self._compare(noticed, batch.reading, doubt_ns)
                 await self._read(batch, changes)
@@ -289,6 +294,8 @@ class Keeper:
 
     def _completeness(self, from_backlog: int) -> tuple[int, int]:
         """The position and the number of pending changes, once an entry with this many of the backlog is stored."""
+        if not self._scanned and self._recorder is not None:
+            return self._recorder.completeness.up_to, self._recorder.completeness.pending
         pending = self._backlog.files - from_backlog
         stamps = [*self._observer.noticed.stamps(), *(self._round if from_backlog else ())]
         stamps += [self._backlog.earliest] if pending and self._backlog.earliest else []

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Iterator
+from collections.abc import AsyncIterator, Callable, Iterable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from typing import Final
 
@@ -82,6 +82,12 @@ class Recorder:
             self.writer.discard(batch.packer)
             uploads.missing.clear()
 
+    def comparing(self, batch: Batch, trees: Iterable[bytes]) -> None:
+        """A round begins to compare these trees. What another batch has read there may be from before that."""
+        for other in self._batches:
+            if other is not batch:
+                other.compared.update(trees)
+
     async def append(
         self, batch: Batch, uploads: Uploads, completeness: Callable[[int], tuple[int, int]], from_backlog: int = 0
     ) -> list[Change]:
@@ -97,7 +103,7 @@ class Recorder:
                 other.replaced.update(batch.examined)
         up_to, pending = completeness(from_backlog)
         now = Completeness(self.completeness.line, min([up_to, *(each.stamp.after for each in again)]), pending)
-        if batch.reads or bool(pending) != bool(self.completeness.pending) or self.completeness.pending < 0:
+        if batch.reads or bool(pending) != bool(self.completeness.pending) or self.completeness.pending < 0 <= pending:
             records = self._record(batch)
             healed = () if pending else tuple((key, self._primary.now_us()) for key in self._lost)
             self._lost = self._lost if pending else []

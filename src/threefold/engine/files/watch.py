@@ -63,6 +63,7 @@ class Watch:
         with self._lock:
             self._inotify.close()
         self._mounts.close()
+        self._folder.before_listing = lambda *_: None
 
     def read(self) -> list[tuple[bytes, Happened]]:
         """Empty the queue."""

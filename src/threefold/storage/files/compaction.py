@@ -23,7 +23,7 @@ from threefold.storage.files.choice import Horizon, Retention
 from threefold.storage.files.journal import read_journal
 from threefold.storage.files.objects import ChunkRow, Container, Manifest
 from threefold.storage.files.packing import Packer
-from threefold.storage.files.set_stores import SetStores
+from threefold.storage.files.set_stores import SetStores, read_groups
 from threefold.storage.vault.chunker import CHUNK_BYTES, ChunkNamer
 from threefold.storage.vault.pack import PACK_BYTES, RECORD_BYTES, compress
 from threefold.storage.vault.uploads import Uploads
@@ -128,7 +128,7 @@ async def _move(catalogue: Catalogue, packer: Packer, moving: Collection[int]) -
         rows = table.query("SELECT * FROM chunks WHERE container = ? ORDER BY offset", at)
         wanted = [(row[0], objects.place_of(catalogue.containers, *row[1:])) for row in rows]
         found = []
-        for group in _read_groups(wanted):
+        for group in read_groups(wanted):
             try:
                 found += await asyncio.to_thread(_compressed, group, await stores.chunks(group))
             except (Damaged, NotFound) as error:
@@ -149,16 +149,6 @@ def _compressed(
     wanted: Sequence[tuple[bytes, objects.Place]], plain: Iterable[bytes]
 ) -> list[tuple[bytes, int, bytes]]:
     return [(name, place.size, compress(each)) for (name, place), each in zip(wanted, plain, strict=True)]
-
-
-def _read_groups(wanted: Sequence[tuple[bytes, objects.Place]]) -> Iterator[Sequence[tuple[bytes, objects.Place]]]:
-    """Limits the plain size, which can be far above the stored one."""
-    first = size = 0
-    for end, (_, place) in enumerate(wanted, 1):
-        size += place.size
-        if size >= _READ_BYTES or end == len(wanted):
-            yield wanted[first:end]
-            first, size = end, 0
 
 
 def _parallel_groups(containers: Sequence[Container], moving: Iterable[int]) -> Iterator[list[int]]:

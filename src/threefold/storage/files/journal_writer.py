@@ -15,7 +15,8 @@ import asyncio
 import threading
 from collections.abc import Callable, Sequence
 from dataclasses import replace
-from itertools import count
+from itertools import count, groupby
+from operator import itemgetter
 from typing import Final
 
 from threefold.kernel.errors import Damaged, Fenced, Unavailable
@@ -26,7 +27,7 @@ from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.journal import WINDOW, Slot, copies_of
 from threefold.storage.files.objects import Entry, Summary
 from threefold.storage.files.packing import Packer
-from threefold.storage.files.set_stores import TIMEOUT_S, SetStores
+from threefold.storage.files.set_stores import TIMEOUT_S, SetStores, read_groups
 from threefold.storage.stores.confirm import KeyTaken, Stored
 from threefold.storage.vault.pack import compress
 from threefold.storage.vault.uploads import Uploads
@@ -197,16 +198,11 @@ async def _weak_tail(catalogue: Catalogue) -> tuple[list[Entry], tuple[int, int]
 
 
 async def _with_own_content(stores: SetStores, packer: Packer, entry: Entry) -> tuple[Entry, bytes]:
-    """Copy the chunks that are in other entries. Those in packs are on two stores."""
-    in_packs = []
-    for at, container in enumerate(entry.containers):
-        rows = [row for row in objects.unpack_rows(entry.chunks) if row[1] == at]
-        if not container.base:
-            in_packs += rows
-        elif rows:
-            wanted = [(row[0], objects.place_of(entry.containers, *row[1:])) for row in rows]
-            for row, plain in zip(rows, await stores.chunks(wanted), strict=True):
-                packer.add(row[0], len(plain), compress(plain))
+    """Copy the entry's chunks. Also those in packs: a manifest may cover the original, and have replaced them."""
+    rows = objects.unpack_rows(entry.chunks)
+    for _, own in groupby(rows, itemgetter(1)):
+        for group in read_groups([(row[0], objects.place_of(entry.containers, *row[1:])) for row in own]):
+            for (name, _), plain in zip(group, await stores.chunks(group), strict=True):
+                packer.add(name, len(plain), compress(plain))
                 await packer.upload_full()
-    copied, pack = await packer.entry(Entry())
-    return objects.joined([replace(entry, chunks=objects.pack_rows(in_packs)), copied]), pack
+    return await packer.entry(entry)

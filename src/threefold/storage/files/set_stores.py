@@ -8,7 +8,7 @@ count.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Final, Generic, TypeVar
 
@@ -31,6 +31,7 @@ T = TypeVar("T")
 
 TIMEOUT_S: Final = 60.0
 _FIRST_READ_BYTES: Final = 4096
+_READ_BYTES: Final = 8 * 2**20
 _PAUSES_S: Final = (0.05, 2.0)
 _ABSENCE_GRACE_S: Final = 0.5  # the third store may have the only copy of an entry that was never confirmed
 _PRESENCE_GRACE_S: Final = 0.05  # cancelling a request costs its connection
@@ -278,6 +279,16 @@ class SetStores:
         timer = asyncio.get_running_loop().call_later(_THIRD_COPY_S, task.cancel)
         task.add_done_callback(lambda _: timer.cancel())
         task.add_done_callback(self._third_copies.pop)
+
+
+def read_groups(wanted: Sequence[tuple[bytes, Place]]) -> Iterator[Sequence[tuple[bytes, Place]]]:
+    """Divides the chunks of one object among requests, by their plain size, which can be far above the stored one."""
+    first = size = 0
+    for end, (_, place) in enumerate(wanted, 1):
+        size += place.size
+        if size >= _READ_BYTES or end == len(wanted):
+            yield wanted[first:end]
+            first, size = end, 0
 
 
 async def _header(store: ObjectStore, key: str) -> bytes | Gone | Unknown:
