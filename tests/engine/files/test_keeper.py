@@ -12,7 +12,7 @@ import pytest
 from tests.support.storage.files import keeping, memory_set, store_folder, stored_contents, write_files
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import run_ready_tasks
-from threefold.engine.files import intake, observer, recorder
+from threefold.engine.files import intake, keeper, observer, recorder
 from threefold.engine.files.folder import Folder
 from threefold.engine.files.mounts import remote_file_system
 from threefold.engine.files.observer import Primary
@@ -91,6 +91,13 @@ async def test_a_commit_without_a_file_needs_no_request_and_a_small_file_one(sto
         write_files(root, {"small": os.urandom(100_000)})
         await running.commit()
         assert stores.stores["S1"].requests == before + 1
+
+
+async def test_a_closed_file_is_stored_before_its_commit_arrives(stores, root, monkeypatch):
+    monkeypatch.setattr(keeper, "_TICK_S", 3600)
+    async with keeping(stores, root) as running:
+        write_files(root, {"early": b"2"})
+        await running.until(lambda: running.keeper.status().files == 2, "the file")
 
 
 async def test_an_overwritten_path_has_the_content_of_each_commit(stores, root):

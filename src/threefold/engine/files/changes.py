@@ -47,6 +47,10 @@ class Noticed:
     def __bool__(self) -> bool:
         return bool(self.paths or self.trees)
 
+    @property
+    def has_closed(self) -> bool:
+        return len(self.paths) > len(self.created)
+
     def stamps(self) -> Iterable[Stamp]:
         return (*self.paths.values(), *self.trees.values())
 

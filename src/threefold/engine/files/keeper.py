@@ -104,7 +104,7 @@ class Keeper:
             stack.callback(self._observer.close)
             recorder = await stack.enter_async_context(begin_recording(self._set, self._primary, self._condition))
             self._first_copy = recorder.completeness.pending == NEVER_SCANNED
-            self._observer.begin(recorder.completeness.up_to, recorder.last_change_ns)
+            self._observer.begin(recorder.completeness.up_to, recorder.last_change_ns, self._on_event)
             self._recorder, recorder.writer.on_change = recorder, self._settled
             namer = ChunkNamer(stores.keyring)
             reading = Reading(self._set.source, recorder.stored, namer, self._observer.root_exists)
@@ -174,6 +174,12 @@ class Keeper:
             yield FilesProblem(FilesProblemKind.FAILING, message, "check the stores from the agent's host")
 
     # --- the tasks ---
+
+    def _on_event(self) -> None:
+        """Store a closed file before its commit arrives, so that an unconfirmed row rarely outlives its file."""
+        self._observer.collect()
+        if self._observer.noticed.has_closed:
+            self._wake.set()
 
     async def _ticks(self, recorder: Recorder) -> None:
         while True:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import asyncio
+from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Final
 
@@ -84,10 +86,11 @@ class Observer:
             return self._scanned_to
         return min((each.after for each in self._held.stamps()), default=self.position)
 
-    def begin(self, complete_to: int, last_change_ns: int) -> None:
-        """Begin with a scan. Raises ThreefoldError."""
+    def begin(self, complete_to: int, last_change_ns: int, on_event: Callable[[], None]) -> None:
+        """Begin with a scan. ``on_event`` has to call `collect`. Raises ThreefoldError."""
         if self._set.waits and isinstance(self._set.source, Folder):
             self._watch = Watch(self._set.source)
+            asyncio.get_running_loop().add_reader(self._watch.fileno(), on_event)
         self._scanned_to, self._doubt_ns = complete_to, last_change_ns - _DOUBT_NS
         self._next_retry = self._clock.monotonic() + _RETRY_S
         self._request_scan(self.noticed)
@@ -95,6 +98,7 @@ class Observer:
     def close(self) -> None:
         watch, self._watch = self._watch, None
         if watch:
+            asyncio.get_running_loop().remove_reader(watch.fileno())
             watch.close()
 
     def root_exists(self) -> bool:

@@ -59,6 +59,9 @@ class Watch:
         self._root = folder.identity()
         folder.before_listing = self._add
 
+    def fileno(self) -> int:
+        return int(self._inotify.fileno())
+
     def close(self) -> None:
         with self._lock:
             self._inotify.close()
