@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import errno
 import os
+import shutil
 from collections.abc import AsyncIterator, Callable
 from pathlib import Path
 from typing import Any
@@ -13,12 +14,14 @@ import pytest
 from tests.support.storage.files import keeping, memory_set, write_files
 from tests.support.storage.written_versions import BEGAN, FOLDER, MTIME_NS, Link, WrittenSet, found_in
 from tests.support.waiting import until
+from threefold.engine.files.restore import restore_files
 from threefold.engine.files.restore_writer import Writer
 from threefold.engine.files.source import excluding
 from threefold.engine.standby import files_copy
 from threefold.engine.standby.files_copy import CopyPlace, CopyState, FilesCopy
-from threefold.kernel.errors import Refused
+from threefold.kernel.errors import Refused, Unavailable
 from threefold.kernel.progress import NoProgress
+from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Moment
 
 FIRST: Any = {b"": FOLDER, b"a": FOLDER, b"a/1": b"one", b"a-\xff": b"odd", b"link": Link(b"a/1")}
@@ -167,3 +170,40 @@ async def test_completion_repairs_the_copy_ends_with_the_log_and_lists_lost_file
     await copy.complete(Moment(0, 1, end=2, committed=2, committed_at=BEGAN))
     assert found_in(site.root) == {**FIRST, b"last": b"confirmed"}
     assert [each.partition(":")[0] for each in copy.problems] == ["lost"]
+
+
+async def test_a_change_in_the_stores_destroys_nothing_that_only_the_copy_has(site: Site) -> None:
+    site.written.stores, source = memory_set("docs"), site.folder / "source"
+    write_files(source, {"gone/1": b"one", "gone/in/2": b"two", "key": b"old", "became-link/3": b"three"})
+    own = {"gone/upload": b"at the wrong site", "key": b"written here", "new": b"where a folder comes"}
+    copy = site.start()
+    async with keeping(site.written.stores, source) as agent:
+        await copy.update()
+        for path, content in {**own, "gone/page.cache": b"excluded"}.items():
+            site.write(path, content)
+        shutil.rmtree(source / "gone")
+        shutil.rmtree(source / "became-link")
+        (source / "became-link").symlink_to("new")
+        write_files(source, {"key": b"rotated", "new/3": b"four"})
+        await agent.commit()
+    await copy.update()
+    assert len(site.fetched) == 1  # the copy was not compared as a whole again
+    assert found_in(site.root) == {**found_in(source), b"gone": FOLDER, b"gone/page.cache": b"excluded"}
+    assert site.kept() == {path.encode(): content for path, content in own.items()}
+
+
+async def test_completion_does_not_give_up_a_file_while_the_stores_are_away(
+    site: Site, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def silent(*_: Any, **__: Any) -> Any:
+        raise Unavailable("too few stores answer")
+
+    async def outage(*arguments: Any, **options: Any) -> Any:
+        monkeypatch.setattr(site.written.stores.reader, "read", silent)
+        monkeypatch.setattr(Catalogue, "refresh", silent)
+        return await restore_files(*arguments, **options)
+
+    await site.written.store(FIRST)
+    monkeypatch.setattr(files_copy, "restore_files", outage)
+    with pytest.raises(Unavailable):
+        await site.start().complete(site.moment)

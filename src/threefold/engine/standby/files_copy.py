@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
 from enum import StrEnum
@@ -20,10 +20,19 @@ from math import inf
 from pathlib import Path
 from typing import Any, Final
 
-from threefold.engine.files.restore import Existing, Restored, restore_files, restore_paths, sync_files
+from threefold.engine.files.restore import Existing, Restored, restore_files, sync_files
+from threefold.engine.files.tree import with_parents
 from threefold.engine.recover.destination import disk_errors, write_durably
 from threefold.engine.recover.log import LogExtent
-from threefold.engine.standby.files_sweep import Excluded, find_surplus, remove_surplus
+from threefold.engine.standby.files_sweep import (
+    ENTRIES_AT_ONCE,
+    Entry,
+    Excluded,
+    entries_at,
+    entries_below,
+    find_surplus,
+    remove_surplus,
+)
 from threefold.kernel.errors import NotFound, Refused, ThreefoldError, Unavailable
 from threefold.kernel.folders import sync_folder
 from threefold.kernel.progress import NoProgress, Progress
@@ -31,7 +40,7 @@ from threefold.kernel.report import Report
 from threefold.kernel.words import plural
 from threefold.postgres.wal.timeline import parse_history
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
-from threefold.storage.files.choice import Moment, lineage, visible
+from threefold.storage.files.choice import Chosen, Moment, Why, as_tree, lineage, visible
 from threefold.storage.files.set_stores import SetStores
 from threefold.storage.files.version import Version, microseconds
 
@@ -60,6 +69,11 @@ class CopyPlace:
     refusal: ThreefoldError | None = None
 
 
+def marker_of(folder: Path, name: str) -> Path:
+    """It exists while the site's folder of this set is a copy. ``folder``: as in `CopyPlace`."""
+    return folder / f"{name}.copy"
+
+
 def newest_moment(extent: LogExtent) -> Moment:
     """The newest versions in the log's history, without the extra files of a recovery."""
     history = parse_history(extent.timeline, extent.history_files.get(extent.timeline))
@@ -80,7 +94,7 @@ class FilesCopy:
         self._stores, self._place, self._newest, self._progress = stores, place, newest, progress
         self._report = partial(report, files=stores.name)
         self._clock = stores.clock
-        self._marker = place.folder / f"{stores.name}.copy"
+        self._marker = marker_of(place.folder, stores.name)
         self._aside = place.folder / f"{stores.name}.kept"
         self._opened = AsyncExitStack()
         self._catalogue: Catalogue | None = None
@@ -184,9 +198,18 @@ class FilesCopy:
 
     async def _write(self, catalogue: Catalogue, moment: Moment, paths: Collection[bytes]) -> None:
         self._synced_ns()
-        self._unsynced, path = True, self._place.path
-        restored = await restore_paths(
-            self._stores, catalogue, moment, paths, path, NoProgress(), existing=Existing.REPLACE, sync=False
+        self._unsynced, root, wanted = True, self._root, await _versions_at(catalogue, moment, paths)
+        chosen = [each for each in wanted if each.kind]
+        await self._sweep(catalogue, moment, entries_at(root, wanted, self._place.excluded), chosen)
+        restored = await restore_files(
+            self._stores,
+            catalogue,
+            as_tree(Chosen(each, Why.CURRENT) for each in chosen),
+            root,
+            NoProgress(),
+            existing=Existing.REPLACE,
+            trusted_before_ns=0,
+            sync=False,
         )
         if not restored.complete:
             self._failed = restored.problems()
@@ -197,7 +220,9 @@ class FilesCopy:
         if self.state is not CopyState.CURRENT and self._error is None:
             self.state = CopyState.COPYING
         self._unsynced = True
-        await self._sweep(catalogue, moment, root, first=not trusted)
+        entries = entries_below(os.fsencode(root), b"", self._place.excluded)
+        chosen = (each.version for each in catalogue.select(moment))
+        await self._sweep(catalogue, moment, entries, chosen, first=not trusted)
         restored = await restore_files(
             self._stores,
             catalogue,
@@ -213,7 +238,15 @@ class FilesCopy:
         self._report("files compared", count=restored.files, fetched=restored.fetched, failed=restored.failed.count)
         return restored
 
-    async def _sweep(self, catalogue: Catalogue, moment: Moment, root: Path, *, first: bool) -> None:
+    async def _sweep(
+        self,
+        catalogue: Catalogue,
+        moment: Moment,
+        entries: Iterator[Entry],
+        chosen: Iterable[Version],
+        *,
+        first: bool = False,
+    ) -> None:
         """``first``: the folder was the application's. A change that only a scan has found may then be a loss.
 
         The other site's first scan records a file that its switch could not restore as deleted.
@@ -223,11 +256,10 @@ class FilesCopy:
             versions = visible(catalogue.versions(path), lines)  # prune deletes those of an abandoned history
             return [each for each, following in pairwise(versions) if following.watched] if first else versions
 
-        lines = lineage(catalogue.summary.branches, moment)
+        root, lines = self._root, lineage(catalogue.summary.branches, moment)
         aside = self._aside / f"{self._clock.now():%Y%m%dT%H%M%S.%fZ}"
         with disk_errors(root):
-            chosen = (each.version for each in catalogue.select(moment))
-            surplus = await find_surplus(root, chosen, history, self._place.excluded)
+            surplus = await find_surplus(entries, chosen, history)
             removal = asyncio.ensure_future(asyncio.to_thread(remove_surplus, root, surplus, aside))
             try:
                 await asyncio.shield(removal)
@@ -282,10 +314,10 @@ class FilesCopy:
     async def complete(self, moment: Moment) -> None:
         """Compare all of the copy with the end of the fenced log, and write it to the disk. Raises ThreefoldError."""
         self._moment = None
-        catalogue, _ = await self._read()
-        if catalogue is None:
-            return
         for _ in range(_COMPLETE_ATTEMPTS):
+            catalogue, _ = await self._read()  # raises during an outage, so that its files do not count as lost
+            if catalogue is None:
+                return
             restored = await self._compare(catalogue, moment, self._progress)
             if restored.complete:
                 break
@@ -304,3 +336,15 @@ class FilesCopy:
     async def close(self) -> None:
         self._catalogue = self._moment = None
         await self._opened.aclose()
+
+
+async def _versions_at(catalogue: Catalogue, moment: Moment, paths: Iterable[bytes]) -> list[Version]:
+    """Of these paths and their parents, in tree order. A path that is absent at the moment has a deletion."""
+    found = []
+    for number, path in enumerate(with_parents(paths), 1):
+        first = next(catalogue.select(moment, under=path), None)
+        if first is None or first.version.path == path:
+            found.append(first.version if first else Version(path))
+        if number % ENTRIES_AT_ONCE == 0:
+            await asyncio.to_thread(int)  # lets the event loop run
+    return found

@@ -22,7 +22,7 @@ from typing import Final, NamedTuple
 from threefold.engine.files.restore_disk import Folders, is_temporary, opened_parent, sync_file_system
 from threefold.storage.files.version import Kind, Version, sort_key
 
-_ENTRIES_AT_ONCE: Final = 400  # comparing them blocks the event loop
+ENTRIES_AT_ONCE: Final = 400  # comparing them blocks the event loop
 _KINDS: Final = {stat.S_IFREG: Kind.FILE, stat.S_IFDIR: Kind.FOLDER, stat.S_IFLNK: Kind.LINK}
 
 Excluded = Callable[[bytes], bool]
@@ -54,17 +54,17 @@ class Surplus:
 
 
 async def find_surplus(
-    root: Path, chosen: Iterable[Version], history: Callable[[bytes], Iterable[Version]], excluded: Excluded
+    entries: Iterator[Entry], chosen: Iterable[Version], history: Callable[[bytes], Iterable[Version]]
 ) -> Surplus:
-    """Compare ``root`` with ``chosen``, which is in tree order. ``history``: all versions of a path."""
-    surplus, entries, versions = Surplus(), _entries(os.fsencode(root), b"", excluded), iter(chosen)
+    """Compare the entries with ``chosen``. Both are in tree order. ``history``: all versions of a path."""
+    surplus, versions = Surplus(), iter(chosen)
     version = next(versions, None)
-    while batch := await asyncio.to_thread(list, islice(entries, _ENTRIES_AT_ONCE)):
+    while batch := await asyncio.to_thread(list, islice(entries, ENTRIES_AT_ONCE)):
         for entry in batch:
             key, skipped = sort_key(entry.path), 0
             while version is not None and sort_key(version.path) < key:
                 version, skipped = next(versions, None), skipped + 1
-                if skipped % _ENTRIES_AT_ONCE == 0:
+                if skipped % ENTRIES_AT_ONCE == 0:
                     await asyncio.to_thread(int)  # lets the event loop run
             wanted = version if version is not None and version.path == entry.path else None
             if wanted is not None and entry.is_same_as(wanted):
@@ -76,22 +76,35 @@ async def find_surplus(
     return surplus
 
 
-def _entries(root: bytes, path: bytes, excluded: Excluded) -> Iterator[Entry]:
+def entries_at(root: Path, wanted: Iterable[Version], excluded: Excluded) -> Iterator[Entry]:
+    """The entries that writing ``wanted`` would replace. It is in tree order, and includes all parents."""
+    covered: bytes | None = None  # nothing below it is left to list
+    for version in wanted:
+        path, stays_folder = version.path, version.kind is Kind.FOLDER
+        if (covered is not None and path.startswith(covered)) or excluded(path):
+            continue
+        found = list(islice(entries_below(os.fsencode(root), path, excluded), 1 if stays_folder else None))
+        if not (stays_folder and found and found[0].kind is Kind.FOLDER):
+            covered = path + b"/" if path else b""
+        yield from found
+
+
+def entries_below(root: bytes, path: bytes, excluded: Excluded) -> Iterator[Entry]:
     """The entry at ``path`` and all below it, in tree order."""
     where = os.path.join(root, path) if path else root  # noqa: PTH118 - names are bytes
     try:
         found = os.lstat(where)
         kind = _KINDS.get(stat.S_IFMT(found.st_mode))
         target = os.readlink(where) if kind is Kind.LINK else b""  # noqa: PTH115
+        if kind is not None:
+            yield Entry(path, kind, found.st_size, found.st_mtime_ns, target)
         names = sorted(os.listdir(where)) if kind is Kind.FOLDER else []  # noqa: PTH208
     except FileNotFoundError:
         return
-    if kind is not None:
-        yield Entry(path, kind, found.st_size, found.st_mtime_ns, target)
     for name in names:
         inner = path + b"/" + name if path else name
         if inner != b"lost+found" and not is_temporary(name) and not excluded(inner):
-            yield from _entries(root, inner, excluded)
+            yield from entries_below(root, inner, excluded)
 
 
 def remove_surplus(root: Path, surplus: Surplus, aside: Path) -> None:
