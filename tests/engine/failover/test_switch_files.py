@@ -14,6 +14,7 @@ import pytest
 from tests.support.sites.protect_process import SYNC, Process, until
 from tests.support.sites.two_sites import AWAY, HOME, TwoSites, two_sites
 from tests.support.sites.uploads import Uploads, save
+from threefold.engine.protect.agent_process import is_locked
 
 BOTH = "FIRST 2 (threefold, threefold_files)"
 SETS = """
@@ -176,3 +177,34 @@ async def test_a_planned_switch_is_abandoned_if_the_source_may_have_newer_files(
         sites.here.run("files", "run", log="files-home")
         await sites.writes(HOME)
         await sites.ready(AWAY)
+
+
+@pytest.mark.nightly
+async def test_a_switch_without_the_files_ends_the_agents_of_an_interrupted_one() -> None:
+    """Such an agent would record every file that the copy lacks as deleted."""
+    async with application() as (sites, _, _):
+        here, lock = sites.here, sites.copies(AWAY) / "threefold_files.lock"
+        save(sites.copies(AWAY) / "uploads" / "foreign", b"of another application")
+        here.primary.server.kill()
+        switch = here.run("failover", "--yes", "--here")
+        await switch.wait_for_output("--without-files")
+        switch.kill()
+        await here.done("failover", "--abandon")
+        assert is_locked(lock)
+        await here.done("failover", "--yes", "--here", "--without-files")
+        assert not is_locked(lock)
+
+
+@pytest.mark.nightly
+async def test_a_planned_switch_without_the_files_leaves_them_to_the_application() -> None:
+    async with application() as (sites, _, _):
+
+        async def states() -> set[str]:
+            status = await sites.status(HOME)
+            return {each["state"] for each in status.position.get("files", ())} - {"copying"} if status else set()
+
+        sites.here.run("standby", "--site", HOME, log="agent-home")
+        await sites.agent()
+        await sites.here.done("failover", "--planned", "--without-files")
+        await until(states, "the first site as a standby")
+        assert await states() == {"blocked"}

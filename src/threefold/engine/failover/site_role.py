@@ -163,7 +163,7 @@ class SiteRole:
         self.name = "standby" if self._deps.standby_manager.copy.ready else "preparing"
         won = active.switch if active.switch is not None and active.switch.took_over else None
         if won is not None and won.source == self._deps.place.site and won.step(StepKind.STOPPED) is not None:
-            await self._deps.standby_manager.demoted()
+            await self._deps.standby_manager.demoted(with_files=not won.order.facts.get("without_files"))
         await self._deps.standby_manager.keep(self._deps.follow(active))
         if self._deps.standby_manager.copy.ready:
             self.name = "standby"

@@ -74,8 +74,7 @@ class SiteFiles:
 
     async def follow(self) -> None:
         """Keep the copies up to date in the background, and end this site's files agents."""
-        await _end(self._supervising)
-        self.agents.stop()
+        await self.stop_agents()
         if not self._following:
             self._following += [asyncio.create_task(copy.follow()) for copy in self._copies.values()]
 
@@ -156,6 +155,11 @@ class SiteFiles:
         if not self._supervising and self.agents.programs:
             self.agents.start()
             self._supervising.append(asyncio.create_task(self._supervise()))
+
+    async def stop_agents(self) -> None:
+        """Also those that an earlier process has started."""
+        await _end(self._supervising)
+        self.agents.stop()
 
     async def _supervise(self) -> None:
         while True:

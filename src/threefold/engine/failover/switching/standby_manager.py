@@ -300,13 +300,16 @@ class StandbyManager:
             await server.stop("fast", timeout=50)
             return (await read_control(server.binaries, server.data_dir)).checkpoint
 
-    async def demoted(self) -> None:
-        """Turn the cleanly stopped former primary into a standby of the active site. Does nothing if that is done."""
+    async def demoted(self, *, with_files: bool) -> None:
+        """Turn the cleanly stopped former primary into a standby of the active site. Does nothing if that is done.
+
+        ``with_files``: the switch has moved them. Otherwise the application may still use them here.
+        """
         async with self._lock:
             server = self.server
             if self._prepared or server is None or server.pid is not None:
                 return
-            if self.files is not None and not (server.data_dir / "standby.signal").exists():
+            if self.files is not None and with_files and not (server.data_dir / "standby.signal").exists():
                 self.files.permit_rebuild()
             done = await self._standby.demote()
             self._report("the former primary is a standby now", how=done.how, fetched=done.bytes_fetched)

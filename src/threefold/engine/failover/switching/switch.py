@@ -109,7 +109,9 @@ async def to_serving(deps: SwitchDeps, switch: Switch) -> Switch:
 
     Raises AbandonedError, and Refused if a later switch has taken over.
     """
-    if deps.files is not None and not switch.order.facts.get("without_files"):
+    if deps.files is not None and switch.order.facts.get("without_files"):
+        await deps.files.stop_agents()  # that of an abandoned switch would record what the copy lacks as deleted
+    elif deps.files is not None:
         deps.files.start_agents()
     if not switch.took_over:
         preparing = asyncio.create_task(_prepare(deps))
