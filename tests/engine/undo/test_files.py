@@ -40,10 +40,12 @@ async def deleted(shop, customer: int) -> int:
 
 
 @asynccontextmanager
-async def with_set(shop, **changes):
+async def with_set(shop, standby_dir=None, **changes):
     async with shop.site.parts() as parts:
         files = (parts.settings.files[0].model_copy(update=changes),)
-        async with open_records(replace(parts, settings=parts.settings.model_copy(update={"files": files}))) as records:
+        recovery = parts.settings.recovery.model_copy(update={"data_dir": standby_dir})
+        settings = parts.settings.model_copy(update={"files": files, "recovery": recovery})
+        async with open_records(replace(parts, settings=settings)) as records:
             yield RecordsSite(shop.site, records)
 
 
@@ -103,6 +105,18 @@ async def test_what_cannot_be_checked_is_reported_and_stops_a_requested_restore(
 
     assert states(await shop.undo(transaction)) == {"3/offer": "restorable"}
     assert not (shop.site.home / "uploads/3").exists()
+
+
+async def test_a_standbys_copy_at_the_same_path_is_not_taken_for_the_applications_folder(shop, tmp_path):
+    await attach(shop.site, 5, "5/offer", b"offer")
+    transaction = await deleted(shop, 5)
+    (tmp_path / "standby.files").mkdir()
+    (tmp_path / "standby.files/attachments.copy").touch()
+    async with with_set(shop, tmp_path / "standby", recovery_path=shop.site.home / "uploads") as other:
+        with pytest.raises(ThreefoldError, match="is the standby's copy"):
+            await other.undo(transaction, restore_files=True)
+    async with with_set(shop, tmp_path / "standby") as other:  # its copy has another path
+        assert states(await other.undo(transaction, restore_files=True)) == {"5/offer": "restored"}
 
 
 async def test_the_command_line_and_the_pages_offer_the_restore(shop):

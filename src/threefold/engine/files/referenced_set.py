@@ -17,6 +17,7 @@ class ReferencedSet:
     paths: tuple[Path, ...]
     database: str | None = None
     references: str | None = None
+    is_copy_here: bool = False  # at the first path, this machine has a standby's copy
 
     @property
     def name(self) -> str:

@@ -18,13 +18,14 @@ from typing import Final
 from threefold.engine.files.referenced_set import ReferencedSet
 from threefold.engine.files.references import Fault, Folder, Reference
 from threefold.engine.files.restore import restore_files
+from threefold.engine.files.tree import with_parents
 from threefold.engine.undo.results import FileRow, FilesReport, FileState
 from threefold.engine.undo.write.returned_files import Returned
 from threefold.kernel.errors import BadInput, NotFound, ThreefoldError
 from threefold.kernel.progress import Progress
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Chosen, Moment, Why, as_tree
-from threefold.storage.files.version import Kind, Version, shown, sort_key
+from threefold.storage.files.version import Kind, Version, shown
 
 _EXAMPLES: Final = 20
 _STATES: Final = {
@@ -110,6 +111,8 @@ def _folder_of(files: ReferencedSet) -> Folder:
         raise BadInput("the set is in a bucket", hint="get the files with `threefold files restore`, and upload them")
     if not os.path.isdir(root := files.paths[0]):  # noqa: PTH112 - it never raises
         raise NotFound(f"this user finds no folder {root} here", hint="run the command where the files are")
+    if files.is_copy_here:
+        raise NotFound(f"{root} on this machine is the standby's copy", hint="run the command at the active site")
     return Folder(root)
 
 
@@ -157,8 +160,7 @@ async def _digest(catalogue: Catalogue, version: Version, algorithm: str) -> byt
 
 def _with_parents(catalogue: Catalogue, moment: Moment, versions: Mapping[bytes, Version]) -> Iterator[Chosen]:
     """In tree order. A folder that was deleted with its files gets its owner and mode back."""
-    parents = {b"/".join(parts[:n]) for parts in (path.split(b"/") for path in versions) for n in range(len(parts))}
-    for path in sorted({*parents, *versions}, key=sort_key):
+    for path in with_parents(versions):
         version = versions.get(path) or _chosen(catalogue, moment, path)
         if version and (path in versions or version.kind is Kind.FOLDER):
             yield Chosen(version, Why.CURRENT)
