@@ -319,10 +319,10 @@ class FilesCopy:
             if catalogue is None:
                 return
             restored = await self._compare(catalogue, moment, self._progress)
+            self.notes, self._updated_at = restored.notes(), self._clock.monotonic()
+            self._is_current(catalogue, moment)
             if restored.complete:
-                break
-        self.notes, self._updated_at = restored.notes(), self._clock.monotonic()
-        self._is_current(catalogue, moment)
+                return
 
     async def hand_over(self) -> None:
         """The folder is no longer a copy. Raises BadInput, Unavailable."""
