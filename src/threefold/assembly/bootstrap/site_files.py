@@ -60,6 +60,10 @@ def _conflict(settings: Settings, site: Site, files: FileSet) -> BadInput | None
     path = path_at(settings, site, files)
     if any(each != files and path_at(settings, site, each) == path for each in settings.files):
         return BadInput(f"another set also has the path {path} at {site.name}", hint="give each set its own path")
+    if inner := _in_use_below(settings, site, files):
+        return BadInput(
+            f"{path} contains {inner}, which a copy must not change", hint=f"add it to `exclude` of {files.name}"
+        )
     one, other = settings.sites()
     same_host = one.listen.rpartition(":")[0] == other.listen.rpartition(":")[0]
     if same_host and files.recovery_path and path_at(settings, one, files) == path_at(settings, other, files):
@@ -68,6 +72,16 @@ def _conflict(settings: Settings, site: Site, files: FileSet) -> BadInput | None
             hint='name another recovery_path in [[files]], or set on_failover = "shared"',
         )
     return None
+
+
+def _in_use_below(settings: Settings, site: Site, files: FileSet) -> Path | None:
+    """The site's own folders, and the shared sets, which the application uses while another site is active."""
+    root, excluded = Path(path_at(settings, site, files)).resolve(), excluding(files.exclude)
+    shared = [each for each in settings.files if each.on_failover == "shared" and not each.is_bucket]
+    live = [Path(path_at(settings, site, each)) for each in shared]
+    paths = (each.resolve() for each in (site.data_dir, files_folder(site), *live) if each)
+    below = (each for each in paths if each.is_relative_to(root))
+    return next((each for each in below if not excluded(bytes(each.relative_to(root)))), None)
 
 
 def _keys_need_no_person(settings: Settings) -> bool:
