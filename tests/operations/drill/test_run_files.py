@@ -76,6 +76,6 @@ async def test_a_missing_or_different_file_fails_the_drill_and_only_the_operator
 
 
 async def test_a_set_that_no_agent_has_stored_fails_the_drill(here):
-    configure(here, more='[[files]]\nname = "unstored"\npath = "themes"\n')
+    configure(here, more='[[files]]\nname = "unstored"\npath = "themes"\nstandby = "threefold_files_absent"\n')
     result = await drill(here, 1)
     assert result["failure"]["reason"] == "Recovery of the set unstored: the stores have none of its files"
