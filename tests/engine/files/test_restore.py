@@ -13,7 +13,7 @@ import pytest
 from tests.support.storage.written_versions import FOLDER, MTIME_NS, Content, Link, WrittenSet, found_in
 from threefold.engine.files import restore as module
 from threefold.engine.files import restore_disk
-from threefold.engine.files.restore import Existing, Restored, is_temporary, restore_files, restore_paths
+from threefold.engine.files.restore import Existing, Restored, is_temporary, restore_files
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.progress import NoProgress
 from threefold.storage.files.catalogue import open_catalogue
@@ -147,7 +147,7 @@ async def test_resuming_rewrites_a_damaged_file_but_not_one_of_the_application(t
     assert found_in(tmp_path) == TREE | {b"a/one": b"newer"}
 
 
-async def test_changed_paths_bring_a_copy_up_to_date(tmp_path: Path) -> None:
+async def test_replacing_brings_a_copy_up_to_date(tmp_path: Path) -> None:
     written, one = await _stored(), tmp_path / "one"
     changes: dict[bytes, Content] = {
         **dict.fromkeys((b"a/one", b"a/same", b"a/two")),
@@ -158,11 +158,7 @@ async def test_changed_paths_bring_a_copy_up_to_date(tmp_path: Path) -> None:
     }
     await _restore(written, one)
     await written.store(changes)
-    async with open_catalogue(written.stores) as catalogue:
-        await restore_paths(
-            written.stores, catalogue, catalogue.moment_at(None), changes, one, NoProgress(),
-            existing=Existing.REPLACE, sync=False,
-        )  # fmt: skip
+    await _restore(written, one, existing=Existing.REPLACE, trusted_before_ns=0)
     assert found_in(one) == {path: new for path, new in (TREE | changes).items() if new is not None}
     assert one.stat().st_mtime_ns == MTIME_NS
 

@@ -29,13 +29,13 @@ from threefold.kernel.progress import Progress
 from threefold.kernel.threads import in_own_thread
 from threefold.kernel.words import size
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
-from threefold.storage.files.choice import NO_LIMIT, Chosen, Moment, Why, as_tree
+from threefold.storage.files.choice import NO_LIMIT, Chosen, Why
 from threefold.storage.files.objects import Place
 from threefold.storage.files.set_stores import SetStores
-from threefold.storage.files.version import Kind, Version, is_safe, shown, sort_key
+from threefold.storage.files.version import Kind, Version, is_safe, shown
 from threefold.storage.vault.chunker import ChunkNamer
 
-__all__ = ["Existing", "Restored", "is_temporary", "restore_files", "restore_paths", "sync_files"]
+__all__ = ["Existing", "Restored", "is_temporary", "restore_files", "sync_files"]
 
 T = TypeVar("T")
 _VERSIONS_AT_ONCE: Final = 400  # choosing them blocks the event loop
@@ -83,36 +83,6 @@ async def restore_files(  # noqa: PLR0913 - options with defaults, given by name
         await sync_files(target)
     writer.result.seconds = round(stores.clock.monotonic() - began, 3)
     return writer.result
-
-
-async def restore_paths(
-    stores: SetStores,
-    catalogue: Catalogue,
-    moment: Moment,
-    paths: Iterable[bytes],
-    target: Path,
-    progress: Progress,
-    *,
-    existing: Existing = Existing.KEEP,
-    sync: bool = True,
-) -> Restored:
-    """Write only these paths and their parents into a copy of the set.
-
-    If ``existing`` replaces files, a path that does not exist at the moment is deleted. Raises as `restore_files`.
-    """
-    wanted = {b"", *(parent for path in paths for parent in (*_parents(path), path))}
-
-    def choose() -> Iterator[Chosen]:
-        for path in sorted(wanted, key=sort_key):
-            first = next(catalogue.select(moment, under=path), None)
-            if first and first.version.path == path:
-                yield first
-            elif first is None and path and existing.replaces:
-                yield Chosen(Version(path), Why.CURRENT)
-
-    return await restore_files(
-        stores, catalogue, as_tree(choose()), target, progress, existing=existing, trusted_before_ns=0, sync=sync
-    )
 
 
 async def sync_files(target: Path) -> None:
