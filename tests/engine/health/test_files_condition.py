@@ -14,7 +14,7 @@ from threefold.cli.status import check, view
 from threefold.cli.status.all_systems import systems_lines
 from threefold.engine.failover.switching.steps import Switches
 from threefold.engine.health.agent_links import AgentLink
-from threefold.engine.health.applications import Application, presets
+from threefold.engine.health.applications import Application, lacking_files, may_lack_files, presets
 from threefold.engine.health.beacon import LeaderStatus
 from threefold.engine.health.commit_wait import CommitWaitProblem, Effect
 from threefold.engine.health.files_beacon import AgentStatus, FilesProblem, SetStatus
@@ -116,3 +116,14 @@ def test_without_files_the_status_says_that_they_are_not_protected() -> None:
     assert text.startswith("crm: only the database is protected")
     assert "Redmine in database tickets keeps attachments and keys in files outside the database" in text
     assert "no confirmed change would be lost" not in text
+
+
+@pytest.mark.parametrize("sets", [["configuration"], ["configuration", "configuration-tickets"]])
+def test_sets_of_keys_alone_do_not_protect_the_attachments(sets: list[str]) -> None:
+    redmine = [Application(presets()["redmine"], "tickets")]
+    assert may_lack_files(sets)
+    text = _text(view.protection_lines(replace(_status(), applications=lacking_files(redmine, sets)), None))
+    assert "Redmine in database tickets keeps attachments in files outside the database" in text
+    assert not any(claim in text for claim in ("with its files", "no confirmed change would be lost"))
+    assert lacking_files(redmine, [*sets, "uploads"]) == ()
+    assert not may_lack_files([*sets, "uploads"])

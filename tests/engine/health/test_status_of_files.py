@@ -35,6 +35,8 @@ async def test_the_status_follows_the_agent_and_its_hints_work(capsys: pytest.Ca
     async with protected_site(capsys) as (env, _, status):
         await _run_sql(env, "CREATE TABLE django_migrations AS SELECT 'a.pdf' AS path")
         await until(lambda: _names_django(status), "the warning about Django")
+        env.configure(more='[[files]]\nname = "keys"\npath = "settings.py"')
+        await until(lambda: _names_django(status), "the warning about Django's uploads")
         (env.home / "media").mkdir()
         (env.home / "media/a.pdf").write_text("a")
         query = "SELECT path FROM django_migrations"

@@ -26,7 +26,7 @@ from threefold.assembly.bootstrap.systems import load_system
 from threefold.assembly.settings.sections import Settings, Site
 from threefold.engine.failover.agent_beacon import AgentStatus, read_agent
 from threefold.engine.failover.switching.steps import Active, Switches
-from threefold.engine.health.applications import Application
+from threefold.engine.health.applications import Application, lacking_files, may_lack_files
 from threefold.engine.health.beacon import LEADER, LeaderStatus, decode_each
 from threefold.engine.health.files_beacon import find_agent
 from threefold.engine.health.files_condition import BeaconSeen, assess_files, with_files
@@ -273,14 +273,15 @@ class _Queries:
 
     async def _recognise(self, dsn: str, primary: PrimaryAnswer | ThreefoldError) -> tuple[Application, ...]:
         """The known applications that lack [[files]]. `threefold check` has more time for many databases."""
-        if self._settings.files or isinstance(primary, ThreefoldError):
+        sets = [each.name for each in self._settings.files]
+        if not may_lack_files(sets) or isinstance(primary, ThreefoldError):
             return ()
         try:
             async with asyncio.timeout(_RECOGNISE_TIMEOUT_S):
                 found = await recognise(primary_of(self._settings, dsn).dsn, timeout_s=_RECOGNISE_TIMEOUT_S)
         except (ThreefoldError, TimeoutError):
             return ()
-        return tuple(each for each in found.applications if each.needs_files)
+        return lacking_files(found.applications, sets)
 
     async def _read_upgrade(self) -> str:
         notice, _ = await find_notice(self._parts.stores, self._parts.keyring)

@@ -23,6 +23,7 @@ from threefold.engine.check.log_check import check_log
 from threefold.engine.check.queries import Level, PreflightFinding, judge, query_primary, try_replication
 from threefold.engine.failover.preflight import check_readiness
 from threefold.engine.health.active_site import PrimaryAddress
+from threefold.engine.health.applications import lacking_files
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.words import duration
 from threefold.storage.quorum.object_keys import WRAPPED
@@ -103,9 +104,8 @@ async def _primary(parts: Components, primary: PrimaryAddress, site: str) -> lis
         agents=tuple({each.standby for each in parts.settings.files}),
         awaited=primary.agents,
     )
-    if not parts.settings.files:
-        known = (each.application for each in facts.databases)
-        findings += [without_files(each) for each in known if each and each.needs_files]
+    known = (each.application for each in facts.databases if each.application)
+    findings += map(without_files, lacking_files(known, [each.name for each in parts.settings.files]))
     findings += await _files(parts, primary.dsn, site)
     return [connection, *findings, _binaries(parts, int(facts.settings["server_version_num"]) // 10000)]
 

@@ -18,13 +18,13 @@ _COLOURS: Final = {"unprotected": "red", "unknown": "yellow", "degraded": "yello
 
 
 def files_lines(status: ProtectionStatus) -> list[RenderableType]:
+    warnings: list[RenderableType] = [
+        line
+        for each in map(without_files, status.applications)
+        for line in (f"[yellow]{escape(each.detail)}[/]", f"  [bold]hint:[/] {escape(each.remedy)}")
+    ]
     if not status.files:
-        warnings = [without_files(each) for each in status.applications]
-        return [
-            line
-            for each in warnings
-            for line in (f"[yellow]{escape(each.detail)}[/]", f"  [bold]hint:[/] {escape(each.remedy)}")
-        ] or [NO_FILES]
+        return warnings or [NO_FILES]
     rows = table("files", "state", "RPO now", "commits wait", "number", "size", spare=("number", "size"))
     for each in status.files:
         known = each.status
@@ -36,7 +36,7 @@ def files_lines(status: ProtectionStatus) -> list[RenderableType]:
             f"{known.files:,}" if known else "",
             size(known.bytes) if known else "",
         )
-    return [rows]
+    return [rows, *warnings]
 
 
 def coloured(state: Protection) -> str:

@@ -8,7 +8,7 @@ schema of its tables.
 from __future__ import annotations
 
 import tomllib
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, replace
 from functools import cache
 from pathlib import Path
@@ -68,6 +68,23 @@ class Application:
     def needs_files(self) -> bool:
         """Whether a default installation loses data if only its database is recovered."""
         return any(not each.optional for each in self.preset.files)
+
+
+def may_lack_files(sets: Iterable[str]) -> bool:
+    """Whether [[files]] has only keys, or nothing. ``sets``: its names, which `threefold init` takes from presets."""
+    keys = {each.name for preset in presets().values() for each in preset.files if each.keys}
+    return all(any(f"{name}-".startswith(f"{key}-") for key in keys) for name in sets)
+
+
+def lacking_files(found: Iterable[Application], sets: Collection[str]) -> tuple[Application, ...]:
+    """The applications that need files which these sets do not have, each with only those files."""
+    if not may_lack_files(sets):
+        return ()
+    rest = (
+        replace(each, preset=replace(each.preset, files=tuple(f for f in each.preset.files if not (sets and f.keys))))
+        for each in found
+    )
+    return tuple(each for each in rest if each.needs_files)
 
 
 @cache

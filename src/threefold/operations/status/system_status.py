@@ -48,7 +48,7 @@ class ProtectionStatus:
     """What is measured within about two seconds. None: unknown, or absent. ``site``: that of [system].
 
     ``assessment`` covers the database and the ``files``; ``database``: the former alone. ``applications``: the known
-    ones that need [[files]], if the settings have none.
+    ones that need [[files]], if the settings have none, or only keys.
     """
 
     system: str
