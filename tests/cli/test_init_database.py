@@ -198,6 +198,8 @@ def test_stores_of_every_kind(primary: Cluster, run: Init, tmp_path: Path, monke
         ({"database": "{dsn} password=hidden"}, "rejected the login: password authentication failed"),
         ({"database": "{dsn} dbname=absent"}, '"absent" does not exist'),
         ({"role": "admin", "database": "{admin}"}, "is not stored"),
+        ({"role": "admin", "database": "{dsn} user=app password=of-the-app"}, "is not stored"),
+        ({"role": "owning", "database": "{admin}"}, "is not stored"),
         ({"database": "{dsn} port={unused}"}, "cannot connect"),
         ({"application": "sap"}, "no preset"),
         ({"name": "My CRM"}, "invalid --name"),

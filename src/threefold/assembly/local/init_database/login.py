@@ -48,12 +48,11 @@ _VARIABLES: Final = {
 }
 _EXAMPLE: Final = "postgresql://USER@HOST:5432/DATABASE"
 _ROLE_FACTS: Final = """
-SELECT rolname, current_database() AS database, rolreplication,
+SELECT rolname, current_database() AS database, rolreplication, rolname = session_user AS is_given,
   rolsuper OR rolcreaterole OR rolcreatedb OR rolbypassrls OR EXISTS (SELECT FROM pg_shdepend d
     WHERE d.refobjid = r.oid AND d.deptype = 'o') OR EXISTS (SELECT FROM pg_roles o
-    WHERE pg_has_role(r.oid, o.oid, 'MEMBER') AND (o.rolsuper OR o.rolcreaterole)) AS powerful,
-  EXISTS (SELECT FROM pg_roles WHERE rolname = %s) AS taken
-FROM pg_roles r WHERE rolname = session_user"""
+    WHERE pg_has_role(r.oid, o.oid, 'MEMBER') AND (o.rolsuper OR o.rolcreaterole)) AS powerful
+FROM pg_roles r WHERE rolname IN (session_user, %s) ORDER BY is_given DESC"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,17 +96,18 @@ def login_of(text: str, role: str, dialogue: Dialogue) -> Login:
 
 def _accepted(given: dict[str, str], role: str, dialogue: Dialogue) -> Login:
     reader = make_conninfo(**given | {"client_encoding": "UTF8"})
-    facts = asyncio.run(_role_facts(reader, role))
+    facts, *taken = asyncio.run(_role_facts(reader, role))
     user, found = facts["rolname"], asyncio.run(recognise(reader))
-    if user == role and facts["powerful"]:
+    only_replicates = facts["rolreplication"] and not facts["powerful"]
+    if not only_replicates and any(each["powerful"] for each in (facts, *taken) if each["rolname"] == role):
         raise Refused(
             f"the role {role} is an administrator or owns objects, and such a login is not stored",
             hint="name a new role for Threefold: --role NAME",
         )
-    if user == role or (facts["rolreplication"] and not facts["powerful"]):
+    if user == role or only_replicates:
         return Login(_stored(given | {"user": user, "dbname": facts["database"]}), given.get("password"), reader, found)
-    password = dialogue.ask(f"The role {role} exists. Its password", secret=True) if facts["taken"] else ""
-    unknown = facts["taken"] and not password
+    password = dialogue.ask(f"The role {role} exists. Its password", secret=True) if taken else ""
+    unknown = taken and not password
     warning = f"The role {role} exists already: write its password into secrets/threefold.password." if unknown else ""
     server = {name: value for name, value in given.items() if name not in _PERSONAL}
     server["dbname"] = found.applications[0].database if found.applications else facts["database"]
@@ -157,12 +157,12 @@ def _try(given: dict[str, str], dialogue: Dialogue) -> str:
     return ""
 
 
-async def _role_facts(dsn: str, role: str) -> Row:
+async def _role_facts(dsn: str, role: str) -> list[Row]:
+    """Of the given login, and then of ``role`` if that is another one that exists."""
     async with read_only_session(dsn, application_name="threefold init") as sql:
         if sql.pooled:
             raise BadInput("--database names a connection pooler", hint="give the host and port of PostgreSQL itself")
-        (facts,) = await sql.rows(_ROLE_FACTS, role)
-    return facts
+        return await sql.rows(_ROLE_FACTS, role)
 
 
 def _stored(given: dict[str, str]) -> str:
