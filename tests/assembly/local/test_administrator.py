@@ -28,12 +28,12 @@ async def test_the_role_is_created_and_admitted_while_commits_wait(major: int) -
         mode = rules.stat().st_mode
         await server.sql("REVOKE CONNECT ON DATABASE postgres FROM PUBLIC")
         await server.set(synchronous_standby_names="FIRST 2 (threefold, threefold_files)")
-        primary = ExistingPrimary(server.dsn(user="Our role", password="it's secret"))
+        primary = ExistingPrimary(server.dsn(user="Our, role", password="it's secret"))
         administrator, notes = _administrator()
 
         await administrator.prepare_role(primary)
         lines = (await primary.access()).lines
-        assert lines == tuple(f'host {each} "Our role" 127.0.0.1/32 scram-sha-256' for each in ("all", "replication"))
+        assert lines == tuple(f'host {each} "Our, role" 127.0.0.1/32 scram-sha-256' for each in ("all", "replication"))
         await administrator.admit(primary, lines)
 
         async def is_complete() -> bool:
@@ -44,14 +44,19 @@ async def test_the_role_is_created_and_admitted_while_commits_wait(major: int) -
         assert "secret" not in "".join(notes)
 
         notes.clear()
-        other = ExistingPrimary(server.dsn(user="Our role", password="another"))
+        other = ExistingPrimary(server.dsn(user="Our, role", password="another"))
         await administrator.prepare_role(other)
         assert (notes, (await other.access()).sufficient, await is_complete()) == ([], False, True)
 
         with pytest.raises(Refused, match="does not confirm"):
             await administrator.make_commits_wait(primary, ["threefold"], [], sync=True)
+        await server.sql(
+            """SET synchronous_commit = local; ALTER ROLE "Our, role" SET synchronous_commit = REMOTE_APPLY"""
+        )
+        with pytest.raises(Refused, match="remote_apply"):
+            await administrator.make_commits_wait(primary, [], [], sync=True)
         with pytest.raises(Refused, match="not a superuser"):
-            await _administrator("Our role", "it's secret")[0].release(primary)
+            await _administrator("Our, role", "it's secret")[0].release(primary)
         with pytest.raises(Unavailable, match="cannot log in"):
             await _administrator(password="wrong")[0].release(primary)
         assert await asyncio.to_thread(_administrator(password=None)[0].lacks_password, primary)
@@ -59,6 +64,18 @@ async def test_the_role_is_created_and_admitted_while_commits_wait(major: int) -
         commit = await server.begin_unconfirmed("CREATE TABLE t ()")
         assert await administrator.release(primary) == ("FIRST 2 (threefold, threefold_files)", "")
         await commit
+
+
+async def test_a_former_primary_says_nothing_about_commits() -> None:
+    async with cluster(18) as server:
+        await server.server.stop()
+        (server.server.data_dir / "standby.signal").touch()
+        await server.server.start()
+        primary = ExistingPrimary(server.dsn())
+        with pytest.raises(Unavailable, match="is a standby"):
+            await _administrator()[0].release(primary)
+        with pytest.raises(Unavailable, match="is a standby"):
+            await primary.commits()
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root runs PostgreSQL as another user")

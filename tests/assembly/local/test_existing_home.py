@@ -1,5 +1,6 @@
 """What `threefold up` runs for the folder of an existing database."""
 
+import asyncio
 import re
 import shutil
 from pathlib import Path
@@ -7,9 +8,12 @@ from pathlib import Path
 import pytest
 
 from threefold.assembly.local.create import create_home, random_ports
+from threefold.assembly.local.existing_primary import ExistingPrimary
 from threefold.assembly.local.file_agents import local_agents
 from threefold.assembly.local.home import Home
+from threefold.assembly.local.primary_steps import Commits
 from threefold.assembly.local.survey import obstacles
+from threefold.cli.shared.existing_database import after_stop
 from threefold.kernel.errors import BadInput
 
 pytestmark = pytest.mark.usefixtures("quick_passphrases")
@@ -35,6 +39,16 @@ def test_only_stores_of_this_machine_are_served_and_a_lost_one_stops_nothing(tmp
     assert obstacles(home) == []
     with pytest.raises(BadInput, match="no store S1 on this machine"):
         Home.at(home.folder, new_store="S1")
+
+
+def test_commits_wait_for_stopped_stores_even_if_a_draas_server_runs(tmp_path: Path) -> None:
+    class Streaming(ExistingPrimary):
+        async def commits(self) -> Commits:
+            return Commits("threefold", "on", frozenset({"threefold"}))
+
+    facts, lines = asyncio.run(after_stop(_existing_home(tmp_path / "crm"), Streaming("user=threefold")))
+    assert facts == {"commits_wait": True}
+    assert "for S1, S2, S3" in lines[0]
 
 
 def test_an_agent_starts_unasked_only_where_its_files_are(tmp_path: Path) -> None:

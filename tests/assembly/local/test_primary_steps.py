@@ -48,6 +48,17 @@ def test_the_wait_includes_synchronous_commit(level: str | None, sync: bool, wan
     assert wait_settings(_commits("threefold", level), [], sync=sync).get("synchronous_commit") == wanted
 
 
+def test_another_standby_keeps_its_guarantee_and_blocks_no_new_commits() -> None:
+    assert "synchronous_commit" not in wait_settings(_commits("replica", "on"), [], sync=False)
+    with pytest.raises(Refused, match="remote_apply"):
+        wait_settings(_commits("replica", "remote_apply"), [], sync=True)
+    with pytest.raises(Refused, match="replica does not confirm"):
+        wait_settings(_commits("replica", "local"), [], sync=True)
+    assert (
+        wait_settings(Commits("Replica", "local", frozenset({"Replica"})), [], sync=True)["synchronous_commit"] == "on"
+    )
+
+
 @pytest.mark.parametrize(
     ("current", "released"),
     [

@@ -122,5 +122,18 @@ async def test_the_printed_steps_work_and_due_jobs_run(place: Path) -> None:
             await primary.sql("CREATE TABLE with_a_new_store ()")
 
 
+@pytest.mark.nightly
+async def test_up_starts_when_waiting_commits_have_taken_every_connection(place: Path) -> None:
+    async with cluster(18, settings={"fsync": "on", "max_connections": "15"}, all_databases=True) as primary:
+        (uploads := place / "uploads").mkdir()
+        home = await _init(place, primary, "--files", uploads)
+        async with _up(home, RUNNING, *ADMIN):
+            pass
+        # Only the three connections that are reserved for superusers stay free.
+        commits = [await primary.begin_unconfirmed(f"CREATE TABLE t{number} ()") for number in range(12)]
+        async with _up(home, RUNNING):
+            await asyncio.gather(*commits)
+
+
 def _pid(home: Home, name: str) -> int:
     return int(home.pid_file(name).read_text())

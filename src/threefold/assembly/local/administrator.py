@@ -96,7 +96,8 @@ class Administrator:
                 )
             for line in lines:
                 self._note(f"{row['file']}: {line}")
-            query = sql.SQL("COPY (SELECT unnest({}::text[])) TO PROGRAM {} (FORMAT csv, QUOTE E'\\x01')")
+            verbatim = "FORMAT csv, QUOTE E'\\x01', DELIMITER E'\\x02'"
+            query = sql.SQL(f"COPY (SELECT unnest({{}}::text[])) TO PROGRAM {{}} ({verbatim})")
             await _rows(connection, query.format(list(lines), _prepend_command(row["file"])))
             await self._apply(connection, [RELOAD])
 

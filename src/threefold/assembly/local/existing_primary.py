@@ -43,7 +43,10 @@ SELECT current_setting('synchronous_standby_names') AS names,
        (SELECT reset_val FROM pg_settings WHERE name = 'synchronous_commit'
            AND source NOT IN ('global', 'user', 'database', 'database user', 'client')) AS level,
        ARRAY(SELECT application_name FROM pg_stat_replication
-           WHERE state = 'streaming' AND flush_lsn IS NOT NULL) AS confirming
+           WHERE state = 'streaming' AND flush_lsn IS NOT NULL) AS confirming,
+       EXISTS (SELECT FROM pg_db_role_setting, unnest(setconfig) AS setting
+           WHERE lower(setting) = 'synchronous_commit=remote_apply') AS some_apply,
+       pg_is_in_recovery() AS replays
 """
 
 
@@ -65,7 +68,13 @@ class Access:
 
 
 def commits_of(row: dict[str, Any]) -> Commits:
-    return Commits(row["names"], row["level"], frozenset(row["confirming"]))
+    """Raises Unavailable for a standby: its settings say nothing about the primary's commits."""
+    if row["replays"]:
+        raise Unavailable(
+            "the server is a standby, not the primary",
+            hint='after a fail-over, name the primary: --admin "host=HOST port=PORT user=postgres"',
+        )
+    return Commits(row["names"], row["level"], frozenset(row["confirming"]), row["some_apply"])
 
 
 class ExistingPrimary:
@@ -91,6 +100,14 @@ class ExistingPrimary:
         """Raises ThreefoldError."""
         async with read_only_session(self.dsn, application_name=_NAME) as sql:
             return commits_of((await sql.rows(COMMITS))[0])
+
+    async def waits_for_us(self) -> bool:
+        """False if that is unknown. It uses a replication connection, which max_connections does not limit."""
+        with suppress(ThreefoldError):
+            async with await ReplicationLink.connect(self.dsn, application_name=_NAME) as link:
+                if await link.show("in_hot_standby") == "off":
+                    return bool(Commits(await link.show("synchronous_standby_names"), None, frozenset()).awaited)
+        return False
 
     async def has_slot(self, slot: str) -> bool:
         """Raises ThreefoldError."""

@@ -43,11 +43,15 @@ class Rights:
 
 @dataclass(frozen=True, slots=True)
 class Commits:
-    """What commits wait for, and the standbys that confirm now. ``level``: synchronous_commit, if it is known."""
+    """What commits wait for, and the standbys that confirm now. ``level``: synchronous_commit, if it is known.
+
+    ``some_apply``: a role or a database sets synchronous_commit to remote_apply.
+    """
 
     names: str
     level: str | None
     confirming: frozenset[str]
+    some_apply: bool = False
 
     @property
     def awaited(self) -> list[str]:
@@ -96,21 +100,35 @@ def access_line(database: str, role: str, address: str, *, tls: bool) -> str:
 def wait_settings(commits: Commits, agents: Sequence[str], *, sync: bool) -> dict[str, str]:
     """The settings to change, so that commits wait for the DRaaS server and the agents. Raises Refused."""
     current = commits.names
-    if others := [
-        name for name in listed_standbys(current) if not _is_ours(name) and not our_ack_is_required(current, name)
-    ]:
+    others = [name for name in listed_standbys(current) if not _is_ours(name)]
+    if optional := [name for name in others if not our_ack_is_required(current, name)]:
         raise Refused(
-            f"synchronous_standby_names = {current!r} lets PostgreSQL choose among {', '.join(others)}, and "
+            f"synchronous_standby_names = {current!r} lets PostgreSQL choose among {', '.join(optional)}, and "
             "PostgreSQL cannot combine a choice with a standby that every commit needs",
             hint=f"list only the standbys that every commit needs; without others: {wanted_standby_names(agents)!r}",
         )
     changes = {}
     if set(commits.awaited) != {APPLICATION_NAME, *agents}:
         changes["synchronous_standby_names"] = wanted_standby_names(agents, current=current)
-    levels = ("on", "remote_write") if sync else ("remote_write",)
-    if commits.level is not None and canonical(commits.level) not in levels:
-        changes["synchronous_commit"] = levels[0]
-    return changes
+    return changes | _level_setting(commits, others, sync=sync)
+
+
+def _level_setting(commits: Commits, others: Sequence[str], *, sync: bool) -> dict[str, str]:
+    """synchronous_commit also applies to the ``others``, so it is never lowered for them. Raises Refused."""
+    level = commits.level and canonical(commits.level)
+    if commits.some_apply or (others and level == "remote_apply"):
+        raise Refused(
+            "commits with synchronous_commit = remote_apply would wait for Threefold for ever",
+            hint="if no reader of a standby relies on it, set it to on; `threefold check` shows where it is set",
+        )
+    if level in {None, "remote_write"} or (level == "on" and (sync or others)):
+        return {}
+    if absent := sorted(set(others) - {name.lower() for name in commits.confirming}):
+        raise Refused(
+            f"{', '.join(absent)} does not confirm, so commits would hang once they wait for standbys",
+            hint="start it, or take it out of synchronous_standby_names",
+        )
+    return {"synchronous_commit": "on" if sync else "remote_write"}
 
 
 def released_names(current: str) -> str | None:

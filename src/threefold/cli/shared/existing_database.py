@@ -12,10 +12,12 @@ from threefold.assembly.bootstrap.components import primary_of
 from threefold.assembly.local.administrator import Administrator
 from threefold.assembly.local.existing_primary import ExistingPrimary
 from threefold.assembly.local.home import Home
+from threefold.assembly.local.processes import accepts_connections
 from threefold.cli.shared.common import ask_passphrase
 from threefold.cli.shared.output import Output
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.majority import QUORUM, STORES
 
 
 def configured_primary(home: Home) -> ExistingPrimary:
@@ -44,7 +46,11 @@ async def after_stop(home: Home, primary: ExistingPrimary) -> tuple[dict[str, An
         commits = await primary.commits()
     except ThreefoldError as error:
         return {"commits_wait": None}, [f"Whether commits wait now is unknown: {escape(error.message)}", *commands]
-    if absent := [name for name in commits.awaited if name not in commits.confirming]:
+    absent = [name for name in commits.awaited if name not in commits.confirming]
+    if commits.awaited and not absent:  # a DRaaS server that runs as a service still needs two stores
+        stopped = [store.name for store in home.local_stores if not accepts_connections(home.address(store))()]
+        absent = stopped if STORES - len(stopped) < QUORUM else []
+    if absent:
         return {"commits_wait": True}, [f"[bold red]Commits now wait[/] for {', '.join(absent)}.", *commands]
     if commits.awaited:
         return {"commits_wait": False}, ["Another DRaaS server confirms the commits."]

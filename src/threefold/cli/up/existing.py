@@ -75,12 +75,11 @@ class _Protection:
             }
             self._output.result(facts, *text.stores_only(self._home, self.primary, list(stack.children)))
             await asyncio.Event().wait()
-        await self._prepare(await self._reach_primary())
+        await self._prepare(await self._reach_primary(stack))
         if self._given.new_store is not None:  # only now: a recovery must not read an empty store
             await begin_store(stack, self._given.new_store, self._reports)
-        is_first = not (await self.primary.commits()).awaited and not await self.primary.has_slot(
-            primary_of(self._home.settings).slot
-        )
+        slot = primary_of(self._home.settings).slot
+        is_first = not (self.began or await self.primary.waits_for_us() or await self.primary.has_slot(slot))
         if is_first:
             await self._check(stack, refuse=True)
         await self._start_servers(stack)
@@ -108,8 +107,11 @@ class _Protection:
         await stack.start_stores(but=new)
         stack.restart_stores(self._reports)
 
-    async def _reach_primary(self) -> Access:
-        """Wait until the active site's primary answers. Until then the stores can serve a recovery."""
+    async def _reach_primary(self, stack: Stack) -> Access:
+        """Wait until the active site's primary answers. Until then the stores can serve a recovery.
+
+        Waiting commits can have taken all its connections. Only our servers end that, so they then start first.
+        """
         settings, reported = self._home.settings, False
         while True:
             system = ""
@@ -120,13 +122,18 @@ class _Protection:
                         self.primary = ExistingPrimary(active.dsn)
             try:
                 access = await self.primary.access()
+                if isinstance(access.error, Unavailable) and await self.primary.waits_for_us():
+                    raise access.error  # a server in another language: this may be "too many clients"
                 # The recovered server answers before `recover` has ended. A copy next to a primary delays nothing.
                 if not (reported and is_present("recover", system)):
                     return access
             except Unavailable as error:
-                if not reported:
+                if not self.began and await self.primary.waits_for_us():
+                    self._output.warn(f"{error.message}. Its commits wait for Threefold, so the servers start now")
+                    await self._start_servers(stack)
+                elif not (reported or self.began):
                     self._output.warn(text.primary_away(self._home, self.primary, error))
-                reported = True
+                    reported = True
             await self._clock.sleep(_PRIMARY_POLL_S)
 
     async def _prepare(self, access: Access) -> None:
@@ -176,6 +183,8 @@ class _Protection:
             )
 
     async def _start_servers(self, stack: Stack) -> None:
+        if self.began:
+            return
         settings = self._home.settings
         self._output.note("starting the DRaaS server")
         self.began = True

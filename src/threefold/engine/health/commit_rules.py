@@ -12,6 +12,7 @@ from enum import Enum
 from typing import Final
 
 from threefold.engine.health.active_site import APPLICATION_NAME
+from threefold.kernel.sql_text import identifier, literal
 
 FILES_STANDBY: Final = "threefold_files"  # the default application_name of a files agent
 
@@ -69,8 +70,7 @@ def wanted_standby_names(agents: Iterable[str] = (), *, current: str = "", us: s
 
 def set_standby_names(value: str) -> str:
     """The statements that put ``value`` into force."""
-    literal = value.replace("'", "''")
-    return f"ALTER SYSTEM SET synchronous_standby_names = '{literal}'; SELECT pg_reload_conf();"
+    return f"ALTER SYSTEM SET synchronous_standby_names = {literal(value)}; SELECT pg_reload_conf();"
 
 
 def listed_standbys(names: str) -> tuple[str, ...]:
@@ -79,7 +79,7 @@ def listed_standbys(names: str) -> tuple[str, ...]:
 
 def _quoted(name: str) -> str:
     plain = re.fullmatch("[a-z_][a-z0-9_]*", name) and name not in {"any", "first"}
-    return name if plain else '"' + name.replace('"', '""') + '"'
+    return name if plain else identifier(name)
 
 
 _LIST: Final = r'((?:[^()"]|"(?:[^"]|"")*")*)'
