@@ -91,6 +91,19 @@ async def test_a_restore_gets_the_content_that_its_row_describes(shop):
     assert [path.read_bytes() for path in folder.iterdir()] == [b"first"] * 2
 
 
+async def test_a_gone_link_returns_with_its_gone_target(shop):
+    folder = shop.site.home / "uploads/6"
+    folder.mkdir()
+    (folder / "target").write_bytes(b"offer")
+    (folder / "link").symlink_to("target")
+    (folder / "dangling").symlink_to("never stored")
+    await attach(shop.site, 6, "6/other", b"other")
+    await shop.sql("INSERT INTO attachments VALUES ('6/link', 6), ('6/dangling', 6)")
+    done = await shop.undo(await deleted(shop, 6), restore_files=True)
+    assert states(done) == {"6/other": "restored", "6/link": "restored", "6/dangling": "lost"}
+    assert (folder / "link").read_bytes() == b"offer"
+
+
 async def test_what_cannot_be_checked_is_reported_and_stops_a_requested_restore(shop):
     await attach(shop.site, 3, "3/offer", b"offer")
     transaction = await deleted(shop, 3)

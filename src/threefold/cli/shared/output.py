@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import json
 import logging
+import os
 import re
 import sys
 from collections.abc import Iterable, Iterator, Mapping
@@ -62,8 +63,8 @@ class Output:
         if stdout_is_log():
             _log_result(human)
             return
-        # Output to a pipe or file has no terminal width: use one that fits every table.
-        console = Terminal(width=None if sys.stdout.isatty() else _WIDE)
+        # Output to a pipe or file has no terminal width: without COLUMNS, use one that fits every table.
+        console = Terminal(width=None if sys.stdout.isatty() or os.environ.get("COLUMNS", "").isdecimal() else _WIDE)
         with console.capture() as captured:
             for part in human:
                 console.print(part, soft_wrap=getattr(part, "soft_wrap", isinstance(part, str)))

@@ -236,6 +236,9 @@ class FilesCopy:
         await self._sync()
         self._failed, self._compared_at = restored.problems(), self._clock.monotonic()
         self._report("files compared", count=restored.files, fetched=restored.fetched, failed=restored.failed.count)
+        if not trusted and root.parent == self._place.folder and _is_open_to_all(root):
+            hint = f"give {root.parent} the application's group and mode 750"
+            self._report("all users of this machine can enter the copy", level="warning", folder=str(root), hint=hint)
         return restored
 
     async def _sweep(
@@ -336,6 +339,13 @@ class FilesCopy:
     async def close(self) -> None:
         self._catalogue = self._moment = None
         await self._opened.aclose()
+
+
+def _is_open_to_all(path: Path) -> bool:
+    """The standby does not close the folder itself, which could lock the application out after a switch."""
+    with suppress(OSError):
+        return bool(path.stat().st_mode & 0o005) and all(each.stat().st_mode & 0o001 for each in path.parents)
+    return False
 
 
 async def _versions_at(catalogue: Catalogue, moment: Moment, paths: Iterable[bytes]) -> list[Version]:

@@ -3,7 +3,7 @@
 A switch is refused
 
 - if the active site looks healthy, and the switch is neither planned nor forced with --yes;
-- if a switch to another site is in progress;
+- if a switch to another site is in progress, or one with the files although the request is without them;
 - if the target has no agent, and its data directory is not on this machine;
 - if it is planned, and the standby is not ready, is far behind, or lacks files.
 """
@@ -69,10 +69,16 @@ def check_request(request: SwitchRequest, *, forced: bool) -> None:
     """Raises Refused, with the reason and what to do. ``forced``: the operator insists although the source is fine."""
     check_site(request)
     active = request.active
-    if active.under_way and active.switch is not None and active.switch.target != request.to:
+    running = active.switch if active.under_way else None
+    if running and running.target != request.to:
         raise Refused(
-            f"switch {active.switch_number} to {active.switch.target} is under way ({active.step})",
+            f"switch {active.switch_number} to {running.target} is under way ({active.step})",
             hint="wait for it, or abandon it: threefold failover --abandon",
+        )
+    if request.without_files and running and not running.order.facts.get("without_files"):
+        raise Refused(
+            f"switch {active.switch_number} is under way with the files, which --without-files cannot change",
+            hint="omit the option, or run `threefold failover --abandon` and then this command again",
         )
     if active.under_way:
         return  # the command continues this switch

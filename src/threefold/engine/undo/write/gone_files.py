@@ -90,9 +90,9 @@ class GoneFiles:
                 return
             moment, versions = catalogue.moment_at(self.at), dict[bytes, Version]()
             for reference in gone:
-                path = folder.resolve(reference.path)
-                if path and (version := await _version_for(catalogue, moment, path, reference)):
-                    versions[path], states[reference] = version, FileState.RESTORABLE
+                if needed := await _versions_for(catalogue, moment, folder, reference):
+                    versions |= needed
+                    states[reference] = FileState.RESTORABLE
             if not (restore and versions):
                 return
             chosen = as_tree(_with_parents(catalogue, moment, versions))
@@ -103,7 +103,7 @@ class GoneFiles:
             raise ThreefoldError(done.problems()[0], hint="remove the cause")
         written = [each for each in gone if states[each] is FileState.RESTORABLE]
         wrong = await asyncio.to_thread(_faulty, folder, written)
-        states |= {each: FileState.DIFFERENT if each in wrong else FileState.RESTORED for each in written}
+        states |= {each: wrong.get(each, FileState.RESTORED) for each in written}
 
 
 def _folder_of(files: ReferencedSet) -> Folder:
@@ -124,6 +124,21 @@ def _chosen(catalogue: Catalogue, moment: Moment, path: bytes) -> Version | None
     """The path's version at the moment, or its last one before."""
     first = next(catalogue.select(moment, under=path, deleted=True), None)
     return first.version if first and first.version.path == path else None
+
+
+async def _versions_for(
+    catalogue: Catalogue, moment: Moment, folder: Folder, reference: Reference
+) -> dict[bytes, Version]:
+    """The gone links that lead to the row's file, and the file if it is gone too. Empty if the stores lack one."""
+    found, path = dict[bytes, Version](), folder.resolve(reference.path)
+    while path and path not in found and (version := await _version_for(catalogue, moment, path, reference)):
+        found[path] = version
+        if version.kind is not Kind.LINK:
+            return found
+        path = folder.resolve(os.path.join(os.path.dirname(path), version.target))  # noqa: PTH118, PTH120 - bytes
+        if path is None or await asyncio.to_thread(os.path.lexists, folder.root / os.fsdecode(path)):
+            return found
+    return {}
 
 
 async def _version_for(catalogue: Catalogue, moment: Moment, path: bytes, reference: Reference) -> Version | None:
