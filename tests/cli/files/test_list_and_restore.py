@@ -82,6 +82,23 @@ async def test_deleted_files_are_restored_when_named(capsys: pytest.CaptureFixtu
     assert (tmp_path / "docs/old/b").read_bytes() == b"b"
 
 
+@pytest.mark.usefixtures("written")
+async def test_a_path_can_be_absolute_or_escaped_as_in_the_list(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    sets = [SimpleNamespace(name=name, path=path, is_bucket=False) for name, path in (("all", "."), ("docs", "docs"))]
+    monkeypatch.setattr(KeyOptions, "settings", SimpleNamespace(files=sets, path=Path("/srv").joinpath))
+    for path in ("docs/[red]\\x1b\\xff", "/srv/docs/a.pdf"):
+        await restore(RestoreOptions(path=path, into=tmp_path))
+    assert found_in(tmp_path) == {b"": FOLDER, b"[red]\x1b\xff": b"odd", b"a.pdf": b"second"}
+
+
+@pytest.mark.usefixtures("written")
+async def test_a_piped_table_obeys_columns(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]) -> None:
+    monkeypatch.setenv("COLUMNS", "60")
+    assert max(map(len, (await _listed(capsys)).splitlines())) <= 60
+
+
 async def test_a_different_file_is_kept_and_a_damaged_one_is_named(
     written: WrittenSet, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:
@@ -89,10 +106,13 @@ async def test_a_different_file_is_kept_and_a_damaged_one_is_named(
     with pytest.raises(Refused, match="has other content at 1 path"):
         await restore(RestoreOptions(path="docs/a.pdf", into=tmp_path))
     assert (tmp_path / "a.pdf").read_bytes() == b"mine"
+    assert capsys.readouterr().out.startswith(f"Nothing was restored as {tmp_path}/a.pdf.")
     await written.damage(b"odd")
     with pytest.raises(Damaged, match="1 file could not be restored"):
         await restore(RestoreOptions(path="docs", into=tmp_path))
-    assert "[red]\\x1b\\xff: files/journal/docs/" in capsys.readouterr().out
+    printed = capsys.readouterr().out
+    assert "Restored 1 of 2 files" in printed
+    assert "[red]\\x1b\\xff: files/journal/docs/" in printed
     assert (tmp_path / "docs/a.pdf").read_bytes() == b"second"
 
 

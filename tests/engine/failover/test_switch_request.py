@@ -8,7 +8,7 @@ from datetime import UTC, datetime
 import pytest
 
 from threefold.engine.failover.agent_beacon import AgentStatus
-from threefold.engine.failover.switching.steps import Active
+from threefold.engine.failover.switching.steps import Active, Step, StepKind, Switch
 from threefold.engine.failover.switching.switch_request import SwitchRequest, check_site, describe
 from threefold.kernel.errors import Refused
 
@@ -33,6 +33,14 @@ def test_only_a_planned_switch_is_refused_for_missing_files() -> None:
     assert "first copy" in plan["refused"]["error"]
     assert describe(replace(request, without_files=True), NOW, forced=False)["refused"] is None
     assert describe(replace(request, planned=False), NOW, forced=False)["refused"] is None
+
+
+@pytest.mark.parametrize("ordered_without", [False, True])
+def test_a_switch_under_way_cannot_drop_its_files(ordered_without: bool) -> None:
+    order = Step(StepKind.ORDERED, "", "", 0, {"to": "cloud", "source": "office", "without_files": ordered_without})
+    request = replace(TO_CLOUD, active=replace(OFFICE_ACTIVE, under_way=True, switch=Switch(1, (order,), 1)))
+    assert describe(request, NOW, forced=False)["refused"] is None
+    assert bool(describe(replace(request, without_files=True), NOW, forced=False)["refused"]) != ordered_without
 
 
 def test_a_switch_to_the_active_site_is_refused() -> None:

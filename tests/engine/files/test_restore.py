@@ -79,7 +79,17 @@ async def test_the_name_of_an_owner_counts_before_its_number(tmp_path: Path, mon
     written = await _stored({b"": b"1"}, user=b"root", uid=4242, group=b"no-such-group", gid=4343, mode=0o2755)
     done = await _restore(written, tmp_path / "t")
     assert (given, (tmp_path / "t").stat().st_mode & 0o7777) == ({(0, 4343)}, 0o755)
-    assert done.notes() == ["this machine has no group no-such-group: the stored numbers are used"]
+    assert done.notes()[0] == "this machine has no group no-such-group: the stored numbers are used"
+
+
+@pytest.mark.parametrize(("user", "mode"), [(b"root", 0o4750), (b"", 0o750)])
+async def test_a_setuid_bit_needs_only_the_users_name_and_is_never_lost_silently(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, user: bytes, mode: int
+) -> None:
+    monkeypatch.setattr(os, "fchown", lambda *_: None)
+    done = await _restore(await _stored({b"": b"1"}, user=user, mode=0o4750), tmp_path / "t")
+    assert (tmp_path / "t").stat().st_mode & 0o7777 == mode
+    assert ["setgid bit of 1 entry was left out" in each for each in done.notes()] == ([] if user else [True])
 
 
 async def test_without_the_right_to_set_an_owner_there_is_a_note_and_no_set_id_bit(
@@ -105,6 +115,7 @@ async def test_set_id_bits_that_a_service_may_not_set_are_left_out(
     monkeypatch.setattr(os, "fchmod", restricted)
     done = await _restore(await _stored({b"": FOLDER}, mode=0o2775), tmp_path / "t")
     assert (done.complete, (tmp_path / "t").stat().st_mode & 0o7777) == (True, 0o775)
+    assert done.without_set_id == 1
 
 
 @pytest.mark.parametrize("existing", Existing)

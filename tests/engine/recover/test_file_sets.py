@@ -3,21 +3,28 @@
 from __future__ import annotations
 
 import json
+import re
+from dataclasses import replace
+from datetime import timedelta
+from functools import partial
 from pathlib import Path
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from tests.support.storage.files import write_files
-from tests.support.storage.written_versions import FOLDER, Content, WrittenSet, found_in
+from tests.support.storage.written_versions import BEGAN, FOLDER, Content, WrittenSet, found_in
+from threefold.cli.recover.files import FilesOutcome
 from threefold.engine.eject.file_sets import export_sets
+from threefold.engine.eject.readme import _files_section
 from threefold.engine.recover.destination import MARKER
 from threefold.engine.recover.file_sets import FilesRequest, RecoveredSet, only_files_remain, recover_files
 from threefold.engine.recover.files_moment import moment_json
 from threefold.engine.recover.targets import Immediate, Latest
 from threefold.engine.recover.verify import VerifyReport
 from threefold.engine.recover.verify_files import verify_set
-from threefold.kernel.errors import BadInput
+from threefold.kernel.errors import BadInput, ThreefoldError
 from threefold.kernel.progress import NoProgress
 from threefold.storage.files.choice import Moment
 from threefold.storage.files.compaction import compact
@@ -119,6 +126,74 @@ async def test_another_export_follows_deletions_and_keeps_the_deleted_files(
     assert found_in(tmp_path / "files/docs") == DOCS | {b"old": FOLDER, b"own": b"not in this store"}
     assert found_in(tmp_path / "deleted-files/docs") == {b"": FOLDER, b"old": FOLDER, b"old/c": b"third"}
     assert (found.files, found.deleted_files, found.problems) == (2, 1, [])
+
+
+async def test_a_store_that_is_behind_only_adds_to_an_export(written: WrittenSet, tmp_path: Path) -> None:
+    store, stores = written.memory["S2"], written.stores
+    behind = dict(store.objects)
+    await written.store({b"a": b"newer"})
+    export = partial(export_sets, store, stores.keyring, stores.clock, ["docs"], Moment(0, 1), tmp_path, NoProgress())
+    await export()
+    (tmp_path / "files/docs/b").unlink()
+    store.objects.clear()
+    store.objects.update(behind)
+    assert (await export())[0].problems == []
+    assert found_in(tmp_path / "files/docs") == DOCS | {b"a": b"newer"}
+
+
+def _steps(sets: dict[str, RecoveredSet], folder: Path, master: str = "env:KEY") -> str:
+    settings: Any = SimpleNamespace(
+        files=(), files_standbys=["threefold_files"], folder=folder,
+        keys=SimpleNamespace(master=master), system=SimpleNamespace(data_dir=None),
+    )  # fmt: skip
+    outcome = FilesOutcome(list(sets.values()))
+    outcome.raise_failure()
+    return "\n".join([*outcome.lines(), *outcome.next_steps(settings)])
+
+
+@pytest.mark.parametrize("with_settings", [False, True])
+async def test_a_renamed_set_is_marked_and_never_sent_to_its_path(
+    written: WrittenSet, tmp_path: Path, with_settings: bool
+) -> None:
+    live, store, stores = str(tmp_path / "live"), written.memory["S2"], written.stores
+    uploads = WrittenSet(written.memory, "uploads", live)
+    for changes in (DOCS, {b"a": b"newer"}):
+        await uploads.store(changes)
+    configured = {"uploads": live, "a-key": f"{live}/etc/key"} if with_settings else {}
+    text = _steps(await _recover(written, tmp_path, production=True, configured=configured), tmp_path)
+    assert (tmp_path / "live/a").read_bytes() == b"newer"
+    assert re.search("docs is no longer protected .* last change was at 2026-11-22.10:00", text)
+    assert "Put the files" not in text
+    assert "for: a-key, uploads." in text
+    sets = await export_sets(
+        store, stores.keyring, stores.clock, ["docs", "uploads"], Moment(0, 1), tmp_path, NoProgress(), configured
+    )
+    assert "Do not copy `files/docs`: docs is no longer protected" in _files_section(sets)
+    assert _files_section(sets).count(live) == 1
+
+
+async def test_a_set_that_was_added_after_the_target_is_no_failure(written: WrittenSet, tmp_path: Path) -> None:
+    moment = replace(Moment(0, 1), end=0, at=BEGAN - timedelta(hours=1))
+    (tmp_path / "data" / MARKER).write_text(json.dumps({"files": {"target": "latest", "moment": moment_json(moment)}}))
+    text = _steps(await _recover(written, tmp_path), tmp_path)
+    assert "so it has no files for this moment" in text
+    assert "threefold files restore docs --into DIR" in text
+    assert not only_files_remain(tmp_path / "data", Latest())
+
+
+async def test_a_set_that_was_never_stored_gets_no_hint_to_repeat(written: WrittenSet, tmp_path: Path) -> None:
+    with pytest.raises(ThreefoldError, match="not all files of new") as raised:
+        _steps(await _recover(written, tmp_path, configured={"new": "/srv/new"}), tmp_path)
+    assert "same command" not in raised.value.hint
+
+
+async def test_the_next_step_in_a_folder_of_init_is_up(written: WrittenSet, tmp_path: Path) -> None:
+    (tmp_path / "threefold.toml").touch()
+    sets = await _recover(written, tmp_path, production=True)
+    assert "set synchronous_standby_names" in _steps(sets, tmp_path)
+    text = _steps(sets, tmp_path, "file:keys/master.key")
+    assert text.endswith(f"threefold up {tmp_path} --admin postgres")
+    assert "files run" not in text
 
 
 def test_a_folder_inside_the_database_is_refused(tmp_path: Path) -> None:

@@ -207,3 +207,19 @@ async def test_completion_does_not_give_up_a_file_while_the_stores_are_away(
     monkeypatch.setattr(files_copy, "restore_files", outage)
     with pytest.raises(Unavailable):
         await site.start().complete(site.moment)
+
+
+@pytest.mark.parametrize(("mode", "warned"), [(0o755, True), (0o750, False)])
+async def test_a_copy_that_all_users_can_enter_is_reported(tmp_path: Path, mode: int, warned: bool) -> None:
+    written, events = WrittenSet(), []
+    await written.store({b"": FOLDER}, mode=0o755)
+    tmp_path.chmod(mode)
+
+    async def newest() -> Moment:
+        return Moment(0, 1)
+
+    place = CopyPlace(tmp_path / "docs", tmp_path, excluding([]))
+    copy = FilesCopy(written.stores, place, newest, NoProgress(), lambda event, **_: events.append(event))
+    await copy.update()
+    await copy.close()
+    assert ("other users may be able to read the copy" in events) == warned

@@ -149,7 +149,12 @@ def _steps(result: DrillResult) -> Table:
     rows.columns[2].justify = "right"
     for step in result.steps:
         colour = "yellow" if step.outcome == "passed" and step.not_passed else _COLOURS[step.outcome]
-        rows.add_row(step.title, f"[{colour}]{step.verdict}[/]", duration(step.seconds))
+        only_role = (
+            step.name == "application" and step.outcome == "skipped" and any(c.passed for c in result.application)
+        )
+        rows.add_row(
+            step.title, f"[{colour}]{'only as a role' if only_role else step.verdict}[/]", duration(step.seconds)
+        )
     return rows
 
 

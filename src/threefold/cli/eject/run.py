@@ -31,6 +31,7 @@ async def eject(given: EjectOptions) -> None:
                 progress=progress,
                 to=given.to,
                 programs=partial(_program_folder, parts),
+                configured=[each.name for each in parts.settings.files],
             )
     output.result(asdict(result), *_human(result))
     if incomplete := [each.name for each in result.files if each.problems]:
@@ -61,5 +62,6 @@ def _human(result: EjectResult) -> list[Table | str]:
         rows.add_row(f"files/{each.name}", f"{plural(each.files, 'file')} ({size(each.bytes)}){deleted}")
     skipped = [f"[yellow]skipped:[/] {name}: {why}" for name, why in result.skipped.items()]
     skipped += [f"[red]incomplete:[/] {each.name}: {escape(line)}" for each in result.files for line in each.problems]
+    skipped += [f"[yellow]{escape(each.retired)}[/]" for each in result.files if each.retired]
     single = f"Only {result.store} was read: it may lack the latest changes."
     return [rows, *skipped, single, f"To recover from it with PostgreSQL alone, see {result.to}/README.md"]

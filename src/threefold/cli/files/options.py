@@ -79,7 +79,9 @@ class RestoreOptions(KeyOptions, work="run:restore"):
     threefold files restore attachments --at 2026-11-22T10:15:00Z --into /srv/old
     """
 
-    path: Annotated[str, typer.Argument(help="A set, or a folder or file in it.", metavar="NAME/PATH")]
+    path: Annotated[
+        str, typer.Argument(help="A set, a folder or file in it, or its absolute path.", metavar="NAME/PATH")
+    ]
     into: Annotated[Path, typer.Option(help="The folder to write into. It is created if necessary.", metavar="DIR")]
     at: At = None
     deleted: Annotated[bool, typer.Option("--deleted", help="Also restore the deleted files of a folder.")] = False

@@ -6,10 +6,12 @@ import os
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from datetime import datetime
+from pathlib import Path
 
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import Components
+from threefold.assembly.settings.sections import Settings
 from threefold.cli.files import listing
 from threefold.cli.files.options import ListOptions, RestoreOptions
 from threefold.engine.files.restore import restore_files
@@ -31,8 +33,9 @@ async def list_files(given: ListOptions) -> None:
     if given.path is None:
         await _list_sets(given, at)
         return
-    name, path = _parse_path(given.path)
+    name, path = _parse_path(given.path, given.settings)
     async with given.open("list") as parts, _catalogue(parts, name, given.from_store, output.note) as catalogue:
+        path = _stored_path(catalogue, path)
         first = _first(catalogue, path, at)
         if incomplete := catalogue.incomplete(catalogue.moment_at(at)):
             output.warn(escape(incomplete))
@@ -60,8 +63,7 @@ async def _list_sets(given: ListOptions, at: datetime | None) -> None:
 
 async def restore(given: RestoreOptions) -> None:
     output, at = given.output, read_moment(given.at) if given.at else None
-    name, path = _parse_path(given.path)
-    target = given.into.absolute() / (os.fsdecode(path.rpartition(b"/")[2]) or name)
+    name, path = _parse_path(given.path, given.settings)
     left_out = 0
     keep_large_blocks()
 
@@ -74,6 +76,8 @@ async def restore(given: RestoreOptions) -> None:
                 left_out += each.version.kind is not Kind.FOLDER
 
     async with given.open("recover") as parts, _catalogue(parts, name, given.from_store, output.note) as catalogue:
+        path = _stored_path(catalogue, path)
+        target = given.into.absolute() / (os.fsdecode(path.rpartition(b"/")[2]) or name)
         chosen = selected(catalogue, deleted=_first(catalogue, path, at).why is Why.DELETED or given.deleted)
         with output.progress() as progress:
             done = await restore_files(catalogue.stores, catalogue, chosen, target, progress, under=path, follow=False)
@@ -97,19 +101,43 @@ async def restore(given: RestoreOptions) -> None:
 def _restored_line(done: Restored, target: str) -> str:
     links = f" and {plural(done.links, 'link')}" if done.links else ""
     there = f"; {done.unchanged:,} already there" if done.unchanged else ""
-    missing = "" if done.complete else f", [red]except {done.failed.count + done.conflicts.count:,}[/]"
+    if not done.written and (done.unchanged or not done.complete):
+        return f"Nothing was restored as [bold]{escape(target)}[/]{there}."
     what = f"{plural(done.files, 'file')} ({size(done.size)}){links}"
-    return f"Restored {what} as [bold]{escape(target)}[/]{missing}{there}."
+    part = f"{done.written:,} of " if done.written < done.files + done.links else ""
+    return f"Restored {part}{what} as [bold]{escape(target)}[/]{there}."
 
 
-def _parse_path(text: str) -> tuple[str, bytes]:
+def _parse_path(text: str, settings: Settings) -> tuple[str, bytes]:
     """The name of the set, and the path in it. Raises BadInput."""
-    name, _, rest = text.partition("/")
+    name, _, rest = (_in_set(Path(text), settings) if text.startswith("/") else text).partition("/")
     path = b"/".join(each for each in os.fsencode(rest).split(b"/") if each not in {b"", b"."})
     if name in {"", ".", ".."} or not is_safe(path):
         hint = "write the name of a set, then the path in it; `threefold files list` shows the sets"
-        raise BadInput(f"invalid path {shown(os.fsencode(text))}: it must be NAME or NAME/PATH, without ..", hint=hint)
+        rule = "it must be NAME, NAME/PATH, or an absolute path in a set of the settings, without .."
+        raise BadInput(f"invalid path {shown(os.fsencode(text))}: {rule}", hint=hint)
     return name, path
+
+
+def _in_set(path: Path, settings: Settings) -> str:
+    """An absolute path as NAME/PATH in the innermost set that has it; "" if there is none."""
+    roots = {each.name: settings.path(Path(each.path)) for each in settings.files if not each.is_bucket}
+    found = [
+        Path(name, path.relative_to(root))
+        for name, given in roots.items()
+        for root in (given.absolute(), Path(os.path.realpath(given)))
+        if path.is_relative_to(root)
+    ]
+    return str(min(found, key=lambda each: len(each.parts), default=""))
+
+
+def _stored_path(catalogue: Catalogue, path: bytes) -> bytes:
+    """A path that is written with the escapes of `shown`, as it is stored. A name with these characters comes first."""
+    if b"\\" not in path or catalogue.versions(path):
+        return path
+    plain, depth = path.partition(b"\\")[0].rpartition(b"/")[0], path.count(b"/") + 1
+    stored = (b"/".join(key.split(b"\0")[:depth]) for key, _ in catalogue.table.walk(plain))
+    return next((each for each in stored if shown(each) == shown(path)), path)
 
 
 @asynccontextmanager

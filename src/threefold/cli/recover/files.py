@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import shlex
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, replace
@@ -12,13 +13,14 @@ from typing import Any
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import Components
+from threefold.assembly.local.home import Home
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.shared.words import moment
 from threefold.engine.health.commit_rules import wanted_standby_names
 from threefold.engine.recover.destination import shown_path
 from threefold.engine.recover.file_sets import FilesRequest, RecoveredSet, recover_files
 from threefold.engine.recover.run import only_store
-from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.errors import NotFound, ThreefoldError
 from threefold.kernel.progress import Progress
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.kernel.words import plural, size
@@ -43,6 +45,7 @@ class FilesOutcome:
                 "complete": each.complete,
                 "error": each.error.message if each.error else None,
                 "incomplete": each.incomplete or None,
+                "no_longer_protected": each.retired or None,
                 **(each.restored.facts() if each.restored else {}),
                 "notes": each.notes,
             }
@@ -50,11 +53,20 @@ class FilesOutcome:
         ]
 
     def lines(self) -> list[str]:
-        return [line for each in self.sets for line in _set_lines(each)]
+        return [line for each in self.sets for line in (*_set_lines(each), *self._retired_lines(each))]
+
+    def _retired_lines(self, found: RecoveredSet) -> list[str]:
+        if not found.retired:
+            return []
+        later = (each.name for each in self.sets if each.added_later and each.original == found.original)
+        return [
+            f"  [yellow]{escape(found.retired)}[/]",
+            *(f"  it had the path of {name} before that set was added" for name in later),
+        ]
 
     def next_steps(self, settings: Settings) -> list[str]:
         """What protects the files of a server that replaces the old one."""
-        placed = [each for each in self.sets if each.into and not each.error]
+        placed = [each for each in self.sets if each.into and not each.error and not each.retired]
         steps = [
             f"Put the files of {each.name} into {escape(shown_path(each.original))}, or point the application and "
             "\\[\\[files]] path at their new place."
@@ -63,6 +75,9 @@ class FilesOutcome:
         ]
         if unknown := [each.name for each in placed if each.name not in {known.name for known in settings.files}]:
             steps.append(f"Add a \\[\\[files]] table to the settings for: {', '.join(unknown)}.")
+        if _is_folder_of_up(settings):
+            command = escape(f"threefold up {shlex.quote(str(settings.folder))} --admin postgres")
+            return [*steps, f"To protect the database and its files again:  {command}"] if placed else steps
         if placed:
             steps.append("Start `threefold files run` on the host that has the files.")
         if placed and settings.files_standbys:
@@ -80,11 +95,12 @@ class FilesOutcome:
             hint = next(
                 (each.error.hint for each in failed if each.error), "`threefold verify --deep` shows the damage"
             )
+            futile = all(isinstance(each.error, NotFound) for each in failed)
             raise ThreefoldError(
                 f"the database is recovered, but not all files of {', '.join(each.name for each in failed)}",
-                hint="; ".join(filter(None, (hint, "" if "same command" in hint else again))),
+                hint="; ".join(filter(None, (hint, "" if futile or "same command" in hint else again))),
             )
-        if reasons := [each.incomplete for each in self.sets if each.incomplete]:
+        if reasons := [each.incomplete for each in self.sets if each.incomplete and not each.added_later]:
             raise ThreefoldError(
                 f"the database is recovered, but files may be missing: {'; '.join(reasons)}",
                 hint="all that the stores have for this moment is restored; `threefold files list` shows later files",
@@ -122,6 +138,13 @@ async def files_recovery(
         await cancel_and_wait(listing)
 
 
+def _is_folder_of_up(settings: Settings) -> bool:
+    """Whether `init --database` has written these settings, or `up` has protected an existing database with them."""
+    home = Home(settings.folder, settings)
+    used = settings.keys.master == "file:keys/master.key" or (home.folder / "schedule.json").exists()
+    return used and home.config.exists() and not home.owns_primary
+
+
 def _paths(settings: Settings) -> dict[str, str]:
     return {
         each.name: each.path if each.is_bucket else str(settings.path(Path(each.path)).absolute())
@@ -132,6 +155,11 @@ def _paths(settings: Settings) -> dict[str, str]:
 def _set_lines(found: RecoveredSet) -> list[str]:
     if found.error:
         return [f"[red]The files of {found.name} are not recovered:[/] {escape(found.error.message)}."]
+    if found.added_later:
+        return [
+            f"[yellow]{found.incomplete}, so it has no files for this moment.[/]",
+            f"  for its newest files:  threefold files restore {found.name} --into DIR",
+        ]
     done, where = found.restored, f"[bold]{escape(shown_path(str(found.into)))}[/]"
     if done is None:
         return [f"{where} contains the files of {found.name}, from the earlier run."]

@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
+import json
 import os
-from collections.abc import Iterable, Iterator
-from dataclasses import dataclass, field
+from collections.abc import Collection, Iterable, Iterator
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, field, replace
 from itertools import chain
 from pathlib import Path
 from typing import Final
 
 from threefold.engine.files.restore import Existing, restore_files
-from threefold.engine.recover.destination import disk_errors
+from threefold.engine.files.restore_result import Listing
+from threefold.engine.files.retired import retired_sets
+from threefold.engine.recover.destination import disk_errors, write_durably
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, NotFound
 from threefold.kernel.keys import Keyring
@@ -23,11 +27,15 @@ from threefold.storage.stores.store import ObjectStore
 
 FILES: Final = "files"
 DELETED_FILES: Final = "deleted-files"
+_POSITIONS: Final = "threefold-eject-files.json"  # for each set, the newest line, run and slot that were exported
 
 
 @dataclass(slots=True)
 class ExportedSet:
-    """``problems``: one line for each of the first files that are missing, or the reason why all are."""
+    """``problems``: one line for each of the first files that are missing, or the reason why all are.
+
+    ``retired``: a sentence, if the set is no longer protected.
+    """
 
     name: str
     original: str = ""
@@ -35,6 +43,7 @@ class ExportedSet:
     bytes: int = 0
     deleted_files: int = 0
     problems: list[str] = field(default_factory=list)
+    retired: str = ""
 
 
 async def export_sets(  # noqa: PLR0917 - as the other exports
@@ -45,17 +54,35 @@ async def export_sets(  # noqa: PLR0917 - as the other exports
     moment: Moment,
     to: Path,
     progress: Progress,
+    configured: Collection[str] = (),
 ) -> list[ExportedSet]:
     """Write the sets, or bring those of an earlier export up to date. Raises Unavailable, BadInput."""
     sets = [ExportedSet(name) for name in sorted(names)]
+    async with AsyncExitStack() as stack:
+        catalogues = []
+        for each in sets:
+            stores = SetStores({store.name: store}, keyring, clock, each.name, note=progress.note)
+            try:
+                catalogues.append(await stack.enter_async_context(open_catalogue(stores)))
+                await _export(each, stores, catalogues[-1], moment, to, progress)
+            except (Damaged, NotFound) as error:
+                each.problems.append(error.message)
+        retired = retired_sets(catalogues, configured)
     for each in sets:
-        stores = SetStores({store.name: store}, keyring, clock, each.name, note=progress.note)
-        try:
-            async with open_catalogue(stores) as catalogue:
-                await _export(each, stores, catalogue, moment, to, progress)
-        except (Damaged, NotFound) as error:
-            each.problems.append(error.message)
+        each.retired = retired.get(each.name, "")
     return sets
+
+
+def _advance(to: Path, catalogue: Catalogue, moment: Moment) -> bool:
+    """Record how far this store has the set. False: an earlier export came from a store that was further ahead."""
+    path, name = to / _POSITIONS, catalogue.stores.name
+    position = [moment.line, catalogue.summary.run, catalogue.summary.count]
+    with disk_errors(to):
+        saved = json.loads(path.read_text()) if path.exists() else {}
+        if position < saved.get(name, []):
+            return False
+        write_durably(path, json.dumps(saved | {name: position}))
+    return True
 
 
 async def _export(
@@ -70,18 +97,21 @@ async def _export(
         # All files are compared, because of a power failure.
         done = await restore_files(
             stores, catalogue, chain([first], rest), to / folder / found.name, progress,
-            existing=Existing.REPLACE,
+            existing=Existing.REPLACE if newest else Existing.KEEP,
             trusted_before_ns=0, follow=False,
         )  # fmt: skip
-        found.problems += done.problems()
+        found.problems += (done if newest else replace(done, conflicts=Listing())).problems()
         for note in done.notes() if folder == FILES else ():
             progress.note(f"{found.name}: {note}")
         return done.files, done.size
 
-    found.original = catalogue.source
+    found.original, newest = catalogue.source, _advance(to, catalogue, moment)
+    if not newest:
+        progress.note(f"{found.name}: this store is behind the earlier export, so only missing files are added")
     if incomplete := catalogue.incomplete(moment):
         found.problems.append(incomplete)
-    found.files, found.bytes = await write(FILES, _current(catalogue, moment, to / FILES / found.name))
+    current = _current(catalogue, moment, to / FILES / found.name) if newest else catalogue.select(moment)
+    found.files, found.bytes = await write(FILES, current)
     deleted = (each for each in catalogue.select(moment, deleted=True) if each.why is Why.DELETED)
     found.deleted_files, _ = await write(DELETED_FILES, deleted)
 
@@ -89,7 +119,7 @@ async def _export(
 def _current(catalogue: Catalogue, moment: Moment, exported: Path) -> Iterator[Chosen]:
     """The files of the moment, and a deletion for each exported file that the store records as deleted.
 
-    Other files stay: they may come from a store that was further ahead, or from the user.
+    Other files stay: they may come from the user.
     """
     for each in catalogue.select(moment, deleted=True):
         if each.why is not Why.DELETED:

@@ -139,8 +139,10 @@ before one of them, use its position as `recovery_target_lsn`, with `recovery_ta
 def _files_section(sets: Sequence[ExportedSet]) -> str:
     if not sets:
         return ""
-    rows = "\n".join(f"| `{FILES}/{each.name}` | `{shown_path(each.original)}` | {each.files:,} |" for each in sets)
+    current = [each for each in sets if not each.retired]
+    rows = "\n".join(f"| `{FILES}/{each.name}` | `{shown_path(each.original)}` | {each.files:,} |" for each in current)
     problems = "".join(f"\nIncomplete: {each.name}: {line}\n" for each in sets for line in each.problems)
+    problems += "".join(f"\nDo not copy `{FILES}/{each.name}`: {each.retired}.\n" for each in sets if each.retired)
     return f"""
 ## The application's files
 These belong to the end of the WAL, and are not encrypted. Copy them to their places first, as root with `cp -a`:

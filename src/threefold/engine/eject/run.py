@@ -107,13 +107,15 @@ async def eject(
     to: Path,
     open_log: LogOpener = open_quorum_log,
     programs: Callable[[int], Path | None] = lambda _: None,
+    configured: Sequence[str] = (),
 ) -> EjectResult:
     """Export the store to the folder ``to``, or continue an earlier export there.
 
-    ``programs``: returns the folder of PostgreSQL's programs for a major version, where this machine has them. Raises
-    Refused for a folder with other content, NotFound, Damaged, Unavailable.
+    ``programs``: returns the folder of PostgreSQL's programs for a major version, where this machine has them.
+    ``configured``: the sets of files in the settings. Raises Refused for a folder with other content, NotFound,
+    Damaged, Unavailable.
     """
-    sources = _Sources(store, keyring, clock, progress, open_log, programs)
+    sources = _Sources(store, keyring, clock, progress, open_log, programs, configured)
     catalogue = await Vault({store.name: store}, keyring, clock, note=progress.note).catalogue()
     parts = sorted({summary.part for summary in catalogue.summaries} or {0}, reverse=True)
     done = await _export_part(sources, to, parts[0], with_files=True)
@@ -142,6 +144,7 @@ class _Sources:
     progress: Progress
     open_log: LogOpener
     programs: Callable[[int], Path | None]
+    configured: Sequence[str]
 
 
 def _usable(catalogue: Catalogue, extent: LogExtent, part: int) -> tuple[list[Summary], dict[str, str]]:
@@ -243,7 +246,9 @@ async def _export_files(sources: _Sources, log: OpenLog, snapshots: Sequence[Sum
     last = await last_moment(choose(snapshots, extent, Latest()), log, snapshots, None, sources.clock.now())
     committed_at = last or max(each.stopped for each in snapshots)
     moment = Moment(extent.part, extent.timeline, forks, extent.end, extent.end, committed_at)
-    return await export_sets(store, sources.keyring, sources.clock, names, moment, to, sources.progress)
+    return await export_sets(
+        store, sources.keyring, sources.clock, names, moment, to, sources.progress, sources.configured
+    )
 
 
 async def _export_snapshot(vault: Vault, summary: Summary, into: Path, progress: Progress) -> int:

@@ -44,21 +44,27 @@ class Owners:
 
     def __init__(self) -> None:
         self.refused = 0
+        self.without_set_id = 0
         self.unknown: set[str] = set()
         self._ids: dict[tuple[bytes, bytes], tuple[int | None, int | None]] = {}
         self._lock = threading.Lock()
 
     def attributes(self, version: Version) -> Attributes:
-        """A file gets no set-id bits if one of its names is unknown here: the number may belong to another account."""
+        """A file gets no set-id bit for an owner without a name here: the number may belong to another account."""
         owner = version.user, version.group
         if owner not in self._ids:
             self._ids[owner] = self._id("user", version.user), self._id("group", version.group)
         (uid, gid), mode = self._ids[owner], stat.S_IMODE(version.mode)
-        if (uid is None or gid is None) and version.kind is Kind.FILE:
-            mode &= ~_SET_ID
+        if version.kind is Kind.FILE:
+            mode &= ~(stat.S_ISUID * (uid is None) | stat.S_ISGID * (gid is None))
         return Attributes(
             mode, version.uid if uid is None else uid, version.gid if gid is None else gid, version.mtime_ns
         )
+
+    def count_lost_bits(self, wanted: int, given: int) -> None:
+        if wanted & ~given & _SET_ID:
+            with self._lock:
+                self.without_set_id += 1
 
     def _id(self, kind: str, name: bytes) -> int | None:
         text = os.fsdecode(name)
@@ -85,6 +91,8 @@ class Owners:
             os.fchmod(descriptor, mode)
         except PermissionError:  # as in a service with RestrictSUIDSGID
             os.fchmod(descriptor, mode & ~_SET_ID)
+        if counted and wanted.mode & _SET_ID:
+            self.count_lost_bits(wanted.mode, os.fstat(descriptor).st_mode)
         os.utime(descriptor, ns=(wanted.mtime_ns, wanted.mtime_ns))
 
     def apply_to_link(self, folder: int, name: bytes, wanted: Attributes) -> None:

@@ -55,6 +55,7 @@ class Restored:
     links: int = 0
     size: int = 0
     fetched: int = 0
+    written: int = 0  # files and links
     unchanged: int = 0
     removed: int = 0
     seconds: float = 0.0
@@ -63,6 +64,7 @@ class Restored:
     conflicts: Listing = field(default_factory=Listing)
     extra: dict[Why, Listing] = field(default_factory=dict)
     wrong_owners: int = 0
+    without_set_id: int = 0
     unknown_owners: list[str] = field(default_factory=list)
 
     @property
@@ -79,6 +81,11 @@ class Restored:
             )
         elif self.unknown_owners:
             notes.append(f"this machine has no {', no '.join(self.unknown_owners)}: the stored numbers are used")
+        if self.without_set_id:
+            notes.append(
+                f"the setuid or setgid bit of {plural(self.without_set_id, 'entry', 'entries')} was left out, because "
+                "its user or group has no name here, or this process may not set it: use chmod"
+            )
         return notes
 
     def problems(self) -> list[str]:

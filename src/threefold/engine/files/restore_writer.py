@@ -120,6 +120,7 @@ class Writer:
                 return
         elif found is None or self._make_room(folders, path):
             os.symlink(version.target, name, dir_fd=folder)
+            self.result.written += 1
         else:
             return
         self._owners.apply_to_link(folder, name, self._owners.attributes(version))
@@ -170,6 +171,7 @@ class Writer:
 
     def _file(self, folders: Folders, path: bytes, version: Version, *, overwrite: bool) -> list[Piece]:
         chunks, wanted = version.chunks, self._owners.attributes(version)
+        self._owners.count_lost_bits(version.mode, wanted.mode)
         if len(chunks) == 1:
             return [Piece(path, chunks[0], 0, 1, True, overwrite, *wanted)]
         if not chunks:
@@ -220,6 +222,8 @@ class Writer:
                     return
                 self._owners.apply(descriptor, piece.attributes)
         disk.publish(folder, partial, name, overwrite=piece.overwrite)
+        with self._lock:
+            self.result.written += 1
 
     def _is_last(self, piece: Piece) -> bool:
         with self._lock:
@@ -241,6 +245,7 @@ class Writer:
                 except OSError as error:
                     self.result.failed.add(self.set_path(path), _reason(error))
         self.result.wrong_owners, self.result.unknown_owners = self._owners.refused, sorted(self._owners.unknown)
+        self.result.without_set_id = self._owners.without_set_id
 
 
 def _reason(error: OSError) -> str:

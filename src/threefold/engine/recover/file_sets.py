@@ -17,6 +17,7 @@ from pathlib import Path
 from typing import Any
 
 from threefold.engine.files.restore import Existing, Restored, restore_files
+from threefold.engine.files.retired import began_us, retired_sets
 from threefold.engine.recover.destination import Destination, disk_errors, existing_parent, read_marker, shown_path
 from threefold.engine.recover.files_moment import parse_moment
 from threefold.engine.recover.targets import Target
@@ -24,9 +25,10 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, NotFound, Refused, ThreefoldError
 from threefold.kernel.keys import Keyring
 from threefold.kernel.progress import Progress
+from threefold.kernel.time_text import iso
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.set_stores import SetStores
-from threefold.storage.files.version import Kind
+from threefold.storage.files.version import Kind, time_of
 from threefold.storage.stores.store import ObjectStore
 
 
@@ -51,17 +53,18 @@ class FilesRequest:
         if self.into and not existing_parent(self.into).is_dir():
             raise BadInput(f"{existing_parent(self.into)} is not a folder", hint="name a folder with --files-into")
 
-    def candidates(self, name: str, original: str) -> list[Path]:
-        """A set's possible paths, the preferred one first. Not the original, if the settings have only other sets."""
-        wanted = self.production and not self.into and (name in self.configured or not self.configured)
-        return [*([Path(original)] if wanted and original.startswith("/") else []), self.folder / name]
+    def candidates(self, found: RecoveredSet) -> list[Path]:
+        """A set's possible paths, the preferred one first."""
+        wanted = self.production and not self.into and not found.retired and found.original.startswith("/")
+        return [*([Path(found.original)] if wanted else []), self.folder / found.name]
 
 
 @dataclass(slots=True)
 class RecoveredSet:
     """``original``: its path or URL on the old site. ``restored``: None after an ``error``, or if it was done.
 
-    ``incomplete``: why the stores themselves may lack files of this moment.
+    ``incomplete``: why the stores themselves may lack files of this moment. ``retired``: a sentence, if it is no longer
+    protected. ``added_later``: its protection began after this moment, for which it has no files.
     """
 
     name: str
@@ -72,6 +75,8 @@ class RecoveredSet:
     notes: list[str] = field(default_factory=list)
     incomplete: str = ""
     resumed: bool = False
+    retired: str = ""
+    added_later: bool = False
 
     @property
     def complete(self) -> bool:
@@ -107,18 +112,25 @@ async def recover_files(
         progress.note("the database is recovered; its files follow")
     async with AsyncExitStack() as stack:
         ready = []
-        for each in sets:  # all paths are taken first, because one set may be inside another
+        for each in sets:
             set_stores = SetStores(stores, keyring, clock, each.name, note=progress.note)
             try:
                 progress.step("files-plan", f"{each.name}: reading the list of files", unit="objects")
                 catalogue = await stack.enter_async_context(open_catalogue(set_stores))
-                recovery.take_path(each, catalogue)
-                ready.append((each, set_stores, catalogue))
+                if recovery.has_files(each, catalogue):
+                    ready.append((each, catalogue))
             except ThreefoldError as error:
                 each.error = error
-        for each, set_stores, catalogue in ready:
+        retired = retired_sets([catalogue for _, catalogue in ready], request.configured)
+        for each, catalogue in ready:  # all paths are taken first, because one set may be inside another
+            each.retired = retired.get(each.name, "")
             try:
-                await recovery.restore(each, set_stores, catalogue)
+                recovery.take_path(each, catalogue)
+            except ThreefoldError as error:
+                each.error = error
+        for each, catalogue in ready:
+            try:
+                await recovery.restore(each, catalogue.stores, catalogue)
             except ThreefoldError as error:
                 each.error = error
     if all(each.written for each in sets):
@@ -134,19 +146,27 @@ class _FilesRecovery:
         self._record: dict[str, Any] = {"taken": {}, "done": [], **(read_marker(request.data_dir) or {})["files"]}
         self._moment = parse_moment(self._record["moment"])
 
-    def take_path(self, found: RecoveredSet, catalogue: Catalogue) -> None:
+    def has_files(self, found: RecoveredSet, catalogue: Catalogue) -> bool:
+        """False for a set that was added later. Raises NotFound for any other without files at this moment."""
         found.original = self._request.configured.get(found.name, catalogue.source)
         found.incomplete = catalogue.incomplete(self._moment)
-        root = next(catalogue.select(self._moment), None)
-        if root is None:
-            raise NotFound(
-                found.incomplete or "the stores have none of its files for this moment",
-                hint=f"`threefold files restore {found.name} --into DIR` restores its newest state",
-            )
+        if next(catalogue.select(self._moment), None):
+            return True
+        began, at = time_of(began_us(catalogue)), self._moment.at
+        if at and at < began and not catalogue.lost:
+            found.added_later, found.incomplete = True, f"{found.name} is protected only since {iso(began)}"
+            return False
+        raise NotFound(
+            found.incomplete or "the stores have none of its files for this moment",
+            hint=f"`threefold files restore {found.name} --into DIR` restores its newest state",
+        )
+
+    def take_path(self, found: RecoveredSet, catalogue: Catalogue) -> None:
+        root = next(catalogue.select(self._moment))
         kind = Kind.FOLDER if root.version.path else root.version.kind
         taken = self._record["taken"]
         obstacles: list[str] = []
-        for path in self._request.candidates(found.name, found.original):
+        for path in self._request.candidates(found):
             found.resumed = taken.get(str(path)) == found.name
             why = "belongs to another set" if str(path) in taken else _obstacle(path, kind)
             if found.resumed or not why:

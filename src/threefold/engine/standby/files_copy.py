@@ -238,7 +238,7 @@ class FilesCopy:
         self._report("files compared", count=restored.files, fetched=restored.fetched, failed=restored.failed.count)
         if not trusted and root.parent == self._place.folder and _is_open_to_all(root):
             hint = f"give {root.parent} the application's group and mode 750"
-            self._report("all users of this machine can enter the copy", level="warning", folder=str(root), hint=hint)
+            self._report("other users may be able to read the copy", level="warning", folder=str(root), hint=hint)
         return restored
 
     async def _sweep(
@@ -344,7 +344,7 @@ class FilesCopy:
 def _is_open_to_all(path: Path) -> bool:
     """The standby does not close the folder itself, which could lock the application out after a switch."""
     with suppress(OSError):
-        return bool(path.stat().st_mode & 0o005) and all(each.stat().st_mode & 0o001 for each in path.parents)
+        return bool(path.stat().st_mode & 0o005) and bool(path.parent.stat().st_mode & 0o001)
     return False
 
 

@@ -28,7 +28,7 @@ from threefold.operations.drill.sandbox import Sandbox
 
 _COMMAND: Final = "The application's command logs in and writes"
 _URL: Final = "The test instance logs in and writes"
-_OWNER: Final = "A role logs in, reads and writes"
+_OWNER: Final = "A database role, in place of the application, can read and write"
 _WITHOUT_COPY_S: Final = 5.0
 _RECONNECT_S: Final = 30.0  # for a pool that has just failed to connect
 _RETRY_S: Final = 1.0
