@@ -173,8 +173,8 @@ def _summary(result: DrillResult) -> Table:
         rows.add_row("Cost", f"{_money(cost.money, cost.currency)}: {requests}, {read} read")
     first = result.deviations[0] if result.deviations else None
     rows.add_row("Deviations", f"{len(result.deviations)}, for {first.owner}, by {first.due}" if first else "none")
-    for each in result.deviations if result.outcome == "passed" else ():
-        rows.add_row("", f"- {escape(each.text)}")
+    for deviation in result.deviations if result.outcome == "passed" else ():
+        rows.add_row("", f"- {escape(deviation.text)}")
     if result.outcome == "passed":
         rows.add_row("Limits", f"{escape(result.not_checked[0])} The report lists the others.")
     return rows
