@@ -10,7 +10,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Damaged, Unavailable, UnknownMasterKey
@@ -35,6 +35,7 @@ _READ_BYTES: Final = 8 * 2**20
 _PAUSES_S: Final = (0.05, 2.0)
 _ABSENCE_GRACE_S: Final = 0.5  # the third store may have the only copy of an entry that was never confirmed
 _PRESENCE_GRACE_S: Final = 0.05  # cancelling a request costs its connection
+_STAGGER_S: Final = 2.0
 _THIRD_COPY_S: Final = 10.0
 _THIRD_COPY_BYTES: Final = 32 * 2**20
 _HINT: Final = "two of the three stores are needed: see `threefold status`"
@@ -140,9 +141,11 @@ class SetStores:
     async def _ask(
         self, key: str, decode: Callable[[str, bytes, Keyring], T], found: Copies[T], grace: Callable[[], float | None]
     ) -> None:
+        reading: list[asyncio.Task[Any]] = []
+
         async def ask(name: str) -> None:
             try:
-                body = await _header(self.stores[name], key)
+                body = await _header(self.stores[name], key, reading, lambda: grace() == _PRESENCE_GRACE_S)
                 if isinstance(body, bytes):
                     found.valid[name] = decode(key, body, self.keyring)
                 elif isinstance(body, Gone):
@@ -291,12 +294,21 @@ def read_groups(wanted: Sequence[tuple[bytes, Place]]) -> Iterator[Sequence[tupl
             first, size = end, 0
 
 
-async def _header(store: ObjectStore, key: str) -> bytes | Gone | Unknown:
-    """The object up to the end of its header. Raises Damaged."""
+async def _header(
+    store: ObjectStore, key: str, reading: list[asyncio.Task[Any]], enough: Callable[[], bool]
+) -> bytes | Gone | Unknown:
+    """The object up to the end of its header. Raises Damaged.
+
+    One copy of a long header is usually ``enough``, so this first waits a while for the tasks that are ``reading`` one.
+    """
     start = await store.read(key, length=_FIRST_READ_BYTES)
     if not isinstance(start, bytes) or (end := objects.header_end(key, start)) <= len(start):
         return start
-    return await store.read(key, length=end)
+    earlier = reading[:]
+    reading.extend(filter(None, [asyncio.current_task()]))
+    if earlier:
+        await asyncio.wait(earlier, timeout=_STAGGER_S)
+    return Unknown("not needed") if enough() else await store.read(key, length=end)
 
 
 async def stored_sets(stores: Mapping[str, ObjectStore]) -> list[str]:
