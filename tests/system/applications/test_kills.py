@@ -1,4 +1,4 @@
-"""Real applications lose their database, their files and a store together, under load, and serve every attachment again.
+"""Real applications lose their database, their files and a store together, under load, and serve every attachment.
 
 Each case runs with one application, and at night also with the other one.
 """
