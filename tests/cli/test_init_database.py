@@ -164,6 +164,12 @@ def test_a_role_that_does_not_exist_never_gets_pgpassword_and_can_have_a_preset(
     assert settings.files[0].references
 
 
+def test_a_missing_path_may_be_misspelt(primary: Cluster, run: Init, tmp_path: Path) -> None:
+    with pytest.raises(BadInput) as error:
+        run(_as_app(primary), files=[str(tmp_path / "flies")])
+    assert error.value.hint.startswith("check its spelling")
+
+
 def test_a_role_of_that_name_with_another_password_is_reported(primary: Cluster, run: Init) -> None:
     result, _ = run(primary.dsn(), role="streamer")
     assert "streamer exists already" in result["warnings"][0]
@@ -186,6 +192,7 @@ def test_stores_of_every_kind(primary: Cluster, run: Init, tmp_path: Path, monke
     assert result["stores"][0] > port
     assert [each.resolve() for each in (settings.folder / "storage").iterdir()] == [tmp_path / "disk"]
     assert any((tmp_path / "disk").iterdir())
+    assert three.folder == tmp_path / "disk"
     assert {stat.S_IMODE(each.stat().st_mode) for each in (settings.folder / "secrets").iterdir()} == {0o600}
     assert "secret-of-s1" not in (settings.folder / "threefold.toml").read_text() + json.dumps(result)
 
@@ -238,6 +245,7 @@ def test_bad_input_leaves_nothing_and_shows_no_secret(
 @pytest.mark.long
 def test_a_terminal_is_asked_for_what_is_missing(primary: Cluster, files: Path, tmp_path: Path) -> None:
     answers = [
+        ("Password of app: ", "mistyped"),
         ("Password of app: ", "of-the-app"),
         ("Store S1 [", "s3://one/crm"),
         ("endpoint", "https://s1.example"),
@@ -245,6 +253,8 @@ def test_a_terminal_is_asked_for_what_is_missing(primary: Cluster, files: Path, 
         ("access key id", "key-of-s1"),
         ("secret access key: ", "secret-of-s1"),
         ("Store S2 [", ""),
+        ("Store S3 [", str(files)),
+        ("Store S3 [", str(files / "2026/12/a.pdf/b")),
         ("Store S3 [", str(tmp_path / "disk")),
         ("for none [", str(tmp_path / "absent")),
         ("cannot read", str(files)),

@@ -89,6 +89,7 @@ async def test_root_needs_no_password_on_the_primarys_host() -> None:
         await _administrator(user, None)[0].prepare_role(primary)
         assert os.geteuid() == 0
         assert (await primary.access()).lines[0] == "local all threefold scram-sha-256"
+        assert await _administrator(user, None)[0].release(ExistingPrimary(server.dsn(user="threefold"))) == ("", "")
 
 
 @pytest.mark.parametrize("login", ["user=postgres password=x", "postgresql://postgres:x@db"])

@@ -66,3 +66,16 @@ def test_an_agent_starts_unasked_only_where_its_files_are(tmp_path: Path) -> Non
     assert agents(two_hosts, "none") == []
     with pytest.raises(BadInput, match="standby name c"):
         agents(two_hosts, "c")
+
+
+def test_the_settings_and_secrets_start_the_stores_of_a_new_machine(tmp_path: Path) -> None:
+    home = _existing_home(tmp_path / "crm")
+    home.storage("S1").rename(tmp_path / "disk")
+    for lost in ("storage", "keys"):
+        shutil.rmtree(home.folder / lost)
+    home.config.write_text(home.config.read_text().replace('name = "S1"', 'name = "S1"\nfolder = "../disk"'))
+    home = Home.at(home.folder)
+    home.link_stores()
+    assert (home.has_storage("S1"), obstacles(home, stores_only=True)) == (True, [])
+    (key,) = obstacles(home)
+    assert "--stores-only` runs, restore it with the passphrase: threefold keys export" in key.hint

@@ -142,7 +142,7 @@ SCANNING = replace(AGENT, sync_state="async", flushed=None)
         ({"lags_s": {"threefold_files": 11.0}}, ["blocked: .*has stopped confirming"]),
         ({"senders": (AGENT, AGENT)}, ["unconfirmed: .*share an application_name"]),
         ({"standby_names": "ANY 1 (threefold, threefold_files)"}, [r"unconfirmed: .*'FIRST 2 \(threefold, threef"]),
-        ({"standby_names": "", "senders": (OURS, SCANNING)}, [r"unconfirmed: .*'ANY 1 \(threefold\)'"]),
+        ({"standby_names": "", "senders": (OURS, SCANNING)}, [r"unconfirmed: .*when threefold_files conf.*FIRST 2"]),
         ({"standby_names": "FIRST 3 (threefold, threefold_files, replica)"}, ["blocked: .*needs 3 standbys, and 2"]),
         (
             {"standby_names": "FIRST 3 (threefold, threefold_files, threefold_files_b)"},

@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import shlex
 import shutil
 import signal
 from collections.abc import AsyncIterator
@@ -90,6 +91,43 @@ async def test_from_an_unprepared_primary_through_a_disaster_to_protected_again(
             result = await _threefold("down", home.folder, "--release", *ADMIN)
             assert (result["released"], result["commits_wait"]) == (True, False)
             await commit
+        finally:
+            recovered.server.kill()
+
+
+@pytest.mark.nightly
+async def test_a_new_machine_with_what_init_says_to_keep_and_a_reinstalled_application(place: Path) -> None:
+    async with cluster(18, settings={"fsync": "on"}, all_databases=True) as primary:
+        (uploads := place / "uploads").mkdir()
+        (uploads / "offer.pdf").write_text("offer")
+        (phrase := place / "phrase").write_text("correct horse battery")
+        stores = [word for name in "abc" for word in ("--store", str(place / name))]
+        home = await _init(place, primary, "--files", uploads, "--passphrase-file", phrase, *stores)
+        async with _up(home, RUNNING, *ADMIN):
+            primary.server.kill()
+        for lost in set(home.folder.iterdir()) - {home.config, home.folder / "secrets"}:
+            shutil.rmtree(lost) if lost.is_dir() else lost.unlink()
+        (uploads / "offer.pdf").rename(uploads / ".keep")
+
+        recovered = replace(primary, server=Server(primary.server.binaries, place / "recovered", primary.server.port))
+        try:
+            async with _up(home, home.key_export, "--stores-only"):
+                await _threefold(*shlex.split(home.key_export)[1:], "--passphrase-file", phrase)
+                target = ("--into", place / "recovered", "--start", "--port", str(primary.server.port), "--production")
+                await _threefold("recover", "--config", home.config, *target)
+            async with _up(home, "is not stored until it has the recovered files", *ADMIN) as up:
+                await recovered.sql("CREATE TABLE commits_do_not_hang ()")
+                assert ".keep" not in str(await _threefold("files", "list", "uploads", "--config", home.config))
+                uploads.rename(place / "uploads.replaced")
+                shutil.move(place / "recovered.files/uploads", uploads)
+                await up.wait_for_output(RUNNING)
+                assert ": protected" in up.output
+            released = await asyncio.to_thread(
+                threefold, "down", str(home.folder), "--release", *ADMIN, PGPASSWORD=PASSWORD
+            )
+            for statement in (line for line in released.stdout.splitlines() if " OWNED " in line):
+                await recovered.sql(statement)
+            assert await recovered.sql("SELECT FROM pg_roles WHERE rolname = 'threefold'") == []
         finally:
             recovered.server.kill()
 

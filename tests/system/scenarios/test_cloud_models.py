@@ -43,7 +43,7 @@ async def test_to_cloud_survives_the_loss_of_the_office_and_a_store() -> None:
         testbed.net.repair_links()  # from here on, requests to S3 fail without waiting for their timeouts
         assert await failover.ended() == 0, failover.output
         checked = await testbed.run("dr", "threefold check --system crm", code=3)
-        assert "not ready to protect: store S3" in checked, "only S3 fails, because the active site is checked"
+        assert "failed checks: store S3" in checked, "only S3 fails, because the active site is checked"
 
         await _fail_back(testbed)
         await _check_ledger(testbed, "db")

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+import asyncio
+import os
+from collections.abc import Callable, Sequence
 from functools import partial
 from pathlib import Path
 
@@ -12,11 +14,13 @@ from threefold.assembly.bootstrap.files_bucket import open_bucket
 from threefold.assembly.bootstrap.files_primary import primary_finder
 from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings
-from threefold.engine.files.agent import Agent
+from threefold.engine.files.agent import Agent, Where
 from threefold.engine.files.folder import Folder, remote_file_system
+from threefold.engine.files.hold import check_hold, hold_file
 from threefold.engine.files.observer import ProtectedSet
-from threefold.kernel.errors import BadInput
+from threefold.kernel.errors import BadInput, Refused
 from threefold.kernel.report import log_event
+from threefold.postgres.replication.connection import ReplicationLink
 from threefold.storage.files.set_stores import SetStores
 
 
@@ -47,7 +51,26 @@ def agent_of(parts: Components, standby: str | None, *, site: str | None = None,
     here = site_of(settings, site or settings.sites()[0].name)
     where = primary_finder(parts, sets, here, named=site is not None)
     protected = [_protected(parts, each, Path(path_at(settings, here, each)), store_all=store_all) for each in sets]
-    return Agent(sets[0].standby, protected, where)
+    return Agent(sets[0].standby, protected, partial(_unless_held, where, parts, protected))
+
+
+async def _unless_held(where: Where, parts: Components, sets: Sequence[ProtectedSet]) -> str | None:
+    """Raises Refused while a set's path lacks the recovered files of this primary (engine/files/hold.py)."""
+    dsn, settings = await where(), parts.settings
+    paths = {hold_file(settings.folder, settings.system.name, each.name): Path(each.location) for each in sets}
+    if dsn is None or not any(map(os.path.lexists, paths)):
+        return dsn
+    async with await ReplicationLink.connect(dsn, application_name="threefold hold", clock=parts.clock) as link:
+        timeline = (await link.identify()).timeline
+    refusals = []
+    for file, path in paths.items():
+        try:
+            await asyncio.to_thread(check_hold, file, path, timeline)
+        except Refused as error:
+            refusals.append(error)
+    if refusals:
+        raise Refused("; ".join(each.message for each in refusals), hint="; ".join(each.hint for each in refusals))
+    return dsn
 
 
 def _protected(parts: Components, each: FileSet, root: Path, *, store_all: bool) -> ProtectedSet:

@@ -5,6 +5,7 @@ Secrets come from files, from the environment or from a prompt, never from argum
 
 from __future__ import annotations
 
+import asyncio
 import os
 from collections.abc import Callable, Mapping
 from pathlib import Path
@@ -16,10 +17,12 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput
 from threefold.kernel.hardening import keep_out_of_dumps
 from threefold.kernel.keys import Keyring
+from threefold.kernel.majority import QUORUM
 from threefold.kernel.shares import RestoredSecret
 from threefold.kernel.wrapped_keys import Opener, Passphrase
 from threefold.operations.upkeep.unwrap import unwrap_from_stores
-from threefold.storage.stores.store import ObjectStore
+from threefold.storage.quorum.object_keys import WRAPPED
+from threefold.storage.stores.store import ObjectStore, Page
 
 PASSPHRASE: Final = "THREEFOLD_PASSPHRASE"  # noqa: S105 - the variable's name
 SHARE_FILES: Final = "THREEFOLD_SHARE_FILES"
@@ -63,6 +66,18 @@ def wrapped_key_of(settings: Settings) -> bytes | None:
     if settings.keys.wrapped is None:
         return None
     return text_file.decode(settings.secret_bytes(settings.keys.wrapped), settings.keys.wrapped).strip().encode()
+
+
+async def wrapped_key_if_needed(settings: Settings, stores: Mapping[str, ObjectStore]) -> bytes | None:
+    """As `wrapped_key_of`, but the file may be missing once two stores hold a copy, as on a new machine."""
+    try:
+        return wrapped_key_of(settings)
+    except BadInput as error:
+        pages = await asyncio.gather(*(store.list(WRAPPED, limit=1) for store in stores.values()))
+        if sum(isinstance(page, Page) and bool(page.objects) for page in pages) >= QUORUM:
+            return None
+        hint = f"it is needed unless two stores answer and hold a copy; {error.hint}"
+        raise BadInput(error.message, hint=hint) from None
 
 
 def opener_of_environment() -> Opener | None:

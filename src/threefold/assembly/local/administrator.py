@@ -32,6 +32,7 @@ from threefold.postgres.conninfo import checked_conninfo
 from threefold.postgres.server_errors import one_line
 
 _SOCKET_DIR: Final = "/var/run/postgresql"  # only PostgreSQL's user can write there, unlike /tmp
+_THIS_HOST: Final = frozenset({"", "localhost", "127.0.0.1", "::1"})
 _OWN_LOGIN: Final = frozenset({"user", "password", "passfile", "sslcert", "sslkey", "sslpassword", "options"})
 # The commits of this session must return while Threefold is down.
 _SESSION: Final = "SET synchronous_commit = local; SET search_path = pg_catalog; SET statement_timeout = '60s'"
@@ -150,7 +151,8 @@ class Administrator:
         except psycopg.Error as error:
             raise Unavailable(
                 f"cannot log in to the primary as {self.name}: {one_line(str(error))}",
-                hint="name a superuser with --admin, and set PGPASSWORD; root on the primary's host needs no password",
+                hint="name a superuser with --admin, and set PGPASSWORD. If pg_hba.conf has `peer` for it, root on the "
+                f"primary's host can name the folder of the server's socket: --admin 'host=/FOLDER user={self.name}'",
             ) from None
         try:
             if connection.info.parameter_status("is_superuser") != "on":
@@ -183,8 +185,12 @@ class Administrator:
         """
         parameters = self._parameters(primary)
         host = parameters.pop("hostaddr", "") or parameters.get("host", "")
-        folder = _SOCKET_DIR if host in {"", "localhost", "127.0.0.1", "::1"} else host
-        if not folder.startswith("/") or not Path(folder, f".s.PGSQL.{parameters.get('port', 5432)}").exists():
+        folder, port = host, parameters.get("port", "5432")
+        if host in _THIS_HOST:
+            folder = _SOCKET_DIR
+            if found := _socket_folder(port):
+                folder, parameters["requirepeer"] = found, self.name  # any user may write in a folder such as /tmp
+        if not folder.startswith("/") or not Path(folder, f".s.PGSQL.{port}").exists():
             return None
         own = os.geteuid()
         with suppress(KeyError, PermissionError, psycopg.Error):
@@ -194,6 +200,18 @@ class Administrator:
             finally:
                 os.seteuid(own)
         return None
+
+
+def _socket_folder(port: str) -> str:
+    """The folder of this port's socket; "" if it is the usual one, or unless this host has exactly one."""
+    name = f".s.PGSQL.{port}"
+    with suppress(OSError):
+        lines = os.fsdecode(Path("/proc/net/unix").read_bytes()).splitlines()
+        paths = {Path(line.split(None, 7)[-1]) for line in lines if line.endswith(f"/{name}")}
+        folders = [str(each.parent) for each in paths if each.is_absolute()]
+        if len(folders) == 1 and not Path(_SOCKET_DIR, name).exists():
+            return folders[0]
+    return ""
 
 
 def _open(parameters: dict[str, str]) -> _Connection:

@@ -16,7 +16,7 @@
     schedule.json           for an existing database: when each regular job is due
 
 For an existing database the folder has no ``primary/``, and ``storage/`` has only the stores that run on this machine,
-each as a folder or a link to one.
+each as a folder, or as a link to the ``folder`` of its [[store]].
 """
 
 from __future__ import annotations
@@ -89,8 +89,10 @@ class Home:
         return [store for store in self.settings.store if self.owns_primary or self._is_local(store)]
 
     def _is_local(self, store: Store) -> bool:
-        if not (store.endpoint or "").startswith("http://127.0.0.1:") or not (self.folder / "storage").is_dir():
+        if not (store.endpoint or "").startswith("http://127.0.0.1:"):
             return False
+        if store.folder is not None or not (self.folder / "storage").is_dir():
+            return store.folder is not None
         return os.path.lexists(self.storage(store.name)) or store.provider == f"own-{store.name}"
 
     @property
@@ -104,6 +106,34 @@ class Home:
 
     def storage(self, name: str) -> Path:
         return self.folder / "storage" / name
+
+    def link_stores(self) -> None:
+        """Make the links in storage/ follow the settings, as on a new machine. Raises BadInput."""
+        for store in self.local_stores:
+            link, folder = self.storage(store.name), store.folder and self.settings.path(store.folder).resolve()
+            if folder is None or link.resolve() == folder:
+                continue
+            try:
+                link.parent.mkdir(mode=0o700, exist_ok=True)
+                if link.is_symlink():
+                    link.unlink()
+                link.symlink_to(folder)
+            except OSError as error:
+                raise BadInput(
+                    f"cannot make {link} a link to {folder}: {error.strerror}",
+                    hint=f"check that path, and `folder` of [[store]] {store.name}",
+                ) from None
+
+    @property
+    def lacks_key_file(self) -> bool:
+        kind, _, path = self.settings.keys.master.partition(":")
+        return kind == "file" and not os.path.lexists(self.settings.path(Path(path)))
+
+    @property
+    def key_export(self) -> str:
+        """The command that writes the key file again. It asks for the passphrase."""
+        file = self.settings.path(Path(self.settings.keys.master.partition(":")[2]))
+        return shlex.join(["threefold", "keys", "export", "--config", str(self.config), "--to", str(file)])
 
     def has_storage(self, name: str) -> bool:
         """False for an empty folder too, such as the mount point of a lost disk."""

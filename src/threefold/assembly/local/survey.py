@@ -34,14 +34,14 @@ def standby_folder(home: Home) -> Path | None:
     return home.settings.path(recovery.data_dir) if wanted and recovery.data_dir else None
 
 
-def obstacles(home: Home, *, new_store: str | None = None) -> list[Obstacle]:
+def obstacles(home: Home, *, new_store: str | None = None, stores_only: bool = False) -> list[Obstacle]:
     """All reasons why `threefold up` cannot start; empty if it can."""
     running = servers(home.folder, standby_folder(home))
     return [
         *running_obstacle(shlex.quote(str(home.folder)), [str(each) for each in running]),
         *port_obstacles(list(_listeners(home, running))),
         *_folders(home, new_store),
-        *_files(home),
+        *_files(home, stores_only=stores_only),
         *(_database(home) if home.owns_primary else ()),
     ]
 
@@ -89,19 +89,26 @@ def _folders(home: Home, new_store: str | None) -> Iterator[Obstacle]:
             )
 
 
-def _files(home: Home) -> Iterator[Obstacle]:
+def _files(home: Home, *, stores_only: bool) -> Iterator[Obstacle]:
+    """The stores need no key, and hold its copies. So only a new log needs the wrapped key, as in a trial."""
     settings = home.settings
     references = [each for store in settings.store for each in (store.access_key_id, store.secret_access_key)]
     references += [settings.system.password, settings.crm.password if settings.crm else None]
     references.append(settings.records_token if RECORDS in records_commands(settings) else None)
-    references += [f"file:secrets/{SUPERUSER}.password" if home.owns_primary else None, settings.keys.wrapped]
-    if not any(os.environ.get(name) for name in ("THREEFOLD_PASSPHRASE", "THREEFOLD_SHARE_FILES")):
+    references += [f"file:secrets/{SUPERUSER}.password", settings.keys.wrapped] if home.owns_primary else []
+    if not stores_only and not any(os.environ.get(name) for name in ("THREEFOLD_PASSPHRASE", "THREEFOLD_SHARE_FILES")):
         references.append(settings.keys.master)
     for reference in dict.fromkeys(filter(None, references)):
         try:
             settings.secret_bytes(reference)
         except ThreefoldError as error:
-            yield Obstacle(error.message, error.hint, decide=isinstance(error, Refused))
+            lost_key = reference == settings.keys.master and home.lacks_key_file and not home.owns_primary
+            yield Obstacle(error.message, _key_hint(home) if lost_key else error.hint, isinstance(error, Refused))
+
+
+def _key_hint(home: Home) -> str:
+    first = f"while `threefold up {_quoted(home.folder)} --stores-only` runs, " if home.local_stores else ""
+    return f"{first}restore it with the passphrase: {home.key_export}"
 
 
 def _database(home: Home) -> Iterator[Obstacle]:

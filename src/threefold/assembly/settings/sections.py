@@ -144,6 +144,7 @@ class Store(Section):
     region: Label = Field(
         default="", description="The store's region; for S3 also the region that requests are signed for."
     )
+    folder: Path | None = Field(default=None, description="The folder that `threefold up` serves as this store.")
     lock: bool = Field(
         default=True,
         description="Whether [locks] applies to this store. Set false where the store cannot lock single objects.",

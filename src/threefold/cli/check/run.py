@@ -25,6 +25,7 @@ from threefold.engine.failover.preflight import check_readiness
 from threefold.engine.health.active_site import PrimaryAddress
 from threefold.engine.health.applications import lacking_files
 from threefold.kernel.errors import Refused, ThreefoldError
+from threefold.kernel.majority import QUORUM
 from threefold.kernel.words import duration
 from threefold.storage.quorum.object_keys import WRAPPED
 from threefold.storage.stores.lock_proof import probe_lock
@@ -66,7 +67,7 @@ async def check(given: CheckOptions) -> None:
     if failed:
         names = ", ".join(finding.name for finding in failed)
         raise Refused(
-            f"not ready to protect: {names}",
+            f"not ready to protect; failed checks: {names}",
             hint="follow the instruction below each ✗, then run `threefold check` again",
         )
 
@@ -196,13 +197,8 @@ async def _keys(parts: Components) -> list[PreflightFinding]:
     keyring = parts.keyring
     more = f"; {keyring.newest} is prepared (threefold keys rotate --activate)" if keyring.prepared else ""
     findings = [PreflightFinding("master key", Level.FINE, f"key {keyring.key_id}{more}")]
-    if parts.settings.keys.wrapped is None and not await _some_are_wrapped(parts):
-        detail = "the stores hold no wrapped copy of the key: if this machine is lost, so is the key"
-        findings.append(
-            PreflightFinding(
-                "key for recovery", Level.WARNING, detail, "set [keys] wrapped (docs/howto/keep-the-key.md)"
-            )
-        )
+    if parts.settings.keys.wrapped is None:
+        findings += await _wrapped_copies(parts)
     findings += [
         PreflightFinding("failure domains", Level.WARNING, warning, "choose another provider or region for one of them")
         for warning in parts.settings.warnings()
@@ -232,10 +228,17 @@ async def _calls(parts: Components) -> list[PreflightFinding]:
     return [PreflightFinding("calls", Level.FINE, detail)]
 
 
-async def _some_are_wrapped(parts: Components) -> bool:
-    """Whether a store lists a wrapped key. Stores that do not answer are ignored."""
+async def _wrapped_copies(parts: Components) -> list[PreflightFinding]:
+    """A warning unless a store lists a wrapped key."""
     pages = await asyncio.gather(*(store.list(WRAPPED, limit=1) for store in parts.stores.values()))
-    return any(isinstance(page, Page) and page.objects for page in pages)
+    answers = [page for page in pages if isinstance(page, Page)]
+    if any(page.objects for page in answers):
+        return []
+    detail = "the stores hold no wrapped copy of the key: if this machine is lost, so is the key"
+    remedy = "set [keys] wrapped (docs/howto/keep-the-key.md)"
+    if len(answers) < QUORUM:
+        detail, remedy = "unknown whether the stores hold a wrapped copy of the key: too few answer", ""
+    return [PreflightFinding("key for recovery", Level.WARNING, detail, remedy)]
 
 
 def _table(findings: list[PreflightFinding]) -> Table:

@@ -73,7 +73,7 @@ def init_database(given: InitOptions, database: str, own_passphrase: str | None)
         human += [f"Recovery passphrase:  [bold]{passphrase}[/]", "", "It is shown only once."]
     human += [
         "Keep the passphrase [bold]away from this machine[/], and also a copy of threefold.toml",
-        "and the stores' access keys. A recovery on a new machine needs them.",
+        "and of the folder secrets/. A recovery on a new machine needs them.",
         "",
         f"Next:  threefold up {escape(shlex.quote(str(given.folder)))} --admin postgres",
         "       Without --admin, it only shows what PostgreSQL needs.",

@@ -19,7 +19,7 @@ from threefold.assembly.bootstrap.components import (
     write_requests,
 )
 from threefold.assembly.bootstrap.failover import overdue_of
-from threefold.assembly.bootstrap.keys import wrapped_key_of
+from threefold.assembly.bootstrap.keys import wrapped_key_if_needed
 from threefold.assembly.bootstrap.monitoring import Monitors
 from threefold.assembly.bootstrap.upkeep import renewal_of
 from threefold.assembly.settings.sections import Settings
@@ -121,7 +121,7 @@ async def _protect(
                         await protect_until(
                             _deployment(found, parts, feed, lag, snapshot),
                             active_site_reader(parts, overdue_of(parts, log_event)),
-                            wrapped_key=wrapped_key_of(found),
+                            wrapped_key=await wrapped_key_if_needed(found, parts.stores),
                             take_over=take_over,
                             waits=waits,
                             stays=stays,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import shlex
 from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -16,11 +16,12 @@ from threefold.assembly.bootstrap.components import Components
 from threefold.assembly.local.home import Home
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.shared.words import moment
+from threefold.engine.files.hold import Hold, hold_file, read_hold, restored_to, write_hold
 from threefold.engine.health.commit_rules import wanted_standby_names
 from threefold.engine.recover.destination import shown_path
 from threefold.engine.recover.file_sets import FilesRequest, RecoveredSet, recover_files
 from threefold.engine.recover.run import only_store
-from threefold.kernel.errors import NotFound, ThreefoldError
+from threefold.kernel.errors import NotFound, Refused, ThreefoldError
 from threefold.kernel.progress import Progress
 from threefold.kernel.tasks import cancel_and_wait
 from threefold.kernel.words import plural, size
@@ -35,6 +36,7 @@ class FilesOutcome:
     sets: Sequence[RecoveredSet] = ()
     error: ThreefoldError | None = None
     seconds: float = 0.0
+    held: Sequence[Refused] = ()  # what the agent will wait for
 
     def facts(self) -> list[dict[str, Any]]:
         return [
@@ -73,6 +75,7 @@ class FilesOutcome:
             for each in placed
             if str(each.into) != each.original
         ]
+        steps += [escape(f"{each.message}: {each.hint}") for each in self.held]
         if unknown := [each.name for each in placed if each.name not in {known.name for known in settings.files}]:
             steps.append(f"Add a \\[\\[files]] table to the settings for: {', '.join(unknown)}.")
         if _is_folder_of_up(settings):
@@ -126,11 +129,12 @@ async def files_recovery(
             sets = await recover_files(
                 wanted, names, stores=stores, keyring=parts.keyring, clock=clock, progress=progress
             )
+            held = await asyncio.to_thread(_update_holds, parts.settings, request.data_dir, sets)
         except ThreefoldError as error:
             return FilesOutcome(error=error)
         except Exception as error:  # noqa: BLE001 - reported after the result
             return FilesOutcome(error=ThreefoldError(f"unexpected error: {type(error).__name__}: {error}"))
-        return FilesOutcome(sets, seconds=round(clock.monotonic() - began, 3))
+        return FilesOutcome(sets, seconds=round(clock.monotonic() - began, 3), held=held)
 
     try:
         yield run
@@ -143,6 +147,33 @@ def _is_folder_of_up(settings: Settings) -> bool:
     home = Home(settings.folder, settings)
     used = settings.keys.master == "file:keys/master.key" or (home.folder / "schedule.json").exists()
     return used and home.config.exists() and not home.owns_primary
+
+
+def hold_sets(settings: Settings, warn: Callable[[str], None], data_dir: Path, timeline: int) -> None:
+    """Keep the successor's agent from storing the sets' paths until they have the recovered files."""
+    for name, path in _paths(settings).items():
+        file = hold_file(settings.folder, settings.system.name, name)
+        try:
+            if path.startswith("/"):
+                write_hold(file, Hold(name, path, timeline, str(data_dir.resolve())))
+        except OSError as error:
+            warn(f"cannot write {file} ({error.strerror}): start no files agent until {path} has the recovered files")
+
+
+def _update_holds(settings: Settings, data_dir: Path, sets: Sequence[RecoveredSet]) -> list[Refused]:
+    """The hold of an unfinished set stays, and so does that of another recovery."""
+    held = []
+    for each in sets:
+        file = hold_file(settings.folder, settings.system.name, each.name)
+        with suppress(OSError, Refused):  # the hold stays, and the agent reports it
+            hold = read_hold(file)
+            if hold is None or hold.data_dir != str(data_dir.resolve()):
+                continue
+            if each.into is None and (each.added_later or isinstance(each.error, NotFound)):
+                file.unlink()
+            elif each.into and each.written and (refusal := restored_to(file, hold, each.into)):
+                held.append(refusal)
+    return held
 
 
 def _paths(settings: Settings) -> dict[str, str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import shlex
 from dataclasses import asdict, replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -11,7 +12,7 @@ from rich.table import Table
 
 from threefold.assembly.bootstrap.drill_identity import system_id
 from threefold.assembly.bootstrap.recovery import protected_server
-from threefold.cli.recover.files import FilesOutcome, files_recovery
+from threefold.cli.recover.files import FilesOutcome, files_recovery, hold_sets
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.shared import words
 from threefold.engine.recover.connections import Connections
@@ -75,6 +76,8 @@ async def recover(given: RecoverOptions) -> None:
                 production=given.production,
                 files=not given.no_files,
             )
+            if request.files:
+                request = replace(request, before_successor=partial(hold_sets, settings, output.warn, folder))
             recovery = await recover_now(
                 request, stores=parts.stores, keyring=parts.keyring, clock=parts.clock, progress=progress
             )

@@ -18,6 +18,7 @@ from threefold.cli.shared.output import Output
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import ThreefoldError
 from threefold.kernel.majority import QUORUM, STORES
+from threefold.kernel.sql_text import identifier
 
 
 def configured_primary(home: Home) -> ExistingPrimary:
@@ -59,4 +60,16 @@ async def after_stop(home: Home, primary: ExistingPrimary) -> tuple[dict[str, An
         f"To protect them again:  threefold up {folder} --admin postgres",
         "Until then the primary keeps its WAL, which can fill its disk. To stop that:",
         f"  SELECT pg_drop_replication_slot('{primary_of(home.settings).slot}');",
+        *([] if "user" not in primary.parameters else _role_removal(primary)),
+    ]
+
+
+def _role_removal(primary: ExistingPrimary) -> list[str]:
+    """DROP OWNED revokes the role's rights. It would also drop its objects, so these get another owner first."""
+    role = escape(identifier(primary.role))
+    return [
+        "If nothing else uses its role, delete the role's lines in pg_hba.conf, and run",
+        f"in the database {escape(primary.database)}:",
+        f"  REASSIGN OWNED BY {role} TO CURRENT_USER;",
+        f"  DROP OWNED BY {role}; DROP ROLE {role};",
     ]

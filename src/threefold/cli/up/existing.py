@@ -178,7 +178,7 @@ class _Protection:
             failed = [name for name in failed if not name.startswith(_OF_A_STORE)]
         if refuse and failed:
             raise Refused(
-                f"not ready to protect: {', '.join(failed)}",
+                f"not ready to protect; failed checks: {', '.join(failed)}",
                 hint="follow the instructions above, then start `threefold up` again",
             )
 

@@ -51,8 +51,9 @@ def finding(found: Mapping[str, Any]) -> str:
 
 def lost_store(home: Home, name: str) -> str:
     return (
-        f"store {name} is not started: {home.storage(name)} is missing or empty. If it lost its disk, this creates it "
-        f"again and fills it: threefold up {_folder(home)} --new-store {name}"
+        f"store {name} is not started: {home.storage(name).resolve()} is missing or empty. If its disk is elsewhere, "
+        "set `folder` in its [[store]]. If it is lost, this creates it again and fills it: "
+        f"threefold up {_folder(home)} --new-store {name}"
     )
 
 
@@ -69,6 +70,7 @@ def _recovery(home: Home, primary: ExistingPrimary) -> list[str]:
     config = shlex.quote(str(home.config))
     return [
         "  1. In another terminal:",
+        *([f"     {home.key_export}"] if home.lacks_key_file else []),
         f"     threefold recover --config {config} --into DATA_DIR --start --port {primary.port} --production",
         "  2. If the address has changed, set [system] dsn. Stop this command, then:",
         f"     threefold up {_folder(home)} --admin postgres",

@@ -18,7 +18,8 @@ def up(given: UpOptions) -> None:
     home = Home.at(given.folder, new_store=given.new_store)
     _check_options(given, home)
     with hold_up_lock(home.folder, standby_folder(home)):
-        error = refusal(obstacles(home, new_store=given.new_store))
+        home.link_stores()
+        error = refusal(obstacles(home, new_store=given.new_store, stores_only=given.stores_only))
         if error is not None:
             raise error
         from threefold.cli.up import existing, foreground  # noqa: PLC0415 - takes a second, which a refusal does not need

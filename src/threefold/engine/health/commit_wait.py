@@ -126,6 +126,9 @@ def problems(
 def _not_required(state: PrimaryState, us: str) -> CommitWaitProblem:
     names = state.standby_names
     hint = f"on the primary: {set_standby_names(state.wanted_names(us))}"
+    if late := sorted(set(state.agents) - set(listed_standbys(state.wanted_names(us)))):
+        wanted = wanted_standby_names(state.agents, current=names, us=us)
+        hint = f"when {' and '.join(late)} confirms (threefold files run), on the primary: {set_standby_names(wanted)}"
     if not any(each.ours and each.state == "streaming" for each in state.senders):  # commits would hang until then
         hint = f"threefold protect; once it streams, {hint}"
     if not names.strip():

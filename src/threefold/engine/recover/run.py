@@ -95,6 +95,7 @@ class RecoveryRequest:
     production: bool = False
     drill: bool = False
     files: bool = False  # the caller restores the files next: the marker keeps their moment (file_sets.py)
+    before_successor: Callable[[int], None] = lambda _: None  # gets the replayed timeline before a successor can start
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,6 +156,8 @@ async def recover(
     server = _server(start, binaries, destination, clock) if start and binaries else None
     files = work.server_files(plan, replay, start.chosen if start else {})
     try:
+        if not connections.isolated:
+            request.before_successor(stop.timeline)
         if server:
             with progress_log.phase("replay"):
                 promoted = await _replay(work, plan, replay, files, server)

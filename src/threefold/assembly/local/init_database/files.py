@@ -112,9 +112,10 @@ class FileChoice:
         try:
             (os.scandir(path) if path.is_dir() else open(path, "rb", opener=_without_waiting)).close()  # noqa: SIM115
         except OSError as error:
+            spelling = "" if isinstance(error, PermissionError) else "check its spelling; "
             raise BadInput(
                 f"cannot read {path}: {(error.strerror or 'unknown reason').lower()}",
-                hint="run `threefold init` on the host that has the files, as a user who may read them",
+                hint=f"{spelling}run `threefold init` on the host that has the files, as a user who may read them",
             ) from None
         if not (path.is_dir() or path.is_file()):
             raise BadInput(f"{path} is neither a folder nor a regular file")

@@ -83,7 +83,7 @@ def _settings(choices: Choices) -> str:
     password = {} if login.password is None else {"password": f"file:{_PASSWORD}"}
     tables = [_HEAD, _table("[system]", {"name": choices.name, "dsn": login.dsn, **password}), _table("[keys]", _KEYS)]
     for each, port in zip(choices.stores, choices.ports, strict=True):
-        values = each.store.model_dump(exclude_defaults=True) if isinstance(each, Bucket) else _own(each.name, port)
+        values = each.store.model_dump(exclude_defaults=True) if isinstance(each, Bucket) else _own(each, port)
         tables.append(_table("[[store]]", values))
     for part in sorted(choices.parts, key=lambda each: each.path is None):
         if part.path is not None:
@@ -95,7 +95,8 @@ def _settings(choices: Choices) -> str:
     return "\n".join(tables)
 
 
-def _own(name: str, port: int) -> dict[str, object]:
+def _own(disk: Disk, port: int) -> dict[str, object]:
+    name = disk.name
     return {
         "name": name,
         "url": f"s3://{BUCKET}",
@@ -104,6 +105,7 @@ def _own(name: str, port: int) -> dict[str, object]:
         "secret_access_key": f"file:secrets/{name}.secret",
         "provider": f"own-{name}",
         "region": "this-machine",
+        **({"folder": disk.folder} if disk.folder else {}),
     }
 
 

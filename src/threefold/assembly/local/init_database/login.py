@@ -136,18 +136,21 @@ def _parameters(text: str) -> dict[str, str]:
     return given
 
 
-def _try(given: dict[str, str], dialogue: Dialogue) -> str:
+def _try(given: dict[str, str], dialogue: Dialogue, *, typed: bool = False) -> str:
     """Why the server rejects the login; "" if it accepts it. A password that is typed is added to ``given``."""
     try:
         psycopg.connect(checked_conninfo(make_conninfo(**given))).close()
     except psycopg.Error as error:
         connection, text = error.pgconn, one_line(str(error))
         asked = connection is not None and (connection.needs_password or connection.used_password)
-        if asked and "password" not in given:
+        wrong = typed and "password authentication failed" in text
+        if wrong or (asked and "password" not in given):
             user = given.get("user", "the database's user")
+            if wrong:
+                dialogue.say("The server rejected it. Try again, or press Enter.")
             if password := dialogue.ask(f"Password of {user}", secret=True):
                 given["password"] = password
-                return _try(given, dialogue)
+                return _try(given, dialogue, typed=True)
         if re.search(r'database ".*" does not exist', text):
             raise BadInput(f"cannot connect to the database: {text}", hint="check its name in --database") from None
         if asked or re.search(r"pg_hba\.conf|authentication failed|does not exist", text):

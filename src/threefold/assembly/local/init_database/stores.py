@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 from collections.abc import Sequence
 from dataclasses import dataclass, field
-from itertools import combinations
 from pathlib import Path
 from typing import Final
 from urllib.parse import unquote, urlsplit
@@ -56,13 +55,29 @@ def stores_of(given: Sequence[str], home: Path, dialogue: Dialogue) -> list[Buck
         dialogue.say("A store is s3://BUCKET/PREFIX, gs://..., az://... or a folder on this machine.")
     found: list[Bucket | Disk] = []
     for number, name in enumerate(STORES):
-        text = given[number] if number < len(given) else dialogue.ask(f"Store {name} [{home / 'storage' / name}]")
-        if number < len(given) and not text.strip():
+        if number >= len(given):
+            found.append(_asked(name, found, home, dialogue))
+        elif given[number].strip():
+            found.append(_store(name, given[number], found, home, dialogue))
+        else:
             raise BadInput(f"store {name} is empty", hint="give a bucket's URL or a folder")
-        found.append(_bucket(name, text.strip(), dialogue) if "://" in text else _disk(name, text, home))
-    for one, other in combinations(found, 2):
-        _refuse_shared(one, other)
     return found
+
+
+def _asked(name: str, earlier: Sequence[Bucket | Disk], home: Path, dialogue: Dialogue) -> Bucket | Disk:
+    """Asks until the answer is usable. The default always is."""
+    while True:
+        try:
+            return _store(name, dialogue.ask(f"Store {name} [{home / 'storage' / name}]"), earlier, home, dialogue)
+        except BadInput as error:
+            dialogue.say("; ".join(filter(None, (error.message, error.hint))))
+
+
+def _store(name: str, text: str, earlier: Sequence[Bucket | Disk], home: Path, dialogue: Dialogue) -> Bucket | Disk:
+    store = _bucket(name, text.strip(), dialogue) if "://" in text else _disk(name, text, home)
+    for other in earlier:
+        _refuse_shared(other, store)
+    return store
 
 
 def _disk(name: str, text: str, home: Path) -> Disk:
@@ -79,6 +94,11 @@ def _disk(name: str, text: str, home: Path) -> Disk:
         raise text_file.cannot_read(folder, error, "a store needs a new or empty folder") from None
     if used:
         raise BadInput(f"{folder} is not empty", hint=f"store {name} needs a new or empty folder")
+    parent = next(each for each in (folder, *folder.parents) if os.path.lexists(each))
+    if not parent.is_dir() or not os.access(parent, os.W_OK | os.X_OK):
+        reason = "cannot be written" if parent.is_dir() else "is not a folder"
+        hint = "choose a folder where you may write"
+        raise BadInput(f"cannot create a store in {folder}: {parent} {reason}", hint=hint)
     return Disk(name, folder)
 
 

@@ -1,0 +1,140 @@
+"""Keeps an agent from storing a path that lacks the files of a recovered database.
+
+An application that was installed again has an almost empty folder and a new key. An agent would store that as the
+newest state: the deletion of every file. So `recover` writes a hold for each set, next to the settings, before the
+successor starts. It ends when the recovered files are at the set's path, or when a person deletes its file.
+
+It applies only to later timelines than the replayed one, so it never stops the agent of the old primary.
+"""
+
+from __future__ import annotations
+
+import filecmp
+import json
+import os
+import shlex
+from collections.abc import Iterator
+from contextlib import suppress
+from dataclasses import asdict, dataclass, replace
+from itertools import islice
+from pathlib import Path
+from typing import Final
+
+from threefold.kernel.errors import Refused
+from threefold.kernel.folders import sync_folder
+
+_SAMPLE: Final = 20
+
+
+@dataclass(frozen=True, slots=True)
+class Hold:
+    """``aside``: where the recovered files are; empty until they are complete.
+
+    ``lacked``: some of their names that the folder at ``path`` lacked. ``modified_ns``: of a single file at ``path``.
+    """
+
+    name: str
+    path: str
+    timeline: int
+    data_dir: str
+    aside: str = ""
+    lacked: tuple[str, ...] = ()
+    modified_ns: int | None = None
+
+    def is_met(self) -> bool:
+        """Whether the recovered files were copied or moved to the path. False if that is unknown. Blocks."""
+        if not self.aside:
+            return False
+        path, aside = Path(self.path), Path(self.aside)
+        try:
+            if _exists(aside) and not (aside.is_dir() and not any(aside.iterdir())):
+                return all(_comparisons(aside, path))
+            if self.lacked:
+                return any(_exists(path / name) for name in self.lacked)
+            return path.stat().st_mtime_ns != self.modified_ns
+        except OSError:
+            return False
+
+    def refusal(self, file: Path) -> Refused:
+        keep = f"to protect what is there now instead: rm {shlex.quote(str(file))}"
+        if not self.aside:
+            return Refused(
+                f"{self.path} is not stored until `threefold recover` has restored the files of {self.name}",
+                hint=f"if it has ended, run the same command again, into {self.data_dir} ({keep})",
+            )
+        path, old, aside = map(shlex.quote, (self.path, f"{self.path}.replaced", self.aside))
+        away = f"mv -T {path} {old} && " if os.path.lexists(self.path) else ""
+        return Refused(
+            f"{self.path} is not stored until it has the recovered files of {self.name}",
+            hint=f"stop the application, then: {away}mv -T {aside} {path} ({keep})",
+        )
+
+
+def hold_file(folder: Path, system: str, name: str) -> Path:
+    """``folder``: that of the settings."""
+    return folder.absolute() / f"{system}.{name}.hold"
+
+
+def write_hold(file: Path, hold: Hold) -> None:
+    """Raises OSError."""
+    draft = file.with_suffix(".new")
+    with draft.open("w") as opened:
+        json.dump(asdict(hold), opened)
+        opened.flush()
+        os.fchmod(opened.fileno(), 0o644)  # the agent may run as another user
+        os.fsync(opened.fileno())
+    draft.replace(file)
+    sync_folder(file.parent)
+
+
+def read_hold(file: Path) -> Hold | None:
+    """Raises Refused."""
+    try:
+        return Hold(**json.loads(file.read_bytes()))
+    except FileNotFoundError:
+        return None
+    except (OSError, ValueError, TypeError):
+        raise Refused(f"cannot read {file}", hint="delete it when the recovered files are at their place") from None
+
+
+def restored_to(file: Path, hold: Hold, into: Path) -> Refused | None:
+    """Record where `recover` has put the whole set. Returns what the agent will wait for. Raises OSError."""
+    path = Path(hold.path)
+    lacked = (each.name for each in (into.iterdir() if into.is_dir() else ()) if not os.path.lexists(path / each.name))
+    modified_ns = path.stat().st_mtime_ns if os.path.isfile(path) else None  # noqa: PTH113 - never raises
+    hold = replace(hold, aside=str(into), lacked=tuple(islice(lacked, _SAMPLE)), modified_ns=modified_ns)
+    if into == path or hold.is_met():
+        file.unlink()
+        return None
+    write_hold(file, hold)
+    return hold.refusal(file)
+
+
+def check_hold(file: Path, path: Path, timeline: int) -> None:
+    """Raises Refused if ``path`` must not be stored for a primary on this timeline. Blocks."""
+    hold = read_hold(file)
+    if hold is None or timeline <= hold.timeline or os.path.realpath(hold.path) != os.path.realpath(path):
+        return
+    if not hold.is_met():
+        raise hold.refusal(file)
+    with suppress(OSError):
+        file.unlink()
+
+
+def _exists(path: Path) -> bool:
+    """Raises OSError if that is unknown."""
+    try:
+        path.lstat()
+    except (FileNotFoundError, NotADirectoryError):
+        return False
+    return True
+
+
+def _comparisons(recovered: Path, present: Path) -> Iterator[bool]:
+    if recovered.is_symlink():
+        yield present.is_symlink()
+    elif recovered.is_dir():
+        for each in recovered.iterdir():
+            yield from _comparisons(each, present / each.name)
+    else:
+        yield filecmp.cmp(recovered, present)
