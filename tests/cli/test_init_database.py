@@ -73,6 +73,10 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
     moved = tuple(replace(each, paths=paths) for each, paths in zip(redmine.files, places, strict=True))
     monkeypatch.setitem(applications.presets(), "redmine", replace(redmine, files=moved))
     (tmp_path / "empty").mkdir()
+    for name in (
+        f"S{number}_{part}" for number in "123" for part in ("KEY", "SECRET")
+    ):  # sites of other tests set them
+        monkeypatch.delenv(name, raising=False)
 
     def run(database: str | None, **options: Any) -> tuple[dict[str, Any], Settings]:
         init(InitOptions(folder=tmp_path / "dr", database=database, as_json=True, **options))

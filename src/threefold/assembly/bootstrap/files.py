@@ -15,7 +15,7 @@ from threefold.assembly.bootstrap.files_primary import primary_finder
 from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings
 from threefold.engine.files.agent import Agent, Where
-from threefold.engine.files.folder import Folder, remote_file_system
+from threefold.engine.files.folder import Folder
 from threefold.engine.files.hold import check_hold, hold_file
 from threefold.engine.files.observer import ProtectedSet
 from threefold.kernel.errors import BadInput, Refused
@@ -78,8 +78,4 @@ def _protected(parts: Components, each: FileSet, root: Path, *, store_all: bool)
     scan_s = each.scan.total_seconds()
     if each.is_bucket:
         return ProtectedSet(stores, open_bucket(parts.settings, each), each.path, False, scan_s, store_all)
-    remote = remote_file_system(root)
-    if remote and each.wait:
-        log_event(f"commits cannot wait for files on {remote}: they are scanned", level="warning", set=each.name)
-    waits = each.wait and not remote
-    return ProtectedSet(stores, Folder(root, each.exclude), str(root), waits, scan_s, store_all)
+    return ProtectedSet(stores, Folder(root, each.exclude), str(root), each.wait, scan_s, store_all)

@@ -19,7 +19,7 @@ import psycopg
 
 from threefold.engine.check.files_survey import Examples, Survey, survey, watch_limit
 from threefold.engine.check.rules import Level, PreflightFinding
-from threefold.engine.files.folder import remote_file_system
+from threefold.engine.files.mounts import remote_file_system
 from threefold.engine.files.references import Connection, Folder, check_references, normalised, read_only
 from threefold.engine.files.source import excluding
 from threefold.kernel.clock import Clock

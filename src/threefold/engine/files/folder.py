@@ -15,7 +15,6 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
-from threefold.engine.files.mounts import remote_file_system as remote_file_system  # noqa: PLC0414
 from threefold.engine.files.source import Opened, Stat, excluding
 from threefold.storage.files.version import Kind
 from threefold.storage.vault.chunker import CHUNK_BYTES
