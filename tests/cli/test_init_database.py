@@ -58,6 +58,14 @@ def primary() -> Iterator[Cluster]:
             runner.run(running.__aexit__(None, None, None))
 
 
+@pytest.fixture(autouse=True)
+def no_access_keys(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The sites of other tests leave them in the environment, where `init` looks for them."""
+    for store in ("S1", "S2", "S3"):
+        monkeypatch.delenv(f"{store}_KEY", raising=False)
+        monkeypatch.delenv(f"{store}_SECRET", raising=False)
+
+
 @pytest.fixture
 def files(tmp_path: Path) -> Path:
     (tmp_path / "files/2026/12").mkdir(parents=True)
@@ -73,10 +81,6 @@ def run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureF
     moved = tuple(replace(each, paths=paths) for each, paths in zip(redmine.files, places, strict=True))
     monkeypatch.setitem(applications.presets(), "redmine", replace(redmine, files=moved))
     (tmp_path / "empty").mkdir()
-    for name in (
-        f"S{number}_{part}" for number in "123" for part in ("KEY", "SECRET")
-    ):  # sites of other tests set them
-        monkeypatch.delenv(name, raising=False)
 
     def run(database: str | None, **options: Any) -> tuple[dict[str, Any], Settings]:
         init(InitOptions(folder=tmp_path / "dr", database=database, as_json=True, **options))
