@@ -68,7 +68,7 @@ def _text(lines: list[Any]) -> str:
 @pytest.mark.parametrize(
     ("change", "state", "rpo_s", "said"),
     [
-        ({}, "protected", 0, "with its files"),
+        ({}, "protected", 0, "with its files (attachments)"),
         (_problem("mass-change"), "degraded", 0, "but files attachments: it has mass-change"),
         (_problem("too-few-watches"), "degraded", 0, "too-few-watches"),
         (PENDING, "degraded", 40, "2 files (1.0 GB) not stored yet: [big].mp4, ..."),

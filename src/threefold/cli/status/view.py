@@ -53,7 +53,7 @@ def protection_lines(status: ProtectionStatus, stopped_folder: Path | None) -> l
 def protected_text(status: ProtectionStatus) -> str:
     """What is true of a system without a fault."""
     if status.files and not status.applications:
-        return f"{PROTECTED_TEXT}, with its files"
+        return f"{PROTECTED_TEXT}, with its files ({', '.join(each.wanted.name for each in status.files)})"
     names = " and ".join(dict.fromkeys(each.preset.name for each in status.applications))
     return f"{PROTECTED_TEXT}, but the files of {names} are not" if names else PROTECTED_TEXT
 
