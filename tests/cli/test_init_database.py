@@ -172,6 +172,19 @@ def test_a_role_that_does_not_exist_never_gets_pgpassword_and_can_have_a_preset(
     assert settings.files[0].references
 
 
+def test_a_password_that_the_server_did_not_ask_for_is_not_stored(
+    primary: Cluster, run: Init, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    hba = primary.server.data_dir / "pg_hba.conf"
+    hba.write_text("host all trusted 127.0.0.1/32 trust\n" + hba.read_text())
+    asyncio.run(primary.sql("CREATE ROLE trusted LOGIN REPLICATION"))
+    asyncio.run(primary.set())
+    monkeypatch.setenv("PGPASSWORD", PASSWORD)
+    result, settings = run(f"postgresql://trusted@127.0.0.1:{primary.server.port}/postgres")
+    assert result["role"] == "trusted"
+    assert PASSWORD.encode() not in _everything_in(settings.folder)
+
+
 def test_a_missing_path_may_be_misspelt(primary: Cluster, run: Init, tmp_path: Path) -> None:
     with pytest.raises(BadInput) as error:
         run(_as_app(primary), files=[str(tmp_path / "flies")])

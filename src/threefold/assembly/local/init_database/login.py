@@ -105,7 +105,9 @@ def _accepted(given: dict[str, str], role: str, dialogue: Dialogue) -> Login:
             hint="name a new role for Threefold: --role NAME",
         )
     if user == role or only_replicates:
-        return Login(_stored(given | {"user": user, "dbname": facts["database"]}), given.get("password"), reader, found)
+        with psycopg.connect(checked_conninfo(reader)) as connection:  # an unused one may be an administrator's
+            used = given.get("password") if connection.pgconn.used_password else None
+        return Login(_stored(given | {"user": user, "dbname": facts["database"]}), used, reader, found)
     password = dialogue.ask(f"The role {role} exists. Its password", secret=True) if taken else ""
     unknown = taken and not password
     warning = f"The role {role} exists already: write its password into secrets/threefold.password." if unknown else ""
