@@ -10,8 +10,8 @@ The object key is authenticated with the ciphertext, so a store cannot present o
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, fields
 from operator import attrgetter
 from typing import Any, TypeVar
 
@@ -37,6 +37,11 @@ def seal_object(content: bytes, purpose: str, key: str, keyring: Keyring, nonce:
 def open_object(body: bytes, purpose: str, key: str, keyring: Keyring) -> bytes:
     """Decrypt the object ``key``. Raises Damaged, also if the body belongs to another key."""
     return keyring.sealer(purpose).open(body[NONCE_BYTES:], nonce=body[:NONCE_BYTES], header=key.encode())
+
+
+def known_fields(kind: type[Any], record: Mapping[str, Any]) -> dict[str, Any]:
+    """The arguments for a dataclass: the record without the fields of later versions."""
+    return {each.name: record[each.name] for each in fields(kind) if each.name in record}
 
 
 @dataclass(frozen=True, slots=True)

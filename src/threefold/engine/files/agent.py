@@ -33,7 +33,7 @@ Where = Callable[[], Awaitable[str | None]]
 
 
 class Agent:
-    """The agent of the sets with one standby name. ``on_status`` receives each new status."""
+    """The agent of the sets with one standby name."""
 
     def __init__(
         self,
@@ -42,7 +42,6 @@ class Agent:
         where: Where,
         *,
         report: Report = log_event,
-        on_status: Callable[[AgentStatus], None] = lambda _: None,
     ) -> None:
         self._standby = standby
         self._sets = list(sets)
@@ -50,7 +49,6 @@ class Agent:
         self._clock = self._stores.clock
         self._where = where
         self._report = report
-        self._on_status = on_status
         self._conditions = {each.name: Condition(each.name, each.location) for each in sets}
         self._keepers: dict[str, Keeper] = {}
         self._keeping: list[asyncio.Task[None]] = []
@@ -210,7 +208,7 @@ class Agent:
             status, now = self.status(), self._clock.monotonic()
             if status != shown:
                 self._log_changes(shown, status)
-                self._on_status(shown := status)
+                shown = status
             urgent = written is None or _without_figures(status) != _without_figures(written)
             due = status != written and (urgent or now - written_at >= _BEACON_PERIOD_S)
             if self._primary is None:

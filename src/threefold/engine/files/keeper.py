@@ -33,7 +33,7 @@ from threefold.storage.vault.uploads import Uploads
 
 _TICK_S: Final = 0.1
 _BACKLOG_BYTES: Final = 512 * 2**20  # in one entry
-_FEW_FILES: Final = 16  # up to these, handing the work to a thread takes longer than doing it
+_FEW_FILES: Final = 16  # up to these local files, handing the work to a thread takes longer than doing it
 _FEW_BYTES: Final = 2**20
 _REREADS: Final = 2
 _STALLED_S: Final = 10.0
@@ -243,7 +243,7 @@ class Keeper:
     async def _compare(self, noticed: Noticed, reading: Reading, doubt_ns: int) -> list[Change]:
         intake = Intake(reading.source, reading.stored, self._backlog, doubt_ns)
         try:
-            few = not noticed.trees and len(noticed.paths) <= _FEW_FILES
+            few = self._set.waits and not noticed.trees and len(noticed.paths) <= _FEW_FILES
             changes = intake.waited_for(noticed) if few else await asyncio.to_thread(intake.waited_for, noticed)
         finally:
             intake.cancelled = True

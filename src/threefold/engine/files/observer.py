@@ -20,7 +20,7 @@ from threefold.storage.files.version import microseconds
 
 OPEN_S: Final = 10.0  # a file that stays open is stored this often
 _RETRY_S: Final = 60.0  # for unreadable paths
-_FULL_SCAN_S: Final = 3600.0  # finds writes through a mapping, or through a hard link outside the set
+_FULL_SCAN_S: Final = 3600.0  # finds writes through a mapping, or through another hard link
 _PAUSE_AFTER_S: Final = 1.0
 _DOUBT_NS: Final = 2_000_000_000  # the coarsest clock of a file system
 

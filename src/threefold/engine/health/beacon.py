@@ -15,7 +15,7 @@ part as one of the first part.
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
-from dataclasses import asdict, dataclass, field, fields
+from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
 from threefold.engine.health.agent_links import AgentLink
@@ -23,7 +23,7 @@ from threefold.engine.health.commit_wait import CommitReport, CommitWaitProblem
 from threefold.kernel.clock import Clock
 from threefold.kernel.keys import Keyring, outdated_key_file
 from threefold.kernel.lsn import Lsn
-from threefold.kernel.sealed_document import DocumentFormat, nonce_from
+from threefold.kernel.sealed_document import DocumentFormat, known_fields, nonce_from
 from threefold.storage.quorum.constants import QUORUM
 from threefold.storage.quorum.parts import line_of, timeline_of
 from threefold.storage.stores.beacons import BeaconCopies, decode_copies, read_beacon, write_beacon
@@ -100,21 +100,18 @@ def decode(body: bytes, keyring: Keyring) -> LeaderStatus:
 def _status_from(record: dict[str, Any]) -> LeaderStatus:
     record |= record["puts_per_store"].pop(_LATER, {})
     record["timeline"] = timeline_of(record["timeline"])
-    record["stores"] = tuple(StoreLine(**_known(StoreLine, line)) for line in record["stores"])
+    record["stores"] = tuple(StoreLine(**known_fields(StoreLine, line)) for line in record["stores"])
     record |= {name: Lsn.parse(record[name]) for name in ("settled", "received")}
     if (commits := record.get("commits")) is not None:
         problems = tuple(CommitWaitProblem.from_record(each) for each in commits["problems"])
         links = commits.get("agents")
-        agents = None if links is None else tuple(AgentLink(**_known(AgentLink, each)) for each in links)
-        record["commits"] = CommitReport(**_known(CommitReport, commits) | {"problems": problems, "agents": agents})
+        agents = None if links is None else tuple(AgentLink(**known_fields(AgentLink, each)) for each in links)
+        record["commits"] = CommitReport(
+            **known_fields(CommitReport, commits) | {"problems": problems, "agents": agents}
+        )
     if record.get("voters") is not None:
         record["voters"] = tuple(record["voters"])
-    return LeaderStatus(**_known(LeaderStatus, record))
-
-
-def _known(kind: type[Any], record: Mapping[str, Any]) -> dict[str, Any]:
-    names = {each.name for each in fields(kind)}
-    return {name: value for name, value in record.items() if name in names}
+    return LeaderStatus(**known_fields(LeaderStatus, record))
 
 
 async def write_leader(

@@ -7,14 +7,14 @@ pending. The beacon's age therefore says nothing. Whether the agent runs is seen
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, fields
+from dataclasses import asdict, dataclass
 from enum import StrEnum
 from typing import Any, Final
 
 from threefold.kernel.clock import Clock
 from threefold.kernel.keys import Keyring
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.sealed_document import DocumentFormat, nonce_from
+from threefold.kernel.sealed_document import DocumentFormat, known_fields, nonce_from
 from threefold.storage.stores.beacons import read_beacon, write_beacon
 from threefold.storage.stores.store import ObjectStore
 
@@ -103,14 +103,10 @@ async def find_agent(
 
 
 def _status(record: Mapping[str, Any]) -> AgentStatus:
-    return AgentStatus(**_known(AgentStatus, record) | {"sets": tuple(map(_set, record["sets"]))})
+    return AgentStatus(**known_fields(AgentStatus, record) | {"sets": tuple(map(_set, record["sets"]))})
 
 
 def _set(record: Mapping[str, Any]) -> SetStatus:
-    problems = tuple(FilesProblem(**_known(FilesProblem, each)) for each in record["problems"])
+    problems = tuple(FilesProblem(**known_fields(FilesProblem, each)) for each in record["problems"])
     tuples = {"problems": problems, "pending_paths": tuple(record["pending_paths"])}
-    return SetStatus(**_known(SetStatus, record) | tuples)
-
-
-def _known(kind: type[Any], record: Mapping[str, Any]) -> dict[str, Any]:
-    return {each.name: record[each.name] for each in fields(kind) if each.name in record}
+    return SetStatus(**known_fields(SetStatus, record) | tuples)

@@ -72,10 +72,6 @@ class Version(NamedTuple):
     def changed(self) -> datetime:
         return time_of(self.changed_us)
 
-    def restores_as(self, other: Version) -> bool:
-        """Whether a restore of both gives the same. A copy of a file differs from it only in inode and ctime."""
-        return self[:10] == other[:10]
-
 
 def microseconds(moment: datetime) -> int:
     """A time in the unit of `Version.changed_us`."""

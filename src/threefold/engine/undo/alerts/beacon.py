@@ -7,7 +7,7 @@ an older copy repeats alerts but loses none.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass, field, fields
+from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
 from threefold.engine.health.beacon import check_key_file
@@ -15,7 +15,7 @@ from threefold.kernel.clock import Clock
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.keys import Keyring
 from threefold.kernel.majority import QUORUM
-from threefold.kernel.sealed_document import DocumentFormat, nonce_from
+from threefold.kernel.sealed_document import DocumentFormat, known_fields, nonce_from
 from threefold.storage.stores.beacons import decode_copies, write_beacon
 from threefold.storage.stores.fan_out import answers_before_deadline
 from threefold.storage.stores.store import ObjectStore, Unknown
@@ -82,10 +82,5 @@ async def write_state(stores: Mapping[str, ObjectStore], state: WatchState, keyr
 
 
 def _state_from(record: dict[str, Any]) -> WatchState:
-    record["alerts"] = [Alert(**_known(Alert, each)) for each in record["alerts"]]
-    return WatchState(**_known(WatchState, record))
-
-
-def _known(kind: type[Any], record: Mapping[str, Any]) -> dict[str, Any]:
-    """The record without the fields of later versions."""
-    return {each.name: record[each.name] for each in fields(kind) if each.name in record}
+    record["alerts"] = [Alert(**known_fields(Alert, each)) for each in record["alerts"]]
+    return WatchState(**known_fields(WatchState, record))
