@@ -10,6 +10,7 @@ from threefold.engine.files.folder import Folder
 from threefold.engine.files.observer import Primary, ProtectedSet
 from threefold.kernel.errors import Unavailable
 from threefold.storage.files.catalogue import open_catalogue
+from threefold.storage.files.version import Version, encode
 
 FILES = {"keep": b"k", **{f"folder/{n}": b"%d" % n for n in range(8)}}
 
@@ -93,6 +94,22 @@ async def test_a_commit_waits_for_a_file_that_moves_before_it_is_read(stores, ro
         await running.idle()
         assert running.keeper._recorder.writer.sent == sent + 1
     assert (await stored_contents(stores))[found] == b"confirmed"
+
+
+async def test_the_chunks_of_a_file_are_not_reused_after_its_deletion_is_stored(stores, root):
+    """Prune deletes them in the end. Here the deletion is stored while a thread compares the same path."""
+    async with keeping(stores, root) as running:
+        stored = running.keeper._recorder.stored
+        version = stored.current(b"keep")
+
+        def current(_):
+            del stored.current
+            stored.update(encode(Version(b"keep")), version.chunks, ())
+            return version
+
+        stored.current = current
+        stored.may_have_moved(b"keep")
+        assert not stored.is_reusable(version.chunks[0])
 
 
 async def test_a_watched_folder_can_be_scanned_afterwards(stores, root):

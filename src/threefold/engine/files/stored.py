@@ -79,7 +79,10 @@ class StoredFiles:
     def may_have_moved(self, path: bytes) -> None:
         """Make the chunks of a path reusable, until its deletion is stored."""
         if (current := self.current(path)) and self.is_trusted(current):
-            self._table.write("INSERT OR IGNORE INTO reusable VALUES (?)", [(name,) for name in current.chunks])
+            names = [(name,) for name in current.chunks]
+            self._table.write("INSERT OR IGNORE INTO reusable VALUES (?)", names)
+            if self.current(path) != current:  # another thread has released them meanwhile
+                self._table.write("DELETE FROM reusable WHERE name = ?", names)
 
     def is_reusable(self, name: bytes) -> bool:
         return bool(self._table.query("SELECT 1 FROM reusable WHERE name = ?", name))
