@@ -5,7 +5,9 @@ import errno
 import os
 import shutil
 from dataclasses import replace
+from datetime import timedelta
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -201,6 +203,16 @@ async def test_a_mass_deletion_is_reported_and_the_last_commit_keeps_its_files(s
         assert problems(running)["mass-change"].startswith("30 files were deleted or rewritten")
     assert await stored_contents(stores, last) == {"first": b"1", **files}
     assert await stored_contents(stores) == {"first": b"1"}
+
+
+async def test_a_mass_rewrite_is_reported_however_long_before_the_scan_it_was(stores, root):
+    write_files(root, {f"{n}": b"%d" % n for n in range(30)})
+    await store_folder(stores, root)
+    write_files(root, {f"{n}": b"encrypted %d" % n for n in range(30)})
+    now = stores.clock.now()
+    later = SimpleNamespace(now=lambda: now + timedelta(days=2), monotonic=stores.clock.monotonic)
+    async with keeping(stores, root, Primary(later, 0, 1, (), 2000)) as running:
+        assert problems(running)["mass-change"].startswith("30 files were deleted or rewritten")
 
 
 async def test_an_unreadable_path_is_named_keeps_its_versions_and_is_stored_later(stores, root, monkeypatch):

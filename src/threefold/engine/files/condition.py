@@ -27,9 +27,9 @@ class Condition:
         self.unreadable: dict[bytes, tuple[Change, str]] = {}
         self._name = name
         self._location = location
-        self._window_us = self._window_files = self._moved = 0
+        self._window_us = self._window_files = self._moved = self._first_lost_us = 0
         self._lost: set[bytes] = set()
-        self._mass: tuple[int, int] | None = None  # when it began, and the number of files
+        self._mass: tuple[int, int, int] | None = None  # when it began, when it was found, and the number of files
 
     def cannot_read(self, change: Change, error: OSError) -> None:
         if len(self.unreadable) < UNREADABLE_MAX:
@@ -51,17 +51,18 @@ class Condition:
         if previous is not None and previous.kind is Kind.FILE:
             self.files, self.size = self.files - 1, self.size - previous.size
             if version.data != previous.data and len(self._lost) < 10 * _MASS_FILES[1]:
-                self._count_lost(version)
+                self._count_lost(version, now_us)
 
-    def _count_lost(self, version: Version) -> None:
+    def _count_lost(self, version: Version, now_us: int) -> None:
         if version.kind is Kind.DELETED and self._moved:
             self._moved -= 1
             return
         if not self._lost:
-            self._window_us = version.changed_us
+            self._window_us = self._first_lost_us = now_us
+        self._first_lost_us = min(self._first_lost_us, version.changed_us)
         self._lost.add(version.path)
         if len(self._lost) >= min(max(self._window_files // 4, _MASS_FILES[0]), _MASS_FILES[1]):
-            self._mass = self._window_us, len(self._lost)
+            self._mass = self._first_lost_us, self._window_us, len(self._lost)
 
     def problems(self, now_us: int) -> Iterator[FilesProblem]:
         if self.failure:
@@ -87,10 +88,10 @@ class Condition:
                 "for a scan of them",
                 "raise the sysctl fs.inotify.max_user_watches",
             )
-        if self._mass and now_us - self._mass[0] < _MASS_SHOWN_US:
+        if self._mass and now_us - self._mass[1] < _MASS_SHOWN_US:
             since = iso(time_of(self._mass[0]).replace(microsecond=0))
             yield FilesProblem(
                 FilesProblemKind.MASS_CHANGE,
-                f"{words.plural(self._mass[1], 'file')} were deleted or rewritten from {since} on",
+                f"{words.plural(self._mass[2], 'file')} were deleted or rewritten from {since} on",
                 f"the earlier versions are kept: threefold files restore {self._name} --at TIME --into DIR",
             )
