@@ -193,6 +193,18 @@ async def test_a_missing_or_empty_root_deletes_nothing(stores, root, empty):
     assert await stored_contents(stores) == {"first": b"1"}
 
 
+async def test_an_empty_root_is_reported_until_a_stored_file_is_back(stores, root):
+    await store_folder(stores, root)
+    (root / "first").unlink()
+    async with keeping(stores, root) as running:
+        write_files(root, {"new": b"on the volume's mount point"})
+        await running.commit()
+        assert "root-missing" in problems(running)
+        write_files(root, {"first": b"1"})
+        await running.commit()
+        assert not problems(running)
+
+
 async def test_a_mass_deletion_is_reported_and_the_last_commit_keeps_its_files(stores, root):
     files = {f"many/{n}": b"%d" % n for n in range(30)}
     write_files(root, files)

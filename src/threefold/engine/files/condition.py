@@ -52,6 +52,8 @@ class Condition:
             self.files, self.size = self.files - 1, self.size - previous.size
             if version.data != previous.data and len(self._lost) < 10 * _MASS_FILES[1]:
                 self._count_lost(version, now_us)
+            if version.kind is Kind.FILE and version.data == previous.data and previous.run < version.run:
+                self.root_missing = False  # the files are copied back, which starts no scan
 
     def _count_lost(self, version: Version, now_us: int) -> None:
         if version.kind is Kind.DELETED and self._moved:
