@@ -244,14 +244,17 @@ async def test_an_unreadable_path_is_named_keeps_its_versions_and_is_stored_late
     monkeypatch.setattr(os, "listdir", refusing(os.listdir))
     async with keeping(stores, root) as running:
         assert problems(running)["unreadable"].endswith("closed (Permission denied), and 1 other path")
+        moment = await running.commit()
+        write_files(root, {"first": b"later"})
+        await running.commit()
         async with open_catalogue(stores) as catalogue:
-            assert catalogue.incomplete(await running.commit()).startswith("2 changed files")
+            assert catalogue.incomplete(moment).startswith("2 changed files")
         monkeypatch.undo()
         (root / "private").chmod(0o644)
         (root / "closed").chmod(0o755)
         await running.commit()
         assert not problems(running)
-    assert await stored_contents(stores) == {"first": b"1", "closed/inside": b"kept", "private": b"p"}
+    assert await stored_contents(stores) == {"first": b"later", "closed/inside": b"kept", "private": b"p"}
 
 
 async def test_an_overflow_of_the_queue_is_followed_by_a_scan(stores, root):

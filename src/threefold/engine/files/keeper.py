@@ -305,5 +305,9 @@ class Keeper:
         pending = self._backlog.files - from_backlog
         stamps = [*self._observer.noticed.stamps(), *(self._round if from_backlog else ())]
         stamps += [self._backlog.earliest] if pending and self._backlog.earliest else []
-        up_to = min((each.after for each in stamps), default=self._observer.complete_to)
-        return min(up_to, self._observer.complete_to), pending + len(self._condition.unreadable)
+        up_to, unreadable = self._observer.complete_to, self._condition.unreadable
+        if unreadable and self._recorder is not None and self._recorder.completeness.pending > 0:
+            up_to = min(up_to, self._recorder.completeness.up_to)  # a scan gives these paths later stamps
+        else:
+            stamps += [change.stamp for change, _ in unreadable.values()]
+        return min([up_to, *(each.after for each in stamps)]), pending + len(unreadable)
