@@ -155,7 +155,8 @@ class History:
         await self.check(self.survivors, replace(commit, moment=replace(moment, at=None)))
         self.commits.append(commit)
         self.ancestry.append(commit)
-        primary.ahead_us += self.chance.choice((1, 200)) * 1_000_000
+        # A step is longer than a slow history takes: a scan dates a file in a moved folder by its old ctime.
+        primary.ahead_us += self.chance.choice((30, 200)) * 1_000_000
 
     async def pass_time(self):
         for _ in range(self.chance.randrange(30)):
