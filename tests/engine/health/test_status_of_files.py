@@ -11,6 +11,7 @@ import pytest
 from tests.engine.health.test_status import StatusCommand, _commit, _run_sql, protected_site
 from tests.support.sites.protect_process import Site, until
 from tests.support.waiting import HANG_S
+from threefold.engine.files.hold import Hold, hold_file, write_hold
 
 
 async def _until(status: StatusCommand, said: str) -> dict[str, Any]:
@@ -42,6 +43,10 @@ async def test_the_status_follows_the_agent_and_its_hints_work(capsys: pytest.Ca
         query = "SELECT path FROM django_migrations"
         env.configure(more=f'[[files]]\nname = "media"\npath = "media"\ndatabase = "postgres"\nreferences = "{query}"')
         await _until(status, "has not run yet")
+        held = hold_file(env.home, (await status.facts())["system"], "media")
+        write_hold(held, Hold("media", str(env.home / "media"), 0, "data"))
+        assert "until `threefold recover` has restored" in str((await status.facts())["reasons"])
+        held.unlink()
 
         agent = env.run("files", "run", log="files")
         await until(lambda: _has_counted(status), "the first copy")

@@ -19,7 +19,7 @@ from threefold.assembly.bootstrap.components import (
     primary_of,
     warm_site,
 )
-from threefold.assembly.bootstrap.file_sets import wanted_sets
+from threefold.assembly.bootstrap.file_sets import wanted_sets, with_holds
 from threefold.assembly.bootstrap.keys import load_keyring
 from threefold.assembly.bootstrap.reports import schedule_of
 from threefold.assembly.bootstrap.systems import load_system
@@ -29,8 +29,8 @@ from threefold.engine.failover.switching.steps import Active, Switches
 from threefold.engine.health.applications import Application, lacking_files, may_lack_files
 from threefold.engine.health.beacon import LEADER, LeaderStatus, decode_each
 from threefold.engine.health.files_beacon import find_agent
-from threefold.engine.health.files_condition import BeaconSeen, assess_files, with_files
-from threefold.engine.health.protection import GRAVEST, Assessment, Protection, Reason, assess
+from threefold.engine.health.files_condition import BeaconSeen, SetCondition, assess_files, with_files
+from threefold.engine.health.protection import GRAVEST, Assessment, Commits, Protection, Reason, assess
 from threefold.engine.health.recognition import recognise
 from threefold.engine.protect.primary_watch import PrimaryAnswer, PrimaryLink
 from threefold.engine.snapshot.damaged_pages import read_damage
@@ -199,9 +199,7 @@ class _Queries:
         damaged, now = await self._before_deadline(damage, None), self._clock.now()
         assessment = degraded(assessment, damage_reasons(damaged, now) + self._site_reasons(sites, archiver))
         assessment, system = copy.added_to(assessment) if copy else assessment, self._settings.system
-        files = assess_files(
-            wanted_sets(self._settings), await self._before_deadline(agents, _NO_BEACONS), commits, now
-        )
+        files = await self._assess_files(await self._before_deadline(agents, _NO_BEACONS), commits, leader, now)
         whole, known = with_files(assessment, files), await applications if applications else ()
         status = ProtectionStatus(system.name, system.site, now, whole, sites, stores, leader, seen, copy, drilled)
         return replace(status, damage=damaged, files=files, database=assessment, applications=known)
@@ -270,6 +268,14 @@ class _Queries:
         names = {each.standby for each in self._settings.files}
         seen = await asyncio.gather(*(find_agent(self._parts.stores, self._parts.keyring, name) for name in names))
         return dict(zip(names, seen, strict=True))
+
+    async def _assess_files(
+        self, beacons: Mapping[str, BeaconSeen], commits: Commits, leader: LeaderStatus | None, now: datetime
+    ) -> tuple[SetCondition, ...]:
+        files = assess_files(wanted_sets(self._settings), beacons, commits, now)
+        if leader is None or not any(each.runs is False for each in files):
+            return files
+        return await self._before_deadline(asyncio.to_thread(with_holds, self._settings, files, leader.timeline), files)
 
     async def _recognise(self, dsn: str, primary: PrimaryAnswer | ThreefoldError) -> tuple[Application, ...]:
         """The known applications that lack [[files]]. `threefold check` has more time for many databases."""

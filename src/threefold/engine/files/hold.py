@@ -110,15 +110,19 @@ def restored_to(file: Path, hold: Hold, into: Path) -> Refused | None:
     return hold.refusal(file)
 
 
-def check_hold(file: Path, path: Path, timeline: int) -> None:
-    """Raises Refused if ``path`` must not be stored for a primary on this timeline. Blocks."""
+def check_hold(file: Path, path: Path, timeline: int, *, end: bool = True) -> None:
+    """Raises Refused if ``path`` must not be stored for a primary on this timeline. Blocks.
+
+    ``end``: delete a hold that is met.
+    """
     hold = read_hold(file)
     if hold is None or timeline <= hold.timeline or os.path.realpath(hold.path) != os.path.realpath(path):
         return
     if not hold.is_met():
         raise hold.refusal(file)
-    with suppress(OSError):
-        file.unlink()
+    if end:
+        with suppress(OSError):
+            file.unlink()
 
 
 def _exists(path: Path) -> bool:
