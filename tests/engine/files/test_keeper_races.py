@@ -1,16 +1,22 @@
 """Changes that happen between two steps of the keeper."""
 
 import asyncio
+from contextlib import suppress
+from datetime import timedelta
 
 import pytest
 
-from tests.support.storage.files import Keeping, keeping, memory_set, stored_contents, write_files
+from tests.support.storage.files import Keeping, keeping, memory_set, store_folder, stored_contents, write_files
 from threefold.engine.files import intake, observer
 from threefold.engine.files.folder import Folder
 from threefold.engine.files.observer import Primary, ProtectedSet
 from threefold.kernel.errors import Unavailable
+from threefold.kernel.lsn import Lsn
+from threefold.storage.files import compaction
 from threefold.storage.files.catalogue import open_catalogue
+from threefold.storage.files.choice import Horizon, Moment
 from threefold.storage.files.version import Version, encode
+from threefold.storage.quorum.parts import line_of
 
 FILES = {"keep": b"k", **{f"folder/{n}": b"%d" % n for n in range(8)}}
 
@@ -130,3 +136,26 @@ async def test_a_set_whose_first_scan_fails_is_not_complete(stores):
     await running.stop()
     async with open_catalogue(stores) as catalogue:
         assert catalogue.incomplete(catalogue.moment_at(None)) == "the first copy of attachments was not finished"
+
+
+async def test_a_history_begins_just_before_a_prune_drops_what_it_inherits(stores, root, monkeypatch):
+    recovered = Primary(stores.clock, 0, 2, ((1, Lsn(1150)),), 1150)
+    async with keeping(stores, root) as running:
+        await running.commit()
+        await running.commit()
+        write_files(root, {"keep": b"abandoned"})
+        await running.commit()
+    write_files(root, {"keep": FILES["keep"]})
+    has_new_branch = compaction._has_new_branch
+
+    async def agent_starts_afterwards(catalogue):
+        found = await has_new_branch(catalogue)
+        with suppress(Unavailable):  # the agent then starts another keeper
+            await store_folder(stores, root, recovered)
+        await store_folder(stores, root, recovered)
+        return found
+
+    monkeypatch.setattr(compaction, "_has_new_branch", agent_starts_afterwards)
+    horizon = Horizon(line_of(0, 1), 5000, stores.clock.now() + timedelta(days=1))
+    assert (await compaction.compact(stores.another(), horizon)).dropped
+    assert await stored_contents(stores, Moment(0, 2, recovered.forks)) == FILES

@@ -13,9 +13,10 @@ from threefold.engine.files.changes import Change
 from threefold.engine.files.condition import Condition
 from threefold.engine.files.observer import Primary, ProtectedSet
 from threefold.engine.files.stored import StoredFiles
-from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.report import log_event
 from threefold.kernel.tasks import cancel_and_wait
+from threefold.storage.files import object_keys
 from threefold.storage.files.catalogue import Catalogue
 from threefold.storage.files.choice import Branch, Moment, lineage, parent_of
 from threefold.storage.files.compaction import compact
@@ -174,6 +175,7 @@ async def begin_recording(protected: ProtectedSet, primary: Primary, condition: 
         writer = await begin_run(catalogue, lambda summary, run: _opening(protected, primary, summary, run))
         recorder = Recorder(protected, primary, condition, catalogue, writer)
         try:
+            await _supersede_prune(catalogue, line_of(primary.part, primary.timeline), writer.run)
             condition.files, condition.size, recorder.last_change_ns = await asyncio.to_thread(recorder.stored.totals)
             yield recorder
         finally:
@@ -181,6 +183,17 @@ async def begin_recording(protected: ProtectedSet, primary: Primary, condition: 
     finally:
         catalogue.close()
         await protected.stores.close()
+
+
+async def _supersede_prune(catalogue: Catalogue, line: int, run: int) -> None:
+    """Raises Unavailable if a prune may drop what the branch of this run has just inherited.
+
+    A prune claims a manifest and then looks for new branches. This is the other half: either sees the other.
+    """
+    stores, branch, known = catalogue.stores, catalogue.summary.branches[line], catalogue.manifest_number
+    if branch.first_run == run and branch.parent and await stores.newest(object_keys.CLAIMS, known) != known:
+        await compact(stores.another())
+        raise Unavailable(f"a new history of {stores.name} began during a compaction; its files are compared again")
 
 
 def _opening(protected: ProtectedSet, primary: Primary, summary: Summary, run: int) -> Entry:
