@@ -4,12 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import signal
+from contextlib import ExitStack
 from typing import Any
 
 import pytest
 
 from tests.engine.health.test_status import StatusCommand, _commit, _run_sql, protected_site
+from tests.support.fault_proxy import Fault, FaultProxy
 from tests.support.sites.protect_process import Site, until
+from tests.support.storage.files import write_files
 from tests.support.waiting import HANG_S
 from threefold.engine.files.hold import Hold, hold_file, write_hold
 
@@ -78,3 +81,25 @@ async def _names_django(status: StatusCommand) -> bool:
 async def _has_counted(status: StatusCommand) -> bool:
     (files,) = (await status.facts())["files"]
     return files["files"] == 1 and [each["kind"] for each in files["reasons"]] == ["not-awaited"]
+
+
+@pytest.mark.long
+async def test_an_agent_that_reaches_no_store_has_no_rpo(capsys: pytest.CaptureFixture[str]) -> None:
+    scanned = '[[files]]\nname = "media"\npath = "media"\nwait = false\nscan = "1s"'
+    async with protected_site(capsys) as (env, _, status):
+        with ExitStack() as stack:
+            proxies = {name: stack.enter_context(FaultProxy(port, raw=True)) for name, port in env.ports.items()}
+            url = 'url = "s3://crm-dr/threefold"\nendpoint = "http://127.0.0.1:{}"'
+            urls = {name: url.format(proxy.port) for name, proxy in proxies.items()}
+            write_files(env.home, {"media/a.pdf": b"a"})
+            env.configure(more=scanned)
+            env.run("files", "run", log="files", config=env.configure(stores=urls, more=scanned, to="agent.toml"))
+            await _until(status, "they are scanned")
+            for proxy in proxies.values():
+                proxy.do(Fault.CUT)
+            write_files(env.home, {"media/b.pdf": b"b"})
+            (files,) = (await _until(status, "cannot write to two stores"))["files"]
+            assert files["rpo_seconds"] is None
+            for proxy in proxies.values():
+                proxy.heal()
+            await _until(status, "they are scanned")

@@ -215,6 +215,8 @@ class Agent:
                 written = None
             elif due and await self._write(status):
                 written, written_at = status, now
+            if self._link is not None:
+                self._link.report_stores(cut_off=urgent and written is not status)
             await self._clock.sleep(_BEACON_POLL_S)
 
     async def _write(self, status: AgentStatus) -> bool:

@@ -17,6 +17,7 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.engine.files.observer import Primary
 from threefold.engine.health import beacon
+from threefold.engine.health.agent_links import CUT_OFF
 from threefold.kernel.errors import Unavailable
 from threefold.kernel.lsn import Lsn
 from threefold.postgres.replication import messages
@@ -37,13 +38,19 @@ class PrimaryLink:
     def __init__(self, link: ReplicationLink, primary: Primary) -> None:
         self.primary = primary
         self._link = link
-        self._confirmed = _NOWHERE
+        self._confirmed = self._applied = _NOWHERE
         self._ahead = deque([primary.ahead_us], maxlen=8)  # the largest had the shortest delay
 
     def confirm(self, position: int) -> None:
         """Release the commits up to this position."""
         if position > self._confirmed:
             self._confirmed = Lsn(position)
+            self._send_status()
+
+    def report_stores(self, *, cut_off: bool) -> None:
+        applied = Lsn(CUT_OFF) if cut_off else _NOWHERE
+        if applied != self._applied:
+            self._applied = applied
             self._send_status()
 
     async def stream(self, on_wal: Callable[[], None]) -> None:
@@ -76,7 +83,7 @@ class PrimaryLink:
             on_wal()
 
     def _send_status(self) -> None:
-        self._link.send_status(written=self._confirmed, flushed=self._confirmed, applied=_NOWHERE)
+        self._link.send_status(written=self._confirmed, flushed=self._confirmed, applied=self._applied)
 
 
 @asynccontextmanager

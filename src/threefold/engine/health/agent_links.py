@@ -2,6 +2,8 @@
 
 An agent is a standby whose name begins with `threefold_files`. PostgreSQL counts a listed standby only while it streams
 and after its first confirmation, and it counts connections, not names.
+
+An agent that cannot write to the stores cannot say so in its beacon. It reports `CUT_OFF` as its replay position.
 """
 
 from __future__ import annotations
@@ -9,8 +11,11 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from typing import Final
 
 from threefold.engine.health.commit_rules import FILES_STANDBY, listed_standbys, our_ack_is_required
+
+CUT_OFF: Final = 1  # before every record, so it releases no commit
 
 
 @dataclass(frozen=True, slots=True)
@@ -22,6 +27,7 @@ class WalSender:
     sync_state: str
     ours: bool
     flushed: int | None = None
+    replayed: int | None = None
 
     @property
     def name(self) -> str:
@@ -38,13 +44,14 @@ class AgentLink:
     """A connected agent.
 
     ``awaited``: synchronous_standby_names lets no commit return without it. ``lag_s``: for how long it has not
-    confirmed WAL that the DRaaS server has confirmed.
+    confirmed WAL that the DRaaS server has confirmed. ``cut_off``: from the stores, so its beacon is outdated.
     """
 
     name: str
     confirms: bool
     awaited: bool
     lag_s: float = 0.0
+    cut_off: bool = False
 
 
 def agent_links(standby_names: str, senders: Sequence[WalSender], lags_s: Mapping[str, float]) -> tuple[AgentLink, ...]:
@@ -57,6 +64,7 @@ def agent_links(standby_names: str, senders: Sequence[WalSender], lags_s: Mappin
             any(each.name == name and each.state == "streaming" and each.flushed is not None for each in agents),
             distinct and our_ack_is_required(standby_names, name),
             lags_s.get(name, 0.0),
+            any(each.name == name and each.replayed == CUT_OFF for each in agents),
         )
         for name in sorted({each.name for each in agents})
     )

@@ -97,6 +97,10 @@ def _assess(wanted: WantedSet, seen: BeaconSeen, commits: Commits, now: datetime
     link = next((each for each in commits.agents if each.name == wanted.standby), None)
     if link is None:
         return SetCondition(wanted, False, {Cause.NO_AGENT: _absent(wanted.standby, seen)})
+    if link.cut_off:
+        text = f"files {wanted.name}: {agent} cannot write to two stores"
+        reason = Reason(Protection.UNPROTECTED, text, "check the stores from the agent's host")
+        return SetCondition(wanted, True, {FilesProblemKind.FAILING: reason})
     if not certain:
         text = f"the state of {agent} is unknown: too few stores answer"
         return SetCondition(wanted, True, {Cause.UNKNOWN: Reason(Protection.UNKNOWN, text, "threefold store status")})

@@ -61,7 +61,7 @@ SELECT clock_timestamp() AS clock, pg_is_in_recovery() AS in_recovery, current_u
          WHERE c.setting LIKE 'synchronous\\_commit=%%' AND coalesce(d.datallowconn, true)
            AND coalesce(r.rolcanlogin, true)) AS overrides,
        (SELECT coalesce(json_agg(json_build_array(w.application_name, w.state, w.sync_state, l.slot_name IS NOT NULL,
-                                                  (w.flush_lsn - '0/0')::int8)), '[]')
+                                                  (w.flush_lsn - '0/0')::int8, (w.replay_lsn - '0/0')::int8)), '[]')
           FROM pg_stat_replication w
           LEFT JOIN pg_replication_slots l ON l.active_pid = w.pid AND l.slot_name = %(slot)s
          WHERE w.state IS NOT NULL) AS senders
