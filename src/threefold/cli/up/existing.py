@@ -174,7 +174,7 @@ class _Protection:
             self._output.warn(text.finding(finding))
         failed = [each["name"] for each in findings if each["level"] == "failed"]
         # A disaster may have taken a store with the primary. Two stores continue a log, but a new one needs three.
-        if any(name.startswith(_OF_A_STORE) for name in failed) and refuse and (await stack.run("status"))["log"]:
+        if any(name.startswith(_OF_A_STORE) for name in failed) and refuse and await _has_log(stack):
             failed = [name for name in failed if not name.startswith(_OF_A_STORE)]
         if refuse and failed:
             raise Refused(
@@ -253,6 +253,14 @@ class _Protection:
             if not settle or status.protection.assessment.protected or self._clock.monotonic() > deadline:
                 return status
             await self._clock.sleep(_POLL_S)
+
+
+async def _has_log(stack: Stack) -> bool:
+    """False also if that is unknown. `status` would not do: on a busy machine, it ends before the stores answer."""
+    try:
+        return bool((await stack.run("list"))["log"])
+    except ThreefoldError:
+        return False
 
 
 async def _run_job(stack: Stack, job: Job) -> str:
