@@ -223,3 +223,36 @@ async def test_a_copy_that_all_users_can_enter_is_reported(tmp_path: Path, mode:
     await copy.update()
     await copy.close()
     assert ("other users may be able to read the copy" in events) == warned
+
+
+async def test_the_default_folder_of_the_copies_is_private(tmp_path: Path) -> None:
+    """A private parent folder may be all that protects the original of a key file."""
+    folder = tmp_path / "data.files"
+    assert await _copy_into(folder, "keys", os.geteuid(), os.getegid()) == ["files compared"]
+    assert folder.stat().st_mode & 0o777 == 0o700
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="only root restores owners")
+@pytest.mark.parametrize("owner", [0, 54321])
+async def test_root_admits_the_group_of_the_application(tmp_path: Path, owner: int) -> None:
+    folder = tmp_path / "data.files"
+    for name in ("docs", "keys"):
+        assert await _copy_into(folder, name, owner, 54321) == ["files compared"]
+    assert "the application may be unable to reach the copy" in await _copy_into(folder, "other", 54322, 54322)
+    found = folder.stat()
+    assert (found.st_uid, found.st_gid, found.st_mode & 0o777) == (0, 54321, 0o750)
+
+
+async def _copy_into(folder: Path, name: str, uid: int, gid: int) -> list[str]:
+    """Returns the reported events."""
+    written, events = WrittenSet(), []
+    await written.store({b"": FOLDER}, mode=0o755, uid=uid, gid=gid)
+
+    async def newest() -> Moment:
+        return Moment(0, 1)
+
+    place = CopyPlace(folder / name, folder, excluding([]))
+    copy = FilesCopy(written.stores, place, newest, NoProgress(), lambda event, **_: events.append(event))
+    await copy.update()
+    await copy.close()
+    return events

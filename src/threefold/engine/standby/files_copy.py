@@ -10,6 +10,7 @@ from __future__ import annotations
 import asyncio
 import json
 import os
+import pwd
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass
@@ -121,6 +122,10 @@ class FilesCopy:
     def _root(self) -> Path:
         """A link at the set's path is followed."""
         return Path(os.path.realpath(self._place.path))
+
+    @property
+    def _is_in_own_folder(self) -> bool:
+        return self._place.path.parent == self._place.folder
 
     def facts(self) -> dict[str, Any]:
         """For the agent's beacon. ``age_s``: since the copy last had all that the stores have."""
@@ -236,10 +241,18 @@ class FilesCopy:
         await self._sync()
         self._failed, self._compared_at = restored.problems(), self._clock.monotonic()
         self._report("files compared", count=restored.files, fetched=restored.fetched, failed=restored.failed.count)
-        if not trusted and root.parent == self._place.folder and _is_open_to_all(root):
+        if self._is_in_own_folder:
+            self._check_access(root, first=not trusted)
+        return restored
+
+    def _check_access(self, root: Path, *, first: bool) -> None:
+        if not _admit_application(root):
+            hint = f"give {root.parent} a group that the users of all its sets have, and mode 750"
+            event = "the application may be unable to reach the copy"
+            self._report(event, level="warning", folder=str(root), hint=hint)
+        elif first and _is_open_to_all(root):
             hint = f"give {root.parent} the application's group and mode 750"
             self._report("other users may be able to read the copy", level="warning", folder=str(root), hint=hint)
-        return restored
 
     async def _sweep(
         self,
@@ -303,7 +316,8 @@ class FilesCopy:
 
     def _write_marker(self, synced_ns: int) -> None:
         with disk_errors(self._marker):
-            self._marker.parent.mkdir(parents=True, exist_ok=True)
+            mode = 0o700 if self._is_in_own_folder else 0o777  # a private parent folder may protect the original
+            self._marker.parent.mkdir(mode=mode, parents=True, exist_ok=True)
             write_durably(self._marker, json.dumps({"path": str(self._place.path), "synced_ns": synced_ns}))
 
     async def _sync(self) -> None:
@@ -341,8 +355,28 @@ class FilesCopy:
         await self._opened.aclose()
 
 
+def _admit_application(path: Path) -> bool:
+    """Open root's private parent folder to the group of the set's owner. False if another group has the folder.
+
+    The folder stays root's, because root writes logs and locks there.
+    """
+    with suppress(OSError):
+        found, folder = path.lstat(), path.parent.stat()
+        owner = None
+        with suppress(KeyError):
+            owner = pwd.getpwuid(found.st_uid) if found.st_uid else None
+        group = owner.pw_gid if owner else found.st_gid
+        if folder.st_uid or folder.st_mode & 0o001 or not (found.st_uid or group):
+            return True
+        if folder.st_mode & 0o777 != 0o700:
+            return folder.st_gid in (os.getgrouplist(owner.pw_name, group) if owner else [group])
+        os.chown(path.parent, -1, group)
+        path.parent.chmod(0o750)
+    return True
+
+
 def _is_open_to_all(path: Path) -> bool:
-    """The standby does not close the folder itself, which could lock the application out after a switch."""
+    """The standby does not close an existing folder, which could lock the application out after a switch."""
     with suppress(OSError):
         return bool(path.stat().st_mode & 0o005) and bool(path.parent.stat().st_mode & 0o001)
     return False
