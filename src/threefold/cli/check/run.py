@@ -18,7 +18,7 @@ from threefold.assembly.bootstrap.failover import failover_readiness
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.check.options import CheckOptions
 from threefold.cli.protect.run import spool_of
-from threefold.engine.check.applications import NO_FILES, without_files
+from threefold.engine.check.applications import NO_FILES, without_files, without_keys
 from threefold.engine.check.log_check import check_log
 from threefold.engine.check.queries import Level, PreflightFinding, judge, query_primary, try_replication
 from threefold.engine.failover.preflight import check_readiness
@@ -105,8 +105,9 @@ async def _primary(parts: Components, primary: PrimaryAddress, site: str) -> lis
         agents=tuple({each.standby for each in parts.settings.files}),
         awaited=primary.agents,
     )
-    known = (each.application for each in facts.databases if each.application)
-    findings += map(without_files, lacking_files(known, [each.name for each in parts.settings.files]))
+    known = [each.application for each in facts.databases if each.application]
+    sets = [each.name for each in parts.settings.files]
+    findings += [*map(without_files, lacking_files(known, sets)), *without_keys(known, sets)]
     findings += await _files(parts, primary.dsn, site)
     return [connection, *findings, _binaries(parts, int(facts.settings["server_version_num"]) // 10000)]
 

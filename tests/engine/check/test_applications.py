@@ -1,0 +1,30 @@
+"""`threefold check` names the keys of a known application that no set has."""
+
+from __future__ import annotations
+
+import pytest
+
+from threefold.engine.check.applications import without_keys
+from threefold.engine.check.rules import Level
+from threefold.engine.health.applications import Application, presets
+
+
+def test_attachments_alone_leave_the_keys_unprotected() -> None:
+    (finding,) = without_keys([Application(presets()["redmine"], "tickets")], ["attachments"])
+    assert finding.level is Level.WARNING
+    assert "Redmine in database tickets keeps keys in files" in finding.detail
+    assert "configuration.yml" in finding.remedy
+
+
+@pytest.mark.parametrize(
+    ("preset", "sets"),
+    [
+        ("redmine", []),
+        ("redmine", ["attachments", "configuration"]),
+        ("redmine", ["attachments", "etc"]),
+        ("redmine", ["everything"]),
+        ("odoo", ["filestore"]),
+    ],
+)
+def test_no_warning_if_a_set_may_have_the_keys_or_another_warning_names_them(preset: str, sets: list[str]) -> None:
+    assert without_keys([Application(presets()[preset], "tickets")], sets) == []
