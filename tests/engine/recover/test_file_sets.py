@@ -71,6 +71,16 @@ async def test_production_takes_absent_and_empty_original_paths(written: Written
     assert not (tmp_path / "data.files").exists()
 
 
+@pytest.mark.parametrize("mode", [0o644, 0o640])
+async def test_a_key_that_its_new_parent_folder_exposes_is_named(
+    written: WrittenSet, tmp_path: Path, mode: int
+) -> None:
+    await WrittenSet(written.memory, "env", str(tmp_path / "home/.env")).store({b"": b"secret"}, mode=mode)
+    sets = await _recover(written, tmp_path, production=True)
+    assert any(f"{tmp_path}/home was missing" in note for note in sets["env"].notes) == (mode == 0o644)
+    assert sets["a-key"].notes == sets["docs"].notes == []
+
+
 async def test_production_leaves_live_files_alone(written: WrittenSet, tmp_path: Path) -> None:
     (tmp_path / "live/etc").mkdir(parents=True)
     (tmp_path / "live/etc/key").write_bytes(b"newer")

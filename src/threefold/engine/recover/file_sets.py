@@ -183,11 +183,13 @@ class _FilesRecovery:
         if found.into.parent == self._request.folder:
             with disk_errors(found.into.parent):  # private, because a parent folder may have protected the original
                 found.into.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        in_a_set = any(str(each) in self._record["taken"] for each in found.into.parents)
+        new_parent = not in_a_set and not os.path.lexists(found.into.parent)  # noqa: ASYNC240 - one lookup
         chosen = catalogue.select(self._moment)
         found.restored = await restore_files(
             stores, catalogue, chosen, found.into, self._progress, existing=Existing.RESUME
         )
-        found.notes += found.restored.notes()
+        found.notes += [*found.restored.notes(), *(_exposure(found.into) if new_parent else ())]
         if found.written:
             self._record["done"].append(str(found.into))
             self._save(self._record)
@@ -206,6 +208,15 @@ class _FilesRecovery:
     def _save(self, record: Mapping[str, Any] | None) -> None:
         with disk_errors(self._request.data_dir):
             Destination(self._request.data_dir, {}).amend_marker(files=record)
+
+
+def _exposure(path: Path) -> list[str]:
+    """A note for a set in a new parent folder. The stores lack the mode of the original one, which may be private."""
+    with suppress(OSError):
+        if path.stat().st_mode & 0o004:
+            parent = shown_path(str(path.parent))
+            return [f"{parent} was missing, and is now open to all users: if it was private, set its owner and mode"]
+    return []
 
 
 def _obstacle(path: Path, kind: Kind) -> str:
