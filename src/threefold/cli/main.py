@@ -131,6 +131,7 @@ def _root(
     del debug, version
 
 
+_INTERRUPTED = 130
 _Usage: type[Exception] = typer.BadParameter.__mro__[2]  # ClickException, which typer does not export
 
 
@@ -151,11 +152,7 @@ def _run(verb: str, *, debug: bool) -> int:
     except ThreefoldError as error:
         return _fail(error, with_traceback=debug)
     except (KeyboardInterrupt, typer.Abort):
-        if LOG_MODE.get():
-            log_event("interrupted", level="warning")
-        else:
-            sys.stderr.write("\ninterrupted\n")
-        return 130
+        code = _INTERRUPTED
     except BrokenPipeError:  # the reader has closed the pipe: `threefold list | head`
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 1
@@ -165,6 +162,11 @@ def _run(verb: str, *, debug: bool) -> int:
         hint = "run the command again with THREEFOLD_DEBUG=1, and report the traceback"
         unexpected = ThreefoldError(f"unexpected error: {type(error).__name__}: {error}", hint=hint)
         return _fail(unexpected, with_traceback=debug or LOG_MODE.get())  # a server's failure may not be repeatable
+    if code == _INTERRUPTED:  # typer returns this code for Ctrl-C during a command
+        if LOG_MODE.get():
+            log_event("interrupted", level="warning")
+        else:
+            sys.stderr.write("\ninterrupted\n")
     return code if isinstance(code, int) else 0
 
 
