@@ -4,16 +4,22 @@ import asyncio
 import re
 import shutil
 from pathlib import Path
+from typing import Any
 
 import pytest
 
+from tests.support.waiting import until
+from threefold.assembly.local import stack as stack_module
 from threefold.assembly.local.create import create_home, random_ports
 from threefold.assembly.local.existing_primary import ExistingPrimary
 from threefold.assembly.local.file_agents import local_agents
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.primary_steps import Commits
+from threefold.assembly.local.restarts import RestartCallbacks
 from threefold.assembly.local.survey import obstacles
 from threefold.cli.shared.existing_database import after_stop
+from threefold.cli.up.foreground import start_agents
+from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput
 
 pytestmark = pytest.mark.usefixtures("quick_passphrases")
@@ -66,6 +72,25 @@ def test_an_agent_starts_unasked_only_where_its_files_are(tmp_path: Path) -> Non
     assert agents(two_hosts, "none") == []
     with pytest.raises(BadInput, match="standby name c"):
         agents(two_hosts, "c")
+
+
+async def test_an_agent_starts_when_its_path_appears(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    home, kept, lines = await asyncio.to_thread(_existing_home, tmp_path / "crm"), list[str](), list[str]()
+    home.config.write_text(home.config.read_text() + _set("a", tmp_path / "volume"))
+
+    async def keep(_: object, name: str, *__: Any) -> None:
+        kept.append(name)
+
+    monkeypatch.setattr(stack_module.Stack, "keep", keep)
+    monkeypatch.setattr(stack_module, "_PATH_POLL_S", 0.01)
+    stack = stack_module.Stack(Home.at(home.folder), SystemClock(), lambda *_: None)
+    try:
+        assert await start_agents(stack, (), RestartCallbacks(lines.append, lines.append)) == kept == []
+        (tmp_path / "volume").mkdir()
+        await until(lambda: kept == ["files"], "the agent starts")
+        assert lines[-1] == "starting the files agent threefold_files"
+    finally:
+        await stack.stop()
 
 
 def test_the_settings_and_secrets_start_the_stores_of_a_new_machine(tmp_path: Path) -> None:

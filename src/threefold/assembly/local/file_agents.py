@@ -28,6 +28,12 @@ def local_paths(settings: Settings, agent: str) -> list[Path]:
     return [settings.path(Path(each.path)) for each in settings.files if each.standby == agent and not each.is_bucket]
 
 
+def unasked_agents(settings: Settings) -> list[str]:
+    """The agents that start without ``--agent`` where one of their paths exists."""
+    names = agent_names(settings)
+    return [name for name in names if len(names) == 1 or name == FILES_STANDBY]
+
+
 def local_agents(settings: Settings, chosen: Sequence[str] = ()) -> list[str]:
     """``chosen``: the values of ``--agent``. Raises BadInput."""
     names = agent_names(settings)
@@ -36,7 +42,7 @@ def local_agents(settings: Settings, chosen: Sequence[str] = ()) -> list[str]:
         raise BadInput(f"no [[files]] has the standby name {unknown[0]}", hint=hint)
     if chosen:
         return [name for name in names if name in chosen]
-    unasked = {name: local_paths(settings, name) for name in names if len(names) == 1 or name == FILES_STANDBY}
+    unasked = {name: local_paths(settings, name) for name in unasked_agents(settings)}
     return [name for name, paths in unasked.items() if not paths or any(map(_may_exist, paths))]
 
 

@@ -22,6 +22,7 @@ import psutil
 
 from threefold.assembly.bootstrap.components import agent_lock, open_parts
 from threefold.assembly.bootstrap.offsite_plan import link_of
+from threefold.assembly.local.file_agents import local_agents
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.lost_primary import FolderContents, check_primary_folder, wants_recovery
 from threefold.assembly.local.primary import LocalPrimary
@@ -35,7 +36,7 @@ from threefold.assembly.local.processes import (
     wait_until_ready,
 )
 from threefold.assembly.local.records_commands import ALERTS, RECORDS, records_commands
-from threefold.assembly.local.restarts import RestartCallbacks, keep_running
+from threefold.assembly.local.restarts import RestartCallbacks, keep_running, report
 from threefold.assembly.local.shutdown import names_folder, switched_agents
 from threefold.assembly.settings.sections import Store
 from threefold.engine.failover.switching.files_agents import stop_agent
@@ -44,6 +45,7 @@ from threefold.engine.recover.destination import refuse_running
 from threefold.kernel.clock import Clock
 from threefold.kernel.errors import BadInput, Damaged, Fenced, NotFound, Refused, Unavailable
 from threefold.kernel.tasks import cancel_and_wait
+from threefold.kernel.threads import in_own_thread
 from threefold.postgres.binaries import find_binaries, major_of
 from threefold.postgres.server.process import Server
 from threefold.storage.server.serve import create_bucket
@@ -56,6 +58,7 @@ FILES = "files"
 SOURCE = "source"
 PRIMARY = "primary"
 _CRM_TIMEOUT_S = 90  # the first start creates its tables
+_PATH_POLL_S = 2.0
 # An error of a command that runs as a child is raised here with the same class, and so with the same exit code.
 _KINDS = {error.kind: error for error in (BadInput, Refused, Fenced, Unavailable, Damaged, NotFound)}
 
@@ -76,6 +79,7 @@ class Stack:
         self._noted: set[str] = set()  # the processes whose id is in run/
         self._logs_to_files = logs_to_files
         self._restarts: dict[str, asyncio.Task[None]] = {}  # by process name
+        self._awaited_paths: list[asyncio.Task[None]] = []
 
     async def start_stores(self, *, but: str | None = None) -> None:
         """Start the storage servers that have their folders.
@@ -261,6 +265,20 @@ class Stack:
         for standby in standbys:
             await self.keep(standby.removeprefix("threefold_"), [FILES, "run", "--standby", standby], reports)
 
+    def start_agent_later(self, standby: str, reports: RestartCallbacks) -> None:
+        """Start the agent once `local_agents` has it: a volume may be mounted late, or still be recovered."""
+
+        async def wait_and_start() -> None:
+            while standby not in await asyncio.wrap_future(in_own_thread(partial(local_agents, self.home.settings))):
+                await self._clock.sleep(_PATH_POLL_S)
+            report(reports.note, f"starting the files agent {standby}")
+            try:
+                await self.start_agents([standby], reports)
+            except OSError as error:
+                report(reports.warn, f"the files agent {standby} did not start: {error}")
+
+        self._awaited_paths.append(asyncio.create_task(wait_and_start()))
+
     async def keep(self, name: str, arguments: Sequence[str], reports: RestartCallbacks) -> None:
         """Start a command with the folder's settings, and restart it whenever it ends, until `stop`."""
         again = partial(self._start, name, [*arguments, "--config", str(self.home.config)])
@@ -364,6 +382,7 @@ class Stack:
         PostgreSQL stops while the DRaaS server can still receive its last changes. Only processes that were started
         here are stopped; those of another `threefold up` on the same folder keep running.
         """
+        await cancel_and_wait(*self._awaited_paths)
         # The plan's server stops first, so that it does not record the shutdown as a failure of the site.
         await asyncio.gather(*map(self._stop_optional, (RECORDS, ALERTS, PLAN, SOURCE)))
         await self._stop_optional(CRM)

@@ -13,7 +13,7 @@ from typing import Any, Final
 from rich.markup import escape
 
 from threefold.assembly.local.existing_primary import ExistingPrimary
-from threefold.assembly.local.file_agents import agent_names, local_agents, local_paths
+from threefold.assembly.local.file_agents import agent_names, local_agents, local_paths, unasked_agents
 from threefold.assembly.local.home import Home
 from threefold.assembly.local.lost_primary import FolderContents, check_primary_folder
 from threefold.assembly.local.restarts import RestartCallbacks
@@ -144,6 +144,12 @@ async def start_agents(stack: Stack, chosen: Sequence[str], reports: RestartCall
         paths = ", ".join(map(str, local_paths(settings, name)))
         if name in here:
             reports.note(f"starting the files agent {name}")
+        elif not chosen and name in unasked_agents(settings):
+            reports.warn(
+                f"the files agent {name} is not started here until one of its paths exists: {paths}. "
+                f"If another host has them, run there: threefold files run --standby {name}"
+            )
+            stack.start_agent_later(name, reports)
         else:
             reports.warn(
                 f"the files agent {name} is not started here. On the host that has {paths or 'its bucket'}, run: "

@@ -48,8 +48,8 @@ class UpOptions(Options, work="run:up"):
     agent: Annotated[
         list[str] | None,
         typer.Option(
-            help="Run the files agent with this standby name, or none. Can be repeated. Default: threefold_files, if "
-            "its files are on this host.",
+            help="Run the files agent with this standby name, or none. Can be repeated. Default: threefold_files, "
+            "once its files are on this host.",
             metavar="NAME",
         ),
     ] = None
