@@ -3,12 +3,14 @@
 import asyncio
 import re
 import shutil
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
 import pytest
 
 from tests.support.waiting import until
+from threefold.assembly.bootstrap import components
 from threefold.assembly.local import stack as stack_module
 from threefold.assembly.local.create import create_home, random_ports
 from threefold.assembly.local.existing_primary import ExistingPrimary
@@ -18,9 +20,10 @@ from threefold.assembly.local.primary_steps import Commits
 from threefold.assembly.local.restarts import RestartCallbacks
 from threefold.assembly.local.survey import obstacles
 from threefold.cli.shared.existing_database import after_stop
+from threefold.cli.shared.options import KeyOptions
 from threefold.cli.up.foreground import start_agents
 from threefold.kernel.clock import SystemClock
-from threefold.kernel.errors import BadInput
+from threefold.kernel.errors import BadInput, Unavailable
 
 pytestmark = pytest.mark.usefixtures("quick_passphrases")
 
@@ -104,3 +107,14 @@ def test_the_settings_and_secrets_start_the_stores_of_a_new_machine(tmp_path: Pa
     assert (home.has_storage("S1"), obstacles(home, stores_only=True)) == (True, [])
     (key,) = obstacles(home)
     assert "--stores-only` runs, restore it with the passphrase: threefold keys export" in key.hint
+
+
+async def test_an_unreachable_local_store_has_the_command_that_starts_it(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    home = await asyncio.to_thread(_existing_home, tmp_path / "crm")
+    monkeypatch.setattr(components, "open_parts", lambda *_, **__: nullcontext())
+    with pytest.raises(Unavailable) as caught:
+        async with KeyOptions(config=home.config).open("list"):
+            raise Unavailable("cannot list snapshots/ on S3 (S3 cannot be reached)", hint="check the network")
+    assert f"threefold up {home.folder} --stores-only" in caught.value.hint

@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import asyncio
 import os
+import shlex
 import signal
 import socket
 import sys
-from collections.abc import Coroutine
-from contextlib import suppress
+from collections.abc import Coroutine, Iterator
+from contextlib import contextmanager, suppress
 from getpass import getpass, getuser
 from pathlib import Path
 from typing import Any, TypeVar
@@ -20,7 +21,7 @@ from threefold.cli.shared.find_settings import refuse_if_system_not_named
 from threefold.cli.shared.options import SystemOptions
 from threefold.cli.shared.output import Output
 from threefold.kernel import shares
-from threefold.kernel.errors import BadInput
+from threefold.kernel.errors import BadInput, Unavailable
 from threefold.kernel.event_loop import EventLoop
 from threefold.kernel.shares import RestoredSecret
 from threefold.kernel.wrapped_keys import Opener, Passphrase
@@ -45,6 +46,25 @@ def settings(config: Path, output: Output, unused: tuple[str, ...] = ()) -> Sett
 def settings_for_disaster(given: SystemOptions, *unused: str) -> Settings:
     """For the plan and the calls: an error in a section that they do not use is a warning. Raises BadInput."""
     return settings(given.config, given.output, ("alerts", "cost", "drill", "records", "retention", *unused))
+
+
+@contextmanager
+def naming_stopped_stores(found: Settings) -> Iterator[None]:
+    """Add the command that starts the local stores to the hint, if one is unreachable and `up` does not run."""
+    try:
+        yield
+    except Unavailable as error:
+        from threefold.assembly.local.home import Home  # noqa: PLC0415 - a slow import
+        from threefold.assembly.local.up_lock import is_free  # noqa: PLC0415
+
+        home = Home(found.folder, found)
+        unreachable = any(f"{store.name} cannot be reached" in error.message for store in home.local_stores)
+        if unreachable and not home.owns_primary and is_free(home.folder):
+            command = f"threefold up {shlex.quote(str(home.folder))} --stores-only"
+            error.hint = f"if the local stores are stopped, run in another terminal: {command}" + (
+                f"; otherwise {error.hint}" if error.hint else ""
+            )
+        raise
 
 
 def seconds_of(option: str, text: str) -> float:

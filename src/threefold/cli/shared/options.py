@@ -3,7 +3,8 @@
 The help imports this module and each verb's ``options.py``, so these import no work at their top level.
 """
 
-from contextlib import AbstractAsyncContextManager
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
 from functools import cached_property
 from inspect import Parameter, get_annotations
 from pathlib import Path
@@ -151,9 +152,12 @@ class KeyOptions(SystemOptions):
 
         return opener_from(self.passphrase_file, self.share_file)
 
-    def open(self, verb: str) -> AbstractAsyncContextManager["Components"]:
+    @asynccontextmanager
+    async def open(self, verb: str) -> AsyncIterator["Components"]:
         """Open the stores; prompts for the passphrase if necessary. ``verb``: see `open_parts`."""
         from threefold.assembly.bootstrap.components import open_parts
-        from threefold.cli.shared.common import ask_opener
+        from threefold.cli.shared.common import ask_opener, naming_stopped_stores
 
-        return open_parts(self.settings, opener=self.opener, ask=ask_opener, verb=verb)
+        with naming_stopped_stores(self.settings):
+            async with open_parts(self.settings, opener=self.opener, ask=ask_opener, verb=verb) as parts:
+                yield parts
