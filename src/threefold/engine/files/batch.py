@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Container, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator, Sequence
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from threefold.engine.files.changes import Change, is_within
 from threefold.engine.files.source import Opened, Source
@@ -13,6 +13,8 @@ from threefold.storage.files.packing import Packer
 from threefold.storage.files.version import Kind, Version
 from threefold.storage.vault.chunker import Chunker, ChunkNamer
 from threefold.storage.vault.pack import compress
+
+_PREFETCHED: Final = 256  # while this many files are read, the disk fetches the next ones
 
 
 class Read(NamedTuple):
@@ -53,11 +55,13 @@ class Batch:
     cancelled: bool = False
     _packed: set[bytes] = field(default_factory=set)
 
-    def read(self, changes: Iterable[Change]) -> Iterator[bool]:
+    def read(self, changes: Sequence[Change]) -> Iterator[bool]:
         """Blocks. Yields whenever a pack is full, so that it can be uploaded."""
-        for change in changes:
+        for at, change in enumerate(changes):
             if self.cancelled:
                 return
+            if not at % _PREFETCHED:
+                self._prefetch(changes[at + _PREFETCHED : at + 2 * _PREFETCHED])
             previous = self.reading.stored.current(change.path)
             try:
                 with self.reading.source.open(change.path) as opened:
@@ -79,6 +83,11 @@ class Batch:
     def within(self, trees: Container[bytes]) -> list[Change]:
         """What was read in these trees."""
         return [each.change for path, each in self.reads.items() if is_within(path, trees)]
+
+    def _prefetch(self, changes: Iterable[Change]) -> None:
+        for change in changes:
+            if change.size > 0:
+                self.reading.source.prefetch(change.path)
 
     def _is_overtaken(self, read: Read) -> bool:
         path = read.change.path

@@ -75,6 +75,9 @@ class Bucket:
         else:
             yield self._open(path, listed)
 
+    def prefetch(self, path: bytes) -> None:
+        """`open` reads ahead itself, in the order of the listing."""
+
     # --- listing ---
 
     def _scan(self) -> None:

@@ -10,7 +10,7 @@ import os
 import pwd
 import stat as modes
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from functools import lru_cache
 from pathlib import Path
 from typing import Final
@@ -22,6 +22,7 @@ from threefold.storage.vault.chunker import CHUNK_BYTES
 _GONE: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 _KINDS: Final = {modes.S_IFREG: Kind.FILE, modes.S_IFDIR: Kind.FOLDER, modes.S_IFLNK: Kind.LINK}
 _FOLDER: Final = Kind.FOLDER
+_READ: Final = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC
 _NS_MAX: Final = 2**63 - 1
 
 
@@ -86,6 +87,17 @@ class Folder:
             if descriptor is not None:
                 os.close(descriptor)
 
+    def prefetch(self, path: bytes) -> None:
+        """The kernel's read-ahead works only within a file. This lets the disk read many small ones at a time."""
+        with suppress(OSError):
+            if not modes.S_ISREG(os.lstat(full := self._full(path)).st_mode):
+                return  # opening a device can have effects
+            descriptor = os.open(full, _READ)
+            try:
+                os.posix_fadvise(descriptor, 0, CHUNK_BYTES, os.POSIX_FADV_WILLNEED)
+            finally:
+                os.close(descriptor)
+
     def _open(self, path: bytes) -> tuple[int | None, Opened | None]:
         full = self._full(path)
         found = None if self.excluded(path) else _stat(os.lstat(full))
@@ -93,7 +105,7 @@ class Folder:
             if found is None or not self._is_inside(path):
                 return None, None
             return None, _opened(found, iter([os.readlink(full)] if found.kind is Kind.LINK else []))
-        descriptor = os.open(full, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
+        descriptor = os.open(full, _READ)
         found = _stat(os.fstat(descriptor))
         # A folder on the way may have become a link since.
         inside = os.readlink(b"/proc/self/fd/%d" % descriptor) in {full, full + b" (deleted)"} or self._is_inside(path)

@@ -53,6 +53,9 @@ class Source(Protocol):
         """None if the path does not exist. Raises OSError if it is unreadable, ThreefoldError if that is unknown."""
         ...
 
+    def prefetch(self, path: bytes) -> None:
+        """A hint that this file will be read soon. Raises nothing."""
+
 
 def excluding(patterns: Sequence[str]) -> Callable[[bytes], bool]:
     """Whether a path, or a folder above it, matches one of the patterns. The root never does."""
