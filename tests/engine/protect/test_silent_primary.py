@@ -6,9 +6,22 @@ import asyncio
 
 import pytest
 
+from tests.support.postgres.cluster import cluster
 from tests.support.postgres.suspended import suspended
 from tests.support.sites.protect_process import site
 from tests.support.waiting import HANG_S
+from threefold.engine.health.active_site import PrimaryAddress
+from threefold.engine.protect.primary_watch import PrimaryLink
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import Unavailable
+
+
+async def test_a_late_answer_is_not_reported_as_a_crash() -> None:
+    async with cluster(18) as primary:
+        link = PrimaryLink(PrimaryAddress(primary.dsn(), "threefold"), SystemClock(), "test")
+        await link.ask(HANG_S)
+        with suspended(primary), pytest.raises(Unavailable, match="did not answer within"):
+            await link.ask(0.1)
 
 
 @pytest.mark.long

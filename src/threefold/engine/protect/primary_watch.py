@@ -151,13 +151,13 @@ class PrimaryLink:
         try:
             await asyncio.wait({task}, timeout=max(seconds, 0.0))
         finally:
-            if not task.done():
+            if late := not task.done():
                 if self._connection is not None:
                     _shut_down(self._connection)
                     await asyncio.wait({task}, timeout=0.1)
                 task.cancel()
                 task.add_done_callback(lambda done: done.cancelled() or done.exception())
-        if not task.done() or task.cancelled():
+        if late or task.cancelled():  # the error of a late query is ours, but libpq blames a crash of the server
             raise TimeoutError
         return task.result()
 
