@@ -1,8 +1,8 @@
 """The first copy and the restore of a folder compared with restic, and the agent's restart with many files.
 
 Threefold writes to three storage servers, and restic with its default settings to one of them. The variants alternate
-and start with empty stores; the files are in the page cache. Each time includes the start of the program, and a restore
-ends when its files are on the disk. `restic init` is not counted.
+and start with empty stores; files and packs are read from the disk. Each time includes the start of the program, and a
+restore ends when its files are on the disk. `restic init` is not counted.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from statistics import median
 from bench.backrest import Figures
 from bench.child import run
 from bench.files_agent import SET, Agent
+from bench.machine import drop_page_cache
 from bench.rig import STORES, Rig
 from threefold.assembly.local.create import BUCKET
 from threefold.kernel.errors import NotFound
@@ -36,6 +37,7 @@ def compare(folder: Path | None, files: int, megabytes: float, rounds: int) -> d
             for name, measure in (("restic", _restic), ("ours", _ours)):
                 rig.empty_stores()
                 os.sync()
+                drop_page_cache(agent.folder)
                 runs[name].append(measure(rig, agent))
     return {name: {key: median(each[key] for each in of) for key in of[0]} for name, of in runs.items()}
 
@@ -48,7 +50,7 @@ def _ours(rig: Rig, agent: Agent) -> Figures:
             copy = {"copy_s": time.monotonic() - began, "copy_cpu_s": agent.cpu_s(), "copy_mb": agent.peak_mb()}
     into = rig.base / "restored"
     command = rig.threefold("files", "restore", SET, "--into", str(into), "--quiet", "--config", str(rig.config))
-    return copy | _restore(command, {}, into, agent.folder)
+    return copy | _restore(rig, command, {}, into, agent.folder)
 
 
 def _restic(rig: Rig, agent: Agent) -> Figures:
@@ -64,11 +66,13 @@ def _restic(rig: Rig, agent: Agent) -> Figures:
     run(["restic", "init"], environment=environment)
     ran = run(["restic", "backup", "--quiet", str(agent.folder)], environment=environment)
     copy = {"copy_s": ran.seconds, "copy_cpu_s": ran.cpu_s, "copy_mb": ran.peak_mb}
-    return copy | _restore(["restic", "restore", "latest", "--target", str(into)], environment, into, agent.folder)
+    return copy | _restore(rig, ["restic", "restore", "latest", "--target", str(into)], environment, into, agent.folder)
 
 
-def _restore(command: Sequence[str], environment: Mapping[str, str], into: Path, original: Path) -> Figures:
+def _restore(rig: Rig, command: Sequence[str], environment: Mapping[str, str], into: Path, original: Path) -> Figures:
     os.sync()
+    for store in STORES:
+        drop_page_cache(rig.home.storage(store))
     began = time.monotonic()
     ran = run(command, environment=environment)
     os.sync()

@@ -1,9 +1,10 @@
-"""Describes the machine of a measurement."""
+"""Describes and prepares the machine of a measurement."""
 
 from __future__ import annotations
 
 import os
 import platform
+from contextlib import suppress
 from datetime import UTC, datetime
 from pathlib import Path
 from typing import Any
@@ -27,3 +28,10 @@ def machine() -> dict[str, Any]:
         "python": platform.python_version(),
         "load_before": round(os.getloadavg()[0], 2),
     }
+
+
+def drop_page_cache(folder: Path) -> None:
+    """The files below this folder are then read from the disk, except for their pages that are not written yet."""
+    for path in filter(Path.is_file, folder.rglob("*")) if hasattr(os, "posix_fadvise") else ():
+        with suppress(FileNotFoundError), path.open("rb") as file:
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)

@@ -10,7 +10,6 @@ from __future__ import annotations
 import argparse
 import asyncio
 import json
-import os
 import shutil
 import sys
 import tempfile
@@ -20,7 +19,7 @@ from typing import Final
 
 from bench import backrest_data
 from bench.backrest import Figures, time_recovery, time_snapshot
-from bench.machine import machine
+from bench.machine import drop_page_cache, machine
 from bench.rig import Rig
 
 _FACTOR: Final = 10
@@ -76,7 +75,7 @@ def _measure(folder: Path, size: float) -> Figures:
         _say(f"creating {size / 1e9:.1f} GB")
         with backrest_data.without_wal(rig):
             _fill(rig, size)
-        _drop_page_cache(rig.home.primary)
+        drop_page_cache(rig.home.primary / "base")
         with rig.ours():
             figures = time_snapshot(rig, "snapshot")
         _say(f"snapshot: {figures['snapshot_s']:.1f} s, {figures['snapshot_peak_mb']:.0f} MB")
@@ -103,12 +102,6 @@ def _fill(rig: Rig, size: float) -> None:
 
 def _size(rig: Rig) -> int:
     return sum(path.stat().st_size for path in rig.home.primary.glob("base/*/*"))
-
-
-def _drop_page_cache(data: Path) -> None:
-    for path in data.glob("base/*/*") if hasattr(os, "posix_fadvise") else ():
-        with path.open("rb") as file:
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 def _say(what: str) -> None:

@@ -14,7 +14,7 @@ import pytest
 from tests.support.storage.files import keeping, memory_set, store_folder, stored_contents, write_files
 from tests.support.storage.memory import MemoryStore
 from tests.support.waiting import run_ready_tasks
-from threefold.engine.files import intake, keeper, observer, recorder
+from threefold.engine.files import batch, intake, keeper, observer, recorder
 from threefold.engine.files.folder import Folder
 from threefold.engine.files.mounts import remote_file_system
 from threefold.engine.files.observer import Primary
@@ -418,3 +418,13 @@ def test_file_systems_that_cannot_be_watched(path, kind):
 def test_patterns(pattern, excluded, kept):
     matches = excluding([pattern, "other*x*y"])
     assert [each for each in (*excluded, *kept) if matches(each.encode())] == excluded
+
+
+async def test_regular_files_are_prefetched_before_they_are_read(tmp_path, monkeypatch):
+    files, advised = {f"{n}": b"%d" % n for n in range(9)}, []
+    write_files(tmp_path, files)
+    monkeypatch.setattr(batch, "_PREFETCHED", 3)
+    monkeypatch.setattr(os, "posix_fadvise", lambda descriptor, *_: advised.append(os.pread(descriptor, 9, 0)))
+    await store_folder(stores := memory_set(), tmp_path)
+    assert advised[:7] == [b"%d" % n for n in range(2, 9)]  # the first three changes are the root and two files
+    assert await stored_contents(stores) == files
