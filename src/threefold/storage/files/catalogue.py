@@ -204,7 +204,7 @@ class Catalogue:
         if entry.branches:
             self._changed = None
         if self._changed is not None:
-            self._changed.update(key.replace(b"\0", b"/") for key, _ in split(entry.versions))
+            self._changed.update(bytes(key).replace(b"\0", b"/") for key, _ in split(entry.versions))
             self._changed = self._changed if len(self._changed) <= _CHANGED_MAX else None
 
 

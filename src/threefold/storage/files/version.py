@@ -102,7 +102,7 @@ origin_of: Final = _ORIGIN.unpack_from  # from ``run`` to ``before``, and ``watc
 KIND_AT: Final = _LENGTHS.size
 
 
-def split(records: bytes) -> Iterator[tuple[bytes, bytes]]:
+def split(records: bytes | bytearray) -> Iterator[tuple[bytes | bytearray, bytes | bytearray]]:
     """The `sort_key` and the record of each version in a sequence of records. Raises Damaged."""
     at, fixed = 0, _FIXED.size
     while at + fixed <= len(records):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 import threading
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain, count, groupby
+from itertools import chain, count, groupby, islice
 from operator import itemgetter
 from typing import Any, Final
 
@@ -14,6 +14,7 @@ from threefold.storage.files import version as versions
 from threefold.storage.files.objects import ChunkRow
 
 _PAGE: Final = 1000
+_ROWS_IN_INSERT: Final = 50  # each smaller number is another statement in the cache of 128
 _SETTINGS: Final = "PRAGMA journal_mode = OFF; PRAGMA synchronous = OFF; PRAGMA temp_store = FILE;"
 _SCHEMA: Final = """
 PRAGMA cache_size = -16000;
@@ -65,8 +66,10 @@ class VersionTable(Scratch):
         self._numbers = count()
 
     def add(self, records: bytes) -> None:
-        rows = [(key, next(self._numbers), record) for key, record in versions.split(records)]
-        self.write("INSERT INTO versions VALUES (?, ?, ?)", rows)
+        """The agent's restart waits for this. sqlite3 is slow with one row in a statement, and with `bytes`."""
+        rows = ((key, next(self._numbers), record) for key, record in versions.split(bytearray(records)))
+        while values := list(chain.from_iterable(islice(rows, _ROWS_IN_INSERT))):
+            self.query("INSERT INTO versions VALUES " + ",".join(["(?,?,?)"] * (len(values) // 3)), *values)  # noqa: S608
 
     def replace(self, records: bytes) -> None:
         """Add versions, and forget the earlier ones of their paths."""
