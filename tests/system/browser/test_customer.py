@@ -168,8 +168,8 @@ async def test_a_refused_issue_does_not_block_others_and_can_be_corrected(crm: C
         ],
     )
     await page.evaluate("threefold.outbox.send({force: true})")
+    await expect(page.locator('[data-entry="bad-key-1"]')).to_contain_text("Rejected")
     await expect(page.locator("[data-entry]")).to_have_count(1)
-    await expect(page.locator("[data-entry]")).to_contain_text("Rejected")
     await expect(page.locator("[data-entry]")).to_contain_text("describe the issue")
     await carla.check_accessibility()
     await carla.check_layout("customer-refused")
