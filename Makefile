@@ -63,7 +63,8 @@ coverage: $(STAMP)  ## measure which lines and branches the short and long tests
 	@$(BIN)/coverage report --skip-covered --sort=-miss
 
 scenarios: $(STAMP)  ## test failures of whole sites in network namespaces, as root; PYTEST="-k partition" selects some
-	@$(BIN)/python -m pytest -n $(JOBS) --dist loadgroup -m scenarios --durations 15 tests/system/scenarios $(PYTEST)
+	@$(BIN)/python -m pytest -n $(JOBS) --dist loadgroup -m "scenarios and not nightly" --durations 15 \
+	  tests/system/scenarios $(PYTEST)
 
 lint: $(STAMP)  ## check format, style, types and import contracts
 	$(BIN)/ruff format --check .

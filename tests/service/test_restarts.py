@@ -152,7 +152,7 @@ class Faults:
             assert [place for place, text in places.items() if secret in text] == [], name
 
 
-@pytest.mark.long
+@pytest.mark.nightly
 async def test_services_return_after_each_fault() -> None:
     async with service_host() as host:
         faults = Faults(host)

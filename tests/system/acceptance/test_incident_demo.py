@@ -15,7 +15,7 @@ from tests.support.invariant import InvariantViolation
 
 __all__ = ["place"]  # a fixture
 
-pytestmark = pytest.mark.long
+pytestmark = pytest.mark.nightly
 
 
 def _text_of(file: Path) -> str:

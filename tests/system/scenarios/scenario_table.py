@@ -37,6 +37,7 @@ class Scenario:
     clocks_at: tuple[str, ...] = ()
     options: tuple[str, ...] = ()  # special preparations, see test_scenarios.py
     sections: dict[str, str] = field(default_factory=dict)
+    at_night: bool = False  # a variant of another scenario without a switch
 
     def __str__(self) -> str:
         return self.name
@@ -84,6 +85,7 @@ WITHOUT_SWITCH: Final = (
         CONTINUE,
         hold=15,
         never=("site-failure",),
+        at_night=True,
     ),
     Scenario(
         "primary stalls for 6 s",
@@ -91,6 +93,7 @@ WITHOUT_SWITCH: Final = (
         (actions.stall_postgres(6),),
         CONTINUE,
         never=("site-failure",),
+        at_night=True,
     ),
     Scenario(
         "primary stalls for 25 s",
@@ -124,6 +127,7 @@ WITHOUT_SWITCH: Final = (
         hold=12,
         after=(actions.set_clock_offset("recovery", 0),),
         clocks_at=("recovery",),
+        at_night=True,
     ),
     Scenario(
         "wrong clock at the recovery site, with a second DRaaS server",
@@ -143,6 +147,7 @@ WITHOUT_SWITCH: Final = (
         never=("site-failure",),
         after=(actions.set_clock_offset("s1", 0),),
         clocks_at=("s1",),
+        at_night=True,
     ),
     Scenario(
         "wrong clock at the third site",
@@ -152,6 +157,7 @@ WITHOUT_SWITCH: Final = (
         never=("site-failure",),
         after=(actions.set_clock_offset("third", 0),),
         clocks_at=("third",),
+        at_night=True,
     ),
 )
 
@@ -175,6 +181,7 @@ PARTITIONS: Final = (
         hold=30,
         verdicts=("network-failure",),
         never=("site-failure",),
+        at_night=True,
     ),
     Scenario(
         "asymmetric loss between the two sites",

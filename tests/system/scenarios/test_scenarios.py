@@ -77,7 +77,11 @@ def _verdicts(testbed: TwoSiteTestbed, scenario: Scenario, since: float) -> dict
     return seen
 
 
-@pytest.mark.parametrize("scenario", [*WITHOUT_SWITCH, *PARTITIONS], ids=str)
+@pytest.mark.parametrize(
+    "scenario",
+    [pytest.param(each, marks=[pytest.mark.nightly] * each.at_night) for each in (*WITHOUT_SWITCH, *PARTITIONS)],
+    ids=str,
+)
 async def test_site_stays_active(scenario: Scenario) -> None:
     async with prepared_testbed(scenario) as testbed:
         await run_scenario(testbed, scenario)
