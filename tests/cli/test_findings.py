@@ -9,10 +9,10 @@ import pytest
 from threefold.cli.check.run import _tables
 from threefold.cli.shared.output import Terminal
 from threefold.cli.status.all_systems import _reasons
-from threefold.cli.status.view import _recovery_lines
 from threefold.engine.check.rules import Level, PreflightFinding
 from threefold.engine.health.protection import Assessment, Protection, Reason
 from threefold.kernel.errors import Unavailable
+from threefold.operations.status.wording import snapshot_line
 
 
 def test_check_prints_a_long_path_whole_at_80_columns(capsys: pytest.CaptureFixture[str]) -> None:
@@ -23,8 +23,7 @@ def test_check_prints_a_long_path_whole_at_80_columns(capsys: pytest.CaptureFixt
 
 @pytest.mark.parametrize(("hint", "shown"), [("run `threefold list`", "list"), ("", "verify")])
 def test_unknown_recovery_points_have_a_hint(hint: str, shown: str) -> None:
-    lines = _recovery_lines(Unavailable("too slow", hint=hint))
-    assert lines[-1] == f"  hint: run `threefold {shown}`"
+    assert snapshot_line(Unavailable("too slow", hint=hint)).hint == f"run `threefold {shown}`"
 
 
 def test_the_table_of_all_systems_names_each_serious_reason() -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from datetime import UTC, datetime, timedelta
 from typing import Final
 
 _UNITS: Final = (("d", 86_400), ("h", 3600), ("min", 60), ("s", 1))
@@ -28,6 +29,11 @@ def exact_duration(seconds: float, *, days: bool = True) -> str:
         if number:
             parts.append(f"{number:,} {unit}")
     return " ".join(parts)
+
+
+def moment(at: datetime) -> str:
+    """In UTC, rounded up to the second, so that ``recover --to`` with a snapshot's time includes the snapshot."""
+    return (at.astimezone(UTC) + timedelta(microseconds=999_999)).strftime("%Y-%m-%d %H:%M:%S UTC")
 
 
 def size(count: float) -> str:

@@ -2,17 +2,13 @@
 
 from __future__ import annotations
 
-from datetime import UTC, datetime, timedelta
-
 from rich import box
 from rich.table import Table
 
 from threefold.cli.shared.fitting_table import FittingTable
+from threefold.kernel.words import moment
 
-
-def moment(at: datetime) -> str:
-    """In UTC, rounded up to the second, so that ``recover --to`` with a snapshot's time includes the snapshot."""
-    return (at.astimezone(UTC) + timedelta(microseconds=999_999)).strftime("%Y-%m-%d %H:%M:%S UTC")
+__all__ = ["facts_table", "moment", "table"]
 
 
 def table(*headers: str, title: str = "", spare: tuple[str, ...] = ()) -> Table:

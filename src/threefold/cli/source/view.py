@@ -8,8 +8,7 @@ from rich.console import RenderableType
 from rich.markup import escape
 
 from threefold.cli.shared.words import facts_table, moment, table
-from threefold.engine.health.beacon import LeaderStatus
-from threefold.engine.health.protection import Assessment, Protection
+from threefold.engine.health.protection import Protection
 from threefold.kernel.words import duration, plural, size
 from threefold.operations.status.copy_form import copy_state, time_of
 
@@ -54,19 +53,6 @@ def status_lines(config: SourceConfig, condition: CopyCondition) -> list[Rendera
     )
     rows.add_row("tables", f"{len(facts.tables)}{compared}")
     return [*lines, rows]
-
-
-def rpo_of_both_steps(condition: CopyCondition | None, assessment: Assessment, leader: LeaderStatus) -> str:
-    """Empty if the protected server's own RPO is the whole answer."""
-    if (
-        condition is None
-        or condition.rpo_s is None
-        or condition.facts.synchronous
-        or assessment.protection is not Protection.DEGRADED
-    ):
-        return ""
-    own_s = leader.rpo_seconds if leader.durability == "async" else 0.0
-    return f"{duration(condition.rpo_s + own_s)}: the lag behind the source"
 
 
 def _rpo(condition: CopyCondition) -> str:

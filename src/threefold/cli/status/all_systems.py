@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from shlex import quote
 
 from rich.console import RenderableType
@@ -15,11 +14,11 @@ from threefold.engine.health.protection import GRAVEST, Protection, Reason
 from threefold.kernel.words import plural
 from threefold.operations.monitoring.faults import Finding
 from threefold.operations.status.system_status import ProtectionStatus
+from threefold.operations.status.wording import systems_summary
 
 
 def systems_lines(rows: list[ProtectionStatus]) -> list[RenderableType]:
-    states = Counter(row.assessment.protection for row in rows)
-    summary = f"{plural(len(rows), 'system')}: " + ", ".join(f"{number} {state}" for state, number in states.items())
+    summary = systems_summary(row.assessment.protection for row in rows)
     has_files = any(row.files for row in rows)
     shown = table(
         "system", "protection", "stores up", "active site", *(["files"] if has_files else []), spare=("active site",)

@@ -9,10 +9,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-from threefold.cli.status.view import protected_text, with_start
 from threefold.engine.health.loss import LossState, remedy
 from threefold.engine.health.protection import Protection, Reason
 from threefold.operations.status.system_status import ProtectionStatus, degraded
+from threefold.operations.status.wording import protected_text, with_start
 
 _NAMED_SYSTEMS: Final = 10
 _CODES: Final = {

@@ -9,12 +9,12 @@ from rich.markup import escape
 
 from threefold.cli.shared.words import table
 from threefold.engine.check.applications import NO_FILES, without_files
-from threefold.engine.health.files_condition import Cause, SetCondition
 from threefold.engine.health.protection import Protection
-from threefold.kernel.words import duration, size
+from threefold.kernel.words import size
 from threefold.operations.status.system_status import ProtectionStatus
+from threefold.operations.status.wording import TONES, Tone, files_rpo_text
 
-_COLOURS: Final = {"unprotected": "red", "unknown": "yellow", "degraded": "yellow", "protected": "green"}
+COLOURS: Final = {Tone.BAD: "red", Tone.UNKNOWN: "yellow", Tone.WARNING: "yellow", Tone.GOOD: "green"}
 
 
 def files_lines(status: ProtectionStatus) -> list[RenderableType]:
@@ -31,7 +31,7 @@ def files_lines(status: ProtectionStatus) -> list[RenderableType]:
         rows.add_row(
             each.wanted.name,
             coloured(each.protection),
-            _rpo(each),
+            files_rpo_text(each),
             "" if known is None else "yes" if each.synchronous else "no",
             f"{known.files:,}" if known else "",
             size(known.bytes) if known else "",
@@ -40,10 +40,4 @@ def files_lines(status: ProtectionStatus) -> list[RenderableType]:
 
 
 def coloured(state: Protection) -> str:
-    return f"[{_COLOURS[state]}]{state}[/]"
-
-
-def _rpo(condition: SetCondition) -> str:
-    if condition.rpo_s is None:
-        return "no change measured" if condition.faults.keys() <= {Cause.NOT_AWAITED, Cause.FOLLOWS} else "unknown"
-    return "0" if condition.lossless else duration(condition.rpo_s)
+    return f"[{COLOURS[TONES[state]]}]{state}[/]"

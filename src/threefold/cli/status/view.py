@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from datetime import datetime, timedelta
+from datetime import datetime
 from pathlib import Path
 from shlex import quote
 from typing import Final
@@ -11,33 +11,25 @@ from rich.console import RenderableType
 from rich.markup import escape
 from rich.table import Table
 
-from threefold.cli.shared.words import facts_table, moment, table
-from threefold.cli.source.view import rpo_of_both_steps
-from threefold.cli.status.files import files_lines
+from threefold.cli.shared.words import facts_table, table
+from threefold.cli.status.files import COLOURS, files_lines
 from threefold.cli.status.sites import sites_lines
 from threefold.engine.health.beacon import LeaderStatus
-from threefold.engine.health.protection import Assessment, LeaderSeen, Protection, Reason, StoreSeen
+from threefold.engine.health.protection import Assessment, LeaderSeen, StoreSeen
 from threefold.engine.undo.alerts.beacon import Alert
-from threefold.kernel.errors import ThreefoldError
-from threefold.kernel.words import duration, plural, size
-from threefold.operations.drill.reports.schedule import day_of
-from threefold.operations.drill.reports.wording import reservation
-from threefold.operations.status.drills import DrillStatus
-from threefold.operations.status.recovery_points import RecoveryPoints
+from threefold.kernel.words import duration, size
+from threefold.operations.status import wording
 from threefold.operations.status.system_status import ProtectionStatus, SystemStatus
 from threefold.operations.status.watcher import Watcher
+from threefold.operations.status.wording import Line
 from threefold.postgres.host_choice import HostState, Role
 
-_COLOURS: Final = {"voting": "green", "behind": "yellow", "filling": "yellow", "silent": "red", "lost": "red"}
-_UNKNOWN_RPO: Final = "unknown: see above"
 _MAX_ALERTS: Final = 3
-PROTECTED_TEXT: Final = "each confirmed change is on two of three stores"
 
 
 def protection_lines(status: ProtectionStatus, stopped_folder: Path | None) -> list[RenderableType]:
     """``stopped_folder``: the folder whose `threefold up` is stopped."""
-    active, assessment, leader, seen = status.sites.active, status.assessment, status.leader, status.leader_seen
-    site = active.site if active and active.switch else status.site
+    assessment, leader, seen, site = status.assessment, status.leader, status.leader_seen, wording.site_name(status)
     name = f"[bold]{status.system}[/]" + (f" at {escape(site)}" if site else "")
     lines: list[RenderableType] = [_headline(name, status), *_reasons(assessment, status.at)]
     if stopped_folder is not None:
@@ -46,45 +38,33 @@ def protection_lines(status: ProtectionStatus, stopped_folder: Path | None) -> l
             f"    threefold up {quote(str(stopped_folder))}",
         ]
     if leader is not None and seen is not None:
-        lines.append(_leader_table(leader, seen, _rpo(status, leader)))
+        lines.append(_leader_table(leader, seen, wording.rpo_text(status)))
         lines.append(_stores_table(leader, status.stores, lives=seen.lives))
     if status.manager is not None:
         lines.append(f"The primary is a node of the {escape(str(status.manager))}.")
     return [*lines, *_host_lines(status.hosts), *files_lines(status)]
 
 
-def protected_text(status: ProtectionStatus) -> str:
-    """What is true of a system without a fault."""
-    if status.files and not status.applications:
-        return f"{PROTECTED_TEXT}, with its files ({', '.join(each.wanted.name for each in status.files)})"
-    names = " and ".join(dict.fromkeys(each.preset.name for each in status.applications))
-    return f"{PROTECTED_TEXT}, but the files of {names} are not" if names else PROTECTED_TEXT
-
-
 def other_lines(whole: SystemStatus) -> list[RenderableType]:
     status = whole.protection
-    drills = _drill_lines(status.drills) if status.drills else []
-    return [*_recovery_lines(whole.points), *drills, *sites_lines(status.sites), *_watcher_lines(whole.watcher)]
+    drills = wording.drill_lines(status.drills) if status.drills else []
+    lines = _markup([wording.snapshot_line(whole.points), *drills])
+    return [*lines, *sites_lines(status.sites), *_watcher_lines(whole.watcher)]
+
+
+def _markup(lines: list[Line]) -> list[str]:
+    result = []
+    for line in lines:
+        lead = f"[{COLOURS[line.tone]}]{escape(line.lead)}[/]" if line.lead else ""
+        result.append(f"{lead} {escape(line.text)}".strip())
+        result += [f"  [bold]hint:[/] {indented(line.hint)}"] if line.hint else []
+    return result
 
 
 def _headline(name: str, status: ProtectionStatus) -> str:
-    """The state of the protection and its most severe reason, in one line."""
-    assessment, now = status.assessment, status.at
-    if not assessment.reasons:
-        state = "[yellow]only the database is protected[/]" if status.applications else "[green]protected[/]"
-        return f"{name}: {state}: {protected_text(status)}"
-    first = assessment.reasons[0]
-    text, since = escape(first.text), _since(first, now)
-    since = f" since {since}" if since else ""
-    match assessment.protection:
-        case Protection.UNPROTECTED:
-            return f"{name}: [red]unprotected[/]{since}: {text}"
-        case Protection.UNKNOWN:
-            return f"{name}: [yellow]unknown[/]{since}: {text}"
-        case _ if assessment.protected and not status.applications and not status.has_open_loss:
-            return f"{name}: [yellow]degraded[/]{since}: {PROTECTED_TEXT}, but {text}"
-        case _:
-            return f"{name}: [yellow]degraded[/]{since}: {text}"
+    first = wording.headline(status)
+    since = f" since {first.since}" if first.since else ""
+    return f"{name}: [{COLOURS[first.tone]}]{first.state}[/]{since}: {escape(first.text)}"
 
 
 def _reasons(assessment: Assessment, now: datetime) -> list[str]:
@@ -92,7 +72,7 @@ def _reasons(assessment: Assessment, now: datetime) -> list[str]:
     lines = []
     for index, reason in enumerate(assessment.reasons):
         if index:
-            lines.append(f"  {escape(with_start(reason, now))}")
+            lines.append(f"  {escape(wording.with_start(reason, now))}")
         if reason.hint:
             lines.append(f"  [bold]hint:[/] {indented(reason.hint)}")
     return list(dict.fromkeys(lines))
@@ -101,18 +81,6 @@ def _reasons(assessment: Assessment, now: datetime) -> list[str]:
 def indented(hint: str) -> str:
     """A hint as markup, with its further lines below the first."""
     return escape(hint).replace("\n", "\n" + " " * len("  hint: "))
-
-
-def with_start(reason: Reason, now: datetime) -> str:
-    since = _since(reason, now)
-    return f"{reason.text} (since {since})" if since else reason.text
-
-
-def _since(reason: Reason, now: datetime) -> str:
-    if reason.since_s is None:
-        return ""
-    at = now - timedelta(seconds=reason.since_s)
-    return f"{at:%Y-%m-%d %H:%M:%S} UTC ({duration(reason.since_s)})"
 
 
 def _host_lines(hosts: tuple[HostState, ...]) -> list[str]:
@@ -132,45 +100,16 @@ def _leader_table(leader: LeaderStatus, seen: LeaderSeen, rpo: str) -> Table:
     return rows
 
 
-def _rpo(status: ProtectionStatus, leader: LeaderStatus) -> str:
-    if status.assessment.protected and not status.applications:
-        return "0: no confirmed change would be lost"
-    rpo = _database_rpo(status, leader)
-    if rpo == _UNKNOWN_RPO:
-        return rpo
-    if status.applications:
-        return f"database: {rpo}; its files would be lost"
-    return f"database: {rpo}; files: see below" if status.files else rpo
-
-
-def _database_rpo(status: ProtectionStatus, leader: LeaderStatus) -> str:
-    assessment = status.database or status.assessment
-    if both := rpo_of_both_steps(status.source, assessment, leader):
-        return both
-    if assessment.protected:
-        return "0"
-    if assessment.protection is Protection.DEGRADED and leader.durability == "async":
-        return f"{duration(leader.rpo_seconds)}; max_lag at most"
-    return _UNKNOWN_RPO
-
-
 def _stores_table(leader: LeaderStatus, stores: tuple[StoreSeen, ...], *, lives: bool) -> Table:
-    """``lives``: whether the leader runs. If not, no store is written to, and the reported states are outdated."""
     observed = {each.name: each for each in stores}
     rows = table("store", "state", "wrote", "put p50", "p99", "waiting", "to fill", "puts")
     for line in leader.stores:
         store = observed.get(line.name)
-        state, colour = line.state, _COLOURS.get(line.state, "yellow")
-        if store is not None and not store.answers:
-            state, colour = "no answer", "red"
-        elif store is not None and not lives:
-            state, colour = "answers", "yellow"
-        elif store is not None and not store.takes_writes:
-            state, colour = "no writes", "red"
+        state = wording.store_state(line, store, lives=lives)
         wrote = "" if store is None or store.wrote_s is None else f"{duration(store.wrote_s)} ago"
         rows.add_row(
             line.name,
-            f"[{colour}]{state}[/]",
+            f"[{COLOURS[state.tone]}]{state}[/]",
             wrote,
             f"{line.p50_ms:.1f} ms" if line.p50_ms else "-",  # no create in the last minute
             f"{line.p99_ms:.1f} ms" if line.p99_ms else "-",
@@ -181,44 +120,11 @@ def _stores_table(leader: LeaderStatus, stores: tuple[StoreSeen, ...], *, lives:
     return rows
 
 
-def _recovery_lines(points: RecoveryPoints | ThreefoldError) -> list[str]:
-    if isinstance(points, ThreefoldError):
-        hint = points.hint or "run `threefold verify`"
-        return [f"[red]The recovery points are unknown:[/] {escape(points.message)}", f"  hint: {escape(hint)}"]
-    if not points.catalogue.summaries:
-        return ["No snapshot yet, so no recovery is possible. Take one: threefold snapshot"]
-    last = points.catalogue.summaries[-1]
-    end = f", the log goes on to {points.extent.end}" if points.extent else ""
-    mark = ", [yellow]with damaged pages[/]" if last.damaged_pages else ""
-    return [f"Last snapshot {moment(last.stopped)} ({size(last.size)}{mark}){end}."]
-
-
-def _drill_lines(drills: DrillStatus) -> list[str]:
-    if drills.faults:
-        texts = [f"[yellow]{escape(each.text[:1].upper() + each.text[1:])}[/]" for each in drills.faults]
-        return [*texts, f"  [bold]hint:[/] {drills.faults[0].hint}"]
-    if (passed := drills.history.passed) is None:
-        return ["No drill has passed yet. To prove the recovery: threefold drill run"]
-    return [f"Last drill passed on {day_of(passed.began)}{reservation(passed)}. {drills.due.text}"]
-
-
 def _watcher_lines(watcher: Watcher) -> list[str]:
     lines = [line for alert in watcher.alerts[:_MAX_ALERTS] for line in _alert_lines(alert)]
     if len(watcher.alerts) > _MAX_ALERTS:
         lines.append("There are more mass changes: threefold records changes --since 24h")
-    if trouble := watcher.beacon.webhook_trouble:
-        pending = plural(sum(each.pending for each in watcher.beacon.alerts), "alert")
-        lines.append(f"[yellow]A receiver has not accepted {pending}:[/] {escape(trouble)}")
-    match watcher.state:
-        case "watching":
-            return [*lines, f"Mass changes are watched{'' if watcher.alerts else ': no alert in the last 24 hours'}."]
-        case "never started":
-            return ["Mass changes are not watched. To be alerted: threefold records watch"]
-        case "stopped":
-            hint = "  [bold]hint:[/] start `threefold records watch`"
-            return [*lines, f"[yellow]Mass changes are not watched:[/] {watcher.reason}.", hint]
-        case _:
-            return [*lines, f"[yellow]New mass changes are unknown:[/] {escape(watcher.reason)}"]
+    return [*lines, *_markup(wording.watcher_lines(watcher))]
 
 
 def _alert_lines(alert: Alert) -> list[str]:
