@@ -14,6 +14,7 @@ from typing import Any, Final, Protocol
 from threefold.crm.edge import read_only_state
 from threefold.crm.edge.intake import DeferredRequests
 from threefold.crm.edge.read_only_state import ReadOnlyState
+from threefold.crm.model.protection import ProtectionState
 from threefold.crm.model.serving_site import OPEN_INCIDENTS, ServingSite, open_incidents
 from threefold.crm.request_context import Tx
 from threefold.crm.sql.database import Database
@@ -39,6 +40,7 @@ class SiteInfo:
     sites: dict[str, str] = field(default_factory=dict)
     epoch: Callable[[], int | None] = lambda: None
     lacking: Callable[[], str] = lambda: ""
+    protection: Callable[[], ProtectionState] = ProtectionState
 
 
 class SiteStatus:
@@ -66,6 +68,7 @@ class SiteStatus:
             reachable=found is None or reader is not None,
             lacking=self._about.lacking(),
             incidents=open_incidents(self._watch.also),
+            protection=self._about.protection(),
         )
 
     def headers(self) -> list[tuple[bytes, bytes]]:

@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, field
 from typing import Any, Final
 
+from threefold.crm.model.protection import ProtectionState
 from threefold.kernel.words import duration
 
 # The server monitor sends this query with each check. Real incidents come before exercises.
@@ -54,6 +55,7 @@ class ServingSite:
     reachable: bool = True
     lacking: str = ""
     incidents: tuple[OpenIncident, ...] = ()
+    protection: ProtectionState = field(default_factory=ProtectionState)
 
     @property
     def writes(self) -> str:

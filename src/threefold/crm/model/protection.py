@@ -1,0 +1,90 @@
+"""The protection of the CRM's database as it was last measured, and its words for employees and customers. Pure.
+
+The CRM does not judge: assembly/bootstrap/crm_protection.py measures with the functions of `threefold status`.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from datetime import datetime
+from enum import StrEnum
+from typing import Final
+
+
+class Level(StrEnum):
+    """The states of `threefold status`."""
+
+    PROTECTED = "protected"
+    DEGRADED = "degraded"
+    UNPROTECTED = "unprotected"
+    UNKNOWN = "unknown"
+
+
+class WaitCause(StrEnum):
+    """Why commits wait, in an employee's words."""
+
+    STORES = "too few of the backup stores answer"
+    SERVER = "the server that writes the backup is not working"
+    OTHER = "the backup does not confirm them"
+
+
+@dataclass(frozen=True, slots=True)
+class Fault:
+    """A reason that `threefold status` gives, in its words. Only administrators see it."""
+
+    text: str
+    hint: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class MassChange:
+    """An alert of `threefold records watch`."""
+
+    id: str
+    at: datetime
+    summary: str
+
+
+@dataclass(frozen=True, slots=True)
+class Drills:
+    """``passed_at``: when the newest passed drill began; None: none has passed. ``faults``: failed, or overdue."""
+
+    passed_at: datetime | None = None
+    faults: tuple[Fault, ...] = ()
+
+
+@dataclass(frozen=True, slots=True)
+class ProtectionState:
+    """``faults``: why the level is not "protected", the most severe first. ``waiting``: None unless commits wait.
+
+    ``drills``: None if unknown. ``mass_changes``: those of the last day, the newest first.
+    """
+
+    level: Level = Level.UNKNOWN
+    faults: tuple[Fault, ...] = ()
+    waiting: WaitCause | None = None
+    drills: Drills | None = None
+    mass_changes: tuple[MassChange, ...] = ()
+
+    @property
+    def words(self) -> str:
+        return _WORDS[self.level]
+
+    @property
+    def explanation(self) -> str:
+        """What the level means for an employee's work."""
+        return _EXPLANATIONS[self.level]
+
+
+_WORDS: Final = {
+    Level.PROTECTED: "Protected",
+    Level.DEGRADED: "Protection reduced",
+    Level.UNPROTECTED: "Not protected",
+    Level.UNKNOWN: "Protection unknown",
+}
+_EXPLANATIONS: Final = {
+    Level.PROTECTED: "Every saved change is in the backup, and survives the loss of this site.",
+    Level.DEGRADED: "The backup is running, but it has a fault or a limit.",
+    Level.UNPROTECTED: "New changes may not reach the backup.",
+    Level.UNKNOWN: "The state of the backup cannot be measured now.",
+}
