@@ -1,4 +1,4 @@
-"""The customer's pages: their issues, the form that reports one, and products.
+"""The customer's pages: their issues, the form that reports one, products, and the incidents announced to them.
 
 A customer sees their own records and the products, which all customers may see. The id of another customer's record
 gives 404. An employee who opens the start page is redirected to the employees' start page.
@@ -21,6 +21,7 @@ from threefold.crm.pages import downloads, forms
 from threefold.crm.pages.clocks import database_now
 from threefold.crm.pages.next_steps import ENDED, next_step
 from threefold.crm.pages.rendering import page_reply, redirect_reply, render, to_response
+from threefold.crm.readiness.outreach import portal
 from threefold.crm.records import attachments
 from threefold.crm.records import service as records
 from threefold.crm.request_context import Connection, CurrentContext, Reply, RequestContext, Row, Tx
@@ -48,12 +49,14 @@ async def home(request: Request, ctx: CurrentContext, after: str | None = None, 
     async with ctx.read() as connection:
         found = await own_cases.page(connection, ctx.actor, after=after, before=before)
         now = await database_now(connection)
+        notices = await portal.notices(connection, ctx.actor.contact)
     rows = [{**row, "step": next_step(row, now)} for row in found.rows]
     context = {
         "living": [row for row in rows if row["status"] not in ENDED],
         "ended": [row for row in rows if row["status"] in ENDED],
         "following": found.next,
         "preceding": found.prev,
+        "notices": notices,
     }
     return render(request, "customer/home.html", context)
 
@@ -62,7 +65,8 @@ async def home(request: Request, ctx: CurrentContext, after: str | None = None, 
 async def report_form(request: Request, ctx: CurrentContext, product: str = "") -> Response:
     async with ctx.read() as connection:
         products = await _product_choices(connection, ctx)
-    return render(request, "customer/report.html", {"products": products, "chosen": product})
+        notices = await portal.notices(connection, ctx.actor.contact)
+    return render(request, "customer/report.html", {"products": products, "chosen": product, "notices": notices})
 
 
 @router.post("/report")
