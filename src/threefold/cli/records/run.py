@@ -13,9 +13,9 @@ from threefold.cli.records.options import (
     UndoOptions,
 )
 from threefold.cli.shared.common import user_at_host
+from threefold.engine.undo.command import command_words
 from threefold.engine.undo.results import Author, RestoreRequest, UndoRequest
 from threefold.kernel.malloc import return_all_buffers
-from threefold.kernel.time_text import iso
 
 
 def undo(given: UndoOptions) -> None:
@@ -30,9 +30,7 @@ def undo(given: UndoOptions) -> None:
     )
     return_all_buffers()
     report = ask(given, lambda records, progress: records.undo(progress, request, Author(user_at_host())))
-    words = ["undo", str(given.transaction), *(["--table", given.table] if given.table else [])]
-    words += [word for each in request.keys for word in ("--key", each)] + ["--remove-created"] * given.remove_created
-    lines = records_view.write_report(report, words, command_options(given), given.rows)
+    lines = records_view.write_report(report, command_words(request), command_options(given), given.rows)
     given.output.result(asdict(report), *lines)
 
 
@@ -54,6 +52,5 @@ def restore(given: RestoreOptions) -> None:
     )
     return_all_buffers()
     report = ask(given, lambda records, progress: records.restore(progress, request, Author(user_at_host())))
-    words = ["restore", given.table, *given.keys, "--to", iso(request.to)]
-    lines = records_view.write_report(report, words, command_options(given), given.rows)
+    lines = records_view.write_report(report, command_words(request), command_options(given), given.rows)
     given.output.result(asdict(report), *lines)

@@ -14,6 +14,7 @@ from rich.console import Console, ConsoleOptions, RenderableType
 from rich.segment import Segment
 from rich.style import Style
 
+from threefold.engine.undo.command import with_options
 from threefold.engine.undo.results import (
     FILE_LABELS,
     LABELS,
@@ -85,7 +86,7 @@ def write_report(report: WriteReport, words: Sequence[str], options: str, limit:
             yield "[yellow]A restore also sets back later edits of these rows.[/] An undo keeps them."
         rows += f" and {plural(restorable, 'file')}" if restorable else ""
         yield f"[yellow]This is a preview: nothing was changed.[/] To write {rows}:"
-        yield _command([*words, *["--restore-files"] * bool(restorable), "--apply"], options)
+        yield _command(with_options(list(words), *["--restore-files"] * bool(restorable), "--apply"), options)
 
 
 def _more_rows(report: WriteReport, limit: int) -> Lines:
@@ -246,7 +247,7 @@ def _notes(notes: Sequence[str]) -> Lines:
 
 
 def _command(words: Sequence[str], options: str) -> _Line:
-    return _Line(f"  threefold records {shlex.join(words)}{options}", "bold")
+    return _Line(f"  threefold records {shlex.join(with_options(list(words), *shlex.split(options)))}", "bold")
 
 
 def _time(at: datetime) -> str:
