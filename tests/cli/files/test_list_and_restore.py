@@ -15,6 +15,7 @@ from tests.support.storage.written_versions import FOLDER, WrittenSet, found_in
 from threefold.cli.files.options import ListOptions, RestoreOptions
 from threefold.cli.files.run import list_files, restore
 from threefold.cli.shared.options import KeyOptions
+from threefold.engine.files.referenced_set import ReferencedSet
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused, ThreefoldError
 
 FIRST_HOUR = "2026-11-22T10:30:00Z"
@@ -135,3 +136,38 @@ async def test_wrong_arguments_have_a_hint_and_create_nothing(
         await restore(RestoreOptions(path=path, into=tmp_path / "new", at=at))
     assert hint in raised.value.hint
     assert not (tmp_path / "new").exists()
+
+
+@pytest.fixture
+def live(written: WrittenSet, monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> Path:
+    """The set's folder in production."""
+    (root := tmp_path / "docs").mkdir()
+
+    async def live_sets(_: object) -> list[ReferencedSet]:
+        return [ReferencedSet(written.stores, str(root), (root,))]
+
+    monkeypatch.setattr("threefold.assembly.bootstrap.referenced_sets.live_sets", live_sets)
+    return root
+
+
+async def test_a_restore_in_place_adds_what_is_missing_with_its_folders(live: Path) -> None:
+    (live / "a.pdf").write_bytes(b"mine")
+    await restore(RestoreOptions(path="docs/old/b", in_place=True))
+    with pytest.raises(Refused, match="has other content at 1 path"):
+        await restore(RestoreOptions(path="docs/a.pdf", in_place=True))
+    assert found_in(live) == {b"": FOLDER, b"a.pdf": b"mine", b"old": FOLDER, b"old/b": b"b"}
+    assert (live / "old").stat().st_mode & 0o777 == 0o750
+
+
+async def test_a_restore_in_place_follows_no_link_and_needs_the_sets_folder(live: Path, tmp_path: Path) -> None:
+    (outside := tmp_path / "outside").mkdir()
+    (live / "old").symlink_to(outside)
+    with pytest.raises(ThreefoldError):
+        await restore(RestoreOptions(path="docs/old/b", in_place=True))
+    assert not list(outside.iterdir())
+    live.rename(tmp_path / "moved")
+    with pytest.raises(NotFound, match="finds no folder"):
+        await restore(RestoreOptions(path="docs/gone", in_place=True))
+    for options in ({}, {"in_place": True, "into": tmp_path}):
+        with pytest.raises(BadInput, match="exactly one of"):
+            await restore(RestoreOptions(path="docs/gone", **options))

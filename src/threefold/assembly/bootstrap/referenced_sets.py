@@ -1,4 +1,4 @@
-"""Builds the sets of files for a drill and an undo."""
+"""Builds the sets of files for a drill, an undo and a restore in place."""
 
 from __future__ import annotations
 
@@ -6,13 +6,16 @@ import os
 from collections.abc import Sequence
 from pathlib import Path
 
-from threefold.assembly.bootstrap.components import Components
+from threefold.assembly.bootstrap.components import Components, active_site_reader
 from threefold.assembly.bootstrap.file_paths import files_folder, path_at
 from threefold.assembly.settings.files import FileSet
 from threefold.assembly.settings.sections import Settings, Site
+from threefold.engine.files.in_place import live_root
 from threefold.engine.files.referenced_set import ReferencedSet
 from threefold.engine.standby.files_copy import marker_of
+from threefold.kernel.errors import NotFound
 from threefold.storage.files.set_stores import SetStores
+from threefold.storage.files.version import Kind, Version
 
 
 def referenced_sets(parts: Components, sites: Sequence[Site]) -> tuple[ReferencedSet, ...]:
@@ -25,6 +28,23 @@ def referenced_sets(parts: Components, sites: Sequence[Site]) -> tuple[Reference
         is_copy = _is_copy_here(parts.settings, each, paths[0])
         found.append(ReferencedSet(stores, paths[0], local, each.database, each.references, is_copy))
     return tuple(found)
+
+
+async def live_sets(parts: Components) -> tuple[ReferencedSet, ...]:
+    """Each set with its path at the active site."""
+    if not parts.settings.files:
+        return ()
+    active = await active_site_reader(parts)()
+    first, second = parts.settings.sites()
+    return referenced_sets(parts, [second if active.site == second.name else first])
+
+
+async def live_root_of(parts: Components, name: str, version: Version) -> Path:
+    """Where the application has the set of this version, on this machine. Raises BadInput, NotFound."""
+    for each in await live_sets(parts):
+        if each.name == name:
+            return live_root(each, is_file=not version.path and version.kind is not Kind.FOLDER)
+    raise NotFound(f"the settings have no set {name}", hint="restore a copy with --into")
 
 
 def _is_copy_here(settings: Settings, files: FileSet, path: str) -> bool:

@@ -13,9 +13,8 @@ from psycopg.conninfo import conninfo_to_dict, make_conninfo
 
 from threefold.assembly.bootstrap.components import Components, active_site_reader
 from threefold.assembly.bootstrap.crm_rules import INTERNAL_TABLES, rules_for
-from threefold.assembly.bootstrap.referenced_sets import referenced_sets
+from threefold.assembly.bootstrap.referenced_sets import live_sets
 from threefold.assembly.settings.sections import Settings
-from threefold.engine.files.referenced_set import ReferencedSet
 from threefold.engine.undo.audit_trail import AuditTrail
 from threefold.engine.undo.past.provider import Past
 from threefold.engine.undo.service import RecordsService
@@ -32,8 +31,7 @@ _LARGE_TEMP: Final = "/var/tmp"  # noqa: S108 - /tmp is often in memory; past/fo
 async def open_records(parts: Components, database: str | None = None) -> AsyncIterator[RecordsService]:
     """The service. Its past copy is removed on exit."""
     settings, own = parts.settings, parts.settings.records
-    work_dir = settings.path(own.work_dir) if own.work_dir else Path(os.environ.get("TMPDIR") or _LARGE_TEMP)
-    past = Past(parts.stores, parts.keyring, parts.clock, parts.binaries, work_dir)
+    past = Past(parts.stores, parts.keyring, parts.clock, parts.binaries, past_copies_folder(settings))
     await past.remove_abandoned()
     try:
         yield RecordsService(
@@ -42,18 +40,15 @@ async def open_records(parts: Components, database: str | None = None) -> AsyncI
             partial(rules_for, settings.path(settings.crm.erasures) if settings.crm else None),
             audit_trail(parts),
             Timeouts(own.lock_timeout, own.statement_timeout),
-            partial(_live_sets, parts),
+            partial(live_sets, parts),
         )
     finally:
         await past.release()
 
 
-async def _live_sets(parts: Components) -> tuple[ReferencedSet, ...]:
-    if not parts.settings.files:
-        return ()
-    active = await active_site_reader(parts)()
-    first, second = parts.settings.sites()
-    return referenced_sets(parts, [second if active.site == second.name else first])
+def past_copies_folder(settings: Settings) -> Path:
+    own = settings.records.work_dir
+    return settings.path(own) if own else Path(os.environ.get("TMPDIR") or _LARGE_TEMP)
 
 
 def audit_trail(parts: Components) -> AuditTrail:

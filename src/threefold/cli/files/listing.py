@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import shlex
 import stat
-from collections.abc import Iterator, Sequence
-from dataclasses import asdict, dataclass
-from datetime import UTC, datetime, timedelta
+from collections.abc import Sequence
+from dataclasses import asdict
+from datetime import datetime
 from typing import Any
 
 from rich.console import RenderableType
@@ -14,78 +14,21 @@ from rich.markup import escape
 from rich.segment import Segment, Segments
 
 from threefold.cli.shared.words import moment, table
+from threefold.engine.files import browse
+from threefold.engine.files.browse import Entry, SetSummary, exact, full_name
 from threefold.engine.recover.destination import shown_path
 from threefold.kernel.words import plural, sentence, size
 from threefold.storage.files.catalogue import Catalogue
-from threefold.storage.files.choice import Why
 from threefold.storage.files.version import Kind, Version, shown
 from threefold.storage.quorum.parts import part_of, timeline_of
 
 View = tuple[dict[str, Any], list[RenderableType]]
 
 
-@dataclass(slots=True)
-class SetSummary:
-    """``incomplete``: why files may be missing."""
-
-    name: str
-    path: str
-    files: int = 0
-    bytes: int = 0
-    deleted_files: int = 0
-    changed: datetime | None = None
-    incomplete: str = ""
-
-
-@dataclass(slots=True)
-class _Entry:
-    """A line of a folder's list. A folder has the sum of its files, and the newest time."""
-
-    path: str
-    kind: str
-    deleted: bool
-    changed: datetime
-    bytes: int = 0
-    files: int = 0
-
-
 class _Lines(Segments):
     """Text that is printed as it is. A table would cut long names, and take minutes for a large folder."""
 
     soft_wrap = True
-
-
-def full_name(name: str, path: bytes) -> str:
-    return f"{name}/{shown(path)}" if path else name
-
-
-def exact(version: Version) -> str:
-    """The version's time, rounded up to the millisecond, so that ``--at`` with it selects the version."""
-    return f"{version.changed.astimezone(UTC) + timedelta(microseconds=999):%Y-%m-%d %H:%M:%S.%f}"[:-3] + " UTC"
-
-
-def _walk(catalogue: Catalogue, path: bytes, at: datetime | None) -> Iterator[tuple[Version, datetime | None]]:
-    """The last content of each path, with the time of its deletion if it is deleted."""
-    for version, why in catalogue.select(catalogue.moment_at(at), path, deleted=True):
-        if why is Why.DELETED:
-            history = catalogue.versions(version.path)
-            yield version, next((each for each in history[history.index(version) :] if not each.kind), version).changed
-        else:
-            yield version, None
-
-
-def summary(catalogue: Catalogue, at: datetime | None) -> SetSummary:
-    found = SetSummary(
-        catalogue.stores.name, catalogue.source, incomplete=catalogue.incomplete(catalogue.moment_at(at))
-    )
-    for version, deleted in _walk(catalogue, b"", at):
-        found.changed = max(filter(None, (found.changed, deleted or version.changed)))
-        if version.kind is Kind.FILE and deleted:
-            found.deleted_files += 1
-        elif version.kind is Kind.FILE:
-            found.files += 1
-            found.bytes += version.size
-    return found
 
 
 def sets(found: Sequence[SetSummary]) -> View:
@@ -102,35 +45,35 @@ def sets(found: Sequence[SetSummary]) -> View:
 
 def folder(catalogue: Catalogue, path: bytes, at: datetime | None, *, only_deleted: bool) -> View:
     """The entries of a folder; with ``only_deleted``, the deleted files at any depth."""
-    entries: dict[bytes, _Entry] = {}
-    for version, deleted in _walk(catalogue, path, at):
-        inner = version.path[len(path) :].lstrip(b"/")
-        if not inner or (only_deleted and (not deleted or version.kind is Kind.FOLDER)):
-            continue
-        name, changed = inner if only_deleted else inner.partition(b"/")[0], deleted or version.changed
-        kind = version.kind if name == inner else Kind.FOLDER
-        entry = entries.setdefault(name, _Entry(shown(name), kind.name.lower(), bool(deleted), changed))
-        entry.changed = max(entry.changed, changed)
-        if version.kind is Kind.FILE and entry.deleted == bool(deleted):
-            entry.files += 1
-            entry.bytes += version.size
-    facts, where = {"entries": list(map(asdict, entries.values()))}, escape(full_name(catalogue.stores.name, path))
+    entries = list((browse.deleted_entries if only_deleted else browse.entries)(catalogue, path, at))
+    facts, where = {"entries": list(map(_entry_facts, entries))}, escape(full_name(catalogue.stores.name, path))
     if not entries:
         return facts, [f"{where} has no deleted files." if only_deleted else f"{where} is empty."]
-    deleted_count = sum(each.deleted for each in entries.values())
+    deleted_count = sum(each.deleted for each in entries)
     total = plural(len(entries), "entry", "entries") + (f", {deleted_count:,} deleted" if deleted_count else "")
-    return facts, [_Lines([Segment("".join(map(_line, entries.values())))]), f"{where}: {total}."]
+    return facts, [_Lines([Segment("".join(map(_line, entries)))]), f"{where}: {total}."]
 
 
-def _line(entry: _Entry) -> str:
-    name = entry.path + {"folder": "/", "link": " (link)"}.get(entry.kind, "")
-    return f"{moment(entry.changed)}  {size(entry.bytes):>8}  {'deleted' if entry.deleted else '':7}  {name}\n"
+def _entry_facts(entry: Entry) -> dict[str, Any]:
+    return {
+        "path": entry.name,
+        "kind": entry.kind.name.lower(),
+        "deleted": entry.deleted,
+        "changed": entry.changed,
+        "bytes": entry.size,
+        "files": entry.files,
+    }
+
+
+def _line(entry: Entry) -> str:
+    name = entry.name + {Kind.FOLDER: "/", Kind.LINK: " (link)"}.get(entry.kind, "")
+    return f"{moment(entry.changed)}  {size(entry.size):>8}  {'deleted' if entry.deleted else '':7}  {name}\n"
 
 
 def versions(catalogue: Catalogue, path: bytes, at: datetime | None) -> View:
     """All versions, also those of abandoned histories. The one that a restore for ``at`` gives is marked."""
     history, name = catalogue.versions(path), full_name(catalogue.stores.name, path)
-    chosen = next(catalogue.select(catalogue.moment_at(at), path, deleted=True)).version
+    chosen = browse.first(catalogue, path, at).version
     rows = table("", "changed", "size", "mode", "owner", "timeline", spare=("mode", "owner"))
     for each in history:
         owner = escape(f"{shown(each.user) or each.uid}:{shown(each.group) or each.gid}")

@@ -82,7 +82,12 @@ class RestoreOptions(KeyOptions, work="run:restore"):
     path: Annotated[
         str, typer.Argument(help="A set, a folder or file in it, or its absolute path.", metavar="NAME/PATH")
     ]
-    into: Annotated[Path, typer.Option(help="The folder to write into. It is created if necessary.", metavar="DIR")]
+    into: Annotated[
+        Path | None, typer.Option(help="The folder to write into. It is created if necessary.", metavar="DIR")
+    ] = None
+    in_place: Annotated[
+        bool, typer.Option("--in-place", help="Write what is missing to its original place, instead of into DIR.")
+    ] = False
     at: At = None
     deleted: Annotated[bool, typer.Option("--deleted", help="Also restore the deleted files of a folder.")] = False
     from_store: FromStore = None

@@ -6,21 +6,25 @@ import os
 from collections.abc import AsyncIterator, Callable, Iterator
 from contextlib import asynccontextmanager
 from datetime import datetime
+from itertools import chain
 from pathlib import Path
 
 from rich.markup import escape
 
 from threefold.assembly.bootstrap.components import Components
+from threefold.assembly.bootstrap.referenced_sets import live_root_of
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.files import listing
 from threefold.cli.files.options import ListOptions, RestoreOptions
+from threefold.engine.files import browse
+from threefold.engine.files.in_place import folders_above
 from threefold.engine.files.restore import restore_files
 from threefold.engine.files.restore_result import Restored
 from threefold.engine.recover.destination import shown_path
 from threefold.engine.recover.run import only_store
 from threefold.kernel.errors import BadInput, Damaged, NotFound, Refused
 from threefold.kernel.malloc import keep_large_blocks
-from threefold.kernel.time_text import iso, read_moment
+from threefold.kernel.time_text import read_moment
 from threefold.kernel.words import plural, sentence, size
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
 from threefold.storage.files.choice import Chosen, Why
@@ -35,14 +39,14 @@ async def list_files(given: ListOptions) -> None:
         return
     name, path = _parse_path(given.path, given.settings)
     async with given.open("list") as parts, _catalogue(parts, name, given.from_store, output.note) as catalogue:
-        path = _stored_path(catalogue, path)
-        first = _first(catalogue, path, at)
+        path = browse.stored_path(catalogue, path)
+        first = browse.first(catalogue, path, at)
         if incomplete := catalogue.incomplete(catalogue.moment_at(at)):
             output.warn(escape(incomplete))
-        if first.version.path == path and first.version.kind is not Kind.FOLDER:
-            facts, human = listing.versions(catalogue, path, at)
-        else:
+        if browse.is_folder(first, path):
             facts, human = listing.folder(catalogue, path, at, only_deleted=given.deleted)
+        else:
+            facts, human = listing.versions(catalogue, path, at)
     output.result({"set": name, "path": shown(path), "at": at, **facts}, *human)
 
 
@@ -54,9 +58,9 @@ async def _list_sets(given: ListOptions, at: datetime | None) -> None:
         for name in sorted({*configured, *await stored_sets(stores)}):
             try:
                 async with open_catalogue(SetStores(stores, parts.keyring, parts.clock, name)) as catalogue:
-                    sets.append(listing.summary(catalogue, at))
+                    sets.append(browse.summary(catalogue, at)[0])
             except (Damaged, NotFound) as error:
-                sets.append(listing.SetSummary(name, configured.get(name, ""), incomplete=error.message))
+                sets.append(browse.SetSummary(name, configured.get(name, ""), incomplete=error.message))
     facts, human = listing.sets(sets)
     given.output.result({"at": at, **facts}, *human)
 
@@ -64,6 +68,8 @@ async def _list_sets(given: ListOptions, at: datetime | None) -> None:
 async def restore(given: RestoreOptions) -> None:
     output, at = given.output, read_moment(given.at) if given.at else None
     name, path = _parse_path(given.path, given.settings)
+    if given.in_place == (given.into is not None):
+        raise BadInput("exactly one of --into and --in-place is required", hint="to get a copy, write --into DIR")
     left_out = 0
     keep_large_blocks()
 
@@ -76,11 +82,19 @@ async def restore(given: RestoreOptions) -> None:
                 left_out += each.version.kind is not Kind.FOLDER
 
     async with given.open("recover") as parts, _catalogue(parts, name, given.from_store, output.note) as catalogue:
-        path = _stored_path(catalogue, path)
-        target = given.into.absolute() / (os.fsdecode(path.rpartition(b"/")[2]) or name)
-        chosen = selected(catalogue, deleted=_first(catalogue, path, at).why is Why.DELETED or given.deleted)
+        path = browse.stored_path(catalogue, path)
+        first = browse.first(catalogue, path, at)
+        chosen = selected(catalogue, deleted=first.why is Why.DELETED or given.deleted)
+        if given.into is None:  # from the set's root, so that no link below it is followed
+            root, under = await live_root_of(parts, name, first.version), b""
+            target, chosen = root / os.fsdecode(path), chain(folders_above(catalogue, at, path), chosen)
+        else:
+            root, under = given.into.absolute() / (os.fsdecode(path.rpartition(b"/")[2]) or name), path
+            target = root
         with output.progress() as progress:
-            done = await restore_files(catalogue.stores, catalogue, chosen, target, progress, under=path, follow=False)
+            done = await restore_files(
+                catalogue.stores, catalogue, chosen, root, progress, under=under, follow=given.in_place
+            )
         notes = [*filter(None, [catalogue.incomplete(catalogue.moment_at(at))]), *done.notes()]
     if left_out:
         notes.append(f"{plural(left_out, 'deleted file')} left out: add --deleted, or an earlier time with --at")
@@ -95,7 +109,10 @@ async def restore(given: RestoreOptions) -> None:
         raise Damaged(f"{plural(done.failed.count, 'file')} could not be restored", hint=hint)
     if done.conflicts.count:
         hint = "nothing was overwritten; name another folder with --into"
-        raise Refused(f"{given.into} has other content at {plural(done.conflicts.count, 'path')}", hint=hint)
+        raise Refused(
+            f"{given.into or shown_path(str(root))} has other content at {plural(done.conflicts.count, 'path')}",
+            hint=hint,
+        )
 
 
 def _restored_line(done: Restored, target: str) -> str:
@@ -131,15 +148,6 @@ def _in_set(path: Path, settings: Settings) -> str:
     return str(min(found, key=lambda each: len(each.parts), default=""))
 
 
-def _stored_path(catalogue: Catalogue, path: bytes) -> bytes:
-    """A path that is written with the escapes of `shown`, as it is stored. A name with these characters comes first."""
-    if b"\\" not in path or catalogue.versions(path):
-        return path
-    plain, depth = path.partition(b"\\")[0].rpartition(b"/")[0], path.count(b"/") + 1
-    stored = (b"/".join(key.split(b"\0")[:depth]) for key, _ in catalogue.table.walk(plain))
-    return next((each for each in stored if shown(each) == shown(path)), path)
-
-
 @asynccontextmanager
 async def _catalogue(
     parts: Components, name: str, only: str | None, note: Callable[[str], None]
@@ -150,16 +158,3 @@ async def _catalogue(
         raise NotFound(f"set {shown(os.fsencode(name))} not found", hint=hint)
     async with open_catalogue(SetStores(stores, parts.keyring, parts.clock, name, note=note)) as catalogue:
         yield catalogue
-
-
-def _first(catalogue: Catalogue, path: bytes, at: datetime | None) -> Chosen:
-    """The path itself, or the first entry below it, deleted or not. Raises NotFound."""
-    if first := next(catalogue.select(catalogue.moment_at(at), path, deleted=True), None):
-        return first
-    name, later = catalogue.stores.name, catalogue.versions(path)
-    where = listing.full_name(name, path)
-    if later and at:
-        raise NotFound(f"{where} not found at {iso(at)}", hint=f"its first version is from {listing.exact(later[0])}")
-    folder = listing.full_name(name, path.rpartition(b"/")[0])
-    hint = catalogue.incomplete(catalogue.moment_at(at)) or f"`threefold files list {folder}` shows that folder"
-    raise NotFound(f"{where} not found", hint=hint)

@@ -65,10 +65,16 @@ class Catalogue:
         """The keys of entries that no store has intact, unless the agent has stored everything again since."""
         return [key for key, healed_us in self.summary.lost.items() if not healed_us]
 
-    def select(self, moment: Moment, under: bytes = b"", *, deleted: bool = False) -> Iterator[Chosen]:
-        """The versions of a moment, of a path and everything below it, in tree order. A parent may be missing."""
+    def select(
+        self, moment: Moment, under: bytes = b"", *, deleted: bool = False, start: bytes = b""
+    ) -> Iterator[Chosen]:
+        """The versions of a moment, of a path and everything below it, in tree order. A parent may be missing.
+
+        ``start``: the lowest sort key.
+        """
         chooser = Chooser(self.summary.branches, moment)
-        chosen = (chooser.choose(list(map(decode, each)), deleted=deleted) for _, each in self.table.walk(under))
+        records = self.table.walk(under, start)
+        chosen = (chooser.choose(list(map(decode, each)), deleted=deleted) for _, each in records)
         return as_tree(filter(None, chosen))
 
     def versions(self, path: bytes) -> list[Version]:

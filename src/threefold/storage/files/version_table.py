@@ -83,15 +83,16 @@ class VersionTable(Scratch):
         rows = self.query("SELECT record FROM versions WHERE key = ? ORDER BY number", versions.sort_key(path))
         return [record for (record,) in rows]
 
-    def walk(self, under: bytes = b"") -> Iterator[tuple[bytes, list[bytes]]]:
-        """The sort key and the records of a path and of each path below it, in tree order."""
-        for key, rows in groupby(chain.from_iterable(self.pages(under)), itemgetter(0)):
+    def walk(self, under: bytes = b"", start: bytes = b"") -> Iterator[tuple[bytes, list[bytes]]]:
+        """The sort key and the records of a path and of each path below it, in tree order, from the key ``start``."""
+        for key, rows in groupby(chain.from_iterable(self.pages(under, start)), itemgetter(0)):
             yield key, [row[1] for row in rows]
 
-    def pages(self, under: bytes = b"") -> Iterator[list[tuple[bytes, bytes]]]:
+    def pages(self, under: bytes = b"", start: bytes = b"") -> Iterator[list[tuple[bytes, bytes]]]:
         """The same as rows of key and record. A page has all rows of its paths."""
         statement = "SELECT key, record FROM versions WHERE key >= ? AND key < ? ORDER BY key, number LIMIT ?"
         first, end = versions.below(under)
+        first = max(first, start)
         while len(rows := self.query(statement, first, end, _PAGE)) == _PAGE:
             last = rows[-1][0]
             first = last + b"\0"

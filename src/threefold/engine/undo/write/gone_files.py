@@ -9,22 +9,22 @@ import asyncio
 import hashlib
 import os
 from collections import Counter
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 from dataclasses import dataclass
 from datetime import datetime
 from typing import Final
 
+from threefold.engine.files.in_place import live_root, version_at, with_folders
 from threefold.engine.files.referenced_set import ReferencedSet
 from threefold.engine.files.references import Fault, Folder, Reference
 from threefold.engine.files.restore import restore_files
-from threefold.engine.files.tree import with_parents
 from threefold.engine.undo.results import FileRow, FilesReport, FileState
 from threefold.engine.undo.write.returned_files import Returned
-from threefold.kernel.errors import BadInput, NotFound, ThreefoldError
+from threefold.kernel.errors import NotFound, ThreefoldError
 from threefold.kernel.progress import Progress
 from threefold.storage.files.catalogue import Catalogue, open_catalogue
-from threefold.storage.files.choice import Chosen, Moment, Why, as_tree
+from threefold.storage.files.choice import Moment, as_tree
 from threefold.storage.files.version import Kind, Version, shown
 
 _EXAMPLES: Final = 20
@@ -79,7 +79,7 @@ class GoneFiles:
         if not references:
             return
         self.progress.step("check-files", f"looking for the rows' files in {files.name}")
-        folder = _folder_of(files)
+        folder = Folder(live_root(files))
         states |= await asyncio.to_thread(_faulty, folder, references)
         if not (gone := [each for each, state in states.items() if state is FileState.LOST]):
             return
@@ -95,7 +95,7 @@ class GoneFiles:
                     states[reference] = FileState.RESTORABLE
             if not (restore and versions):
                 return
-            chosen = as_tree(_with_parents(catalogue, moment, versions))
+            chosen = as_tree(with_folders(catalogue, moment, versions))
             done = await restore_files(files.stores, catalogue, chosen, folder.root, self.progress)
         for note in done.notes():
             self.progress.note(note)
@@ -106,24 +106,8 @@ class GoneFiles:
         states |= {each: wrong.get(each, FileState.RESTORED) for each in written}
 
 
-def _folder_of(files: ReferencedSet) -> Folder:
-    if not files.paths:
-        raise BadInput("the set is in a bucket", hint="get the files with `threefold files restore`, and upload them")
-    if not os.path.isdir(root := files.paths[0]):  # noqa: PTH112 - it never raises
-        raise NotFound(f"this user finds no folder {root} here", hint="run the command where the files are")
-    if files.is_copy_here:
-        raise NotFound(f"{root} on this machine is the standby's copy", hint="run the command at the active site")
-    return Folder(root)
-
-
 def _faulty(folder: Folder, references: Sequence[Reference]) -> dict[Reference, FileState]:
     return {each: _STATES[fault] for each in references if (fault := folder.examine(each))}
-
-
-def _chosen(catalogue: Catalogue, moment: Moment, path: bytes) -> Version | None:
-    """The path's version at the moment, or its last one before."""
-    first = next(catalogue.select(moment, under=path, deleted=True), None)
-    return first.version if first and first.version.path == path else None
 
 
 async def _versions_for(
@@ -146,7 +130,7 @@ async def _version_for(catalogue: Catalogue, moment: Moment, path: bytes, refere
 
     With a checksum, any stored content can be verified. Without one, the version has to be of the same history.
     """
-    chosen, others = _chosen(catalogue, moment, path), catalogue.versions(path)
+    chosen, others = version_at(catalogue, moment, path), catalogue.versions(path)
     if chosen and chosen.kind is Kind.LINK:
         return chosen
     if reference.digest is None:
@@ -171,14 +155,6 @@ async def _digest(catalogue: Catalogue, version: Version, algorithm: str) -> byt
     for name in version.chunks:
         digest.update(*await catalogue.stores.chunks([(name, catalogue.place(name))]))
     return digest.digest()
-
-
-def _with_parents(catalogue: Catalogue, moment: Moment, versions: Mapping[bytes, Version]) -> Iterator[Chosen]:
-    """In tree order. A folder that was deleted with its files gets its owner and mode back."""
-    for path in with_parents(versions):
-        version = versions.get(path) or _chosen(catalogue, moment, path)
-        if version and (path in versions or version.kind is Kind.FOLDER):
-            yield Chosen(version, Why.CURRENT)
 
 
 def _report(name: str, states: Mapping[Reference, FileState], limit: int | None, problem: str = "") -> FilesReport:
