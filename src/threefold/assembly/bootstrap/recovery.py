@@ -18,12 +18,13 @@ from threefold.engine.health.commit_wait import CommitReport
 from threefold.engine.recover.log import opened_log
 from threefold.engine.recover.log_end import last_moment
 from threefold.engine.recover.protected_server import LeaderReport, ProtectedServer
-from threefold.engine.recover.replay_plan import choose, usable_snapshots
+from threefold.engine.recover.replay_plan import choose, segment_begin
 from threefold.engine.recover.targets import Latest
-from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.errors import ThreefoldError, Unavailable
 from threefold.kernel.lsn import Lsn
-from threefold.operations.status.recovery_points import RecoveryPoints, read_recovery_points
+from threefold.operations.status.recovery_points import RecoveryPoints, last_lost_segment, read_recovery_points
 from threefold.postgres.dns import with_addresses
+from threefold.storage.quorum.recovery_reader import read_extent
 
 _TIMEOUT_S: Final = 3.0
 
@@ -32,11 +33,41 @@ async def recovery_points_of(parts: Components, note: Callable[[str], None] = la
     """The recovery points, with the last moment. Raises Damaged, Unavailable."""
     now, report = parts.clock.now(), await protected_server(parts).last_report()
     points = await read_recovery_points(parts.stores, parts.keyring, parts.clock, note)
-    extent, summaries = points.extent, points.catalogue.summaries
-    if extent is None or not usable_snapshots(summaries, extent):
+    return await _with_last_moment(parts, points, report, now, note)
+
+
+async def points_of_all_parts(parts: Components) -> list[RecoveryPoints]:
+    """The recovery points of each earlier part that has a snapshot, then of the newest. Raises Damaged, Unavailable."""
+    newest = await recovery_points_of(parts)
+
+    async def of_part(number: int) -> RecoveryPoints:
+        extent = await read_extent(parts.stores, parts.keyring, parts.clock, hurried=True, part=number)
+        return await _with_last_moment(parts, RecoveryPoints(extent, newest.catalogue), None, parts.clock.now())
+
+    earlier = {each.number for each in newest.extent.earlier} if newest.extent else set()
+    numbers = sorted(earlier & {each.part for each in newest.catalogue.summaries})
+    return [*await asyncio.gather(*map(of_part, numbers)), newest]
+
+
+async def _with_last_moment(
+    parts: Components,
+    points: RecoveryPoints,
+    report: LeaderReport | None,
+    now: datetime,
+    note: Callable[[str], None] = lambda _: None,
+) -> RecoveryPoints:
+    extent = points.extent
+    if extent is None or not points.usable:
+        return points
+    try:
+        points = replace(points, lost=await last_lost_segment(parts.stores, extent, segment_begin(points.usable[0])))
+    except Unavailable as error:
+        note(error.message)
+        return points
+    if not (usable := points.usable):
         return points
     log = opened_log(parts.stores, parts.keyring, parts.clock, note, extent)
-    return replace(points, until=await last_moment(choose(summaries, extent, Latest()), log, summaries, report, now))
+    return replace(points, until=await last_moment(choose(usable, extent, Latest()), log, usable, report, now))
 
 
 def protected_server(parts: Components) -> ProtectedServer:

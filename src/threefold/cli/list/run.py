@@ -14,7 +14,7 @@ from threefold.assembly.bootstrap.recovery import recovery_points_of
 from threefold.cli.list.options import ListOptions
 from threefold.cli.shared.words import moment, table
 from threefold.engine.recover.after_upgrade import last_state_command
-from threefold.engine.recover.replay_plan import segment_begin, usable_snapshots
+from threefold.engine.recover.replay_plan import segment_begin
 from threefold.kernel.errors import NotFound, Unavailable
 from threefold.kernel.words import size
 from threefold.operations.status.recovery_points import RecoveryPoints, points_json
@@ -69,7 +69,8 @@ def _describe(points: RecoveryPoints) -> str:
     extent, catalogue, until = points.extent, points.catalogue, points.until
     if extent is None:
         return "The stores have no log yet, so nothing can be recovered."
-    lines = [f"The log goes from {extent.start} to {extent.end} on timeline {extent.timeline}, without a gap."]
+    gap = "without a gap" if points.lost is None else f"with a gap at {points.lost}"
+    lines = [f"The log goes from {extent.start} to {extent.end} on timeline {extent.timeline}, {gap}."]
     reasons = {original(each.id): points.unusable(each) for each in catalogue.summaries}
     lines += [f"Snapshot {name} is not usable: {why}." for name, why in reasons.items() if why]
     lines += [
@@ -77,7 +78,7 @@ def _describe(points: RecoveryPoints) -> str:
         for each in catalogue.summaries
         if each.damaged_pages
     ]
-    if usable := usable_snapshots(catalogue.summaries, extent):
+    if usable := points.usable:
         last = moment(until) if until else "the last commit"
         lines.append(f"Any moment from {moment(usable[0].stopped)} ({usable[0].stop}) to {last} can be recovered:")
         lines.append("  threefold recover --to TIME")

@@ -59,6 +59,9 @@ class RecoverOptions(KeyOptions, work="run:recover"):
             "archiving enabled.",
         ),
     ] = False
+    isolated: Annotated[
+        bool, typer.Option("--isolated", help="Create an isolated copy, even if the old server does not answer.")
+    ] = False
     tablespace: Annotated[
         list[str] | None,
         typer.Option(

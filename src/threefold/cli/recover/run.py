@@ -19,6 +19,7 @@ from threefold.cli.recover.bootstrap import private_server
 from threefold.cli.recover.files import FilesOutcome, files_recovery, hold_sets
 from threefold.cli.recover.options import RecoverOptions
 from threefold.cli.shared import words
+from threefold.cli.shared.output import Terminal
 from threefold.engine.recover.connections import Connections
 from threefold.engine.recover.file_sets import FilesRequest, only_files_remain
 from threefold.engine.recover.run import RecoveryRequest, RecoveryResult, ServerOptions
@@ -55,6 +56,8 @@ async def recover(given: RecoverOptions) -> None:
     overrides = dict(_parse_setting(each) for each in given.setting or [])
     if given.no_files and given.files_into:
         raise BadInput("--no-files and --files-into exclude each other", hint="remove one of them")
+    if given.isolated and given.production:
+        raise BadInput("--isolated and --production exclude each other", hint="remove one of them")
     no_files = given.no_files or (as_method and not given.files_into)
     wanted = FilesRequest(folder, given.files_into, given.production)
     wanted.check()
@@ -81,6 +84,7 @@ async def recover(given: RecoverOptions) -> None:
                 find_binaries=parts.binaries,
                 protected=protected_server(parts),
                 production=given.production,
+                isolated=given.isolated,
                 files=not no_files,
             )
             if request.files:
@@ -97,16 +101,23 @@ async def recover(given: RecoverOptions) -> None:
         output.note(_UNCONFIRMED)
         recovery = replace(recovery, notes=(*recovery.notes, _UNCONFIRMED))
     promote = f"The managed database's copy is read-only until: threefold source promote --port {port or 'PORT'}"
-    output.result(
-        {**facts(recovery), "files": files.facts()},
-        table(recovery),
-        sentence(recovery, port),
-        *(files.lines() or ["Files outside the database, such as attachments and keys, are not recovered."]),
+    steps = [
         *([] if recovery.connections.isolated else files.next_steps(settings, managed=bool(recovery.manager))),
         *managed.next_steps(recovery, settings, as_method=as_method),
         *([promote] if settings.source else []),
+    ]
+    output.result(
+        {**facts(recovery), "files": files.facts(), "next_steps": _plain(steps)},
+        table(recovery),
+        sentence(recovery, port),
+        *(files.lines() or ["Files outside the database, such as attachments and keys, are not recovered."]),
+        *steps,
     )
     files.raise_failure()
+
+
+def _plain(lines: list[str]) -> list[str]:
+    return [Terminal().render_str(line).plain for line in lines]
 
 
 def _folder(given: RecoverOptions) -> Path:
@@ -135,11 +146,12 @@ async def _continue_files(given: RecoverOptions, wanted: FilesRequest) -> None:
         with output.progress() as progress, present("recover", system_id(parts)):
             progress.note(f"{folder} contains a recovery whose files are unfinished: continuing with them")
             files = await recover_files(progress)
+    steps = files.next_steps(given.settings) if given.production else []
     output.result(
-        {"into": folder, "files_only": True, "files": files.facts()},
+        {"into": folder, "files_only": True, "files": files.facts(), "next_steps": _plain(steps)},
         f"[bold]{folder}[/] contains the database of the earlier run. It was neither changed nor started.",
         *files.lines(),
-        *(files.next_steps(given.settings) if given.production else []),
+        *steps,
     )
     files.raise_failure()
 

@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from threefold.cli.shared.options import (
-    SystemOptions,
+    KeyOptions,
 )
 
 
@@ -18,7 +18,7 @@ class Source(StrEnum):
     STANDBY = "standby"
 
 
-class SnapshotOptions(SystemOptions, work="run:snapshot"):
+class SnapshotOptions(KeyOptions, work="run:snapshot"):
     """Write a base backup of the database to the three stores.
 
     It runs while the database is in use, and reads from a warm standby if there is one. Data that the stores already

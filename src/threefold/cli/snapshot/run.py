@@ -15,7 +15,6 @@ from threefold.assembly.bootstrap.components import (
     active_site_reader,
     check_membership,
     conninfo_of,
-    open_parts,
 )
 from threefold.assembly.bootstrap.upkeep import renewal_of
 from threefold.cli.shared.progress import BarProgress
@@ -47,7 +46,7 @@ _MAX_LAG_BYTES = 64 * 2**20  # with at most this lag, a standby soon reaches the
 async def snapshot(given: SnapshotOptions) -> None:
     keep_large_blocks()
     output = given.output
-    async with open_parts(given.settings, verb="snapshot") as parts:
+    async with given.open("snapshot") as parts:
         leader = await read_leader(parts.stores, parts.keyring)
         if leader is None:
             raise Unavailable(

@@ -58,10 +58,13 @@ class Connections:
         *,
         production: bool,
         drill: bool = False,
+        isolated: bool = False,
     ) -> Connections:
         """Start to check the original server, which takes seconds. `decided` waits for the result."""
         if drill:
             return cls(progress, _DRILL)
+        if isolated:
+            return cls(progress, Decision(isolated=True, reason="--isolated was given"))
         if production:
             return cls(progress, Decision(isolated=False, reason="--production was given"))
         deciding = asyncio.create_task(decide(protected, clock)) if protected else None

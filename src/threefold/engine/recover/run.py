@@ -98,9 +98,10 @@ class RecoveryRequest:
     # Without ``start``: the programs to which the settings are adapted.
     find_binaries: Callable[[int], Binaries] | None = None
     # How to reach the original server. While that works, the result is an isolated copy (connections.py), unless
-    # ``production`` is set. That of a ``drill`` always is.
+    # ``production`` is set. With ``isolated``, and for a ``drill``, it always is.
     protected: ProtectedServer | None = None
     production: bool = False
+    isolated: bool = False
     drill: bool = False
     files: bool = False  # the caller restores the files next: the marker keeps their moment (file_sets.py)
     before_successor: Callable[[int], None] = lambda _: None  # gets the replayed timeline before a successor can start
@@ -149,7 +150,9 @@ async def recover(
     selected = only_store(stores, request.only)
     progress_log = RecordingProgress(progress, clock)
     check_first(into, start.listening if start else None, start.run_as if start else None)
-    connections = Connections.of(protected, clock, progress_log, production=request.production, drill=request.drill)
+    connections = Connections.of(
+        protected, clock, progress_log, production=request.production, drill=request.drill, isolated=request.isolated
+    )
     vault = Vault(selected, keyring, clock, note=progress_log.note)
     search = PointSearch(vault, stores, progress_log, open_log, target, protected)
     work = _Work(vault, search, progress_log, into, connections)

@@ -8,13 +8,17 @@ from dataclasses import asdict, dataclass
 from datetime import datetime
 from typing import Any
 
-from threefold.engine.recover.replay_plan import why_unusable
+from threefold.engine.recover.replay_plan import segment_begin, usable_snapshots, why_unusable
 from threefold.kernel.clock import Clock
-from threefold.kernel.errors import NotFound
+from threefold.kernel.errors import NotFound, Unavailable
 from threefold.kernel.json_value import json_value
 from threefold.kernel.keys import Keyring
-from threefold.storage.quorum.recovery_reader import Extent, read_extent
-from threefold.storage.stores.store import ObjectStore
+from threefold.kernel.lsn import Lsn
+from threefold.kernel.majority import QUORUM
+from threefold.kernel.tasks import cancel_and_wait
+from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.recovery_reader import Extent, expected_segments, read_extent
+from threefold.storage.stores.store import ObjectStore, list_keys
 from threefold.storage.vault.chunk_store import Catalogue, Vault
 from threefold.storage.vault.manifest import Summary
 from threefold.storage.vault.revisions import original
@@ -22,15 +26,29 @@ from threefold.storage.vault.revisions import original
 
 @dataclass(frozen=True, slots=True)
 class RecoveryPoints:
-    """``extent``: None without a log. ``until``: the last moment that can be recovered, if it is known."""
+    """``extent``: None without a log. ``until``: the last moment that can be recovered, if it is known.
+
+    ``lost``: the start of the last segment that no answering store lists.
+    """
 
     extent: Extent | None
     catalogue: Catalogue
     until: datetime | None = None
+    lost: Lsn | None = None
+
+    @property
+    def usable(self) -> list[Summary]:
+        """The snapshots from which the log can be replayed to its end, oldest first."""
+        found = usable_snapshots(self.catalogue.summaries, self.extent) if self.extent else []
+        return [each for each in found if not self.unusable(each)]
 
     def unusable(self, summary: Summary) -> str:
-        """Why a snapshot of the newest part of the log is no recovery point."""
-        return why_unusable(summary, self.extent) if self.extent and summary.part == self.extent.part else ""
+        """Why a snapshot of this part of the log is no recovery point."""
+        if self.extent is None or summary.part != self.extent.part:
+            return ""
+        if self.lost is not None and segment_begin(summary) < self.lost + self.extent.format.segment_bytes:
+            return f"it needs the log at {self.lost}, which no answering store has"
+        return why_unusable(summary, self.extent)
 
 
 async def read_recovery_points(
@@ -48,6 +66,26 @@ async def read_recovery_points(
     for each in catalogue.notes:
         note(each)
     return RecoveryPoints(extent, catalogue)
+
+
+async def last_lost_segment(stores: Mapping[str, ObjectStore], extent: Extent, start: Lsn) -> Lsn | None:
+    """The start of the last segment from ``start`` on that the stores do not list. Raises Unavailable.
+
+    Pruning and the loss of objects do not change the extent. The listing ends as soon as it has all segments.
+    """
+    missing, answers = list(expected_segments(extent, start)), 0
+    listings = [asyncio.create_task(list_keys(stores[name], object_keys.WAL)) for name in extent.stores if missing]
+    try:
+        for listing in asyncio.as_completed(listings):
+            if (keys := await listing) is not None:
+                missing, answers = [each for each in missing if keys.isdisjoint(each)], answers + 1
+            if not missing:
+                break
+    finally:
+        await cancel_and_wait(*listings)
+    if missing and answers < QUORUM:
+        raise Unavailable("too few stores list the log", hint="run `threefold store status`")
+    return Lsn(object_keys.segment_start(missing[-1][0], extent.format.segment_bytes) or 0) if missing else None
 
 
 def points_json(points: RecoveryPoints) -> dict[str, Any]:
