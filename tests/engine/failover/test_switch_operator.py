@@ -119,3 +119,18 @@ async def test_data_folder_of_the_old_primary_needs_the_rebuild_option() -> None
         refused = await sites.here.refused("standby", "--site", HOME)
         assert refused["exit_code"] == 3
         assert "not a standby of Threefold" in refused["error"]
+
+
+async def test_a_switch_without_an_agent_is_continued_after_the_promotion() -> None:
+    async with two_sites() as sites:
+        sites.here.primary.server.kill()
+        dying = Process(
+            ["-c", DIES, "failover", "--yes", "--here", "--config", sites.here.config],
+            sites.here.home / "dying.log",
+            {**sites.here.environment(), "DIE_AT": "after:promoting"},
+        )
+        sites.here.processes.append(dying)
+        assert await dying.ended() == -9
+        result = await sites.here.done("failover", "--yes", "--here")
+        assert (result["active"], result["switch"]) == (AWAY, 1)
+        await sites.writes()

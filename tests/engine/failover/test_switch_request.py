@@ -4,11 +4,15 @@ from __future__ import annotations
 
 from dataclasses import replace
 from datetime import UTC, datetime
+from typing import Any
 
 import pytest
 
 from threefold.engine.failover.agent_beacon import AgentStatus
-from threefold.engine.failover.switching.steps import Active, Step, StepKind, Switch
+from threefold.engine.failover.switching.steps import Active, Step, StepKind, Switch, Switches
+from tests.support.failover.samples import leader_status, switch_until
+from threefold.engine.failover.switching.expected_time import Expected, expected_time
+from threefold.engine.health.commit_wait import CommitReport, CommitWaitProblem, Effect
 from threefold.engine.failover.switching.switch_request import SwitchRequest, check_site, describe
 from threefold.kernel.errors import Refused
 
@@ -48,3 +52,48 @@ def test_a_switch_to_the_active_site_is_refused() -> None:
         check_site(replace(TO_CLOUD, to="office", planned=True))
     check_site(TO_CLOUD)
     check_site(replace(TO_CLOUD, to="office", active=replace(OFFICE_ACTIVE, under_way=True)))
+
+
+def test_a_silent_draas_server_is_no_sign_of_health() -> None:
+    request = replace(TO_CLOUD, here=True, leader=leader_status())
+    assert "office looks healthy" in describe(request, NOW, forced=False)["refused"]["error"]
+    assert describe(replace(request, leader_silent=True), NOW, forced=False)["refused"] is None
+
+
+def test_the_loss_includes_commits_that_were_confirmed_without_the_stores() -> None:
+    def lost(**changes: Any) -> str:
+        return describe(replace(TO_CLOUD, leader=leader_status(**changes)), NOW, forced=False)["lost"]
+
+    early = CommitReport((CommitWaitProblem(Effect.UNCONFIRMED, "commits do not wait for the stores"),))
+    assert lost() == "nothing that was confirmed"
+    assert lost(commits=early) == "confirmed changes that the stores lack, because commits do not wait for the stores"
+    assert lost(spool_bytes=2000).startswith("up to 2.0 kB of confirmed changes")
+    assert describe(TO_CLOUD, NOW, forced=False)["lost"].startswith("unknown")
+
+
+def test_a_switch_that_was_interrupted_after_the_promotion_is_continued() -> None:
+    switches = Switches((switch_until("promoting"),))
+    request = replace(TO_CLOUD, active=switches.active("office"), here=True)
+    check_site(request)
+    plan = describe(request, NOW, forced=False)
+    assert (plan["from"], plan["refused"]) == ("office", None)
+    assert plan["steps"] == ["continue switch 1 to cloud after its step promoting"]
+    with pytest.raises(Refused, match="cloud is the active site already"):
+        check_site(replace(request, active=Switches((switch_until("protected"),)).active("office")))
+
+
+def test_the_expected_time_is_that_of_the_newest_switch_that_began_in_the_same_way() -> None:
+    earlier = [
+        switch_until("protected", 1, step_s=1, warm=True),
+        switch_until("protected", 2, step_s=2, warm=True),
+        switch_until("protected", 3, step_s=3, warm=True, planned=True),
+        switch_until("protected", 4, step_s=100, warm=False),
+        switch_until("fenced", 5, warm=True),
+    ]
+    found = expected_time(earlier, warm=True, planned=False)
+    assert (found.text, found.basis[:8]) == ("about 6 s", "Switch 2")
+    assert expected_time(earlier, warm=True, planned=True).seconds == 9
+    assert expected_time(earlier, warm=False, planned=True).seconds == 300
+    assert expected_time(earlier, warm=False, planned=False, drill=Expected(42, "Drill 1")).seconds == 42
+    assert "benchmark" in expected_time(earlier[3:], warm=True, planned=False).basis
+    assert expected_time(earlier[:3], warm=False, planned=False).seconds is None

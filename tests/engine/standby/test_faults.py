@@ -7,7 +7,7 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from threefold.cli.failover.switch_waits import why_waiting
+from threefold.engine.failover.switching.switch_words import why_waiting
 from threefold.engine.failover.agent_beacon import AgentStatus
 from threefold.engine.failover.switching.steps import Step, StepKind, Switch
 from threefold.engine.standby.differences import address_notes

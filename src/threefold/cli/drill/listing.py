@@ -15,7 +15,6 @@ from threefold.kernel.errors import Unavailable
 from threefold.kernel.words import plural
 from threefold.operations.drill.reports import wording
 from threefold.operations.drill.reports.archive import Inventory, ReportArchive
-from threefold.operations.drill.reports.chain import fork_warning
 from threefold.operations.drill.reports.schedule import Due, History, day_of
 
 _COLOURS = {"passed": "green", "failed": "red"}
@@ -23,9 +22,7 @@ _COLOURS = {"passed": "green", "failed": "red"}
 
 async def list_reports(given: ListOptions) -> None:
     archive, inventory, due = await _read(given)
-    fork = fork_warning(inventory.ordered) if inventory.names == inventory.summaries.keys() else ""
-    unknown = f"{inventory.trouble}, so the stores may have further reports" if inventory.trouble else ""
-    for warning in filter(None, dict.fromkeys([*inventory.warnings, unknown, "" if unknown else fork])):
+    for warning in inventory.all_warnings:
         given.output.warn(warning)
     reports = [
         {
@@ -36,8 +33,9 @@ async def list_reports(given: ListOptions) -> None:
         }
         for each in inventory.ordered
     ]
-    facts = {"folder": archive.folder, "reports": reports, "complete": not unknown, "next_due": day_of(due.next_due)}
-    facts |= {"due": due.run, "fetched": inventory.fetched, "uploaded": inventory.uploaded}
+    facts = {"folder": archive.folder, "reports": reports, "complete": not inventory.trouble}
+    facts |= {"next_due": day_of(due.next_due), "due": due.run}
+    facts |= {"fetched": inventory.fetched, "uploaded": inventory.uploaded}
     given.output.result(facts, *_lines(archive.folder, inventory, due))
 
 
@@ -68,9 +66,8 @@ def _lines(folder: Path, inventory: Inventory, due: Due) -> Iterator[RenderableT
     history = History.of(summaries)
     if history.failed:
         yield f"[red]Drill {history.failed.number} failed[/] at {history.failed.failure}"
-    elif history.passed:
-        earlier = [each for each in summaries if each.began < history.passed.began]
-        yield from filter(None, [wording.trend(history.passed.recovery_seconds, earlier)])
+    else:
+        yield from filter(None, [wording.newest_trend(summaries)])
     yield due.text
     yield f"Newest: {summaries[-1].sha256} (#{summaries[-1].number})"
     yield f"Folder: {folder}"
@@ -83,7 +80,6 @@ def _lines(folder: Path, inventory: Inventory, due: Due) -> Iterator[RenderableT
 def _table(inventory: Inventory) -> RenderableType:
     shown = table("#", "date", "plan", "outcome", "recovery", "lost", "deviations", "kept", spare=("plan",))
     for each in inventory.ordered:
-        places = ["here"] * (each.name in inventory.local) + ["stores"] * bool(inventory.is_stored(each.name))
         shown.add_row(
             str(each.number),
             day_of(each.began),
@@ -91,6 +87,6 @@ def _table(inventory: Inventory) -> RenderableType:
             f"[{_COLOURS.get(each.outcome, 'yellow')}]{each.outcome}[/]",
             *("-" if value is None else wording.seconds(value) for value in (each.recovery_seconds, each.lost_seconds)),
             str(each.deviations),
-            "+".join(places) or "-",
+            "+".join(inventory.places(each.name)) or "-",
         )
     return shown

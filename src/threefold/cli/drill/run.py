@@ -27,10 +27,11 @@ from threefold.engine.recover.running_mark import present
 from threefold.kernel.errors import Refused, ThreefoldError
 from threefold.kernel.malloc import keep_large_blocks
 from threefold.kernel.progress import NoProgress
-from threefold.kernel.words import duration, plural, size
-from threefold.operations.drill import machine
+from threefold.kernel.words import duration
+from threefold.operations.drill import machine, result_words
 from threefold.operations.drill.reports.archive import Kept
-from threefold.operations.drill.result import DrillResult, Estimate
+from threefold.operations.drill.result import DrillResult
+from threefold.operations.drill.result_words import needs
 from threefold.operations.drill.runner import Drill
 from threefold.operations.drill.setup import DrillSetup
 from threefold.operations.drill.workspace import already_running
@@ -77,7 +78,7 @@ async def _estimate(setup: DrillSetup, output: Output) -> None:
     result = await Drill(setup, NoProgress(), lambda _: None).estimate()
     if (estimate := result.estimate) is not None:
         facts = {"dry_run": True, "estimate": asdict(estimate), "criteria": asdict(result.criteria)}
-        output.result(facts, _needs(estimate), *estimate.basis, f"The copy would be in {setup.workspace.path.parent}.")
+        output.result(facts, needs(estimate), *estimate.basis, f"The copy would be in {setup.workspace.path.parent}.")
 
 
 async def _drill(parts: Components, setup: DrillSetup, output: Output) -> None:
@@ -85,7 +86,7 @@ async def _drill(parts: Components, setup: DrillSetup, output: Output) -> None:
     with ExitStack() as signals:
         with output.progress() as progress:
             show_failure = partial(progress.close, failed=True) if isinstance(progress, BarProgress) else lambda: None
-            drill = Drill(setup, progress, lambda estimate: progress.note(_needs(estimate)), show_failure)
+            drill = Drill(setup, progress, lambda estimate: progress.note(needs(estimate)), show_failure)
             signals.enter_context(_interruptible(drill))
             if killed := await drill.left_over():
                 report = await archive.keep(killed)
@@ -114,27 +115,13 @@ def _interruptible(drill: Drill) -> Iterator[None]:
             loop.remove_signal_handler(number)
 
 
-def _needs(estimate: Estimate) -> str:
-    return (
-        f"The drill needs about {duration(estimate.seconds or 0)}, {size(estimate.disk_bytes)} of disk "
-        f"({size(estimate.free_bytes)} are free), and {_money(estimate.money, estimate.currency)} for reading "
-        f"at most {size(estimate.download_bytes)} from the stores."
-    )
-
-
-def _money(amount: float, currency: str) -> str:
-    return f"less than 0.01 {currency}" if 0 < amount < 0.01 else f"{amount:,.2f} {currency}"
-
-
 def _show(result: DrillResult, kept: Kept, unmatched: list[str], output: Output) -> None:
     """Raises an error for a drill that has not passed. ``unmatched``: files, which the report does not name."""
     for warning in kept.warnings:
         output.warn(warning)
     report = {"folder": kept.folder, "name": kept.name, "sha256": kept.sha256, "stored": kept.stored}
     facts = {**asdict(result), "report": report, "next_due": kept.next_due, "unmatched_files": unmatched}
-    deviations = len(result.deviations) if result.outcome == "passed" else 0
-    reservation = f", with {plural(deviations, 'deviation')}" if deviations else ""
-    verdict = f"[bold {_COLOURS[result.outcome]}]The drill {result.outcome}{reservation}.[/]"
+    verdict = f"[bold {_COLOURS[result.outcome]}]{result_words.verdict(result)}[/]"
     if result.outcome == "passed":
         verdict += f" The next one is due on {kept.next_due}."
     output.result(facts, _steps(result), _summary(result), "", verdict, f"Report: {kept.folder / 'report.html'}")
@@ -149,32 +136,12 @@ def _steps(result: DrillResult) -> Table:
     rows.columns[2].justify = "right"
     for step in result.steps:
         colour = "yellow" if step.outcome == "passed" and step.not_passed else _COLOURS[step.outcome]
-        only_role = (
-            step.name == "application" and step.outcome == "skipped" and any(c.passed for c in result.application)
-        )
-        rows.add_row(
-            step.title, f"[{colour}]{'only as a role' if only_role else step.verdict}[/]", duration(step.seconds)
-        )
+        rows.add_row(step.title, f"[{colour}]{result_words.step_verdict(result, step)}[/]", duration(step.seconds))
     return rows
 
 
 def _summary(result: DrillResult) -> Table:
     rows = words.facts_table()
-    for each in result.objectives:
-        rows.add_row(each.name, f"{each.result} (objective: {each.target})")
-    for files in result.files.sets:
-        rows.add_row("Files", f"{files.name}: {files.summary}")
-    for title, text in (("Command", result.criteria.command), ("Test instance", result.criteria.url)):
-        if text:
-            rows.add_row(title, escape(text))
-    if (cost := result.cost) is not None:
-        requests = plural(sum(each.requests for each in cost.stores), "request")
-        read = size(sum(each.bytes_read for each in cost.stores))
-        rows.add_row("Cost", f"{_money(cost.money, cost.currency)}: {requests}, {read} read")
-    first = result.deviations[0] if result.deviations else None
-    rows.add_row("Deviations", f"{len(result.deviations)}, for {first.owner}, by {first.due}" if first else "none")
-    for deviation in result.deviations if result.outcome == "passed" else ():
-        rows.add_row("", f"- {escape(deviation.text)}")
-    if result.outcome == "passed":
-        rows.add_row("Limits", f"{escape(result.not_checked[0])} The report lists the others.")
+    for title, text in result_words.summary(result):
+        rows.add_row(title, escape(text))
     return rows

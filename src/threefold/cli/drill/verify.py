@@ -21,27 +21,19 @@ from threefold.kernel import secret_file
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, NotFound
 from threefold.kernel.text_file import plain_blanks, read_text
-from threefold.kernel.words import plural
 from threefold.operations.drill.reports.chain import expectation_problems, is_expected
 from threefold.operations.drill.reports.schedule import day_of
 from threefold.operations.drill.reports.signing import PublicKey, Signer, public_keys_in
 from threefold.operations.drill.reports.verification import (
+    HINTS,
     Selection,
     Verification,
-    compare_with_stores,
     select,
     verify_files,
+    verify_with_stores,
 )
 from threefold.operations.drill.reports.wording import reservation
 
-_HINTS: Final = {
-    "missing": "`threefold drill list --fetch` copies missing reports from the stores",
-    "changed": "move a changed report away; `threefold drill list --fetch` then copies it from the stores",
-    "reordered": "give each report's folder the name of the report in it",
-    "foreign": "check that the key is this system's: `threefold drill public-key` prints all of its keys",
-    "damaged": "run `threefold store repair`; `threefold drill list --fetch` stores a lost report again",
-    "unknown": "see `threefold status`; --public-key FILE checks only the files",
-}
 _AUDITORS_HINT: Final = "keep these files, and ask the operator for the reports and the key"
 
 
@@ -55,9 +47,7 @@ async def verify(given: VerifyOptions) -> None:
         folder = reports_folder(_settings(given))
         selection = select(report or folder, alone=alone) if report or folder.exists() else Selection(())
         async with given.open("look") as parts:
-            archive = archive_of(parts)
-            found = verify_files(selection, archive.keys, follow_endorsements=False, links=not alone)
-            await compare_with_stores(found, archive, single=selection.single or alone)
+            found = await verify_with_stores(selection, archive_of(parts), alone=alone)
     complete = False
     if expected is not None:
         found.problems += expectation_problems(found.summaries, expected)
@@ -163,15 +153,14 @@ def _lines(found: Verification, selection: Selection, limit: str, *, auditor: bo
     yield from (line for _, line in sorted(rows))
     yield ""
     if found.problems:
-        yield f"[bold red]Verification failed:[/] {plural(len(found.problems), 'problem')}."
+        yield f"[bold red]Verification failed:[/] {found.verdict}"
         kinds = dict.fromkeys(each.kind for each in found.problems)
-        yield from (f"[bold]hint:[/] {hint}" for hint in ([_AUDITORS_HINT] if auditor else map(_HINTS.get, kinds)))
+        yield from (f"[bold]hint:[/] {hint}" for hint in ([_AUDITORS_HINT] if auditor else map(HINTS.get, kinds)))
         if selection.single and "missing" in kinds:
             yield "[bold]hint:[/] --alone checks one report without the ones before it"
         return
     newest = found.summaries[-1]
-    stores = ", and compared with the stores" if found.compared else ""
-    yield f"[bold green]Verified:[/] {plural(len(found.summaries), 'report')}, signed and unchanged{stores}."
+    yield f"[bold green]Verified:[/] {found.verdict}"
     yield f"Key:    {newest.key}"
     yield f"Newest: {newest.sha256} (#{newest.number})"
     if limit:

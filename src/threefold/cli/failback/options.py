@@ -6,12 +6,12 @@ import typer
 
 from threefold.cli.shared.options import (
     DryRun,
+    KeyOptions,
     Reason,
-    SystemOptions,
 )
 
 
-class FailbackOptions(SystemOptions, work="run:failback"):
+class FailbackOptions(KeyOptions, work="run:failback"):
     """Make the primary's original site active again. No change is lost; writes pause for seconds.
 
     The agent of that site must be running, and its standby must be up to date. To turn the old primary's data folder

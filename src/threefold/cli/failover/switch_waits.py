@@ -6,10 +6,10 @@ from typing import Final
 
 from threefold.assembly.bootstrap.components import Components
 from threefold.cli.shared.output import Output
-from threefold.engine.failover.agent_beacon import AgentStatus, BeaconWatch, read_agent
-from threefold.engine.failover.switching.steps import StepKind, Switch
+from threefold.engine.failover.agent_beacon import BeaconWatch, read_agent
+from threefold.engine.failover.switching.steps import Switch
+from threefold.engine.failover.switching.switch_words import QUIET_S, acting_site, why_waiting
 
-_QUIET_S: Final = 5.0  # most steps take less
 _READ_INTERVAL_S: Final = 1.0
 _REPEAT_S: Final = 30.0
 
@@ -42,35 +42,5 @@ class WaitNotes:
         agent = await read_agent(parts.stores, acting_site(switch), parts.keyring)
         if agent is not None:
             self._pulse.observe(agent.run, agent.beat)
-        if now - self._step_at > _QUIET_S:
+        if now - self._step_at > QUIET_S:
             self.note(*why_waiting(switch, agent if self._pulse.alive else None))
-
-
-def acting_site(switch: Switch) -> str:
-    """The site whose agent takes the next step."""
-    stops = switch.last.kind is StepKind.ORDERED and switch.planned and switch.order.facts.get("agent")
-    return switch.source if stops else switch.target
-
-
-def why_waiting(switch: Switch, agent: AgentStatus | None) -> tuple[str, str]:
-    """The reason and a hint. ``agent``: that of `acting_site`; None: it is silent."""
-    site = acting_site(switch)
-    if agent is None or agent.role == "stopped":
-        cancel = "; or cancel with: threefold failover --abandon" if switch.under_way else ""
-        return f"the agent at {site} is silent", f"at {site} run: threefold standby --site {site}{cancel}"
-    if agent.copy_why:
-        return f"{site}: {agent.copy_why}", str(agent.position.get("hint", ""))
-    if site == switch.source:
-        return f"{site} shuts its PostgreSQL down, which writes all changed pages first", ""
-    match switch.last.kind:
-        case StepKind.FENCED:
-            end = switch.last.facts["end"]
-            return f"{site} replays the log up to {end}, and is at {agent.position.get('replayed', 'its start')}", ""
-        case StepKind.PROMOTING:
-            return f"{site} promotes its PostgreSQL", ""
-        case StepKind.SERVING:
-            return f"{site} takes the first snapshot of the new primary", "--until serving returns before this step"
-        case _ if agent.role == "switching":
-            return f"{site} fences the log", ""
-        case _:
-            return f"the agent at {site} has not started the switch yet", "check its log, or cancel with --abandon"

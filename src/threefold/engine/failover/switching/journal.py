@@ -143,12 +143,7 @@ class SwitchJournal:
         """
         while True:
             current = await self._read_switch(switch.number)
-            later = next((each for each in self._known.all if each.number > current.number and each.took_over), None)
-            if later is not None:
-                raise Refused(
-                    f"switch {current.number} is superseded by switch {later.number} to {later.target}",
-                    hint="see `threefold status`",
-                )
+            self._known.check_not_superseded(current)
             if current.step(kind) is not None or kind not in may_follow(current.last.kind):
                 return current
             step = self._step(kind, self._since(current), facts)

@@ -26,7 +26,7 @@ from dataclasses import dataclass, field
 from enum import StrEnum
 from typing import Any, Final
 
-from threefold.kernel.errors import Damaged
+from threefold.kernel.errors import Damaged, Refused
 from threefold.kernel.keys import Keyring
 from threefold.kernel.lsn import Lsn
 from threefold.kernel.sealed_document import DocumentFormat
@@ -41,7 +41,7 @@ class StepKind(StrEnum):
     The comments list the facts that a step carries.
     """
 
-    ORDERED = "ordered"  # to, source, reason, evidence, planned, without_files
+    ORDERED = "ordered"  # to, source, reason, evidence, planned, without_files, warm
     STOPPED = "stopped"  # lsn: the checkpoint of the source's clean shutdown
     FENCED = "fenced"  # epoch, end, timeline: no lower epoch can extend the log
     PROMOTING = "promoting"  # dsn: of the PostgreSQL that is about to serve; files, agents, waits: site_files.py
@@ -160,6 +160,14 @@ class Switches:
     @property
     def newest(self) -> Switch | None:
         return self.all[-1] if self.all else None
+
+    def check_not_superseded(self, switch: Switch) -> None:
+        """Raises Refused if a later switch has taken over: no step of ``switch`` follows then."""
+        if later := next((each for each in self.all if each.number > switch.number and each.took_over), None):
+            raise Refused(
+                f"switch {switch.number} is superseded by switch {later.number} to {later.target}",
+                hint="see `threefold status`",
+            )
 
     def active(self, primary_site: str) -> Active:
         won = next((each for each in reversed(self.all) if each.took_over), None)

@@ -15,16 +15,16 @@ from datetime import datetime
 from typing import Any, Final
 
 from threefold.engine.failover.agent_beacon import AgentStatus
-from threefold.engine.failover.switching.steps import Active
+from threefold.engine.failover.switching.expected_time import Expected, expected_time
+from threefold.engine.failover.switching.steps import Active, Switch
 from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.health.commit_wait import Effect
 from threefold.kernel.errors import Refused
 from threefold.kernel.lsn import Lsn
+from threefold.kernel.words import size
 
-# The expected duration of a switch; measured in docs/explanation/performance.md.
-_WARM_DURATION: Final = "about 2 s"
 # A planned switch waits until the standby has replayed the rest of the log: this much takes a second or two.
 _MAX_BEHIND_BYTES: Final = 256 * 2**20
-_COLD_DURATION: Final = "the time to restore the newest snapshot and the log after it"
 
 
 @dataclass(frozen=True, slots=True)
@@ -42,6 +42,23 @@ class SwitchRequest:
     leader: LeaderStatus | None
     here: bool  # the target's data folder is on this machine
     without_files: bool = False
+    leader_silent: bool = False  # ``leader`` is the last beacon of a DRaaS server that has ended
+
+    @property
+    def running(self) -> Switch | None:
+        """The switch under way, or the one that has made the target active and is not complete."""
+        switch = self.active.switch
+        incomplete = switch is not None and not switch.concluded and switch.target == self.to
+        return switch if self.active.under_way or incomplete else None
+
+    @property
+    def warm(self) -> bool:
+        """Whether the target has a standby that is ready."""
+        return self.target is not None and self.target.copy_ready
+
+    @property
+    def stops_source(self) -> bool:
+        return self.planned and self.source is not None
 
     @property
     def copies(self) -> list[dict[str, Any]]:
@@ -54,12 +71,12 @@ class SwitchRequest:
         verdict = self.target.verdict if self.target is not None else ""
         if verdict:
             return verdict in {"healthy", "slow", "store-failure", "network-failure"}
-        return self.leader is not None and self.leader.state == "streaming"
+        return self.leader is not None and self.leader.state == "streaming" and not self.leader_silent
 
 
 def check_site(request: SwitchRequest) -> None:
     """Raises Refused if the target is the active site already."""
-    if request.active.site == request.to and not request.active.under_way:
+    if request.active.site == request.to and not request.active.under_way and request.running is None:
         raise Refused(
             f"{request.to} is the active site already", hint="to activate another site: threefold failover --to SITE"
         )
@@ -68,8 +85,7 @@ def check_site(request: SwitchRequest) -> None:
 def check_request(request: SwitchRequest, *, forced: bool) -> None:
     """Raises Refused, with the reason and what to do. ``forced``: the operator insists although the source is fine."""
     check_site(request)
-    active = request.active
-    running = active.switch if active.under_way else None
+    active, running = request.active, request.running
     if running and running.target != request.to:
         raise Refused(
             f"switch {active.switch_number} to {running.target} is under way ({active.step})",
@@ -80,7 +96,7 @@ def check_request(request: SwitchRequest, *, forced: bool) -> None:
             f"switch {active.switch_number} is under way with the files, which --without-files cannot change",
             hint="omit the option, or run `threefold failover --abandon` and then this command again",
         )
-    if active.under_way:
+    if running:
         return  # the command continues this switch
     if not request.planned and not forced and request.seems_healthy:
         raise Refused(
@@ -89,6 +105,12 @@ def check_request(request: SwitchRequest, *, forced: bool) -> None:
         )
     if request.planned and request.target is not None:
         _check_standby(request, request.target)
+    if request.target is None and not request.here and active.made_active:
+        raise Refused(
+            f"no agent maintains a standby at {request.to}",
+            hint=f"at {request.to} run: threefold standby --site {request.to}; with --rebuild if its data folder has "
+            "the former primary",
+        )
     if request.target is None and not request.here:
         raise Refused(
             f"no agent maintains a standby at {request.to}, and its data directory is not on this machine",
@@ -131,7 +153,7 @@ def health_evidence(request: SwitchRequest) -> str:
 
 def order_facts(request: SwitchRequest) -> dict[str, Any]:
     """Further facts of the order. ``agent``: the switch waits until the agent at the source has stopped PostgreSQL."""
-    facts = {"agent": request.planned and request.source is not None}
+    facts = {"agent": request.stops_source, "warm": request.warm}
     return facts | {"without_files": True} if request.without_files else facts
 
 
@@ -144,35 +166,29 @@ def refusal(request: SwitchRequest, *, forced: bool) -> Refused | None:
     return None
 
 
-def describe(request: SwitchRequest, now: datetime, *, forced: bool) -> dict[str, Any]:
+def describe(
+    request: SwitchRequest, now: datetime, *, forced: bool, expected: Expected | None = None
+) -> dict[str, Any]:
     """The output of a dry run. ``refused``: the error that the command itself would return now, with its hint."""
-    leader, refused = request.leader, refusal(request, forced=forced)
+    leader, target, refused = request.leader, request.target, refusal(request, forced=forced)
     waiting = int(leader.received - leader.settled) if leader is not None else None
-    target = request.target
-    steps = [f"order switch {request.active.switch_number + (not request.active.under_way)} to {request.to}"]
-    if request.planned and request.source is not None:
-        steps.append(f"the agent at {request.active.site} shuts its PostgreSQL down cleanly")
-    steps += [
-        "fence the log: the current DRaaS server can confirm no further commits",
-        f"replay the log to its end at {request.to}" if target else f"restore the database at {request.to}",
-        *(f"complete the files {each['name']} in {each['path']}" for each in request.copies),
-        "promote it" if not request.copies else "promote the database, and start the files agent",
-        "protect it: a new epoch, a new timeline, a new snapshot",
-    ]
+    expected = expected or expected_time((), warm=request.warm, planned=request.planned)
     return {
-        "from": request.active.site,
+        "from": request.running.source if request.running else request.active.site,
         "to": request.to,
         "planned": request.planned,
-        "steps": steps,
+        "steps": _steps(request),
         "detector": {
             "verdict": target.verdict if target else "",
             "sentence": target.sentence if target else "no agent monitors from there",
         },
-        "lost": "nothing that was confirmed" + _async_loss(leader),
+        "lost": _loss(request),
         "unconfirmed_bytes": waiting,
         "copy": dict(target.position) if target else None,
         "differences": list(target.position.get("differences", ())) if target else [],
-        "expected": _WARM_DURATION if target is not None and target.copy_ready else _COLD_DURATION,
+        "expected": expected.text,
+        "expected_seconds": expected.seconds,
+        "expected_basis": expected.basis,
         "not_ready": target.copy_why if target is not None and not target.copy_ready else "",
         "leader_heard": leader.at if leader is not None else None,
         "at": now.isoformat(timespec="seconds"),
@@ -180,7 +196,32 @@ def describe(request: SwitchRequest, now: datetime, *, forced: bool) -> dict[str
     }
 
 
-def _async_loss(leader: LeaderStatus | None) -> str:
-    if leader is None or leader.durability != "async":
-        return ""
-    return f", except the last {leader.rpo_seconds:g} s, which durability = async confirms early"
+def _steps(request: SwitchRequest) -> list[str]:
+    if running := request.running:
+        return [f"continue switch {running.number} to {running.target} after its step {running.last.kind.value}"]
+    return [
+        f"order switch {request.active.switch_number + 1} to {request.to}",
+        *[f"the agent at {request.active.site} shuts its PostgreSQL down cleanly"] * request.stops_source,
+        "fence the log: the current DRaaS server can confirm no further commits",
+        f"replay the log to its end at {request.to}" if request.target else f"restore the database at {request.to}",
+        *(f"complete the files {each['name']} in {each['path']}" for each in request.copies),
+        "promote it" if not request.copies else "promote the database, and start the files agent",
+        "protect it: a new epoch, a new timeline, a new snapshot",
+    ]
+
+
+def _loss(request: SwitchRequest) -> str:
+    """By the leader's last report. A clean shutdown sends all WAL to a leader that streams."""
+    leader, nothing = request.leader, "nothing that was confirmed"
+    if leader is None:
+        return "unknown: no DRaaS server has reported"
+    if request.stops_source and leader.state == "streaming" and not request.leader_silent:
+        return nothing
+    problems = leader.commits.problems if leader.commits else ()
+    if early := next((each for each in problems if each.effect is Effect.UNCONFIRMED), None):
+        return f"confirmed changes that the stores lack, because {early.text}"
+    if leader.spool_bytes:
+        return f"up to {size(leader.spool_bytes)} of confirmed changes, which are only in the spool on {leader.host}"
+    if leader.durability == "async":
+        return f"{nothing}, except the last {leader.rpo_seconds:g} s, which durability = async confirms early"
+    return nothing

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator, Mapping
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field, replace
 from datetime import datetime
 from pathlib import Path
@@ -46,6 +46,18 @@ class Inventory:
     @property
     def ordered(self) -> list[Summary]:
         return in_order(self.summaries.values())
+
+    @property
+    def all_warnings(self) -> list[str]:
+        """``warnings``, and that the list may be incomplete or that the chain has forked."""
+        if self.trouble:
+            last = f"{self.trouble}, so the stores may have further reports"
+        else:
+            last = fork_warning(self.ordered) if self.names == self.summaries.keys() else ""
+        return [each for each in dict.fromkeys([*self.warnings, last]) if each]
+
+    def places(self, name: str) -> list[str]:
+        return ["here"] * (name in self.local) + ["stores"] * bool(self.is_stored(name))
 
     def is_stored(self, name: str) -> bool | None:
         """None: unknown."""
@@ -146,6 +158,15 @@ class ReportArchive:
                 write_report(self.folder / name, files)
                 inventory.local.add(name)
                 inventory.fetched.append(name)
+
+    async def read(self, name: str) -> tuple[Files, Summary]:
+        """A verified report from the folder, or else from the stores. Raises what `read_stored` raises."""
+        with suppress(BadInput):
+            files = read_report(self.folder / name)
+            found = examine(files, self.keys)
+            if found.summary is not None and found.summary.name == name and not found.problem:
+                return files, found.summary
+        return await self.read_stored(name)
 
     async def read_stored(self, name: str) -> tuple[Files, Summary]:
         """A verified report from the stores. Raises Damaged, also if it is absent; Unavailable."""

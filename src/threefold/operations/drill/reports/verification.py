@@ -5,8 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 from pathlib import Path
+from typing import Final
 
 from threefold.kernel.errors import BadInput, Damaged, Unavailable
+from threefold.kernel.words import plural
 from threefold.operations.drill.reports import chain
 from threefold.operations.drill.reports.archive import ReportArchive
 from threefold.operations.drill.reports.chain import Problem
@@ -14,6 +16,15 @@ from threefold.operations.drill.reports.files import FILE_NAMES, Examined, exami
 from threefold.operations.drill.reports.folder import entries, is_report, read_report, report_folders
 from threefold.operations.drill.reports.signing import PublicKey
 from threefold.operations.drill.reports.summary import Summary, number_of
+
+HINTS: Final = {
+    "missing": "`threefold drill list --fetch` copies missing reports from the stores",
+    "changed": "move a changed report away; `threefold drill list --fetch` then copies it from the stores",
+    "reordered": "give each report's folder the name of the report in it",
+    "foreign": "check that the key is this system's: `threefold drill public-key` prints all of its keys",
+    "damaged": "run `threefold store repair`; `threefold drill list --fetch` stores a lost report again",
+    "unknown": "see `threefold status`; --public-key FILE checks only the files",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -40,6 +51,14 @@ class Verification:
     @property
     def newest_number(self) -> int:
         return max((each.number for each in self.summaries), default=0)
+
+    @property
+    def verdict(self) -> str:
+        """Follows "Verified:" or "Verification failed:"."""
+        if self.problems:
+            return f"{plural(len(self.problems), 'problem')}."
+        stores = ", and compared with the stores" if self.compared else ""
+        return f"{plural(len(self.summaries), 'report')}, signed and unchanged{stores}."
 
     def is_duplicate(self, folder: str) -> bool:
         """Whether the folder has a report that is also present under its own name."""
@@ -97,6 +116,13 @@ def verify_files(
             found.warnings.append(f"{folder.name} is a copy of another report here")
         if others := [each.name for each in entries(folder) if each.name not in FILE_NAMES]:
             found.warnings.append(f"{folder.name} has files that the signature does not cover: {', '.join(others[:5])}")
+    return found
+
+
+async def verify_with_stores(selection: Selection, archive: ReportArchive, *, alone: bool = False) -> Verification:
+    """``alone``: without the chain. Raises BadInput if a file cannot be read."""
+    found = verify_files(selection, archive.keys, follow_endorsements=False, links=not alone)
+    await compare_with_stores(found, archive, single=selection.single or alone)
     return found
 
 

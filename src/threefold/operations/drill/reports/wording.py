@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 from threefold.kernel.words import exact_duration, plural
+from threefold.operations.drill.reports.schedule import History
 from threefold.operations.drill.reports.summary import Summary
 
 UNKNOWN: Final = "not measured"
@@ -30,13 +31,20 @@ def number(value: int | None) -> str:
 
 
 def money(amount: float, currency: str) -> str:
-    return f"less than 0.01 {currency}" if 0 < amount < 0.005 else f"{amount:,.2f} {currency}"
+    return f"less than 0.01 {currency}" if 0 < amount < 0.01 else f"{amount:,.2f} {currency}"
 
 
 def reservation(summary: Summary) -> str:
     """Follows "passed": the deviations include all that could not be checked."""
     count = summary.deviations if summary.outcome == "passed" else 0
     return f", with {plural(count, 'deviation')}" if count else ""
+
+
+def newest_trend(summaries: Sequence[Summary]) -> str:
+    """The `trend` of the newest passed drill."""
+    if (passed := History.of(summaries).passed) is None:
+        return ""
+    return trend(passed.recovery_seconds, [each for each in summaries if each.began < passed.began])
 
 
 def trend(recovery_seconds: float | None, earlier: Sequence[Summary]) -> str:

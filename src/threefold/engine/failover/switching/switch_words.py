@@ -1,0 +1,82 @@
+"""A switch in plain text: its steps, what it waits for, and its result. Commands and pages show these words. Pure."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from threefold.engine.failover.agent_beacon import AgentStatus
+from threefold.engine.failover.switching.steps import StepKind, Switch
+from threefold.kernel.words import duration
+
+QUIET_S: Final = 5.0  # most steps take less, and need no explanation
+STEP_TEXTS: Final = {
+    StepKind.ORDERED: "ordered",
+    StepKind.STOPPED: "the old site's PostgreSQL was shut down",
+    StepKind.FENCED: "fenced: the old leader cannot confirm commits, and the end of the log is fixed",
+    StepKind.PROMOTING: "the standby has the complete log, and is being promoted",
+    StepKind.SERVING: "the new site accepts writes",
+    StepKind.PROTECTED: "protected again: a new epoch, a new snapshot",
+    StepKind.ABANDONED: "abandoned",
+}
+
+
+def remaining_steps(switch: Switch) -> list[StepKind]:
+    """The steps that follow unless the switch is abandoned."""
+    order = [kind for kind in StepKind if kind is not StepKind.ABANDONED]
+    later = [] if switch.concluded else order[order.index(switch.last.kind) + 1 :]
+    return [kind for kind in later if kind is not StepKind.STOPPED or _stops_source(switch)]
+
+
+def _stops_source(switch: Switch) -> bool:
+    return switch.planned and bool(switch.order.facts.get("agent"))
+
+
+def acting_site(switch: Switch) -> str:
+    """The site whose agent takes the next step."""
+    return switch.source if switch.last.kind is StepKind.ORDERED and _stops_source(switch) else switch.target
+
+
+def why_waiting(switch: Switch, agent: AgentStatus | None) -> tuple[str, str]:
+    """The reason and a hint. ``agent``: that of `acting_site`; None: it is silent."""
+    site = acting_site(switch)
+    if agent is None or agent.role == "stopped":
+        cancel = "; or cancel with: threefold failover --abandon" if switch.under_way else ""
+        return f"the agent at {site} is silent", f"at {site} run: threefold standby --site {site}{cancel}"
+    if agent.copy_why:
+        return f"{site}: {agent.copy_why}", str(agent.position.get("hint", ""))
+    if site == switch.source:
+        return f"{site} shuts its PostgreSQL down, which writes all changed pages first", ""
+    match switch.last.kind:
+        case StepKind.FENCED:
+            end = switch.last.facts["end"]
+            return f"{site} replays the log up to {end}, and is at {agent.position.get('replayed', 'its start')}", ""
+        case StepKind.PROMOTING:
+            return f"{site} promotes its PostgreSQL", ""
+        case StepKind.SERVING:
+            return f"{site} takes the first snapshot of the new primary", "--until serving returns before this step"
+        case _ if agent.role == "switching":
+            return f"{site} fences the log", ""
+        case _:
+            return f"the agent at {site} has not started the switch yet", "check its log, or cancel with --abandon"
+
+
+def result_text(site: str, step: str, seconds: float) -> str:
+    return f"{site} is the active site, {step} after {duration(seconds)}."
+
+
+def differences_text(site: str) -> str:
+    return f"The server at {site} differs from the one that it replaces:"
+
+
+def files_text(files: Mapping[str, Any]) -> str:
+    """``files``: one set in the facts of the step ``promoting``."""
+    where = f"are in {files['path']} on {files['host']}" if files["copied"] else f"stay in {files['path']}"
+    return f"The files {files['name']} {where}."
+
+
+def absent_agent_text(name: str) -> str:
+    return (
+        f"Commits do not wait for the files agent {name}: it has not confirmed. When it runs, `threefold check` shows "
+        "how to add it."
+    )
