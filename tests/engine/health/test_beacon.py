@@ -7,6 +7,7 @@ from dataclasses import replace
 
 from threefold.engine.health.beacon import LEADER, LeaderStatus, StoreLine, decode, encode
 from threefold.engine.health.commit_wait import CommitReport, CommitWaitProblem, Effect
+from threefold.engine.health.history import History
 from threefold.kernel.keys import NONCE_BYTES, Keyring
 from threefold.kernel.lsn import Lsn
 
@@ -45,7 +46,7 @@ def test_newer_fields_are_encoded_and_decoded() -> None:
     status = LeaderStatus(
         1, "w", "h", "m", 7, 1, "2026-12-21T12:00:00.000+00:00", "streaming", "", 7, 1, Lsn(1), Lsn(2), "sync", 0.0,
         stores=(StoreLine("S1", "voting", 0, 0, 0.0, 0.0, ""),), puts_per_store={"S1": 4}, commits=report,
-        accepted_s={"S1": 0.2}, voters=("S1",),
+        accepted_s={"S1": 0.2}, voters=("S1",), history=History().with_sample(1e9, 0.002, 0.0),
     )  # fmt: skip
     assert decode(encode(status, KEYRING, bytes(NONCE_BYTES)), KEYRING) == status
 

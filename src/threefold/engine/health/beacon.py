@@ -20,6 +20,7 @@ from typing import Any, Final
 
 from threefold.engine.health.agent_links import AgentLink
 from threefold.engine.health.commit_wait import CommitReport, CommitWaitProblem
+from threefold.engine.health.history import History
 from threefold.kernel.clock import Clock
 from threefold.kernel.keys import Keyring, outdated_key_file
 from threefold.kernel.lsn import Lsn
@@ -37,6 +38,7 @@ SILENCE_S = 10.0
 # The same for a server that was started to take over (``protect --wait``): two and a half beacon periods.
 SILENCE_WAITING_S = 5.0
 _LATER: Final = "+"  # the key in ``puts_per_store`` of the fields that the first version does not know
+_LATER_FIELDS: Final = ("commits", "accepted_s", "voters", "part", "snapshot_pending", "history")
 
 
 @dataclass(frozen=True, slots=True)
@@ -82,11 +84,12 @@ class LeaderStatus:
     voters: tuple[str, ...] | None = None  # the stores that this epoch counts; None: not reported
     part: int = 0  # the part of the log (quorum/parts.py)
     snapshot_pending: bool = False  # the newest part has no snapshot yet, so its changes cannot be recovered
+    history: History | None = None
 
 
 def encode(status: LeaderStatus, keyring: Keyring, nonce: bytes) -> bytes:
     record = asdict(status) | {"settled": str(status.settled), "received": str(status.received)}
-    later = {name: record.pop(name) for name in ("commits", "accepted_s", "voters", "part", "snapshot_pending")}
+    later = {name: record.pop(name) for name in _LATER_FIELDS}
     record["timeline"] = line_of(status.part, status.timeline)
     record["puts_per_store"] = {**status.puts_per_store, _LATER: later}
     return _FORMAT.seal(record, LEADER, keyring, nonce)
@@ -111,6 +114,8 @@ def _status_from(record: dict[str, Any]) -> LeaderStatus:
         )
     if record.get("voters") is not None:
         record["voters"] = tuple(record["voters"])
+    if record.get("history") is not None:
+        record["history"] = History(**known_fields(History, record["history"]))
     return LeaderStatus(**known_fields(LeaderStatus, record))
 
 

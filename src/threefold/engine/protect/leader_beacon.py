@@ -11,6 +11,7 @@ import psutil
 from threefold.engine.health import beacon
 from threefold.engine.health.active_site import ActiveSite
 from threefold.engine.health.beacon import LeaderStatus
+from threefold.engine.health.history import History, StepMean
 from threefold.engine.health.store_writes import StoreWrites
 from threefold.engine.protect.deployment import Deployment
 from threefold.engine.protect.epoch import WAITING_S, Epoch
@@ -35,6 +36,7 @@ class LeaderBeacon:
         self._beat = 0
         self._process = psutil.Process(os.getpid())
         self._writes = StoreWrites(deps.clock.monotonic())
+        self._commit_wait = StepMean(deps.feed.commit_wait)
 
     async def write(self, state: str = "") -> None:
         """Write one beacon out of turn."""
@@ -114,6 +116,12 @@ class LeaderBeacon:
             commits=self._watch.report(now) if self._watch else None,
             accepted_s=self._writes.ages(now),
             voters=tuple(epoch.appender.queues),
+            history=self._history(oldest if epoch.stream.connected or oldest else None),
         )
         self._deps.feed.written(status, self._voters.behind_bytes(), now)
         return status
+
+    def _history(self, lag_s: float | None) -> History:
+        last, now = self._deps.feed.status, self._deps.clock.now().timestamp()
+        before = last.history if last and last.history else History()
+        return before.with_sample(now, self._commit_wait.at(now), lag_s)

@@ -100,7 +100,10 @@ def _protection_facts(status: ProtectionStatus) -> dict[str, Any]:
 
 def _leader_facts(status: ProtectionStatus) -> dict[str, Any] | None:
     leader = _leader_with_silent_stores(status)
-    return {**asdict(leader), "settled": leader.settled, "received": leader.received} if leader else None
+    if leader is None:
+        return None
+    facts = {name: value for name, value in asdict(leader).items() if name != "history"}
+    return {**facts, "settled": leader.settled, "received": leader.received}
 
 
 def _leader_with_silent_stores(status: ProtectionStatus) -> LeaderStatus | None:

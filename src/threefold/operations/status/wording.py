@@ -1,0 +1,192 @@
+"""The status of a system in plain text. `threefold status` and the pages show these words. Pure."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from dataclasses import dataclass
+from datetime import datetime, timedelta
+from enum import StrEnum
+from typing import Final
+
+from threefold.engine.health.beacon import LeaderStatus, StoreLine
+from threefold.engine.health.files_condition import Cause, SetCondition
+from threefold.engine.health.protection import Protection, Reason, StoreSeen
+from threefold.kernel.errors import ThreefoldError
+from threefold.kernel.words import duration, moment, plural, size
+from threefold.operations.drill.reports.schedule import day_of
+from threefold.operations.drill.reports.wording import reservation
+from threefold.operations.status.drills import DrillStatus
+from threefold.operations.status.recovery_points import RecoveryPoints
+from threefold.operations.status.system_status import ProtectionStatus
+from threefold.operations.status.watcher import Watcher
+
+PROTECTED_TEXT: Final = "each confirmed change is on two of three stores"
+UNKNOWN_RPO: Final = "unknown: see above"
+
+
+class Tone(StrEnum):
+    """How a text is coloured. The values are also CSS classes."""
+
+    GOOD = "good"
+    WARNING = "warning"
+    BAD = "bad"
+    UNKNOWN = "unknown"
+
+
+TONES: Final = {
+    Protection.PROTECTED: Tone.GOOD,
+    Protection.DEGRADED: Tone.WARNING,
+    Protection.UNPROTECTED: Tone.BAD,
+    Protection.UNKNOWN: Tone.UNKNOWN,
+}
+_STORE_TONES: Final = {"voting": Tone.GOOD, "silent": Tone.BAD, "lost": Tone.BAD}
+
+
+@dataclass(frozen=True, slots=True)
+class Headline:
+    """The state of the protection and its most severe reason. ``since`` is empty if it is unknown."""
+
+    state: str
+    tone: Tone
+    text: str
+    since: str = ""
+    hint: str = ""
+
+
+@dataclass(frozen=True, slots=True)
+class Line:
+    """A sentence. ``lead`` is the part before it that is shown in the colour of ``tone``."""
+
+    tone: Tone
+    text: str = ""
+    lead: str = ""
+    hint: str = ""
+
+    def __str__(self) -> str:
+        return f"{self.lead} {self.text}".strip()
+
+
+def headline(status: ProtectionStatus) -> Headline:
+    assessment = status.assessment
+    if not assessment.reasons:
+        if status.applications:
+            return Headline("only the database is protected", Tone.WARNING, protected_text(status))
+        return Headline(Protection.PROTECTED.value, Tone.GOOD, protected_text(status))
+    first, state = assessment.reasons[0], assessment.protection
+    holds = state is Protection.DEGRADED and assessment.protected
+    text = f"{PROTECTED_TEXT}, but " if holds and not status.applications and not status.has_open_loss else ""
+    return Headline(state.value, TONES[state], text + first.text, since(first, status.at), first.hint)
+
+
+def protected_text(status: ProtectionStatus) -> str:
+    """What is true of a system without a fault."""
+    if status.files and not status.applications:
+        return f"{PROTECTED_TEXT}, with its files ({', '.join(each.wanted.name for each in status.files)})"
+    names = " and ".join(dict.fromkeys(each.preset.name for each in status.applications))
+    return f"{PROTECTED_TEXT}, but the files of {names} are not" if names else PROTECTED_TEXT
+
+
+def site_name(status: ProtectionStatus) -> str:
+    """The site at which the system runs."""
+    active = status.sites.active
+    return active.site if active and active.switch else status.site
+
+
+def with_start(reason: Reason, now: datetime) -> str:
+    start = since(reason, now)
+    return f"{reason.text} (since {start})" if start else reason.text
+
+
+def since(reason: Reason, now: datetime) -> str:
+    if reason.since_s is None:
+        return ""
+    at = now - timedelta(seconds=reason.since_s)
+    return f"{at:%Y-%m-%d %H:%M:%S} UTC ({duration(reason.since_s)})"
+
+
+def systems_summary(states: Iterable[str]) -> str:
+    """``3 systems: 1 degraded, 2 protected``."""
+    counts = Counter(states)
+    return f"{plural(counts.total(), 'system')}: " + ", ".join(f"{number} {state}" for state, number in counts.items())
+
+
+def rpo_text(status: ProtectionStatus) -> str:
+    """What a disaster would lose now."""
+    if status.assessment.protected and not status.applications:
+        return "0: no confirmed change would be lost"
+    rpo = _database_rpo(status, status.leader) if status.leader else UNKNOWN_RPO
+    if rpo == UNKNOWN_RPO:
+        return rpo
+    if status.applications:
+        return f"database: {rpo}; its files would be lost"
+    return f"database: {rpo}; files: see below" if status.files else rpo
+
+
+def _database_rpo(status: ProtectionStatus, leader: LeaderStatus) -> str:
+    assessment, source = status.database or status.assessment, status.source
+    is_degraded, is_async = assessment.protection is Protection.DEGRADED, leader.durability == "async"
+    if is_degraded and source is not None and source.rpo_s is not None and not source.facts.synchronous:
+        return f"{duration(source.rpo_s + (leader.rpo_seconds if is_async else 0.0))}: the lag behind the source"
+    if assessment.protected:
+        return "0"
+    return f"{duration(leader.rpo_seconds)}; max_lag at most" if is_degraded and is_async else UNKNOWN_RPO
+
+
+def files_rpo_text(condition: SetCondition) -> str:
+    if condition.rpo_s is None:
+        return "no change measured" if condition.faults.keys() <= {Cause.NOT_AWAITED, Cause.FOLLOWS} else "unknown"
+    return "0" if condition.lossless else duration(condition.rpo_s)
+
+
+def store_state(line: StoreLine | None, seen: StoreSeen | None, *, lives: bool) -> Line:
+    """``lives``: whether the leader runs. If not, no store is written to, and the reported state is outdated."""
+    if seen is not None and not seen.answers:
+        return Line(Tone.BAD, lead="no answer")
+    if line is None or (seen is not None and not lives):
+        return Line(Tone.WARNING, lead="answers")
+    if seen is not None and not seen.takes_writes:
+        return Line(Tone.BAD, lead="no writes")
+    return Line(_STORE_TONES.get(line.state, Tone.WARNING), lead=line.state)
+
+
+def snapshot_line(points: RecoveryPoints | ThreefoldError) -> Line:
+    if isinstance(points, ThreefoldError):
+        hint = points.hint or "run `threefold verify`"
+        return Line(Tone.BAD, points.message, "The recovery points are unknown:", hint)
+    if not points.catalogue.summaries:
+        return Line(Tone.WARNING, "No snapshot yet, so no recovery is possible. Take one: threefold snapshot")
+    last = points.catalogue.summaries[-1]
+    end = f", the log goes on to {points.extent.end}" if points.extent else ""
+    if last.damaged_pages:
+        return Line(
+            Tone.WARNING, lead=f"Last snapshot {moment(last.stopped)} ({size(last.size)}, with damaged pages){end}."
+        )
+    return Line(Tone.GOOD, f"Last snapshot {moment(last.stopped)} ({size(last.size)}){end}.")
+
+
+def drill_lines(drills: DrillStatus) -> list[Line]:
+    """The last line has the hint."""
+    if drills.faults:
+        *first, last = (each.text[:1].upper() + each.text[1:] for each in drills.faults)
+        return [*(Line(Tone.WARNING, lead=each) for each in first), Line(Tone.WARNING, "", last, drills.faults[0].hint)]
+    if (passed := drills.history.passed) is None:
+        return [Line(Tone.UNKNOWN, "No drill has passed yet. To prove the recovery: threefold drill run")]
+    return [Line(Tone.GOOD, f"Last drill passed on {day_of(passed.began)}{reservation(passed)}. {drills.due.text}")]
+
+
+def watcher_lines(watcher: Watcher) -> list[Line]:
+    """Whether mass changes are watched and their alerts delivered."""
+    if watcher.state == "never started":
+        return [Line(Tone.UNKNOWN, "Mass changes are not watched. To be alerted: threefold records watch")]
+    lines = []
+    if trouble := watcher.beacon.webhook_trouble:
+        pending = plural(sum(each.pending for each in watcher.beacon.alerts), "alert")
+        lines.append(Line(Tone.WARNING, trouble, f"A receiver has not accepted {pending}:"))
+    if watcher.state == "watching":
+        quiet = "" if watcher.alerts else ": no alert in the last 24 hours"
+        return [*lines, Line(Tone.GOOD, f"Mass changes are watched{quiet}.")]
+    if watcher.state == "stopped":
+        hint = "start `threefold records watch`"
+        return [*lines, Line(Tone.WARNING, f"{watcher.reason}.", "Mass changes are not watched:", hint)]
+    return [*lines, Line(Tone.UNKNOWN, watcher.reason, "New mass changes are unknown:")]
