@@ -18,8 +18,10 @@ from tests.support.crm.plan_world import Office, open_office, pdf_words, words
 from tests.support.waiting import until
 from threefold.crm.datalog import verification
 from threefold.crm.model.actor import SYSTEM
+from threefold.crm.model.protection import ProtectionState
 from threefold.crm.readiness.plan import reminders
 from threefold.crm.readiness.plan.export import export_plan
+from threefold.crm.readiness.plan.measured_findings import measured_texts
 from threefold.crm.readiness.plan.parts import MAX_ENTRIES, PARTS
 from threefold.crm.readiness.plan.scenarios import SCENARIOS
 from threefold.crm.readiness.plan.scripts import approved_scripts
@@ -232,6 +234,7 @@ async def test_findings_name_what_is_missing_and_what_ends(office: Office) -> No
         "Later": "valid",
     }
     assert set(plan["findings"]) == {
+        *measured_texts(ProtectionState()),
         "Alan has no telephone number.",
         "Alan has no substitute.",
         "The plan has no priorities.",

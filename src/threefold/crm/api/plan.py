@@ -15,6 +15,8 @@ from threefold.crm.api.operations import Call, Operation, SuccessResponse, add
 from threefold.crm.model import permissions
 from threefold.crm.readiness.plan import export, reading
 from threefold.crm.readiness.plan.contents import agreement_state
+from threefold.crm.readiness.plan.measured_findings import measured_texts
+from threefold.crm.services import edge_services_of
 
 
 class PlanMember(ResponseModel):
@@ -91,7 +93,10 @@ class WholePlan(ResponseModel):
     approved_at: datetime | None
     changed_since_approval: bool
     objectives: PlanObjectives
-    findings: Annotated[list[str], Constraint(description="What is missing, has ended or ends soon.")]
+    findings: Annotated[
+        list[str],
+        Constraint(description="Faults of the protection and the last drill; what is missing, has ended or ends soon."),
+    ]
     scenarios: Annotated[dict[str, str], Constraint(description="The label of each scenario, by its key.")]
     board: list[PlanMember]
     priorities: list[PlanPriority]
@@ -114,7 +119,8 @@ async def _read(call: Call) -> Response:
         ("seats", PlanSeat, plan.seats),
     )
     shown = {name: [{key: row[key] for key in model.model_fields} for row in rows] for name, model, rows in lists}
-    return replies.response(replies.value(export.summary_of(plan) | shown))
+    summary, measured = export.summary_of(plan), measured_texts(edge_services_of(call.request).site().protection)
+    return replies.response(replies.value(summary | shown | {"findings": [*measured, *summary["findings"]]}))
 
 
 def describe() -> None:

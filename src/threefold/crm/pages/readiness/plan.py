@@ -11,14 +11,18 @@ from threefold.crm.model.errors import Invalid, InvalidValue
 from threefold.crm.model.record_types import Field
 from threefold.crm.model.validation import parse_text
 from threefold.crm.pages import forms
+from threefold.crm.pages.clocks import database_now
 from threefold.crm.pages.readiness import plan_parts, plan_scripts
 from threefold.crm.pages.readiness.plan_tabs import change, history_tab, render_tab
 from threefold.crm.pages.staff import require_administrator, require_staff, with_message
 from threefold.crm.readiness.plan import entries, reading, versions
 from threefold.crm.readiness.plan.findings import findings_of
+from threefold.crm.readiness.plan.measured_findings import measured_findings, measured_texts
 from threefold.crm.readiness.plan.printed import document_of
 from threefold.crm.request_context import CurrentContext, RequestContext
+from threefold.crm.services import edge_services_of
 from threefold.ui.printing.document import Document
+from threefold.ui.printing.plan_findings import with_measured
 
 router = APIRouter(include_in_schema=False)
 router.include_router(plan_scripts.router)
@@ -38,7 +42,9 @@ async def _overview(request: Request, ctx: RequestContext) -> Response:
     async with ctx.read() as connection:
         plan = await reading.read_plan(connection)
         approvals = await reading.approvals(connection, _MAX_VERSIONS_SHOWN)
-    return render_tab(request, "plan.html", {"plan": plan, "findings": findings_of(plan), "approvals": approvals})
+    measured = measured_findings(edge_services_of(request).site().protection)
+    context = {"plan": plan, "measured": measured, "findings": findings_of(plan), "approvals": approvals}
+    return render_tab(request, "plan.html", context)
 
 
 @router.post("/plan/starter")
@@ -74,7 +80,7 @@ async def history(
 
 @router.get("/plan/print")
 async def print_plan(
-    ctx: CurrentContext, version: Annotated[int | None, Query(ge=1, le=_MAX_NUMBER)] = None
+    request: Request, ctx: CurrentContext, version: Annotated[int | None, Query(ge=1, le=_MAX_NUMBER)] = None
 ) -> Response:
     """The current plan as a PDF, or a version as it was approved."""
     require_staff(ctx.actor)
@@ -83,6 +89,8 @@ async def print_plan(
             document = document_of(await reading.read_plan(connection))
         else:
             document = await versions.document_at(connection, version)
+        now = await database_now(connection)
+    document = with_measured(document, measured_texts(edge_services_of(request).site().protection), now)
     ctx.audit_action("exported", "plan")
     name = "plan.pdf" if version is None else f"plan-version-{version}.pdf"
     headers = {"Content-Disposition": f'attachment; filename="{name}"', "Cache-Control": "no-store"}

@@ -11,6 +11,7 @@ from threefold.crm.readiness.plan.objectives import span
 from threefold.crm.readiness.plan.parts import CHANNELS
 from threefold.crm.readiness.plan.scenarios import SCENARIOS
 from threefold.ui.printing.document import Block, Document, Facts, Paragraph, Section, Subheading, Table
+from threefold.ui.printing.plan_findings import findings_section
 
 TITLE = "Disaster recovery plan"
 
@@ -22,8 +23,7 @@ def document_of(plan: Plan) -> Document:
     for key, label in SCENARIOS.items():
         if blocks := tuple(_scenario(plan, key)):
             sections.append(Section(f"Scenario: {label}", blocks))
-    findings = Table(("Finding",), tuple((each.text,) for each in findings_of(plan)), "The plan has no findings.")
-    sections.append(Section("Findings", (findings,)))
+    sections.append(findings_section([each.text for each in findings_of(plan)]))
     version = f"version {plan.approval['number']}" if plan.approval else "not approved"
     changed = ", changed since its approval" if plan.changed_since_approval else ""
     return Document(TITLE, _state(plan), tuple(sections), f"{TITLE}, {version}{changed}. Confidential.")
