@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import re
 import secrets
 import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from functools import cache, partial
-from typing import Final
 
 import psutil
 
@@ -31,8 +29,6 @@ from threefold.operations.monitoring.endpoint import serve_metrics
 from threefold.postgres.conninfo import database_name
 from threefold.service.notify import notify_ready
 from threefold.ui.web import server
-
-_MIN_TOKEN_LENGTH: Final = 16
 
 
 def serve(given: ServeOptions) -> None:
@@ -90,13 +86,7 @@ def _api_token(settings: Settings, database: str | None, output: Output, *, requ
             raise BadInput("the API must be limited to one database", hint=hint)
         output.note(f"the API for the CRM is off; to turn it on, {hint}")
         return None
-    token = settings.secret(reference)
-    if not re.fullmatch(rf"[!-~]{{{_MIN_TOKEN_LENGTH},}}", token):
-        raise BadInput(
-            f"invalid [records] token: it needs at least {_MIN_TOKEN_LENGTH} ASCII characters without spaces",
-            hint="create one with: openssl rand -hex 32",
-        )
-    return token
+    return access.checked_token(settings.secret(reference))
 
 
 def _announce(output: Output, url: str, page_path: str | None) -> None:

@@ -2,15 +2,18 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass, field
 from typing import Final
 
 from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 
+from threefold.kernel.errors import BadInput
 from threefold.ui.web.access import Denial, Exposure, check_origin, check_size, matches, split_link
 
 API_PREFIX: Final = "/api/v1"
+_MIN_TOKEN_LENGTH: Final = 16
 
 
 @dataclass(frozen=True, slots=True)
@@ -19,6 +22,16 @@ class AccessSecrets:
 
     page_path: str | None = field(repr=False)
     api_token: str | None = field(repr=False)
+
+
+def checked_token(token: str) -> str:
+    """Raises BadInput."""
+    if not re.fullmatch(rf"[!-~]{{{_MIN_TOKEN_LENGTH},}}", token):
+        raise BadInput(
+            f"invalid [records] token: it needs at least {_MIN_TOKEN_LENGTH} ASCII characters without spaces",
+            hint="create one with: openssl rand -hex 32",
+        )
+    return token
 
 
 async def deny(secrets: AccessSecrets, request: Request) -> Response | None:

@@ -16,7 +16,7 @@
     const apply = document.querySelector("[data-apply]");
     if (!apply) return;
     apply.querySelector("button").disabled = true;
-    apply.querySelector("span").textContent = "The selection has changed. Choose “Preview again”.";
+    apply.querySelector("[data-apply-note]").textContent = "The selection has changed. Choose “Preview again”.";
   });
 
   const panel = document.querySelector("[data-progress]");

@@ -1,1 +1,1 @@
-"""The pages that take back a change. The CRM and `threefold records serve` both serve them."""
+"""The pages that take back a change. The CRM, the console and `threefold records serve` serve them."""

@@ -33,31 +33,20 @@ class PageHost:
     author: Texts
     render: Callable[[str, Json, int], Response]  # template, context, status
     before_result: Callable[[Json], Awaitable[Texts]] | None = None  # audits the view; returns record titles by key
+    read_only: bool = False  # hides the forms; the host denies their requests
 
     def page(self, name: str, status: int = 200, **context: object) -> Response:
-        shared = {"base": self.base, "view": view, "job": None, "fields": {}}
+        shared = {"base": self.base, "view": view, "job": None, "fields": {}, "read_only": self.read_only}
         return self.render(f"undo/{name}.html", shared | context, status)
 
 
-_Handler = Callable[[Request, PageHost, RecordsBackend], Awaitable[Response]]
+Handler = Callable[[Request, PageHost, RecordsBackend], Awaitable[Response]]
 
 
 def records_router(prefix: str, host_of: Callable[[Request], PageHost]) -> APIRouter:
     """``host_of`` runs first for every request, and raises an error to deny it."""
     router = APIRouter(prefix=prefix, include_in_schema=False)
-    routes: tuple[tuple[str, str, _Handler], ...] = (
-        ("GET", "", partial(_start, "changes")),
-        ("GET", "/find", partial(_form_or_start, "find")),
-        ("GET", "/history", partial(_form_or_start, "history")),
-        ("POST", "/undo", partial(_start, "undo")),
-        ("POST", "/restore", partial(_start, "restore")),
-        ("GET", "/jobs/{job}", _show),
-        ("GET", "/jobs/{job}/progress", _progress),
-        ("POST", "/jobs/{job}/apply", _apply),
-        ("POST", "/jobs/{job}/cancel", _cancel),
-        ("GET", "/applied", _audit),
-    )
-    for method, path, handler in routes:
+    for method, path, handler in ROUTES:
         router.add_api_route(path, _endpoint(handler, host_of), methods=[method])
     return router
 
@@ -66,19 +55,22 @@ def status_of(error: ThreefoldError) -> int:
     return next((status for kind, status in _STATUSES.items() if isinstance(error, kind)), _FAILED_DEPENDENCY)
 
 
-def _endpoint(handler: _Handler, host_of: Callable[[Request], PageHost]) -> Callable[[Request], Awaitable[Response]]:
+def _endpoint(handler: Handler, host_of: Callable[[Request], PageHost]) -> Callable[[Request], Awaitable[Response]]:
     async def endpoint(request: Request) -> Response:
-        host = host_of(request)
-        if host.backend is None:
-            return host.page("setup")
-        try:
-            return await handler(request, host, host.backend)
-        except ThreefoldError as error:
-            if "hx-request" in request.headers:
-                raise  # the CRM shows it on the current page
-            return host.page("problem", status_of(error), error=error)
+        return await answer(handler, request, host_of(request))
 
     return endpoint
+
+
+async def answer(handler: Handler, request: Request, host: PageHost) -> Response:
+    if host.backend is None:
+        return host.page("setup")
+    try:
+        return await handler(request, host, host.backend)
+    except ThreefoldError as error:
+        if "hx-request" in request.headers:
+            raise  # the CRM shows it on the current page
+        return host.page("problem", status_of(error), error=error)
 
 
 async def _form_or_start(kind: str, request: Request, host: PageHost, backend: RecordsBackend) -> Response:
@@ -119,3 +111,17 @@ def _redirect(request: Request, host: PageHost, job: Json) -> Response:
     if "hx-request" in request.headers:
         return Response(headers={"HX-Redirect": target})
     return RedirectResponse(target, 303)
+
+
+ROUTES: Final[tuple[tuple[str, str, Handler], ...]] = (
+    ("GET", "", partial(_start, "changes")),
+    ("GET", "/find", partial(_form_or_start, "find")),
+    ("GET", "/history", partial(_form_or_start, "history")),
+    ("POST", "/undo", partial(_start, "undo")),
+    ("POST", "/restore", partial(_start, "restore")),
+    ("GET", "/jobs/{job}", _show),
+    ("GET", "/jobs/{job}/progress", _progress),
+    ("POST", "/jobs/{job}/apply", _apply),
+    ("POST", "/jobs/{job}/cancel", _cancel),
+    ("GET", "/applied", _audit),
+)
