@@ -31,11 +31,14 @@ from threefold.kernel.lsn import Lsn
 from threefold.postgres.replication.connection import ReplicationLink
 from threefold.postgres.server_errors import SlotInUse
 from threefold.storage.quorum import object_keys
+from threefold.storage.quorum.driver import Driver
 from threefold.storage.quorum.history import EarlierPart, Span, encode_start
-from threefold.storage.quorum.leader_change import Resumed
+from threefold.storage.quorum.leader_change import Resumed, fence
 from threefold.storage.quorum.membership import ConfiguredStores, Membership, MembershipChangedError, StoreReplacedError
 from threefold.storage.quorum.objects import Codec, Header, ObjectKind
+from threefold.storage.quorum.read_procedure import membership_now
 from threefold.storage.quorum.slot_view import Scope
+from threefold.storage.quorum.start import opening, start
 from threefold.storage.quorum.store_status import Format
 from threefold.storage.stores.health import HealthBook
 from threefold.storage.stores.store import CreateResult, Gone, Page, Unknown
@@ -348,6 +351,23 @@ async def test_a_membership_change_is_retried_after_a_store_failure(monkeypatch:
     with pytest.raises(StoreReplacedError):
         await server.run(take_over=True, timeouts=cast("TakeoverTimeouts", None))
     assert setup.events == ["trying again", "another membership is in force"]
+
+
+async def test_an_announced_replacement_begins_if_the_log_continued_without_it(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Its slot 0 reached S2 only. One process announced it, while another one began an epoch on S1 and S3."""
+    setup = _Setup()
+    setup.stores["S4"] = _Store("S4")
+    setup.third.objects[object_keys.FORMAT] = _FORMAT.encode()
+    driver, old = Driver(setup.stores, SystemClock()), Scope(("S1", "S3"), Codec(_KEYRING, 7), "0b" * 16)
+    epoch, _ = await driver.run(fence(old))
+    await driver.run(start(old, epoch, opening(None, 1, Lsn(0))))
+    deployment = replace(setup.deployment, all_stores=setup.stores, membership=_JOINT)
+    server = LeaderLoop(deployment, _SITE, _PRIMARY, _read_site, None)
+    monkeypatch.setattr(server._connector, "connect", lambda: asyncio.sleep(0, _Link()))
+    monkeypatch.setattr(server, "_log", lambda _: asyncio.sleep(0, replace(setup.log, membership=_JOINT)))
+    with pytest.raises(StoreReplacedError):
+        await server.run(take_over=True, timeouts=cast("TakeoverTimeouts", None))
+    assert await driver.run(membership_now(old)) == _JOINT
 
 
 def _loop_with_silent_store(setup: _Setup, monkeypatch: pytest.MonkeyPatch) -> LeaderLoop:

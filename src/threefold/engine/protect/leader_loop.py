@@ -146,7 +146,7 @@ class LeaderLoop:
                 await self._lead(leader)
             except MembershipChangeError as step:
                 may_claim = take_over
-                await self._step(step.after)
+                await self._step(self._deps.membership, step.after)
             except NewEpochError:
                 # Commits of a promoted heir wait, and this server has just compared it with the log.
                 switched = leadership.settles_only and bool(heirs_of(leadership.first))
@@ -214,14 +214,14 @@ class LeaderLoop:
             work = self.receiver.run(epoch)
         await leader.lead(work, left=lambda: self.left)
 
-    async def _step(self, after: Membership) -> None:
+    async def _step(self, before: Membership, after: Membership) -> None:
         """Change the membership. Raises StoreReplacedError: the caller has to open the stores of the new membership.
 
         Returns after a pause when a store did not answer. Whether the change was made shows at the next attempt.
         """
         deps = self._deps
         try:
-            epoch = await change_membership(deps.all_stores, deps.keyring, deps.clock, deps.membership, after)
+            epoch = await change_membership(deps.all_stores, deps.keyring, deps.clock, before, after)
         except MembershipChangedError as moved:
             return await self._moved(moved.membership)
         except Unavailable as error:
@@ -236,6 +236,10 @@ class LeaderLoop:
         when a store that stays did not answer; the caller then tries again.
         """
         deps = self._deps
+        if deps.membership.is_joint and deps.membership.generation == now.generation + 1:
+            # The announced change had its slot 0 on one store only, and a later epoch began without it. Every process
+            # opens the announced stores, so none can lead until the change is repeated.
+            return await self._step(now, deps.membership)
         all_stores = deps.all_stores or deps.stores
         # Raises an error with a hint if the settings do not match.
         (deps.named or ConfiguredStores(tuple(all_stores))).voters(now)

@@ -14,6 +14,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
+from typing import TypeVar
 
 from threefold.kernel.errors import Damaged, Refused
 from threefold.kernel.lsn import Lsn
@@ -56,6 +57,7 @@ DAMAGED_LOG_HINT = "bring the third store back, or recover to an earlier point (
 Judge = Callable[[Scope, SlotView], Procedure[None]]
 # Seals a slot of this epoch after this one, ahead of a leader that may still append. Returns the sealed slot.
 Barrier = Callable[[Scope, int, int], Procedure[int]]
+_Head = TypeVar("_Head")
 
 
 @dataclass(frozen=True, slots=True)
@@ -109,6 +111,22 @@ def check_membership(scope: Scope, head: SlotView) -> None:
         found = membership_of(head.entry)
         if found != scope.membership:
             raise MembershipChangedError(found)
+
+
+def find_head(scope: Scope, search: Callable[[Scope], Procedure[_Head]]) -> Procedure[_Head]:
+    """Run ``search``, which finds the newest slot 0 and checks its membership. Raises MembershipChangedError.
+
+    The slot 0 that ended a joint membership may be on one remaining store only. If the two other stores answer first,
+    the search finds the joint membership, in which every search finds that slot 0 again. So the search is repeated on
+    the two remaining stores. This is safe, because they are a quorum of ``scope``.
+    """
+    try:
+        return (yield from search(scope))
+    except MembershipChangedError as moved:
+        remaining = moved.membership.stores
+        if not (scope.membership.ends(moved.membership) and set(remaining) <= set(scope.stores)):
+            raise
+    return (yield from search(replace(scope, stores=remaining)))
 
 
 class IncompleteStore(Damaged):

@@ -55,6 +55,10 @@ class Membership:
         """The membership after the replacement is abandoned."""
         return Membership(self.generation + 1, tuple(sorted((*self.stores, self.leaving))), self.joining, self.leaving)
 
+    def ends(self, before: Membership) -> bool:
+        """Whether ``before`` is joint, and this membership completes or abandons its replacement."""
+        return before.is_joint and self in {before.completed(), before.abandoned()}
+
 
 INITIAL_MEMBERSHIP = Membership()
 

@@ -17,6 +17,7 @@ from threefold.storage.quorum.log_walk import (
     LogState,
     SupersededError,
     check_membership,
+    find_head,
     walk,
     walk_earlier,
 )
@@ -42,7 +43,7 @@ def read_log(scope: Scope, *, up_to_damage: bool = False) -> Procedure[LogState 
     Raises MembershipChangedError if the membership has changed. This is also checked before and after, because entries
     may have been trimmed after they were put into segments that only the new members have.
     """
-    highest, head = yield from _newest_start(scope)
+    highest, head = yield from find_head(scope, _newest_start)
     while True:
         superseded, found = False, None
         if head is not None:
@@ -52,7 +53,7 @@ def read_log(scope: Scope, *, up_to_damage: bool = False) -> Procedure[LogState 
                 superseded = True
                 yield Pause(RETRY_PAUSE_S)
         before = highest, head.epoch if head else 0
-        highest, head = yield from _newest_start(scope)
+        highest, head = yield from find_head(scope, _newest_start)
         if not superseded and before == (highest, head.epoch if head else 0):
             return found
 
@@ -64,7 +65,7 @@ def read_part(scope: Scope, number: int) -> Procedure[LogState | None]:
     part is then the newest one, and is read as such.
     """
     while True:
-        _, head = yield from _newest_start(scope)
+        _, head = yield from find_head(scope, _newest_start)
         if head is None or head.entry is None:
             return None
         earlier = earlier_parts(head.entry)
@@ -83,7 +84,7 @@ def read_part(scope: Scope, number: int) -> Procedure[LogState | None]:
 def membership_now(scope: Scope) -> Procedure[Membership]:
     """The membership in the newest slot 0 on these stores; the one of ``scope`` if no epoch has started."""
     try:
-        yield from _newest_start(scope)
+        yield from find_head(scope, _newest_start)
     except MembershipChangedError as moved:
         return moved.membership
     return scope.membership

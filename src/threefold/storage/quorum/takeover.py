@@ -25,7 +25,7 @@ from threefold.storage.quorum import object_keys
 from threefold.storage.quorum.claim import highest_claim
 from threefold.storage.quorum.constants import QUORUM, WINDOW
 from threefold.storage.quorum.list_procedure import listed
-from threefold.storage.quorum.log_walk import LogState, SupersededError, check_membership, walk
+from threefold.storage.quorum.log_walk import LogState, SupersededError, check_membership, find_head, walk
 from threefold.storage.quorum.objects import SEAL_BYTES, Header, ObjectKind
 from threefold.storage.quorum.requests import Answers, FanOut, List, Pause, Procedure, Read
 from threefold.storage.quorum.segments import RETRY_PAUSE_S
@@ -44,23 +44,30 @@ def take_over(scope: Scope, epoch: int) -> Procedure[LogState | None]:
     Retries while fewer than two stores answer. Raises Fenced if a higher epoch is in use, MembershipChangedError if the
     membership has changed, Refused if the log contradicts itself.
     """
+    head = yield from find_head(scope, partial(_seal_down_to_head, epoch))
+    if head is None:
+        return None
+    try:
+        found = yield from walk(scope, head, seal_or_adopt, _seal_ahead)
+        yield from _check_log_end(scope, head.epoch, found)
+    except SupersededError:
+        raise Fenced(f"a higher epoch than {epoch} is in use") from None
+    except Refused:
+        # The leader of a higher epoch may have moved these entries into segments of a new timeline.
+        if (yield from highest_claim(scope, decisive=1)) > epoch:
+            raise Fenced(f"a higher epoch than {epoch} was claimed during the take-over") from None
+        raise
+    return found
+
+
+def _seal_down_to_head(epoch: int, scope: Scope) -> Procedure[SlotView | None]:
+    """The newest slot 0 below ``epoch``. The epochs between the two are sealed."""
     for lower in range(epoch - 1, 0, -1):
         (head,) = yield from read_slots(scope, lower, [0])
         check_membership(scope, head)
         yield from seal_or_adopt(scope, head)
-        if head.entry is None:
-            continue
-        try:
-            found = yield from walk(scope, head, seal_or_adopt, _seal_ahead)
-            yield from _check_log_end(scope, lower, found)
-        except SupersededError:
-            raise Fenced(f"a higher epoch than {epoch} is in use") from None
-        except Refused:
-            # The leader of a higher epoch may have moved these entries into segments of a new timeline.
-            if (yield from highest_claim(scope, decisive=1)) > epoch:
-                raise Fenced(f"a higher epoch than {epoch} was claimed during the take-over") from None
-            raise
-        return found
+        if head.entry is not None:
+            return head
     return None
 
 
