@@ -15,9 +15,9 @@ from rich.table import Table
 
 from tests.support.storage.changing_database import DAY, changing_database
 from threefold.assembly.bootstrap.components import Components
+from threefold.assembly.bootstrap.cost import _stored, priced_stores
+from threefold.assembly.bootstrap.cost_report import CostReport, facts, report_of
 from threefold.assembly.settings.sections import load
-from threefold.cli.cost.report import CostReport, facts, report_of
-from threefold.cli.cost.run import _stored, priced_stores
 from threefold.cli.cost.view import human
 from threefold.operations.cost.measurements import Flow, Growth, Measurements
 from threefold.operations.cost.objectives import Objectives

@@ -9,13 +9,14 @@ from rich.markup import escape
 from rich.table import Table
 from rich.text import Text
 
-from threefold.cli.cost.report import CONFIGURED, CostReport
+from threefold.assembly.bootstrap.cost_report import CONFIGURED, CostReport
 from threefold.cli.shared.words import table
 from threefold.kernel.words import duration, size
 from threefold.kernel.words import duration as short
 from threefold.operations.cost.measurements import YEAR_S, Flow
 from threefold.operations.cost.model import lost_changes, requests_cost, total
 from threefold.operations.cost.objectives import PricedPlan, cheapest
+from threefold.operations.cost.prices import money
 
 NOTHING: Final = (
     "Nothing was measured yet. `threefold protect` (or `threefold up`) counts requests\n"
@@ -43,11 +44,6 @@ def _too_little_measured(report: CostReport) -> list[str]:
     hint = f"Keep `threefold protect` (or `threefold up`) running for another {missing}, and run this command again."
     prices_hint = "The estimate is reliable after a day. To check the prices first: threefold cost --write-prices FILE"
     return [problem, hint, prices_hint, *(f"[yellow]{escape(note)}[/]" for note in report.notes)]
-
-
-def money(value: float) -> str:
-    """``1,234``, ``12.30``, ``0.05``: amounts from 100 on have no decimals."""
-    return f"{value:,.0f}" if value >= 100 else f"{value:.2f}"
 
 
 def _heading(report: CostReport) -> list[str]:

@@ -14,11 +14,11 @@ from rich.markup import escape
 from rich.table import Table
 
 from threefold.assembly.bootstrap.components import Components
+from threefold.assembly.bootstrap.cost import prices_of
 from threefold.assembly.bootstrap.drill import drill_setup, plan_named
 from threefold.assembly.bootstrap.drill_identity import system_id
 from threefold.assembly.bootstrap.reports import archive_of
 from threefold.assembly.settings.drill import DEFAULT_PLAN
-from threefold.cli.cost.run import prices_of
 from threefold.cli.drill.options import RunOptions
 from threefold.cli.shared import words
 from threefold.cli.shared.output import Output
@@ -44,7 +44,7 @@ async def run(given: RunOptions) -> None:
     keep_large_blocks()
     settings, output = given.settings, given.output
     plan = plan_named(settings, given.plan or DEFAULT_PLAN)
-    prices = prices_of(settings.path(settings.cost.prices) if settings.cost.prices else None)
+    prices = prices_of(settings)
     async with given.open("drill") as parts, AsyncExitStack() as turn:
         if given.if_due and not await _is_due(parts, output):
             return

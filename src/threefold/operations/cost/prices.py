@@ -82,6 +82,11 @@ class Prices:
         return found
 
 
+def money(value: float) -> str:
+    """``1,234``, ``12.30``, ``0.05``: amounts from 100 on have no decimals."""
+    return f"{value:,.0f}" if value >= 100 else f"{value:.2f}"
+
+
 def parse_prices(text: str, where: str) -> Prices:
     """Parse a price table. ``where``: the file name for messages. Raises BadInput with the invalid line or key."""
     data = parse_toml(text, where, hint=_HINT)
