@@ -8,12 +8,12 @@ from typing import Any
 
 import pytest
 
-from threefold.engine.failover.agent_beacon import AgentStatus
-from threefold.engine.failover.switching.steps import Active, Step, StepKind, Switch, Switches
 from tests.support.failover.samples import leader_status, switch_until
+from threefold.engine.failover.agent_beacon import AgentStatus
 from threefold.engine.failover.switching.expected_time import Expected, expected_time
-from threefold.engine.health.commit_wait import CommitReport, CommitWaitProblem, Effect
+from threefold.engine.failover.switching.steps import Active, Step, StepKind, Switch, Switches
 from threefold.engine.failover.switching.switch_request import SwitchRequest, check_site, describe
+from threefold.engine.health.commit_wait import CommitReport, CommitWaitProblem, Effect
 from threefold.kernel.errors import Refused
 
 NOW = datetime(2026, 11, 30, tzinfo=UTC)

@@ -7,9 +7,9 @@ from datetime import UTC, datetime, timedelta
 
 import pytest
 
-from threefold.engine.failover.switching.switch_words import why_waiting
 from threefold.engine.failover.agent_beacon import AgentStatus
 from threefold.engine.failover.switching.steps import Step, StepKind, Switch
+from threefold.engine.failover.switching.switch_words import why_waiting
 from threefold.engine.standby.differences import address_notes
 from threefold.engine.standby.position import StandbyPosition
 from threefold.engine.standby.replay import ReplayFails, ReplayWatch

@@ -32,7 +32,9 @@ def _agents_table(sites: Sites) -> Table:
     rows, reporting = table("site", "agent", "copy", "diagnosis"), site_words.reporting(sites)
     for name, agent in sites.agents.items():
         role = _markup(site_words.role_line(agent, sites.ages[name]))
-        rows.add_row(name, role, escape(site_words.copy_text(agent)), escape(agent.sentence) if name in reporting else "")
+        rows.add_row(
+            name, role, escape(site_words.copy_text(agent)), escape(agent.sentence) if name in reporting else ""
+        )
     return rows
 
 

@@ -26,7 +26,9 @@ def unknown_line(sites: Sites) -> Line:
 
 def reporting(sites: Sites) -> dict[str, AgentStatus]:
     """The agents whose reports are current."""
-    return {name: each for name, each in sites.agents.items() if sites.ages[name] < SILENCE_S and each.role != "stopped"}
+    return {
+        name: each for name, each in sites.agents.items() if sites.ages[name] < SILENCE_S and each.role != "stopped"
+    }
 
 
 def role_line(agent: AgentStatus, age_s: float) -> Line:

@@ -41,5 +41,7 @@ def expected_time(earlier: Sequence[Switch], *, warm: bool, planned: bool, drill
             took = f"accepted writes {duration(serving.seconds)} after its order"
             return Expected(serving.seconds, f"Switch {switch.number} of {serving.at[:10]} {took}.")
     if warm:
-        return Expected(_WARM_S, "No switch with a standby was measured yet: this is the time in Threefold's benchmark.")
+        return Expected(
+            _WARM_S, "No switch with a standby was measured yet: this is the time in Threefold's benchmark."
+        )
     return Expected(None, "No drill has measured it yet.")
