@@ -31,7 +31,7 @@ from threefold.kernel.report import log_event
 _EPILOG = "Documentation: docs/tutorial/first-evening.md. Begin with: threefold demo"
 
 _HEADINGS: Final = {
-    "Begin": "demo init up down",
+    "Begin": "demo init up console down",
     "Every day": "check protect files status snapshot prune drill cost sentinel service upgrade alerts source keys "
     "storage store crm",
     "Disaster": "plan calls records list failover failback catch-up standby recover verify eject",

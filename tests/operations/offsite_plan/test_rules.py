@@ -24,7 +24,7 @@ from tests.support.sites.incident_readings import (
 )
 from tests.support.storage.memory import MemoryStore
 from tests.support.storage.stored_data import CLOCK, KEYRING, NAMES
-from threefold.assembly.settings.plan import Plan
+from threefold.assembly.settings.web import Plan
 from threefold.engine.failover.switching.steps import Switches
 from threefold.kernel.errors import Unavailable
 from threefold.operations.calls.switch_record import CallRecord

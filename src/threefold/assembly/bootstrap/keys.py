@@ -26,7 +26,7 @@ from threefold.storage.stores.store import ObjectStore, Page
 
 PASSPHRASE: Final = "THREEFOLD_PASSPHRASE"  # noqa: S105 - the variable's name
 SHARE_FILES: Final = "THREEFOLD_SHARE_FILES"
-_HINT: Final = (
+OPENER_HINT: Final = (
     f"without the key file, the passphrase opens the copy in the stores ({PASSPHRASE}, or --passphrase-file), "
     f"or two of three shares do ({SHARE_FILES}, or --share-file)"
 )
@@ -51,7 +51,7 @@ async def load_keyring(
         except BadInput as error:
             opener = opener_of_environment() or ask()
             if opener is None:
-                raise BadInput(error.message, hint=_HINT) from None
+                raise BadInput(error.message, hint=OPENER_HINT) from None
     return await unwrap_from_stores(stores, clock, opener)
 
 
@@ -93,6 +93,8 @@ def passphrase_of_environment() -> Passphrase | None:
     text = os.environ.get(PASSPHRASE)
     if text and not text.isprintable() and any("\ud800" <= each <= "\udfff" for each in text):
         raise BadInput(f"{PASSPHRASE} is not UTF-8", hint="--passphrase-file FILE reads it from a file saved as UTF-8")
+    if text and "\n" in text:
+        return _of_lines(text)
     return Passphrase(text) if text else None
 
 
@@ -106,6 +108,10 @@ def passphrase_from(path: Path) -> Passphrase:
     text = text_file.stripped(text_file.read_text(path))
     if not text:
         raise BadInput(f"{path} has no passphrase in its first line", hint="write the passphrase there, alone")
+    return _of_lines(text)
+
+
+def _of_lines(text: str) -> Passphrase:
     return Passphrase(text_file.stripped(text.partition("\n")[0]), text)
 
 

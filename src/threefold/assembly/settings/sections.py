@@ -32,7 +32,6 @@ from threefold.assembly.settings.cost import Cost
 from threefold.assembly.settings.crm import Crm
 from threefold.assembly.settings.drill import Drill
 from threefold.assembly.settings.files import FileSet, check_names, waiting_standbys
-from threefold.assembly.settings.plan import Plan
 from threefold.assembly.settings.records import Records
 from threefold.assembly.settings.retention import Locks, Retention
 from threefold.assembly.settings.source import Source
@@ -51,6 +50,7 @@ from threefold.assembly.settings.values import (
     secret_warning,
     warn_of_secret,
 )
+from threefold.assembly.settings.web import Console, Plan
 from threefold.kernel import secret_file, text_file
 from threefold.kernel.errors import BadInput
 from threefold.kernel.majority import QUORUM
@@ -323,6 +323,7 @@ class Settings(_File):
     alerts: Alerts = Alerts()
     drill: Drill = Drill()
     plan: Plan = Plan()
+    console: Console = Console()
     calls: Calls = Calls()
     catch_up: CatchUp = CatchUp()
     crm: Crm | None = None

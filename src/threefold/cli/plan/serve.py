@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-import socket
 from contextlib import AsyncExitStack
 from functools import cache, partial
-from pathlib import Path
 from typing import Final
 
 from threefold.assembly.bootstrap.components import open_parts, store_configs
 from threefold.assembly.bootstrap.offsite_plan import open_service
+from threefold.assembly.bootstrap.web import certificate_of, listener_of
 from threefold.assembly.settings.sections import Settings
 from threefold.cli.plan.options import ServeOptions
 from threefold.cli.shared.common import ask_opener, execute, settings_for_disaster
@@ -19,7 +18,6 @@ from threefold.cli.shared.output import Output
 from threefold.cli.shared.settings_reload import SettingsReload
 from threefold.kernel.clock import SystemClock
 from threefold.kernel.errors import BadInput, ThreefoldError
-from threefold.kernel.loopback import is_loopback
 from threefold.kernel.report import log_event
 from threefold.operations.monitoring.endpoint import serve_metrics
 from threefold.operations.offsite_plan.overview import NEEDS_CRM
@@ -39,10 +37,10 @@ def serve(given: ServeOptions) -> None:
 async def _serve(given: ServeOptions) -> None:
     settings = settings_for_disaster(given)
     own, name = settings.plan, settings.system.name
-    certificate = _certificate(settings)
+    certificate = certificate_of(own, settings.folder)
     if settings.crm is None:
         given.output.warn(f"only incidents and calls are served; for the plan, {NEEDS_CRM}")
-    with _listener(settings, given.listen or own.listen) as listener:
+    with listener_of(own, given.listen or own.listen) as listener:
         running = _Running(given, settings)
         try:
             await running.open(settings)
@@ -118,25 +116,6 @@ class _Running:
                 "[plan] and [system] name cannot change while the plan is served", hint="restart the command"
             )
         store_configs(new)
-
-
-def _listener(settings: Settings, address: str) -> socket.socket:
-    server.check_address(address)
-    if not (is_loopback(address) or settings.plan.tls_certificate or settings.plan.behind_proxy):
-        raise BadInput(
-            f"cannot listen on {address} without TLS: the link and the plan would be sent unencrypted",
-            hint="set tls_certificate and tls_key in [plan]; behind a proxy with TLS, set behind_proxy and public_url",
-        )
-    return server.listen(address)
-
-
-def _certificate(settings: Settings) -> tuple[Path, Path] | None:
-    """The files of the certificate and its key. Raises BadInput if they cannot be used."""
-    own = settings.plan
-    if own.tls_certificate is None:
-        return None
-    files = settings.path(own.tls_certificate), settings.path(own.tls_key or own.tls_certificate)
-    return server.check_certificate(files, "[plan]")
 
 
 def _announce(output: Output, address: str, url: str) -> None:

@@ -22,6 +22,7 @@ SERVERS: Final = frozenset(
         "records watch",
         "source run",
         "plan serve",
+        "console",
     }
 )
 JOBS: Final = frozenset({"snapshot", "prune", "store scrub", "drill run"})
@@ -31,7 +32,8 @@ def log_mode(arguments: Sequence[str]) -> AbstractContextManager[None]:
     """It applies to a server without a terminal or with THREEFOLD_LOG, and to a job that writes to the journal."""
     words = [each for each in arguments if not each.startswith("-")]
     names = {" ".join(words[:1]), " ".join(words[:2])}
-    if not names & (SERVERS | JOBS) or {"-h", "--help"} & set(arguments) or not _has_own_streams():
+    only_prints = {"-h", "--help", "--link", "--replace-link"} & {each.partition("=")[0] for each in arguments}
+    if not names & (SERVERS | JOBS) or only_prints or not _has_own_streams():
         return nullcontext()
 
     from threefold.assembly import telemetry  # noqa: PLC0415 - slow to import, and help does not need it

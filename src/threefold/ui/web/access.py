@@ -46,10 +46,14 @@ class Denial(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Exposure:
-    """``public_url``: of a proxy or with TLS. ``any_host``: this server has TLS, so the browser checks the name."""
+    """``public_url``: of a proxy or with TLS. ``any_host``: this server has TLS, so the browser checks the name.
+
+    ``only_public_host``: refuse every host name but that of ``public_url`` and the loopback names.
+    """
 
     public_url: str | None = None
     any_host: bool = False
+    only_public_host: bool = False
 
 
 def guarded(app: ASGIApp, deny: Callable[[Request], Awaitable[Response | None]]) -> ASGIApp:
@@ -70,7 +74,9 @@ def guarded(app: ASGIApp, deny: Callable[[Request], Awaitable[Response | None]])
 def check_origin(request: Request, exposure: Exposure, command: str, host_hint: str) -> Denial | None:
     """Checks the Host and Origin headers. Any loopback port is accepted, so that an SSH tunnel works."""
     host, public = request.headers.get("host", ""), urlsplit((exposure.public_url or "").lower())
-    if not (exposure.any_host or public.scheme == "https" or is_loopback(host)):
+    is_public = bool(public.netloc) and host.lower().removesuffix(":443") == public.netloc.removesuffix(":443")
+    any_host = (exposure.any_host or public.scheme == "https") and not exposure.only_public_host
+    if not (any_host or is_public or is_loopback(host)):
         return Denial(421, "unknown Host header", host_hint)
     origins = {None, f"{request.scope['scheme']}://{host}"}
     if public.netloc:

@@ -1,4 +1,4 @@
-"""The section [plan]: where `threefold plan serve` listens, and how its pages are reached."""
+"""The sections [plan] and [console]: where their servers listen, and how their pages are reached."""
 
 from __future__ import annotations
 
@@ -10,18 +10,12 @@ from pydantic import Field, model_validator
 from threefold.assembly.settings.values import Address, Listen, Section
 
 
-class Plan(Section):
-    """`threefold plan serve`: the plan and the incidents at the second site. `threefold up` runs it if this exists."""
+class WebServer(Section):
+    """A server whose pages open with a secret link."""
 
-    listen: Listen = Field(
-        default="127.0.0.1:8095",
-        description="The address on which `threefold plan serve` listens. Any but a loopback address needs "
-        "tls_certificate, or behind_proxy.",
-    )
+    listen: Listen
     public_url: Address | None = Field(
-        default=None,
-        description="The URL that the board opens, without a path. `threefold plan link` prints it with the secret. "
-        "Absent: the address of `listen`.",
+        default=None, description="The URL that browsers open, without a path. Absent: the address of `listen`."
     )
     tls_certificate: Path | None = Field(
         default=None, description="A PEM file with the server's certificate and its chain. Absent: plain HTTP."
@@ -35,12 +29,12 @@ class Plan(Section):
     )
 
     @model_validator(mode="after")
-    def _secret_is_encrypted(self) -> Plan:
+    def _secret_is_encrypted(self) -> WebServer:
         url = urlsplit(self.public_url or "")
         if self.tls_key is not None and self.tls_certificate is None:
             raise ValueError("tls_key needs tls_certificate")
         if url.path.strip("/") or url.query or url.fragment or "@" in url.netloc:
-            raise ValueError("public_url may have only a host and a port, such as https://plan.example.com:8443")
+            raise ValueError("public_url may have only a host and a port, such as https://dr.example.com:8443")
         if self.behind_proxy and url.scheme != "https":
             raise ValueError("behind_proxy needs a public_url that begins with https://")
         if url.scheme == "http" and (self.tls_certificate or url.hostname not in {"localhost", "127.0.0.1", "::1"}):
@@ -51,3 +45,28 @@ class Plan(Section):
         """The URL of the pages, without the secret. ``listen``: another address than the configured one."""
         scheme = "https" if self.tls_certificate else "http"
         return self.public_url.rstrip("/") if self.public_url else f"{scheme}://{listen or self.listen}"
+
+
+class Plan(WebServer):
+    """`threefold plan serve`: the plan and the incidents at the second site. `threefold up` runs it if this exists."""
+
+    listen: Listen = Field(
+        default="127.0.0.1:8095",
+        description="The address on which `threefold plan serve` listens. Any but a loopback address needs "
+        "tls_certificate, or behind_proxy.",
+    )
+
+
+class Console(WebServer):
+    """`threefold console`."""
+
+    listen: Listen = Field(
+        default="127.0.0.1:8085",
+        description="The address on which the console listens. Any but a loopback address needs public_url, and "
+        "tls_certificate or behind_proxy.",
+    )
+    folder: Path | None = Field(
+        default=None,
+        description="The folder for the links, the jobs and the copies. Absent: `console` beside the settings; for "
+        "settings below /etc, a folder in /var/lib/threefold.",
+    )

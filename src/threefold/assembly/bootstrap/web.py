@@ -1,0 +1,36 @@
+"""Opens the address and checks the certificate of a server with secret links: the plan's or the console's."""
+
+from __future__ import annotations
+
+import socket
+from pathlib import Path
+
+from threefold.assembly.settings.web import WebServer
+from threefold.kernel.errors import BadInput
+from threefold.kernel.loopback import is_loopback
+from threefold.ui.web import server
+
+
+def listener_of(section: WebServer, address: str, *, or_free_port: bool = False) -> socket.socket:
+    """Raises BadInput for an address that needs TLS, Refused if it is in use."""
+    server.check_address(address, type(section).model_fields["listen"].default)
+    if not (is_loopback(address) or section.tls_certificate or section.behind_proxy):
+        raise BadInput(
+            f"cannot listen on {address} without TLS: the link and the pages would be sent unencrypted",
+            hint=f"set tls_certificate and tls_key in {_name(section)}; behind a proxy with TLS, set behind_proxy and "
+            "public_url",
+        )
+    return server.listen(address, or_free_port=or_free_port)
+
+
+def certificate_of(section: WebServer, folder: Path) -> tuple[Path, Path] | None:
+    """The certificate and its key; relative paths start at ``folder``. Raises BadInput if they cannot be used."""
+    if section.tls_certificate is None:
+        return None
+    key = section.tls_key or section.tls_certificate
+    files = folder / section.tls_certificate.expanduser(), folder / key.expanduser()
+    return server.check_certificate(files, _name(section))
+
+
+def _name(section: WebServer) -> str:
+    return f"[{type(section).__name__.lower()}]"

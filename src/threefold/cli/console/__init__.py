@@ -1,0 +1,1 @@
+"""`threefold console`."""

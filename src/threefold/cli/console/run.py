@@ -1,0 +1,133 @@
+"""`threefold console`: serves the console, or prints its links."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass
+from functools import partial
+from pathlib import Path
+
+from threefold.assembly.bootstrap import keys
+from threefold.assembly.bootstrap.web import certificate_of, listener_of
+from threefold.assembly.settings.host import load_host_console
+from threefold.assembly.settings.web import Console as ConsoleSection
+from threefold.cli.console.options import ConsoleOptions
+from threefold.cli.shared.common import ask_passphrase, execute
+from threefold.cli.shared.find_settings import all_systems, systems_folder
+from threefold.cli.shared.log_mode import stdout_is_log
+from threefold.console import folder as console_folder
+from threefold.console.jobs.launcher import Jobs
+from threefold.console.links import Links, Role
+from threefold.console.state import Console
+from threefold.console.systems import Systems
+from threefold.engine.protect.agent_process import is_locked
+from threefold.kernel.clock import SystemClock
+from threefold.kernel.errors import BadInput
+from threefold.kernel.loopback import is_loopback
+from threefold.kernel.open_files import raise_open_file_limit
+from threefold.kernel.wrapped_keys import Opener, Passphrase
+from threefold.service.notify import notify_ready
+from threefold.ui.web import server
+
+
+@dataclass(frozen=True, slots=True)
+class _Setup:
+    section: ConsoleSection
+    settings_folder: Path
+    folder: Path
+    files: Callable[[], Mapping[str, Path]]
+
+
+def console(given: ConsoleOptions) -> None:
+    setup = _setup(given)
+    console_folder.create_folder(setup.folder)
+    if given.link or given.replace_link:
+        _print_links(given, setup)
+    else:
+        execute(_serve(given, setup), given.output, logs=True, ready=False)
+
+
+def _setup(given: ConsoleOptions) -> _Setup:
+    if given.all_systems:
+        all_systems()
+        section, home = load_host_console(), systems_folder().absolute()
+        return _Setup(section, home, console_folder.folder_of(section, home, None), all_systems)
+    settings = given.settings
+    folder = console_folder.folder_of(settings.console, settings.folder, given.config)
+    return _Setup(settings.console, settings.folder, folder, lambda: {settings.system.name: given.config.absolute()})
+
+
+def _print_links(given: ConsoleOptions, setup: _Setup) -> None:
+    if given.replace_link:
+        Links(setup.folder).replace(Role(given.replace_link))
+    runs = is_locked(setup.folder / console_folder.LOCK)
+    url = (runs and console_folder.last_url(setup.folder)) or setup.section.url(given.listen)
+    links = _links(setup.folder, url)
+    stopped = [] if runs else ["The console is not running. To start it, repeat the command without this option."]
+    given.output.result({**links, "running": runs}, *_link_lines(links), *stopped)
+
+
+async def _serve(given: ConsoleOptions, setup: _Setup) -> None:
+    from threefold.console.serve import serve  # noqa: PLC0415 - the links need no pages
+
+    section, clock = setup.section, SystemClock()
+    address, certificate = given.listen or section.listen, certificate_of(section, setup.settings_folder)
+    any_port = given.listen is None and "listen" not in section.model_fields_set and section.public_url is None
+    raise_open_file_limit()
+    with console_folder.locked(setup.folder), listener_of(section, address, or_free_port=any_port) as listener:
+        if not is_loopback(address) and section.public_url is None:
+            hint = "set [console] public_url, such as https://dr.example.com:8085"
+            raise BadInput(f"cannot listen on {address} without the console's host name", hint=hint)
+        opener = _opener(given)
+        jobs = Jobs(setup.folder, _environment(given, opener))
+        systems = Systems(setup.files, opener, clock)
+        running = Console(setup.folder, systems, given.all_systems, jobs, Links(setup.folder), clock)
+        address = server.url_of(listener).removeprefix("http://")
+        console_folder.note_url(setup.folder, section.url(address))
+        announce = partial(_announce, given, address, _links(setup.folder, section.url(address)))
+        await serve(running, listener, section.public_url, certificate, announce)
+
+
+def _opener(given: ConsoleOptions) -> Opener | None:
+    """Without the key file, asks for the passphrase now: a page cannot. Raises BadInput."""
+    if given.opener is not None or given.all_systems:
+        return given.opener
+    try:
+        keys.keyring_from(given.settings)
+    except BadInput as error:
+        if opener := keys.opener_of_environment() or ask_passphrase("Recovery passphrase: "):
+            return opener
+        raise BadInput(error.message, hint=keys.OPENER_HINT) from None
+    return None
+
+
+def _environment(given: ConsoleOptions, opener: Opener | None) -> dict[str, str]:
+    """With which the commands of jobs open the keys."""
+    if given.share_file:
+        return {keys.SHARE_FILES: os.pathsep.join(str(each.absolute()) for each in given.share_file)}
+    return {keys.PASSPHRASE: opener.page or opener.text} if isinstance(opener, Passphrase) else {}
+
+
+def _links(folder: Path, url: str) -> dict[str, str]:
+    links = Links(folder)
+    return {"url": url} | {f"{role}_link": f"{url}/{links.secret(role)}" for role in Role}
+
+
+def _link_lines(links: Mapping[str, str]) -> list[str]:
+    return [
+        "The operator's link can start every action. Keep it secret:",
+        f"  {links['operator_link']}",
+        "The viewer's link changes nothing:",
+        f"  {links['viewer_link']}",
+    ]
+
+
+def _announce(given: ConsoleOptions, address: str, links: Mapping[str, str]) -> None:
+    """A log gets no secret."""
+    notify_ready()
+    if stdout_is_log() and not given.as_json:
+        text = f"the console is served at {links['url']}; `threefold console --link` prints its links"
+        given.output.result({"listening": address, "url": links["url"]}, text)
+    else:
+        given.output.result({"listening": address, **links}, *_link_lines(links), "Ctrl-C stops the console.")

@@ -1,0 +1,12 @@
+"""All actions, by name."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from threefold.console.actions.action import Action
+
+_ALL: Final[list[Action]] = [
+    # each module's ACTIONS
+]
+ACTIONS: Final = {action.name: action for action in _ALL}

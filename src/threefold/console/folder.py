@@ -1,0 +1,65 @@
+"""The console's folder: where it is, the lock of the running console, and the URL at which it last served."""
+
+from __future__ import annotations
+
+import fcntl
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from threefold.assembly.settings.web import Console as ConsoleSection
+from threefold.kernel.errors import BadInput, Refused
+
+LOCK: Final = "console.lock"
+_STATE: Final = Path("/var/lib/threefold")
+
+
+def folder_of(section: ConsoleSection, settings_folder: Path, config: Path | None) -> Path:
+    """``config``: the settings of the console's one system; None for all systems in ``settings_folder``."""
+    if section.folder is not None:
+        return settings_folder / section.folder.expanduser()
+    name = "console" if config is None or config.stem == "threefold" else f"console-{config.stem}"
+    return (_STATE if settings_folder.is_relative_to("/etc") else settings_folder) / name
+
+
+def create_folder(folder: Path) -> None:
+    """Other users may pass through it: under root, the PostgreSQL of a copy has another user. Raises BadInput."""
+    try:
+        folder.mkdir(mode=0o711, parents=True, exist_ok=True)
+    except OSError as error:
+        raise _unusable(folder, error) from None
+
+
+@contextmanager
+def locked(folder: Path) -> Iterator[None]:
+    """Raises Refused if another console uses the folder."""
+    try:
+        file = (folder / LOCK).open("a")
+    except OSError as error:
+        raise _unusable(folder, error) from None
+    with file:
+        try:
+            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            hint = "to print its links, repeat this command with --link"
+            raise Refused(f"a console already runs with the folder {folder}", hint=hint) from None
+        yield
+
+
+def note_url(folder: Path, url: str) -> None:
+    (folder / LOCK).write_text(url)
+
+
+def last_url(folder: Path) -> str:
+    """Empty if no console has served yet."""
+    with suppress(OSError):
+        return (folder / LOCK).read_text()
+    return ""
+
+
+def _unusable(folder: Path, error: OSError) -> BadInput:
+    return BadInput(
+        f"cannot use {folder} for the console: {error.strerror}",
+        hint="run the command as the folder's owner, or set [console] folder or THREEFOLD_CONSOLE__FOLDER",
+    )

@@ -1,0 +1,160 @@
+"""The folder of a job: what was started, the command's JSON lines, and how it ended.
+
+The runner holds the lock of the folder, and writes the end as its last step. A folder with neither was left by a runner
+that was killed.
+"""
+
+from __future__ import annotations
+
+import json
+import os
+import re
+import shlex
+from contextlib import suppress
+from dataclasses import asdict, dataclass, field
+from datetime import datetime
+from pathlib import Path
+from typing import Any, Final, Literal
+
+from threefold.kernel import secret_file
+from threefold.kernel.errors import ThreefoldError
+
+ID: Final = re.compile(r"[0-9a-f]{12}")
+OUTPUT: Final = "output.jsonl"
+LOG: Final = "log"
+CANCEL: Final = "cancel"
+_JOB: Final = "job.json"
+_END: Final = "end.json"
+_LOG_TAIL_BYTES: Final = 2000
+
+Json = dict[str, Any]
+State = Literal["done", "failed", "cancelled", "interrupted"]
+
+
+@dataclass(frozen=True, slots=True)
+class End:
+    """``left``: why the clean-up failed."""
+
+    state: State
+    at: str
+    exit_code: int | None = None
+    left: str = ""
+
+
+@dataclass(slots=True)
+class Output:
+    """``steps``: the last progress line of each step. A command can have both a result and an error."""
+
+    steps: list[Json] = field(default_factory=list)
+    notes: list[Json] = field(default_factory=list)
+    result: Json | None = None
+    error: Json | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Job:
+    """``link``: the path of the page of a job that runs inside the console, below the overview. It has no runner."""
+
+    folder: Path
+    action: str
+    title: str
+    arguments: list[str]
+    config: str
+    author: str
+    started: str
+    takes: str = ""
+    runs_to_end: bool = False
+    facts: Json = field(default_factory=dict)
+    link: str = ""
+
+    @property
+    def id(self) -> str:
+        return self.folder.name
+
+    @property
+    def command(self) -> str:
+        return command_text(self.arguments, self.config)
+
+    @property
+    def is_cancelled(self) -> bool:
+        return (self.folder / CANCEL).exists()
+
+    def save(self) -> None:
+        secret_file.replace(self.folder / _JOB, json.dumps({**asdict(self), "folder": None}))
+
+    def end(self) -> End | None:
+        found = _read(self.folder / _END)
+        return End(**found) if found else None
+
+    def save_end(self, end: End) -> None:
+        secret_file.replace(self.folder / _END, json.dumps(asdict(end)))
+
+    def seconds(self, now: datetime) -> float:
+        end = self.end()
+        until = datetime.fromisoformat(end.at) if end else now
+        return max(0.0, (until - datetime.fromisoformat(self.started)).total_seconds())
+
+    def output(self) -> Output:
+        found = Output()
+        with suppress(FileNotFoundError), (self.folder / OUTPUT).open("rb") as lines:
+            for line in lines:
+                _add(found, _parse(line))
+        return found
+
+    def log_tail(self) -> str:
+        """The end of what the command wrote to stderr."""
+        with suppress(FileNotFoundError), (self.folder / LOG).open("rb") as log:
+            log.seek(max(0, log.seek(0, os.SEEK_END) - _LOG_TAIL_BYTES))
+            return log.read().decode(errors="replace").strip()
+        return ""
+
+
+def load_job(folder: Path) -> Job | None:
+    """None if the job was never saved."""
+    found = _read(folder / _JOB)
+    return Job(**found | {"folder": folder}) if found else None
+
+
+def command_line(arguments: list[str], *options: str) -> list[str]:
+    """The options go before ``--``, after which all is text."""
+    at = arguments.index("--") if "--" in arguments else len(arguments)
+    return [*arguments[:at], *options, *arguments[at:]]
+
+
+def command_text(arguments: list[str], config: str) -> str:
+    """The command that does the same in a terminal."""
+    return shlex.join(["threefold", *command_line(arguments, "--config", config)])
+
+
+def error_of(line: Json) -> ThreefoldError:
+    return ThreefoldError(str(line.get("error", "")), hint=str(line.get("hint", "")))
+
+
+def _add(output: Output, line: Json) -> None:
+    match line.get("type"):
+        case "progress":
+            continues = bool(output.steps) and all(
+                output.steps[-1].get(key) == line.get(key) for key in ("step", "text")
+            )
+            output.steps[len(output.steps) - continues :] = [line]
+        case "note":
+            output.notes.append(line)
+        case "result":
+            output.result = line
+        case "error":
+            output.error = line
+
+
+def _read(path: Path) -> Json:
+    try:
+        return _parse(path.read_bytes())
+    except (FileNotFoundError, NotADirectoryError):
+        return {}
+
+
+def _parse(data: bytes) -> Json:
+    """Empty for a line that is still being written."""
+    with suppress(ValueError):
+        found = json.loads(data)
+        return found if isinstance(found, dict) else {}
+    return {}

@@ -1,0 +1,1 @@
+"""The pages. Each module has `ROUTES`, which app.py lists."""

@@ -1,0 +1,42 @@
+"""What one running console has, and all its requests share."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Coroutine
+from contextlib import AsyncExitStack
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Any, TypeVar
+
+from threefold.console.jobs.launcher import Jobs
+from threefold.console.links import Links
+from threefold.console.systems import Systems
+from threefold.kernel.clock import Clock
+
+T = TypeVar("T")
+
+
+@dataclass(frozen=True, slots=True)
+class Console:
+    """``several``: it serves all systems of the host.
+
+    ``also``: further listeners and background work. Each runs while the console serves, and again after an error.
+    ``resources`` is closed when the console stops.
+    """
+
+    folder: Path
+    systems: Systems
+    several: bool
+    jobs: Jobs
+    links: Links
+    clock: Clock
+    also: dict[str, Callable[[], Coroutine[Any, Any, None]]] = field(default_factory=dict)
+    resources: AsyncExitStack = field(default_factory=AsyncExitStack)
+    _kept: dict[tuple[type, str], Any] = field(default_factory=dict)
+
+    def kept(self, kind: type[T], system: str, create: Callable[[], T]) -> T:
+        """The one object of that class for a system, such as a cache of a page. It is created at the first use."""
+        if (kind, system) not in self._kept:
+            self._kept[kind, system] = create()
+        found: T = self._kept[kind, system]
+        return found
